@@ -51,7 +51,9 @@ async fn folding_keeps_up_with_who_writes_and_does_not_hurry_after_that() {
     const BLOCK: u64 = 8192;
     const WRITES: u64 = 3000;
     let mut rig = Rig::new(1 << 20);
-    let waiting = rig.options.fold_bytes;
+    // More than goes in two seconds at the slowest pace.
+    let waiting = 4 << 20;
+    rig.options.fold_bytes = waiting;
     let (real, top) = rig.start().await;
     let one = file(&real, top, "a").await;
     let mut most = 0;
