@@ -99,9 +99,21 @@ impl Disk {
         Ok(())
     }
 
+    /// Waits until it is gone: a namespace of mounts that is ending (GlusterFS has one) still writes to it, where the next disk will be.
+    fn detach(&self) -> Result<(), BenchError> {
+        processes::run_words(&["losetup", "--detach", &self.device])?;
+        let attached = self.in_sys("loop");
+        stop::wait_for("the end of a loop device", UNMOUNT_LIMIT, || {
+            Ok((!Path::new(&attached).exists()).then_some(()))
+        })
+    }
+
+    fn in_sys(&self, what: &str) -> String {
+        format!("/sys/block/{}/{what}", self.device.trim_start_matches("/dev/"))
+    }
+
     fn counters(&self) -> io::Result<Traffic> {
-        let name = self.device.trim_start_matches("/dev/");
-        traffic(&format!("/sys/block/{name}/stat"))
+        traffic(&self.in_sys("stat"))
     }
 }
 
@@ -112,7 +124,7 @@ impl Drop for Disk {
         {
             eprintln!("bench: {err}");
         }
-        if let Err(err) = processes::run_words(&["losetup", "--detach", &self.device]) {
+        if let Err(err) = self.detach() {
             eprintln!("bench: {err}");
         }
     }
