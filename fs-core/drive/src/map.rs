@@ -8,6 +8,7 @@ mod cells;
 mod dead;
 mod fence;
 mod open;
+mod recent;
 mod shard;
 pub mod sim;
 mod tables;

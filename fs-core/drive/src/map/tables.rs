@@ -2,7 +2,6 @@
 
 use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
-use super::shard::MARK_KEY;
 use super::tree::{self, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
 use super::{MapOpenError, MapOptions};
@@ -256,7 +255,7 @@ impl Cells for Table {
 
 impl Stored for Table {
     fn mark(&self) -> Result<Option<Bytes>, MapError> {
-        self.tree.get(MARK_KEY, LATEST)
+        self.tree.mark(LATEST)
     }
 }
 
@@ -276,7 +275,7 @@ impl OrderedMap for Table {
 
 impl Stored for Moment {
     fn mark(&self) -> Result<Option<Bytes>, MapError> {
-        self.tree.get(MARK_KEY, self.at)
+        self.tree.mark(self.at)
     }
 }
 

@@ -2,8 +2,9 @@
 
 use super::{DriveMap, MapOptions, ShardMap};
 use bytes::Bytes;
+use env::{Random, SeededRandom};
 use map::{MemoryMap, OrderedMap, OrderedMapMut, WriteSet};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 use types::ShardId;
@@ -99,6 +100,54 @@ fn a_snapshot_does_not_see_later_commits() {
     assert_eq!(map.snapshot().get(b"a").unwrap().unwrap(), Bytes::from_static(b"2"));
     fn sendable<T: Send + 'static>(_: &T) {}
     sendable(&before);
+}
+
+#[test]
+fn each_moment_reads_its_own_whatever_others_have_read_before() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_drive, map) = open(dir.path());
+    let random = SeededRandom::new(1);
+    let (mut model, mut moments) = (MemoryMap::default(), VecDeque::new());
+    for round in 0..3000_u64 {
+        let (key, mut changes) = (random.below(8).to_be_bytes(), WriteSet::default());
+        // Long ones are not remembered.
+        let length = [None, Some(1), Some(500)][random.below(3) as usize];
+        let value = length.map(|length| Bytes::from(round.to_be_bytes().repeat(length)));
+        match &value {
+            Some(value) => model.put(&key, value.clone()),
+            None => model.delete(&key),
+        }
+        changes.record(&key, value);
+        map.commit(&changes, b"m").unwrap();
+        moments.push_front((map.snapshot(), model.clone()));
+        moments.truncate(6);
+        for _ in 0..4 {
+            let key = random.below(8).to_be_bytes();
+            let (moment, then) = &moments[random.below(moments.len() as u64) as usize];
+            assert_eq!(moment.get(&key).unwrap(), then.get(&key).unwrap(), "round {round}");
+            assert_eq!(map.get(&key).unwrap(), model.get(&key).unwrap(), "round {round}");
+        }
+    }
+}
+
+#[test]
+fn who_reads_beside_commits_sees_each_as_a_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_drive, map) = open(dir.path());
+    let commit = |round: u64| {
+        let (value, mut changes) = (Bytes::from(round.to_be_bytes().to_vec()), WriteSet::default());
+        changes.record(b"a", Some(value.clone()));
+        map.commit(&changes, &value).unwrap();
+    };
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| (0..20_000).for_each(commit));
+        while !writing.is_finished() {
+            let moment = map.snapshot();
+            let then = moment.get(b"a").unwrap();
+            assert_eq!(then, moment.mark().unwrap());
+            assert!(map.get(b"a").unwrap() >= then);
+        }
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use super::cell;
 use super::dead::Dead;
+use super::recent::Recent;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
 use super::tables::Common;
 use bytes::Bytes;
@@ -49,6 +50,7 @@ pub(super) struct Tree {
     /// Held by a commit: it goes to one table as a whole.
     writing: Mutex<()>,
     moments: Mutex<Moments>,
+    recent: Mutex<Recent>,
     /// For who waits until something was written or merged.
     turn: Mutex<()>,
     went_on: Condvar,
@@ -99,6 +101,7 @@ impl Tree {
             numbers,
             writing: Mutex::default(),
             moments: Mutex::new(Moments { now, held: BTreeMap::new() }),
+            recent: Mutex::new(Recent::new(now)),
             turn: Mutex::default(),
             went_on: Condvar::new(),
             dead: Dead::new(common.last_for_dead.clone()),
@@ -123,6 +126,7 @@ impl Tree {
             };
         }
         let (last, own) = self.engine.insert(MARK_KEY, cell::seal(MARK_KEY, mark), number);
+        self.recent.lock().committed(changes, number + 1);
         self.moments.lock().now = number + 1;
         self.dead.removed(removed);
         self.in_memory.fetch_add(added + last, Ordering::Relaxed);
@@ -228,6 +232,23 @@ impl Tree {
 
     /// The value of `key` as it was `at` a moment.
     pub(super) fn get(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
+        if let Some(known) = self.recent.lock().get(key, at) {
+            return Ok(known);
+        }
+        let value = self.stored(key, at)?;
+        // What is read at no moment may be from before or after any commit.
+        if at != LATEST {
+            self.recent.lock().read(key, value.as_ref(), at);
+        }
+        Ok(value)
+    }
+
+    /// The host's mark as it was `at` a moment.
+    pub(super) fn mark(&self, at: SeqNo) -> Result<Option<Bytes>, MapError> {
+        self.stored(MARK_KEY, at)
+    }
+
+    fn stored(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
         let Some(cell) = self.engine.get(key, at).map_err(engine)? else { return Ok(None) };
         let value = cell::open(key, &cell)?;
         if value.len() < SHARED_BYTES_MIN {
