@@ -5,12 +5,15 @@
 //! before Raft runs. Because every run begins with a vote in a new term on P + 1 homes, the tail
 //! of a home that was away can never be longer by that measure than what was acknowledged since.
 //!
-//! Only P + 1 homes are written to at once. The others have the same a few milliseconds later, many writes together: that takes
-//! them one flush in the place of many, and whoever of the first is slow is overtaken by then, and not waited for again.
+//! Only P + 1 homes are written to at once. The others have the same some milliseconds later, many writes together: that takes
+//! them one flush in the place of many. When one of the first is slow they have it sooner, and it is not waited for again.
 
+mod later;
 mod plan;
 mod quorum;
 mod recover;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use recover::recover;
 
@@ -18,16 +21,18 @@ use crate::Home;
 use crate::roll::{HomeStanding, Roll};
 use bytes::Bytes;
 use drive::log::{Done, LogError, LogRecord, LogWrite, Mark, ShardLog};
+use later::Later;
 use quorum::Quorum;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
 
-/// How long homes that nobody waits for are behind, at most, and with how much.
-const LATER: Duration = Duration::from_millis(5);
-const LATER_WRITES: usize = 64;
-const LATER_BYTES: usize = 1 << 20;
+/// How long homes that nobody waits for are behind, at most.
+const LATER: Duration = Duration::from_millis(50);
+/// How long a write waits for the first homes alone.
+const PATIENCE: Duration = Duration::from_millis(5);
 
 /// The reachable homes of one voter, all with the same log.
 pub(crate) struct Homes(Arc<Inner>);
@@ -39,7 +44,8 @@ struct Inner {
 
 struct Ledger {
     quorum: Quorum,
-    waiting: BTreeMap<u64, Done>,
+    /// Writes that are not durable yet, and since when.
+    waiting: BTreeMap<u64, (Instant, Done)>,
     /// What each home has not been given yet.
     later: Vec<Later>,
     /// Whether somebody will give it to them.
@@ -48,12 +54,6 @@ struct Ledger {
     roll: Arc<Roll>,
     /// Why a home fell out, the last time one did.
     reason: Option<LogError>,
-}
-
-#[derive(Default)]
-struct Later {
-    writes: Vec<(u64, LogWrite)>,
-    bytes: usize,
 }
 
 fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
@@ -87,13 +87,12 @@ impl Homes {
         let homes = {
             let mut ledger = locked(&self.0.ledger);
             let sequence = ledger.quorum.begin();
-            ledger.waiting.insert(sequence, done);
+            ledger.waiting.insert(sequence, (Instant::now(), done));
             let mut homes = ledger.quorum.current();
             for (home, now) in &mut homes {
                 let later = &mut ledger.later[*home];
-                later.bytes += write.bytes();
-                later.writes.push((sequence, write.clone()));
-                *now |= later.writes.len() >= LATER_WRITES || later.bytes >= LATER_BYTES;
+                later.add(sequence, &write);
+                *now |= later.is_full();
             }
             homes
         };
@@ -116,11 +115,18 @@ impl Homes {
             return;
         }
         let homes = Arc::downgrade(&self.0);
+        let (mut next, latest) = (Instant::now() + PATIENCE, Instant::now() + LATER);
         tokio::spawn(async move {
-            tokio::time::sleep(LATER).await;
-            let Some(homes) = homes.upgrade() else { return };
-            locked(&homes.ledger).promised = false;
-            homes.catch_all_up();
+            loop {
+                sleep_until(next).await;
+                let Some(homes) = homes.upgrade() else { return };
+                let now = Instant::now();
+                next = latest.min(homes.waited_for_since().unwrap_or(now) + PATIENCE);
+                if next <= now {
+                    locked(&homes.ledger).promised = false;
+                    return homes.catch_all_up();
+                }
+            }
         });
     }
 
@@ -174,6 +180,11 @@ impl Homes {
 }
 
 impl Inner {
+    /// When the oldest write came that is not durable yet.
+    fn waited_for_since(&self) -> Option<Instant> {
+        locked(&self.ledger).waiting.first_key_value().map(|(_, (since, _))| *since)
+    }
+
     /// Gives a home what it has not been given yet, up to what it does not take: nothing may come behind a gap.
     fn catch_up(&self, home: usize) {
         let later = {
@@ -184,7 +195,7 @@ impl Inner {
             }
             later
         };
-        for (sequence, write) in later.writes {
+        for (sequence, write) in later.into_writes() {
             let ledger = self.ledger.clone();
             let heard: Done = Box::new(move |result| settle(&ledger, Some((home, sequence, result))));
             if let Err((_, heard)) = self.logs[home].try_write(write, heard) {
@@ -222,7 +233,7 @@ fn settle(ledger: &Mutex<Ledger>, word: Option<(usize, u64, Result<(), LogError>
             (std::mem::replace(&mut ledger.waiting, later), Ok(()))
         }
     };
-    for done in decided.into_values() {
+    for (_, done) in decided.into_values() {
         done(result.clone());
     }
 }

@@ -19,7 +19,10 @@ const STEPS: usize = 1024;
 const BYTES: usize = 8 << 20;
 
 /// How long a follower that has all there is lets more come together: it is not woken for each step.
-const BREATH: Duration = Duration::from_millis(5);
+const BREATH: Duration = Duration::from_millis(20);
+
+/// Steps of one commit, at most.
+const TOGETHER: usize = 32;
 
 /// What a follower is told, in the order of the log.
 pub(super) enum Step {
@@ -131,23 +134,52 @@ async fn run(shared: Arc<Shared>, copy: Copy, work: Work, mut steps: mpsc::Recei
             Err(e) => return shared.roll.map_out(copy.incarnation, &e),
         }
     }
-    while let Some(step) = steps.recv().await {
-        let done = match step {
-            Step::Apply { changes, progress, .. } => copy.commit(&changes, &progress),
-            Step::Persist { done } => {
-                // Beside the steps that follow: tables take their time.
-                let map = copy.map.clone();
-                shared.workers.blocking(move || done.send(map.persist().map_err(MetadataError::from)));
-                Ok(())
+    if let Err(e) = follow(&shared, &copy, &mut steps).await {
+        shared.roll.map_out(copy.incarnation, &e);
+    }
+}
+
+async fn follow(shared: &Shared, copy: &Copy, steps: &mut mpsc::Receiver<Step>) -> Result<(), MetadataError> {
+    let (mut taken, mut gathered) = (Vec::new(), Gathered::default());
+    while steps.recv_many(&mut taken, TOGETHER).await > 0 {
+        for step in taken.drain(..) {
+            match step {
+                Step::Apply { changes, progress, .. } => gathered.add(changes, progress),
+                Step::Persist { done } => {
+                    gathered.commit(copy)?;
+                    // Beside the steps that follow: tables take their time.
+                    let map = copy.map.clone();
+                    shared.workers.blocking(move || done.send(map.persist().map_err(MetadataError::from)));
+                }
+                Step::HandOver { done } => {
+                    return gathered.commit(copy).map(|()| drop(done.send(copy.clone())));
+                }
             }
-            Step::HandOver { done } => return drop(done.send(copy)),
-        };
-        if let Err(e) = done {
-            return shared.roll.map_out(copy.incarnation, &e);
         }
+        gathered.commit(copy)?;
         if steps.is_empty() {
             tokio::time::sleep(BREATH).await;
         }
+    }
+    Ok(())
+}
+
+/// Changes of several steps for one commit: half of their keys are the same in each, as those of a folder and its account are.
+#[derive(Default)]
+struct Gathered {
+    changes: WriteSet,
+    progress: Option<Progress>,
+}
+
+impl Gathered {
+    fn add(&mut self, changes: Arc<WriteSet>, progress: Progress) {
+        self.changes.merge(Arc::unwrap_or_clone(changes));
+        self.progress = Some(progress);
+    }
+
+    fn commit(&mut self, copy: &Copy) -> Result<(), MetadataError> {
+        let Gathered { changes, progress } = std::mem::take(self);
+        progress.map_or(Ok(()), |progress| copy.commit(&changes, &progress))
     }
 }
 
