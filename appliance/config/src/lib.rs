@@ -88,6 +88,8 @@ pub struct Config {
     pub memory_dirty: Size,
     /// How long a file must not have changed before its small writes are folded into stripes.
     pub fold_age: Duration,
+    /// Entries from which on a directory is split over shards; zero is never.
+    pub directory_split: u64,
     /// Within which everything is read again from the drives; zero is never.
     pub scrub_period: Duration,
     /// How roles reach each other.

@@ -103,6 +103,7 @@ impl Default for Config {
             memory_data: None,
             memory_dirty: Size(64 << 20),
             fold_age: Duration::from_secs(10),
+            directory_split: 1_000_000,
             scrub_period: Duration::from_secs(7 * 86_400),
             fabric_transport: Transport::Local,
             exports: vec![Export::default_filesystem()],
@@ -476,6 +477,21 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
             Some(())
         },
         show: |config| config.fold_age.as_secs().to_string(),
+    },
+    OptionSpec {
+        key: "directory.split",
+        flag: None,
+        default: "1000000",
+        unit: "entries",
+        meaning: "A directory that has so many entries is split: further ones go to 16 parts of it in other shards. \
+                  It stays so until it is removed. 0 is never.",
+        fits: "a number from 0 to 1000000000",
+        reload: Reload::Cold,
+        read: |config, value| {
+            config.directory_split = value.number(0..=1_000_000_000)?;
+            Some(())
+        },
+        show: |config| config.directory_split.to_string(),
     },
     OptionSpec {
         key: "scrub.period",

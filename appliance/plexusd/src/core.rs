@@ -77,6 +77,7 @@ impl Core {
             read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0),
             grace: config.nfs_grace,
             fold_age: config.fold_age,
+            split_entries: config.directory_split,
             scrub_period: config.scrub_period,
             ..Options::default()
         };

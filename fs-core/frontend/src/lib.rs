@@ -29,6 +29,7 @@ mod promise;
 mod propose;
 mod read_cache;
 mod removals;
+mod routing;
 pub mod sim;
 mod stripe_ids;
 
@@ -86,6 +87,8 @@ pub struct Options {
     pub clean_period: Duration,
     /// Within which everything is read again from the drives; zero: never.
     pub scrub_period: Duration,
+    /// Entries from which on a directory is split over shards; zero: never.
+    pub split_entries: u64,
     /// Where the work is done that no user waits for.
     pub workers: Workers,
 }
@@ -102,6 +105,7 @@ impl Default for Options {
             fold_bytes: 1 << 20,
             clean_period: Duration::from_secs(3),
             scrub_period: Duration::from_secs(7 * 86_400),
+            split_entries: 1_000_000,
             workers: Workers::default(),
         }
     }
@@ -135,6 +139,8 @@ struct Inner<S, D> {
     promised: AtomicU64,
     /// Held by who makes room for all.
     making_room: AsyncMutex<()>,
+    /// Held by who splits a directory.
+    splitting: AsyncMutex<()>,
     /// Write-backs that have ended.
     written_back: AtomicU64,
     /// A write-back has ended, and what it took no longer counts.
@@ -211,6 +217,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             dirty_bytes: AtomicU64::new(0),
             promised: AtomicU64::new(0),
             making_room: AsyncMutex::default(),
+            splitting: AsyncMutex::default(),
             written_back: AtomicU64::new(0),
             write_back_ended: Notify::new(),
             missed: AtomicBool::new(false),

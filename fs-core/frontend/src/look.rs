@@ -1,9 +1,13 @@
 //! Reading metadata: over several shards at one moment, and never what a transaction is about to change.
 
+mod crowded;
+
 use crate::nodes::{Node, State};
 use crate::{Frontend, Shards, ShardsView, Stripes};
-use map::{Locked, MapError, OrderedMap, Recorder};
+use crowded::{EXACT_LOOKS, Passing};
+use map::{Locked, MapError, OrderedMap, Reads, Recorder};
 use metadata::Locking;
+use namespace::entries_of_split;
 use namespace::queries::{Answer, QueryError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -70,16 +74,40 @@ pub(crate) struct Eyes<V> {
     recorded: bool,
     /// What is missing is missing of the later ones.
     missing_far: bool,
+    /// Where parts of directories are read, if without regard to locks.
+    past: Option<V>,
+    /// What is missing is missing of that.
+    missing_past: bool,
 }
 
 impl<V: ShardsView> Eyes<V> {
     fn new(views: V, recorded: bool) -> Eyes<V> {
-        Eyes { views, far: None, recorded, missing_far: false }
+        Eyes { views, far: None, recorded, missing_far: false, past: None, missing_past: false }
+    }
+
+    /// Of `reads`, those that must be true later, too, after so many looks that were `torn`; `None` where one shard was asked.
+    fn to_compare(&self, mut reads: Reads, torn: usize) -> Option<Reads> {
+        let (mut of_split, mut has_entries) = (Vec::new(), false);
+        reads.gets.retain(|key, value| {
+            let Some(entries) = value.as_ref().and_then(|value| entries_of_split(key, value)) else {
+                return true;
+            };
+            has_entries |= entries > 0;
+            of_split.push((key.clone(), value.clone()));
+            false
+        });
+        let mut older = self.views.older(reads).or_else(|| self.past.is_some().then(Reads::default))?;
+        // All of them, as parts are fetched side by side and none is the last. That a directory is empty is always exact.
+        if torn < EXACT_LOOKS || !has_entries {
+            older.gets.extend(of_split);
+        }
+        Some(older)
     }
 
     /// Fetches what was missing.
     async fn fetch(&self) -> Result<(), Stop> {
-        let missing = self.far.as_ref().filter(|_| self.missing_far).unwrap_or(&self.views);
+        let past = self.past.as_ref().filter(|_| self.missing_past);
+        let missing = self.far.as_ref().filter(|_| self.missing_far).or(past).unwrap_or(&self.views);
         missing.fetch().await.map_err(|error| stop(error.into()))
     }
 }
@@ -108,6 +136,20 @@ pub(crate) async fn read<T>(
     }
 }
 
+/// As [`read`], of a view that has locks.
+async fn fetching<T>(
+    view: &impl ShardsView,
+    query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+) -> Result<T, Stop> {
+    loop {
+        match query(view) {
+            Err(QueryError::Map(MapError::Absent)) => {}
+            found => return found.map_err(stop),
+        }
+        view.fetch().await.map_err(|error| stop(error.into()))?;
+    }
+}
+
 /// What waits of a file has changed when this has.
 pub(crate) type Turn = fn(&State) -> u64;
 
@@ -116,10 +158,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Eyes::new(self.0.shards.view(Locking::AllOthers(None)), recorded)
     }
 
-    /// One try, without waiting. An error of the query counts as an answer.
+    /// One try after so many that were `torn`, without waiting. An error of the query counts as an answer.
     fn glance<T>(
         &self,
         eyes: &mut Eyes<S::View>,
+        torn: usize,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<Glance<T>, Stop> {
         if !eyes.recorded {
@@ -137,9 +180,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
             *eyes = self.eyes(true);
         }
-        let recorder = Recorder::new(&eyes.views);
+        let passing = Passing::new(&eyes.views, eyes.past.as_ref());
+        let recorder = Recorder::new(&passing);
         let hiding = self.0.removals.hide(&recorder);
         let found = query(&hiding);
+        eyes.missing_past = passing.has_missed();
         if hiding.is_undecided() {
             return Err(Stop::Away);
         }
@@ -151,7 +196,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             Err(QueryError::Map(error @ MapError::Locked(_))) => return Err(stop(error.into())),
             _ => {}
         }
-        let Some(older) = eyes.views.older(recorder.into_reads()) else {
+        let Some(older) = eyes.to_compare(recorder.into_reads(), torn) else {
             return found.map(Glance::Found).map_err(stop);
         };
         let later = eyes.far.get_or_insert_with(|| eyes.views.again());
@@ -171,22 +216,36 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> impl Future<Output = Result<T, Stop>> {
-        self.look_through(false, query)
+        self.look_patiently(false, query)
     }
 
-    /// As [`Self::look`] where one shard is asked, and what filesystems have that are being removed is seen too.
+    /// As [`Self::look`], for what need not be of one moment: each shard is as it was when it was first asked.
+    pub(crate) async fn look_at_each<T>(
+        &self,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Result<T, Stop> {
+        self.look_at_each_of(Locking::AllOthers(None), query).await
+    }
+
+    async fn look_at_each_of<T>(
+        &self,
+        locking: Locking,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Result<T, Stop> {
+        let look = |map: &dyn OrderedMap| {
+            let hiding = self.0.removals.hide(map);
+            let found = query(&hiding);
+            if hiding.is_undecided() { Ok(None) } else { found.map(Some) }
+        };
+        fetching(&self.0.shards.view(locking), look).await?.ok_or(Stop::Away)
+    }
+
+    /// As [`Self::look_at_each`], and what filesystems have that are being removed is seen too.
     pub(crate) async fn look_behind<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        let view = self.0.shards.view(Locking::AllOthers(None));
-        loop {
-            match query(&view) {
-                Err(QueryError::Map(MapError::Absent)) => {}
-                found => return found.map_err(stop),
-            }
-            view.fetch().await.map_err(|error| stop(error.into()))?;
-        }
+        fetching(&self.0.shards.view(Locking::AllOthers(None)), query).await
     }
 
     /// As [`Self::look`], for what is likely to need several shards: they are asked one after the other, and what
@@ -195,22 +254,24 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> impl Future<Output = Result<T, Stop>> {
-        self.look_through(true, query)
+        self.look_patiently(true, query)
     }
 
     async fn look_through<T>(
         &self,
         far: bool,
+        passes: bool,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        let (mut looks, mut eyes) = (0, self.eyes(far));
+        let open = |far| Eyes { past: passes.then(|| self.past_view()), ..self.eyes(far || passes) };
+        let (mut looks, mut eyes) = (if passes { EXACT_LOOKS } else { 0 }, open(far));
         while looks < LOOKS_MAX {
-            match self.glance(&mut eyes, &query)? {
+            match self.glance(&mut eyes, looks, &query)? {
                 Glance::Found(found) => return Ok(found),
                 Glance::Missing => eyes.fetch().await?,
                 Glance::Torn => {
                     looks += 1;
-                    eyes = self.eyes(true);
+                    eyes = open(true);
                 }
             }
         }
@@ -227,7 +288,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         query: impl Fn(&dyn OrderedMap, &State) -> Answer<T>,
         then: impl FnOnce(T, &mut State) -> Result<U, Stop>,
     ) -> Result<U, Stop> {
-        let (mut looks, mut begun) = (0, None);
+        let (mut looks, mut torn, mut begun) = (0, 0, None);
         while looks < LOOKS_MAX {
             let eyes = {
                 let mut state = node.state.lock();
@@ -236,13 +297,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     Some((eyes, turn)) if turn == now => eyes,
                     _ => self.eyes(false),
                 };
-                match self.glance(&mut eyes, |map| query(map, &state))? {
+                match self.glance(&mut eyes, torn, |map| query(map, &state))? {
                     Glance::Found(found) => return then(found, &mut state),
                     Glance::Torn => None,
                     Glance::Missing => Some((eyes, now)),
                 }
             };
             looks += 1;
+            torn += usize::from(eyes.is_none());
             if let Some((eyes, now)) = eyes {
                 eyes.fetch().await?;
                 begun = Some((eyes, now));

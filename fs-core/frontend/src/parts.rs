@@ -30,7 +30,7 @@ pub trait Shards: Send + Sync + 'static {
     fn unlocked(&self, locked: Locked) -> impl Future<Output = ()> + Send;
 
     /// See [`ShardSet::settled`].
-    fn settled(&self) -> impl Future<Output = ()> + Send;
+    fn settled(&self) -> impl Future<Output = bool> + Send;
 
     /// The shard of a slot.
     fn shard_of(&self, slot: Slot) -> ShardId;
@@ -88,8 +88,8 @@ impl<M: Member> Shards for ShardSet<M> {
         ShardSet::unlocked(self, locked).await;
     }
 
-    async fn settled(&self) {
-        ShardSet::settled(self).await;
+    async fn settled(&self) -> bool {
+        ShardSet::settled(self).await
     }
 
     fn shard_of(&self, slot: Slot) -> ShardId {

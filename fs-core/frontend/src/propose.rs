@@ -61,13 +61,21 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         if let Some(request) = &request {
             self.settled(request).await?;
         }
-        let command = Command { now: self.0.clock.now(), cred, request, fs, action, appends };
+        let command = Command { request, appends, ..Command::new(self.0.clock.now(), cred, fs, action) };
+        match command.action.names() {
+            [None, _] => self.submit(&command, again).await,
+            _ => Box::pin(self.routed(command, again)).await,
+        }
+    }
+
+    /// Hands a command to its shard; `again`: finds its first answer.
+    pub(crate) async fn submit(&self, command: &Command, again: bool) -> Result<Outcome, FsError> {
         if again {
-            let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, &command)?);
+            let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
             return self.unlocked(|| self.look(first)).await?.ok_or(FsError::NotDone);
         }
         self.room_to_change(&command.action).await?;
-        let (home, course) = (command.home(), course(&command));
+        let (home, course) = (command.home(), course(command));
         let submitted = self.0.shards.submit(home, command.encode()?, course).await;
         let encoded = submitted.map_err(|error| match error {
             // Over several shards: a directory is moved to where too many stand above it.

@@ -4,7 +4,7 @@ use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 use types::Cookie;
 
-const EXACT_BITS: u32 = 23;
+pub(crate) const EXACT_BITS: u32 = 23;
 /// How far beyond its natural cookie an entry may be displaced.
 const DISPLACED_MAX: u64 = 65_535;
 

@@ -42,6 +42,8 @@ kinds! {
     Links = "links",
     /// A directory with more or fewer entries than it says.
     DirectorySize = "directory-size",
+    /// A split directory without one of its parts, or a part that is not as its directory.
+    Split = "split",
     /// A directory that is not in the one that it calls its parent.
     Parent = "parent",
     /// Directories that are in each other, and not below the root.

@@ -5,6 +5,7 @@ use crate::damage::Kind;
 use crate::keys::{self, Key};
 use crate::part::{Says, Seen};
 use crate::records::{self, Body, Entry, EntryName, Inode, Intent, Orphan, SystemValue, Xattr, decode};
+use crate::split;
 use crate::walk::Walk;
 use map::MapError;
 use types::limits::{
@@ -16,19 +17,26 @@ use types::{Cookie, FileId, InodeId, Name};
 const NANOSECONDS: u32 = 1_000_000_000;
 
 impl Walk<'_> {
-    pub(crate) fn inode(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) {
-        let Some(ino) = key.inode() else { return self.unreadable(raw, "its key has another length") };
+    pub(crate) fn inode(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) -> Result<(), MapError> {
+        let Some(ino) = key.inode().filter(|ino| split::index_of(*ino).is_none()) else {
+            self.unreadable(raw, "its number is that of no inode");
+            return Ok(());
+        };
         self.inodes += 1;
         let inode: Option<Inode> = self.read(raw, value);
         if let Some(inode) = &inode {
             self.attributes(self.part.file(ino), inode);
+            if inode.is_split {
+                self.has_parts(self.part.file(ino))?;
+            }
         }
         // Records come in the order of their keys, so this stays in order.
         self.part.inodes.push(Seen::new(ino, inode.as_ref().map(Says::of)));
+        Ok(())
     }
 
     /// What an inode says by itself.
-    fn attributes(&mut self, file: FileId, inode: &Inode) {
+    pub(crate) fn attributes(&mut self, file: FileId, inode: &Inode) {
         use records::Kind as Is;
         let (kind, size) = (inode.kind, inode.size);
         let fits = matches!(
@@ -79,7 +87,8 @@ impl Walk<'_> {
         };
         self.entries += 1;
         let Some(entry) = self.read::<Entry>(raw, value) else { return Ok(()) };
-        let dir_file = self.part.file(dir);
+        let holder = self.part.file(dir);
+        let dir_file = split::directory_of(holder);
         let name = entry.name.escape_ascii().to_string();
         let child = self.part.file(InodeId(entry.ino));
         if Name::new(entry.name.clone()).is_err() {
@@ -87,7 +96,7 @@ impl Walk<'_> {
             return Ok(());
         }
         let is_directory = entry.kind == records::Kind::Directory;
-        let by_name = self.view.get(&keys::entry_name(dir_file, &entry.name, is_directory))?;
+        let by_name = self.view.get(&keys::entry_name(holder, &entry.name, is_directory))?;
         let by_name = by_name.map(|value| decode::<EntryName>(&value).ok());
         let same =
             |other: EntryName| (other.cookie, other.ino, other.kind) == (cookie, entry.ino, entry.kind);
@@ -103,7 +112,8 @@ impl Walk<'_> {
             Some(fs) => displacement(&fs.hash_key, &entry.name, cookie),
             None => Some(0),
         };
-        self.findings.must(distance.is_some(), Kind::Cookie, child, || {
+        let is_found = distance.is_some() && self.leads_to(holder, cookie)?;
+        self.findings.must(is_found, Kind::Cookie, child, || {
             format!(
                 "the entry {name} of directory {dir_file} stands at cookie {cookie}, where none looks for it"
             )
@@ -171,6 +181,7 @@ impl Walk<'_> {
         let (dir, child) = (self.part.file(dir), self.part.file(InodeId(record.ino)));
         let by_cookie = self.view.get(&keys::entry(dir, Cookie(record.cookie)))?;
         let by_cookie = by_cookie.map(|value| decode::<Entry>(&value).ok());
+        let dir = split::directory_of(dir);
         // Where the names are the same, the other record tells of any difference.
         let there = by_cookie.is_some_and(|entry| entry.is_none_or(|entry| entry.name[..] == *name));
         self.findings.must(there, Kind::Entry, dir, || {
@@ -267,7 +278,7 @@ impl Walk<'_> {
             let file = self.part.file(seen.ino);
             self.pending(file, &seen, &says);
             match says.kind {
-                records::Kind::Directory => self.directory(file, &seen, &says),
+                records::Kind::Directory => self.directory(split::directory_of(file), &seen, &says),
                 records::Kind::File => self.content(file, &seen, &says),
                 _ => {}
             }
@@ -281,6 +292,9 @@ impl Walk<'_> {
                     seen.xattr_names
                 )
             });
+            if split::index_of(seen.ino).is_some() {
+                continue;
+            }
             let directory = says.kind == records::Kind::Directory;
             let expected = match (directory, seen.leaves()) {
                 (_, true) => 0,

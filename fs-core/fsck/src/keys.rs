@@ -10,6 +10,7 @@ pub(crate) const FILESYSTEM: u8 = 0x08;
 pub(crate) const FILESYSTEM_NAME: u8 = 0x09;
 pub(crate) const REMOVAL: u8 = 0x0a;
 pub(crate) const INODE: u8 = 0x10;
+pub(crate) const PART: u8 = 0x11;
 pub(crate) const ENTRY: u8 = 0x20;
 pub(crate) const ENTRY_NAME: u8 = 0x21;
 pub(crate) const EXTENT: u8 = 0x30;
@@ -120,6 +121,10 @@ fn sequence(id: u64) -> [u8; 6] {
 
 pub(crate) fn inode(file: FileId) -> Vec<u8> {
     whole(file.ino.slot(), file.fs, INODE, &[&sequence(file.ino.0)])
+}
+
+pub(crate) fn part(part: FileId) -> Vec<u8> {
+    whole(part.ino.slot(), part.fs, PART, &[&sequence(part.ino.0)])
 }
 
 pub(crate) fn entry(dir: FileId, cookie: Cookie) -> Vec<u8> {

@@ -2,6 +2,7 @@
 
 use crate::keys::{self, Key};
 use crate::records::{self, Body};
+use crate::split;
 use map::{MapError, OrderedMap};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{FileId, FsId, InodeId};
@@ -64,7 +65,7 @@ fn scan_all(
         };
         let child = FileId { fs: key.fs, ino: InodeId(entry.ino) };
         if wanted.contains(&child) {
-            let dir = FileId { fs: key.fs, ino: dir };
+            let dir = split::directory_of(FileId { fs: key.fs, ino: dir });
             places.entry(child).or_insert_with(|| (dir, entry.name.escape_ascii().to_string()));
         }
         true
@@ -76,15 +77,16 @@ fn in_parent(view: &dyn OrderedMap, dir: FileId) -> Result<Option<Place>, MapErr
     let inode = view.get(&keys::inode(dir))?.and_then(|value| records::decode::<records::Inode>(&value).ok());
     let Some(Body::Directory { parent, .. }) = inode.map(|inode| inode.body) else { return Ok(None) };
     let parent = FileId { ino: InodeId(parent), ..dir };
-    let (from, to) = keys::entries(parent);
     let mut found = None;
-    view.scan(&from, &to, &mut |_, value| {
-        if let Ok(entry) = records::decode::<records::Entry>(value)
-            && entry.ino == dir.ino.0
-        {
-            found = Some((parent, entry.name.escape_ascii().to_string()));
-        }
-        found.is_none()
-    })?;
+    for (from, to) in split::parts_of(parent).chain([parent]).map(keys::entries) {
+        view.scan(&from, &to, &mut |_, value| {
+            if let Ok(entry) = records::decode::<records::Entry>(value)
+                && entry.ino == dir.ino.0
+            {
+                found = Some((parent, entry.name.escape_ascii().to_string()));
+            }
+            found.is_none()
+        })?;
+    }
     Ok(found)
 }

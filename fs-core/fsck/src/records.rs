@@ -5,9 +5,14 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 
-/// A record with the only version of it that there is.
+/// A record with its version.
 pub(crate) trait Record: DeserializeOwned {
     const VERSION: u8 = 1;
+
+    /// Reads the fields of another version.
+    fn of_version(version: u8, _fields: &[u8]) -> Result<Self, Unreadable> {
+        Err(unknown(version))
+    }
 }
 
 macro_rules! records {
@@ -28,6 +33,19 @@ impl Record for Counters {
 
 impl Record for Inode {
     const VERSION: u8 = 4;
+
+    /// That of split directories and their parts.
+    fn of_version(version: u8, fields: &[u8]) -> Result<Inode, Unreadable> {
+        if version != 5 {
+            return Err(unknown(version));
+        }
+        match all_of::<(Inode, Option<Time>)>(fields)? {
+            (inode @ Inode { body: Body::Directory { .. }, .. }, _modified) => {
+                Ok(Inode { is_split: true, ..inode })
+            }
+            _ => Err(Unreadable("it is split, and no directory".into())),
+        }
+    }
 }
 
 /// Why a record cannot be read.
@@ -44,13 +62,21 @@ impl fmt::Display for Unreadable {
 pub(crate) fn decode<R: Record>(value: &[u8]) -> Result<R, Unreadable> {
     match value.split_first() {
         None => Err(Unreadable("it is empty".into())),
-        Some((version, rest)) if *version == R::VERSION => match postcard::take_from_bytes::<R>(rest) {
-            Ok((record, [])) => Ok(record),
-            Ok((_, more)) => Err(Unreadable(format!("{} bytes too many", more.len()))),
-            Err(error) => Err(Unreadable(error.to_string())),
-        },
-        Some((version, _)) => Err(Unreadable(format!("unknown version {version}"))),
+        Some((version, rest)) if *version == R::VERSION => all_of(rest),
+        Some((version, rest)) => R::of_version(*version, rest),
     }
+}
+
+fn all_of<T: DeserializeOwned>(fields: &[u8]) -> Result<T, Unreadable> {
+    match postcard::take_from_bytes(fields) {
+        Ok((record, [])) => Ok(record),
+        Ok((_, more)) => Err(Unreadable(format!("{} bytes too many", more.len()))),
+        Err(error) => Err(Unreadable(error.to_string())),
+    }
+}
+
+fn unknown(version: u8) -> Unreadable {
+    Unreadable(format!("unknown version {version}"))
 }
 
 #[derive(Deserialize, Default)]
@@ -157,8 +183,7 @@ pub(crate) struct Time {
 pub(crate) struct Inode {
     pub(crate) kind: Kind,
     pub(crate) mode: u16,
-    #[expect(dead_code, reason = "anybody may own it")]
-    owner_and_group: (u32, u32),
+    pub(crate) owner_and_group: (u32, u32),
     pub(crate) links: u32,
     pub(crate) device: (u32, u32),
     pub(crate) size: u64,
@@ -168,6 +193,8 @@ pub(crate) struct Inode {
     pub(crate) xattrs: u32,
     pub(crate) content: u64,
     pub(crate) body: Body,
+    #[serde(skip)]
+    pub(crate) is_split: bool,
 }
 
 #[derive(Deserialize)]

@@ -68,6 +68,7 @@ impl Walk<'_> {
                     self.part.counted.add_live(&record);
                 }
             }
+            keys::PART => drop(self.read::<Inode>(raw, value)),
             keys::ENTRY => drop(self.read::<Entry>(raw, value)),
             keys::ENTRY_NAME => drop(self.read::<EntryName>(raw, value)),
             keys::EXTENT => drop(self.read::<Extent>(raw, value)),

@@ -9,6 +9,7 @@ use crate::part::Part;
 use crate::records::{
     self, Client, Counters, Ended, Filesystem, Record, Renames, Replay, Scrub, Time, decode,
 };
+use crate::split;
 use map::{MapError, OrderedMap};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use types::limits::CLIENT_RECORD_BYTES_MAX;
@@ -175,7 +176,8 @@ impl Walk<'_> {
             keys::FILESYSTEM => drop(self.read::<Filesystem>(raw, value)),
             keys::FILESYSTEM_NAME => self.filesystem_name(raw, value),
             keys::REMOVAL => self.removal(raw, key, value),
-            keys::INODE => self.inode(raw, key, value),
+            keys::INODE => self.inode(raw, key, value)?,
+            keys::PART => self.part_of_directory(raw, key, value)?,
             keys::ENTRY => self.entry(raw, key, value)?,
             keys::ENTRY_NAME => self.entry_name(raw, key, value)?,
             keys::EXTENT => self.extent(raw, key, value)?,
@@ -259,7 +261,9 @@ impl Walk<'_> {
             // Its counters number the filesystems.
             (0, self.filesystems.keys().chain(&self.going).max().map_or(0, |id| u64::from(id.0)))
         } else {
-            (self.part.inodes.len() as u64, self.part.inodes.last().map_or(0, |seen| seen.ino.sequence()))
+            let numbers =
+                || self.part.inodes.iter().map(|seen| seen.ino).filter(|ino| split::index_of(*ino).is_none());
+            (numbers().count() as u64, numbers().next_back().map_or(0, InodeId::sequence))
         };
         let of = format!("of slot {} of filesystem {}", slot.0, fs.0);
         if closed && !self.going.contains(&fs) {
@@ -341,7 +345,7 @@ impl Walk<'_> {
     }
 
     pub(crate) fn kind_of(&mut self, ino: InodeId) -> Result<Option<Option<crate::part::Says>>, MapError> {
-        if ino.slot() == self.part.slot {
+        if ino.slot() == self.part.slot && split::index_of(ino).is_none() {
             return Ok(self.part.inode(ino).map(|seen| seen.says));
         }
         let value = self.view.get(&keys::inode(self.part.file(ino)))?;

@@ -228,14 +228,19 @@ impl<M: Member> ShardSet<M> {
     }
 
     /// Waits until all that transactions hold now has been let go, but not for ever: what was acknowledged before is
-    /// then in every view, whatever regard that has to locks.
-    pub async fn settled(&self) {
+    /// then in every view, whatever regard that has to locks. Says whether it has come to that.
+    pub async fn settled(&self) -> bool {
+        let mut is_settled = true;
         for (shard, member) in &self.inner.members {
-            let Ok(under_way) = member.under_way().await else { continue };
+            let Ok(under_way) = member.under_way().await else {
+                is_settled = false;
+                continue;
+            };
             for (tx, _) in under_way.prepared {
-                self.unlocked(Locked { shard: *shard, holder: tx.as_u128() }).await;
+                is_settled &= self.inner.unlocked(Locked { shard: *shard, holder: tx.as_u128() }).await;
             }
         }
+        is_settled
     }
 
     /// Ends its tasks where they are, as a crash would.
@@ -263,15 +268,17 @@ impl<M: Member> Inner<M> {
         Age { born: born.saturating_add(u64::from(now.nanoseconds / 1000)), executor, number }
     }
 
-    async fn unlocked(&self, locked: Locked) {
+    /// Whether it has let go.
+    async fn unlocked(&self, locked: Locked) -> bool {
         /// A lock that is older may be nobody's any more.
         const SILENCE: Duration = Duration::from_millis(500);
         let tx = crate::TxId::from_u128(locked.holder);
-        let Ok(member) = self.member(locked.shard) else { return };
+        let Ok(member) = self.member(locked.shard) else { return false };
         match timeout(SILENCE, member.ended(tx)).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => return true,
             Ok(Err(_)) => tokio::time::sleep(SILENCE / 10).await,
             Err(_) => self.recovery.notify_one(),
         }
+        false
     }
 }

@@ -5,6 +5,7 @@ mod content;
 pub use content::{Changed, Extent, Move, NewStripe, Seen};
 
 use crate::records::{Kept, Scrub};
+use crate::split::Place;
 use bytes::Bytes;
 use locking::Holds;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,17 @@ pub struct Command {
     /// Appends whose bytes it writes back, at most [`APPENDS_PER_COMMAND`]. Only with [`Action::Commit`].
     #[serde(skip)]
     pub appends: Vec<Append>,
+    /// Where the proposer has seen that the [names](Action::names) belong.
+    #[serde(skip)]
+    pub places: [Place; 2],
+}
+
+impl Command {
+    /// One that no client will ask for again.
+    #[must_use]
+    pub fn new(now: Time, cred: Cred, fs: FsId, action: Action) -> Command {
+        Command { now, cred, request: None, fs, action, appends: Vec::new(), places: Default::default() }
+    }
 }
 
 /// Most appends that one command can note.
@@ -331,6 +343,11 @@ pub enum Action {
         /// The change attribute is at least this afterwards.
         change_at_least: u64,
     },
+    /// From now on new names of a directory go to parts of it in other slots. Nobody sees a change.
+    SplitDirectory {
+        /// The directory.
+        dir: InodeId,
+    },
 }
 
 /// Channels of a client.
@@ -345,6 +362,23 @@ pub struct Channels {
 }
 
 impl Action {
+    /// The names that it changes, each with its directory; it is at home where the first one is.
+    #[must_use]
+    pub fn names(&self) -> [Option<(InodeId, &Name)>; 2] {
+        match self {
+            Action::Create(Create { dir, name, .. })
+            | Action::Link { dir, name, .. }
+            | Action::Remove { dir, name, .. } => [Some((*dir, name)), None],
+            Action::Rename { from_dir, from_name, to_dir, to_name, .. } => {
+                [Some((*from_dir, from_name)), Some((*to_dir, to_name))]
+            }
+            Action::Put(put) => {
+                [Some((put.dir, &put.name)), put.aside.as_ref().map(|(dir, name)| (*dir, name))]
+            }
+            _ => [None, None],
+        }
+    }
+
     /// What it asks of the space that is left for logs and maps.
     #[must_use]
     pub fn claim(&self) -> Claim {
@@ -354,6 +388,7 @@ impl Action {
             | Action::Link { .. }
             | Action::Stage { .. }
             | Action::MakeSystem
+            | Action::SplitDirectory { .. }
             | Action::CloneRange { .. } => Claim::New,
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,
@@ -476,7 +511,7 @@ pub enum PutSource {
         /// Permission bits, after the umask.
         mode: Mode,
     },
-    /// A new one, whose bytes are in this command or in stripes in the slot of the directory, durable before this is
+    /// A new one, whose bytes are in this command or in stripes in the slot of the directory or of a part of it, durable before this is
     /// proposed.
     Laid {
         /// Stripes that its extents refer to.

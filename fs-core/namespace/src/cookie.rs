@@ -3,9 +3,16 @@
 use crate::fold::fold;
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
+use std::ops::Range;
 use types::{Cookie, Name};
 
 const EXACT_BITS: u32 = 23;
+
+/// The cookies of all names that are equal but for case to the one at `cookie`.
+pub(crate) fn neighbours(cookie: Cookie) -> Range<Cookie> {
+    let first = cookie.0 >> EXACT_BITS << EXACT_BITS;
+    Cookie(first)..Cookie(first + (1 << EXACT_BITS))
+}
 
 /// The natural cookie of `name`: 40 bits of a keyed hash of the folded name, then 23 of the exact one.
 /// Names equal but for case are neighbours. A collision moves an entry to the next free cookie.

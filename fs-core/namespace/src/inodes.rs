@@ -2,10 +2,11 @@
 
 use crate::accounts::Accounts;
 use crate::commands::system;
-use crate::cookie::natural;
+use crate::cookie::{natural, neighbours};
 use crate::extents::less;
 use crate::outcome::{DirChange, Failure, Removed, Reply};
 use crate::records::{Body, Counters, Directory, Entry, EntryName, File, Inode, Intent, Orphan, Record};
+use crate::split::{OF_PARTS, whole_of};
 use crate::{commands, keys};
 use map::{MapError, OrderedMap, OrderedMapMut};
 use types::{
@@ -102,8 +103,9 @@ impl<'a> Reader<'a> {
         Ok(None)
     }
 
-    pub(crate) fn attr(&self, ino: InodeId, inode: &Inode) -> Attr {
-        attr(self.file(ino), inode)
+    /// What an inode says of itself, together with its parts.
+    pub(crate) fn attr(&self, ino: InodeId, inode: &Inode) -> Step<Attr> {
+        Ok(attr(self.file(ino), &self.with_parts(ino, inode.clone())?))
     }
 }
 
@@ -184,12 +186,24 @@ impl Inode {
         self.content = self.change;
     }
 
-    /// Content or entries changed.
-    pub(crate) fn modify(&mut self, now: Time) -> DirChange {
-        let before = self.change;
+    /// Content changed.
+    pub(crate) fn modify(&mut self, now: Time) {
         self.mtime = now;
         self.touch(now);
-        DirChange { before, after: self.change }
+    }
+
+    /// Entries of this directory, or part of one, changed.
+    fn modify_entries(&mut self, holder: InodeId, now: Time) -> DirChange {
+        let before = self.change;
+        self.modify(now);
+        if let Body::Directory(Directory { split: Some(split), .. }) = &mut self.body {
+            split.modified = Some(now);
+        }
+        // Those of parts are added up.
+        if whole_of(holder) != holder {
+            self.change = before.saturating_add(1);
+        }
+        DirChange::new(before, self.change)
     }
 }
 
@@ -264,9 +278,16 @@ impl Work<'_> {
     }
 
     /// Keeps an inode that was changed; what there is to say of it. `before`: its change attribute then.
-    pub(crate) fn keep_changed(&mut self, ino: InodeId, inode: &Inode, before: u64) -> Reply {
+    pub(crate) fn keep_changed(&mut self, ino: InodeId, inode: &Inode, before: u64) -> Step<Reply> {
         self.put_inode(ino, inode);
-        Reply::Attr { attr: self.read().attr(ino, inode), before, drain: false }
+        self.changed(ino, inode, before, false)
+    }
+
+    /// What there is to say of an inode whose change attribute was `before`.
+    pub(crate) fn changed(&self, ino: InodeId, inode: &Inode, before: u64, drain: bool) -> Step<Reply> {
+        let attr = self.read().attr(ino, inode)?;
+        let of_parts = attr.change.saturating_sub(inode.change);
+        Ok(Reply::Attr { attr, before: before.saturating_add(of_parts), drain })
     }
 
     /// A number that no inode of the filesystem ever had.
@@ -275,7 +296,7 @@ impl Work<'_> {
         if counters.closed {
             return Err(FsError::Stale.into());
         }
-        if counters.inode >= (1 << InodeId::SEQUENCE_BITS) - 1 {
+        if counters.inode >= OF_PARTS - 1 {
             return Err(FsError::NoSpace.into());
         }
         counters.inode += 1;
@@ -312,7 +333,9 @@ impl Work<'_> {
         let home = natural(&dir.as_directory()?.hash_key, &entry.name);
         let mut cookie = home;
         while self.map.get(&keys::entry(dir_file, cookie))?.is_some() {
-            if cookie.0 - home.0 == u64::from(u16::MAX) {
+            // Beyond its neighbours, the cookie could be one that the base or a part has given, too.
+            let is_last = dir.split().is_some() && cookie.0 + 1 == neighbours(home).end.0;
+            if is_last || cookie.0 - home.0 == u64::from(u16::MAX) {
                 return Err(FsError::NoSpace.into());
             }
             cookie.0 += 1;
@@ -325,7 +348,7 @@ impl Work<'_> {
         body.displaced = body.displaced.saturating_add(u32::from(cookie != home));
         dir.size = dir.size.saturating_add(1);
         dir.links = dir.links.checked_add(u32::from(is_directory)).ok_or(FsError::TooManyLinks)?;
-        Ok(dir.modify(self.now))
+        Ok(dir.modify_entries(dir_ino, self.now))
     }
 
     /// Removes both records of an entry and changes `dir`, which the caller writes.
@@ -345,7 +368,7 @@ impl Work<'_> {
         body.displaced = less(body.displaced, u32::from(cookie != home))?;
         dir.size = less(dir.size, 1)?;
         dir.links = less(dir.links, u32::from(is_directory))?;
-        Ok(dir.modify(self.now))
+        Ok(dir.modify_entries(dir_ino, self.now))
     }
 
     /// The caller may remove the entry of `inode` from `dir` (sticky directories).
@@ -368,6 +391,7 @@ impl Work<'_> {
     ) -> Step<Removed> {
         let file = self.file(ino);
         let kind = inode.kind;
+        self.drop_parts(ino, &mut inode);
         inode.links = if kind == FileKind::Directory { 0 } else { less(inode.links, 1)? };
         inode.touch(self.now);
         let links = inode.links;

@@ -23,6 +23,8 @@ pub mod kind {
     pub const REMOVAL: u8 = 0x0a;
     /// An inode.
     pub const INODE: u8 = 0x10;
+    /// A part of a split directory.
+    pub const PART: u8 = 0x11;
     /// A directory entry by cookie.
     pub const ENTRY: u8 = 0x20;
     /// A directory entry by name.
@@ -169,6 +171,17 @@ pub fn removal_of(key: &[u8]) -> Option<FsId> {
 #[must_use]
 pub fn inode(file: FileId) -> Vec<u8> {
     Key::of(file, kind::INODE).end()
+}
+
+/// A part of a split directory, by the number that [`crate::Place::of`] gives it.
+#[must_use]
+pub fn part(part: FileId) -> Vec<u8> {
+    Key::of(part, kind::PART).end()
+}
+
+/// The keys of all inodes and parts of directories in one slot of one filesystem.
+pub(crate) fn inodes_and_parts(fs: FsId, slot: Slot) -> (Vec<u8>, Vec<u8>) {
+    (all_of(fs, slot, kind::INODE).0, all_of(fs, slot, kind::PART).1)
 }
 
 /// A directory entry by cookie.

@@ -19,6 +19,7 @@ mod machine;
 mod outcome;
 pub mod queries;
 pub mod records;
+mod split;
 
 pub use command::{
     APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Channels, Claim, Command, Create, Exists, Extent,
@@ -28,3 +29,4 @@ pub use digest::digest;
 pub use extents::STRIPES_PER_COMMAND;
 pub use machine::{Applied, Namespace, appended, applied, first_answer, reply_of};
 pub use outcome::{DirChange, Failure, Outcome, Removed, Reply};
+pub use split::{Place, entries_of_split, whole_of};

@@ -1,7 +1,7 @@
 //! The state machine of a shard: decodes, recognises retries, dispatches, encodes.
 
 use crate::accounts::Accounts;
-use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command};
+use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command, Create, Put};
 use crate::commands::{
     client, clone_range, commit, create, drain, filesystem, link, put, relocate, removal, remove, rename,
     retention, setattr, space, stage, stripes, system, xattr,
@@ -11,6 +11,7 @@ use crate::keys;
 use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
 use crate::records::{Record, Replay};
+use crate::split::Place;
 use bytes::Bytes;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut, Overlay, WriteSet};
 use std::cmp::Ordering;
@@ -33,7 +34,9 @@ impl Command {
     /// [`FsError::Invalid`] when it is over 256 KiB.
     pub fn encode(&self) -> Result<Bytes, FsError> {
         let mut encoded = postcard::to_extend(self, vec![VERSION]);
-        if !self.appends.is_empty() {
+        if self.places != [Place::Whole; 2] {
+            encoded = encoded.and_then(|bytes| postcard::to_extend(&(&self.appends, self.places), bytes));
+        } else if !self.appends.is_empty() {
             encoded = encoded.and_then(|bytes| postcard::to_extend(&self.appends, bytes));
         }
         match encoded {
@@ -46,9 +49,12 @@ impl Command {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Command> {
         let Some((&VERSION, rest)) = bytes.split_first() else { return None };
-        let (mut command, rest): (Command, _) = postcard::take_from_bytes(rest).ok()?;
+        let (mut command, mut rest): (Command, _) = postcard::take_from_bytes(rest).ok()?;
         if !rest.is_empty() {
-            command.appends = postcard::from_bytes(rest).ok()?;
+            (command.appends, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        if !rest.is_empty() {
+            command.places = postcard::from_bytes(rest).ok()?;
         }
         Some(command)
     }
@@ -57,10 +63,12 @@ impl Command {
     #[must_use]
     pub fn home(&self) -> Slot {
         match &self.action {
-            Action::Create(create) => create.dir.slot(),
-            Action::Link { dir, .. } | Action::Remove { dir, .. } => dir.slot(),
-            Action::Rename { from_dir, .. } => from_dir.slot(),
-            Action::Put(put) => put.dir.slot(),
+            Action::Create(Create { dir, .. })
+            | Action::Link { dir, .. }
+            | Action::Remove { dir, .. }
+            | Action::Rename { from_dir: dir, .. }
+            | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
+            Action::SplitDirectory { dir } => dir.slot(),
             Action::CloneRange { to, .. } => to.slot(),
             Action::SetAttr { ino, .. }
             | Action::SetXattr { ino, .. }
@@ -95,24 +103,23 @@ impl Command {
     /// Whether the command is likely to change slots of several shards, where every slot is a shard's own.
     #[must_use]
     pub fn crosses(&self) -> bool {
+        let away = |ino: InodeId| ino.slot() != self.home();
         match &self.action {
             // A directory near the root gets a slot of its own.
             Action::Create(create) => {
                 matches!(create.node, crate::NodeSpec::Directory | crate::NodeSpec::DirectoryAmong(_))
             }
-            Action::Link { ino, dir, .. } => ino.slot() != dir.slot(),
-            Action::Remove { dir, seen, .. } => seen.0 != 0 && seen.slot() != dir.slot(),
-            Action::Rename { from_dir, to_dir, seen, .. } => {
-                let seen = seen.map_or(to_dir.slot(), InodeId::slot);
-                from_dir.slot() != to_dir.slot() || seen != to_dir.slot()
-            }
+            Action::Link { ino, .. } => away(*ino),
+            Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
+            Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
+            Action::SplitDirectory { .. } => true,
             Action::Put(put) => {
                 let source = match put.source {
                     crate::PutSource::Staged(ino) => Some(ino),
                     crate::PutSource::Content { .. } | crate::PutSource::Laid { .. } => None,
                 };
-                let aside = put.aside.as_ref().map(|(dir, _)| *dir);
-                [source, put.seen, aside].into_iter().flatten().any(|ino| ino.slot() != put.dir.slot())
+                let aside = put.aside.as_ref().map(|(dir, _)| self.places[1].of(*dir));
+                [source, put.seen, aside].into_iter().flatten().any(away)
             }
             Action::CloneRange { from, to, .. } => from.slot() != to.slot(),
             _ => false,
@@ -184,14 +191,14 @@ impl Machine for Namespace {
         let below: &dyn OrderedMap = map;
         let mut overlay = Overlay::new(below, &mut changes);
         let home = command.home();
-        let Command { now, cred, fs, action, appends, .. } = command;
+        let Command { now, cred, fs, action, appends, places, .. } = command;
         if appends.len() > APPENDS_PER_COMMAND
             || !(appends.is_empty() || matches!(action, Action::Commit { .. }))
         {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
         let mut work = Work { map: &mut overlay, fs, now, cred, accounts: Accounts::default() };
-        let outcome = match run(&mut work, action) {
+        let outcome = match run(&mut work, action, places) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),
             Err(Stop::Map(error)) => return Err(error),
@@ -244,8 +251,23 @@ fn remembered(map: &dyn OrderedMap, key: &[u8], request: &RequestId) -> Result<O
 /// # Errors
 /// Those of the map.
 pub fn first_answer(map: &dyn OrderedMap, command: &Command) -> Result<Option<Outcome>, MapError> {
+    first_answer_in(map, command, command.home())
+}
+
+/// Whether `slot` has an answer to the command's request, if only that its channel has gone on.
+pub(crate) fn is_answered(map: &dyn OrderedMap, command: &Command, slot: Slot) -> Result<bool, MapError> {
+    let Some(request) = &command.request else { return Ok(false) };
+    Ok(remembered(map, &keys::replay(command.fs, slot, request), request)?.is_some())
+}
+
+/// As [`first_answer`], if the command was at home in `slot`.
+pub(crate) fn first_answer_in(
+    map: &dyn OrderedMap,
+    command: &Command,
+    slot: Slot,
+) -> Result<Option<Outcome>, MapError> {
     let Some(request) = &command.request else { return Ok(None) };
-    let Some(last) = last(map, &keys::replay(command.fs, command.home(), request))? else { return Ok(None) };
+    let Some(last) = last(map, &keys::replay(command.fs, slot, request))? else { return Ok(None) };
     if last.sequence as u32 != request.sequence as u32 {
         return Ok(None);
     }
@@ -295,26 +317,29 @@ fn remembering(last: Option<Replay>, request: RequestId, reply: Bytes) -> Replay
     record
 }
 
-fn run(work: &mut Work<'_>, action: Action) -> Step<Reply> {
+fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
     match action {
         Action::MakeFilesystem { name, hash_key } => filesystem::make(work, &name, hash_key),
         Action::RemoveFilesystem { id, retained } => removal::remove(work, id, retained),
         Action::EmptySlot { slot, from, inodes } => removal::empty(work, slot, &from, inodes),
         Action::ForgetFilesystem { id } => removal::forget(work, id),
-        Action::Create(args) => create::create(work, args),
-        Action::Link { ino, dir, name } => link::link(work, ino, dir, name),
+        Action::Create(args) => create::create(work, places[0], args),
+        Action::Link { ino, dir, name } => link::link(work, places[0], ino, dir, name),
         Action::Remove { dir, name, directory, seen, keep } => {
-            remove::remove(work, dir, &name, directory, seen, keep)
+            remove::remove(work, places[0], dir, &name, directory, seen, keep)
         }
-        Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => {
-            rename::rename(work, rename::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep })
-        }
+        Action::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep } => rename::rename(
+            work,
+            places,
+            rename::Rename { from_dir, from_name, to_dir, to_name, exists, seen, keep },
+        ),
         Action::SetAttr { ino, set, may_write, if_ctime } => {
             setattr::setattr(work, ino, &set, may_write, if_ctime)
         }
         Action::SetXattr { ino, name, value, must_exist } => xattr::set(work, ino, &name, value, must_exist),
         Action::Stage { near, mode } => stage::stage(work, near, mode),
-        Action::Put(args) => put::put(work, args),
+        Action::Put(args) => put::put(work, places, args),
+        Action::SplitDirectory { dir } => work.split(dir),
         Action::MakeSystem => system::make(work),
         Action::SetSystem { ino, name, value, if_content, if_value } => {
             system::set(work, ino, &name, value, if_content, if_value)

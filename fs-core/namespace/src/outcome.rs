@@ -12,7 +12,7 @@ pub type Outcome = Result<Reply, Failure>;
 pub enum Failure {
     /// For the caller.
     Fs(FsError),
-    /// Another inode stands at the name than the proposer saw: look again.
+    /// Another inode stands at the name than the proposer saw, or the name has another place: look again.
     Moved,
     /// The inode has work to be drained first.
     DrainFirst,
@@ -36,6 +36,15 @@ pub struct DirChange {
     pub before: u64,
     /// After.
     pub after: u64,
+    /// Other changes may lie between the two. Never so of what a command says, which is of one part where a directory is split.
+    #[serde(skip)]
+    pub with_others: bool,
+}
+
+impl DirChange {
+    pub(crate) fn new(before: u64, after: u64) -> DirChange {
+        DirChange { before, after, with_others: false }
+    }
 }
 
 /// An inode that lost a name.

@@ -8,6 +8,7 @@ pub mod inode;
 pub mod pending;
 pub mod removal;
 pub mod reserved;
+pub mod route;
 pub mod sparse;
 pub mod system;
 pub mod unfolded;

@@ -16,11 +16,7 @@ pub trait Record: Serialize + DeserializeOwned {
     /// The value to store.
     #[must_use]
     fn encode(&self) -> Bytes {
-        #[expect(
-            clippy::expect_used,
-            reason = "postcard fails only on types without a length; records have none"
-        )]
-        postcard::to_extend(self, vec![Self::VERSION]).map(Bytes::from).expect("a record encodes")
+        encode_as(Self::VERSION, self)
     }
 
     /// Reads a stored value.
@@ -28,15 +24,26 @@ pub trait Record: Serialize + DeserializeOwned {
     /// # Errors
     /// A value that is no such record, or of an unknown version: the map is damaged or from the future.
     fn decode(value: &[u8]) -> Result<Self, MapError> {
-        let fail =
-            |what: String| MapError::Broken(format!("{} record: {what}", std::any::type_name::<Self>()));
-        match value.split_first() {
-            Some((&version, rest)) if version == Self::VERSION => {
-                postcard::from_bytes(rest).map_err(|e| fail(e.to_string()))
-            }
-            Some((version, _)) => Err(fail(format!("unknown version {version}"))),
-            None => Err(fail("empty".into())),
+        decode_as(Self::VERSION, value)
+    }
+}
+
+fn encode_as(version: u8, fields: &impl Serialize) -> Bytes {
+    #[expect(
+        clippy::expect_used,
+        reason = "postcard fails only on types without a length; records have none"
+    )]
+    postcard::to_extend(fields, vec![version]).map(Bytes::from).expect("a record encodes")
+}
+
+fn decode_as<T: DeserializeOwned>(known: u8, value: &[u8]) -> Result<T, MapError> {
+    let fail = |what: String| MapError::Broken(format!("{} record: {what}", std::any::type_name::<T>()));
+    match value.split_first() {
+        Some((&version, rest)) if version == known => {
+            postcard::from_bytes(rest).map_err(|e| fail(e.to_string()))
         }
+        Some((version, _)) => Err(fail(format!("unknown version {version}"))),
+        None => Err(fail("empty".into())),
     }
 }
 
@@ -238,6 +245,21 @@ pub struct Directory {
     pub hash_key: [u8; 16],
     /// What is retained may be below it.
     pub guard: Guard,
+    /// Of a split directory and of each of its parts, which count their own entries only.
+    #[serde(skip)]
+    pub split: Option<Split>,
+}
+
+/// What follows the inode of a split directory, and that of a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Split {
+    /// When its entries changed last, if they have since the directory was split or given a time of modification.
+    pub modified: Option<Time>,
+}
+
+impl Split {
+    /// The version of inodes that it follows.
+    pub(crate) const INODE_VERSION: u8 = 5;
 }
 
 /// What a regular file knows beside its attributes.
@@ -469,6 +491,25 @@ impl Record for Scrub {}
 impl Record for Filesystem {}
 impl Record for Inode {
     const VERSION: u8 = 4;
+
+    fn encode(&self) -> Bytes {
+        match self.split() {
+            Some(split) => encode_as(Split::INODE_VERSION, &(self, split)),
+            None => encode_as(Self::VERSION, self),
+        }
+    }
+
+    fn decode(value: &[u8]) -> Result<Inode, MapError> {
+        if value.first() != Some(&Split::INODE_VERSION) {
+            return decode_as(Self::VERSION, value);
+        }
+        let (mut inode, split): (Inode, Split) = decode_as(Split::INODE_VERSION, value)?;
+        let Body::Directory(directory) = &mut inode.body else {
+            return Err(MapError::Broken("an inode is split, and no directory".into()));
+        };
+        directory.split = Some(split);
+        Ok(inode)
+    }
 }
 impl Record for Entry {}
 impl Record for EntryName {}

@@ -12,7 +12,7 @@ use types::{DelegationId, FileId, FsError, FsId};
 use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Reply, Request};
 
 /// Name and version of what is spoken; a daemon of another version refuses.
-pub(crate) const SERVICE: &str = "vfs/12";
+pub(crate) const SERVICE: &str = "vfs/13";
 
 /// What is said beside a request.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -124,7 +124,7 @@ impl State {
                                 && access::owns(&ctx.cred, self.inode(file)?.uid) =>
                         {
                             let change = self.inode(*dir)?.change;
-                            (file, Some(DirChange { before: change, after: change }))
+                            (file, Some(DirChange { before: change, after: change, atomic: true }))
                         }
                         CreateHow::Guarded | CreateHow::Exclusive(_) => return Err(FsError::Exists),
                     },
@@ -150,7 +150,7 @@ impl State {
             (_, Some(change)) => Some(change),
             (OpenTarget::Entry { dir, .. }, None) => {
                 let change = self.inode(*dir)?.change;
-                Some(DirChange { before: change, after: change })
+                Some(DirChange { before: change, after: change, atomic: true })
             }
             (OpenTarget::File(_), None) => None,
         };

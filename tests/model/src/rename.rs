@@ -32,7 +32,7 @@ impl State {
             return Err(if exchange { FsError::Invalid } else { FsError::NotEmpty });
         }
         if target == Some(source) {
-            let still = |change| DirChange { before: change, after: change };
+            let still = |change| DirChange { before: change, after: change, atomic: true };
             return Ok(RenameReply {
                 from_dir: still(self.inode(from_dir)?.change),
                 to_dir: still(self.inode(to_dir)?.change),

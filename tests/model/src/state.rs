@@ -138,7 +138,7 @@ impl State {
         let inode = self.inode_mut(dir)?;
         let before = inode.change;
         inode.touch_content(now);
-        Ok(DirChange { before, after: inode.change })
+        Ok(DirChange { before, after: inode.change, atomic: true })
     }
 
     /// Takes a name off an inode; the last one frees it unless it is open.

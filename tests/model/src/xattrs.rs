@@ -83,7 +83,7 @@ impl State {
         let before = inode.change;
         inode.xattrs.insert(request.name.clone(), request.value.clone());
         inode.touch(now);
-        Ok(SetXattrReply { change: DirChange { before, after: inode.change } })
+        Ok(SetXattrReply { change: DirChange { before, after: inode.change, atomic: true } })
     }
 
     pub(crate) fn listxattr(&self, ctx: &Ctx, request: &ListXattr) -> FsResult<ListXattrReply> {
@@ -99,6 +99,6 @@ impl State {
         inode.xattrs.remove(&request.name).ok_or(FsError::NoAttribute)?;
         let before = inode.change;
         inode.touch(now);
-        Ok(SetXattrReply { change: DirChange { before, after: inode.change } })
+        Ok(SetXattrReply { change: DirChange { before, after: inode.change, atomic: true } })
     }
 }

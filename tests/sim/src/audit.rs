@@ -6,6 +6,7 @@ use namespace::records::{
     Account, Body, Client, Counters, Ended, Entry, EntryName, Extent, Filesystem, Inode, Intent, Piece,
     Record, Reserved, Scrub, Source, Stripe, SystemValue, Unfolded, Xattr,
 };
+use namespace::whole_of;
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::INLINE_FILE_BYTES_MAX;
 use types::{Cookie, FileId, FileKind, FsId, InodeId, Name, Slot, StripeId};
@@ -64,6 +65,11 @@ fn number<const N: usize>(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(wide))
 }
 
+/// Parts of split directories are kept among the inodes here.
+fn is_part(file: &FileId) -> bool {
+    whole_of(file.ino) != file.ino
+}
+
 fn in_fs(file: FileId, ino: InodeId) -> FileId {
     FileId { ino, ..file }
 }
@@ -97,7 +103,7 @@ impl Audit {
     /// Kinds of records that remain, with their numbers, beside the roots of filesystems.
     #[must_use]
     pub fn remains(&self) -> Vec<(&'static str, usize)> {
-        let beside = |file: &&FileId| file.ino != InodeId::ROOT;
+        let beside = |file: &&FileId| whole_of(file.ino) != InodeId::ROOT;
         let inodes = self.inodes.keys().filter(beside).count();
         let xattrs = self.xattrs.keys().filter(beside).count();
         let of_none = |(fs, _): &&(FsId, Slot)| *fs != FsId(0) && !self.filesystems.contains(fs);
@@ -151,7 +157,7 @@ impl Audit {
                 let at = (file()?, number::<8>(rest()?)?);
                 self.reserved.insert(at, Reserved::decode(value).ok()?);
             }
-            kind::INODE => drop(self.inodes.insert(file()?, Inode::decode(value).ok()?)),
+            kind::INODE | kind::PART => drop(self.inodes.insert(file()?, Inode::decode(value).ok()?)),
             kind::ENTRY => {
                 let cookie = Cookie(number::<8>(rest()?)?);
                 self.entries.insert((file()?, cookie), Entry::decode(value).ok()?);
@@ -238,7 +244,7 @@ impl Audit {
             let inode = self.inodes.get(&file);
             let same = inode.is_some_and(|inode| inode.kind == entry.kind);
             let below = match inode.map(|inode| &inode.body) {
-                Some(Body::Directory(body)) => body.parent == dir.ino,
+                Some(Body::Directory(body)) => body.parent == whole_of(dir.ino),
                 _ => true,
             };
             self.check(same, || {
@@ -282,7 +288,7 @@ impl Audit {
             };
             let links = inode.links;
             self.check(links == expected, || format!("{file} has {expected} links, and says {links}"));
-            let named_once = u32::from(file.ino != InodeId::ROOT && !leaves);
+            let named_once = u32::from(file.ino != InodeId::ROOT && !leaves && !is_part(file));
             let right = inode.kind != FileKind::Directory || named == named_once;
             self.check(right, || format!("the directory {file} has {named} names"));
             self.check((links == 0) == leaves, || {
@@ -395,7 +401,7 @@ impl Audit {
     /// Counters are right, and ahead of every number that was given out.
     fn counts(&mut self) {
         let mut inodes: BTreeMap<(FsId, Slot), (u64, u64)> = BTreeMap::new();
-        for file in self.inodes.keys() {
+        for file in self.inodes.keys().filter(|file| !is_part(file)) {
             let (number, last) = inodes.entry((file.fs, file.ino.slot())).or_default();
             *number += 1;
             *last = file.ino.sequence().max(*last);

@@ -70,5 +70,5 @@ async fn make<S: Shards, D: Stripes>(
 
 /// The contract's form of a directory's change.
 pub(crate) fn change(change: namespace::DirChange) -> DirChange {
-    DirChange { before: change.before, after: change.after }
+    DirChange { before: change.before, after: change.after, atomic: !change.with_others }
 }

@@ -19,19 +19,18 @@ pub(crate) async fn list<S: Shards, D: Stripes>(
     request: List,
 ) -> Result<ListReply, FsError> {
     let limit = (request.limit as usize).clamp(1, READDIR_ENTRIES_MAX);
-    let home = fe.0.shards.shard_of(request.dir.ino.slot());
-    let near = |ino: InodeId| fe.0.shards.shard_of(ino.slot()) == home;
+    let near = |holder, ino| fe.share_shard(holder, ino);
     let (mut from, mut past) = (request.from.to_vec(), request.past);
     loop {
         let look = || async {
             let at = From { from: &from, past, limit };
             let value = request.value.as_ref();
             let look = |map: &dyn OrderedMap| system::list(map, &ctx.cred, request.dir, at, value, near);
-            let (named, end) = fe.look(look).await?;
-            let next = named.last().map(|last| last.name.clone());
+            let (named, end) = fe.look_at_page(look).await?;
+            let next = named.last().map(|last| last.listed().collect());
             let entries: Vec<Result<ListEntry, (Name, FileId)>> = named
                 .into_iter()
-                .map(|Named { name, file, found }| match found {
+                .map(|Named { name, file, found, .. }| match found {
                     Some(found) => Ok(fe.listed(name, file, found)),
                     None => Err((name, file)),
                 })
@@ -40,31 +39,26 @@ pub(crate) async fn list<S: Shards, D: Stripes>(
         };
         let (listed, next, end) = fe.steady(look).await?;
         let mut entries = Vec::with_capacity(listed.len());
-        let mut last_is_directory = false;
         for entry in listed {
             let entry = match entry {
                 Ok(entry) => Some(entry),
                 Err(named) => fe.far(request.dir, named, request.value.as_ref()).await?,
             };
-            last_is_directory =
-                entry.as_ref().is_some_and(|entry| entry.attr.kind == types::FileKind::Directory);
             entries.extend(entry);
         }
         // A page whose entries have all gone meanwhile must not look like the end.
         match next {
-            Some(next) if !end && entries.is_empty() => {
-                from = next.as_bytes().to_vec();
-                if last_is_directory {
-                    from.push(b'/');
-                }
-                past = true;
-            }
+            Some(next) if !end && entries.is_empty() => (from, past) = (next, true),
             _ => return Ok(ListReply { entries, end }),
         }
     }
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
+    pub(super) fn share_shard(&self, one: InodeId, other: InodeId) -> bool {
+        self.0.shards.shard_of(one.slot()) == self.0.shards.shard_of(other.slot())
+    }
+
     fn listed(&self, name: Name, file: FileId, (inode, value): (Inode, Option<SystemValue>)) -> ListEntry {
         let attr = self.laid_over(attr_of(file, &inode));
         let value = value.map(|value| seen_value(value, attr.content));

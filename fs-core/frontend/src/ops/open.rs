@@ -127,7 +127,7 @@ async fn find<S: Shards, D: Stripes>(
             Ok((found, inode::inode(map, dir)?.change))
         };
         let ((ino, found), now) = fe.unlocked(|| fe.look_far(look)).await?;
-        let dir_change = Some(DirChange { before: now, after: now });
+        let dir_change = Some(DirChange { before: now, after: now, atomic: true });
         Ok(Found { file: FileId { ino, ..dir }, kind: found.kind, dir: dir_change, created: false })
     };
     let Some(create) = &request.create else {

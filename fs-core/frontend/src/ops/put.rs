@@ -7,8 +7,8 @@ use crate::nodes::Held;
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
-use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
+use namespace::queries::{directory, route};
 use namespace::{Action, Failure, Reply};
 use types::limits::{INLINE_FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{FileId, FsError, Mode};
@@ -60,7 +60,9 @@ async fn put_content<S: Shards, D: Stripes>(
     if data.len() > IO_BYTES_MAX {
         return Err(FsError::Invalid);
     }
-    let Some(whole) = fe.lay_out(request.dir, data.clone()).await? else {
+    // Errors of the look are those of the command too.
+    let near = fe.past(|map| route::near(map, request.dir, &request.name)).await.unwrap_or(request.dir);
+    let Some(whole) = fe.lay_out(near, data.clone()).await? else {
         return put_in_steps(fe, ctx, request, data, mode).await;
     };
     let put = put_source(fe, ctx, request, whole.source(mode), None).await;

@@ -17,12 +17,11 @@ pub(crate) async fn readdir<S: Shards, D: Stripes>(
     let limit = (request.limit as usize).clamp(1, READDIR_ENTRIES_MAX);
     let mut after = request.after;
     loop {
-        let home = fe.0.shards.shard_of(request.dir.ino.slot());
-        let near = |ino: types::InodeId| request.attrs && fe.0.shards.shard_of(ino.slot()) == home;
+        let near = |holder, ino| request.attrs && fe.share_shard(holder, ino);
         let list = || async {
             let look =
                 |map: &dyn OrderedMap| directory::list(map, &ctx.cred, request.dir, after, limit, near);
-            let (mut listed, end) = fe.look(look).await?;
+            let (mut listed, end) = fe.look_at_page(look).await?;
             for entry in &mut listed {
                 entry.attr = entry.attr.take().map(|attr| fe.laid_over(attr));
             }
@@ -47,7 +46,7 @@ async fn with_attributes<S: Shards, D: Stripes>(
     attrs: bool,
 ) -> Result<Vec<DirEntry>, FsError> {
     let mut entries = Vec::with_capacity(listed.len());
-    for Listed { cookie, name, file, kind, attr } in listed {
+    for Listed { cookie, name, file, kind, attr, .. } in listed {
         let attr = match attr {
             None if attrs => match far_attributes(fe, file).await {
                 Err(FsError::Stale) => match named_now(fe, dir, &name).await? {

@@ -64,7 +64,11 @@ async fn change<S: Shards, D: Stripes>(
     match fe.propose(ctx, file.fs, || Ok(action.clone())).await? {
         Reply::Attr { attr, before, .. } => {
             let (seen_before, seen_after) = node.state.lock().note_change(attr.change);
-            let change = DirChange { before: before.max(seen_before), after: attr.change.max(seen_after) };
+            let change = DirChange {
+                before: before.max(seen_before),
+                after: attr.change.max(seen_after),
+                atomic: true,
+            };
             Ok(SetXattrReply { change })
         }
         reply => Err(unexpected(&reply)),

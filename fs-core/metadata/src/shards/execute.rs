@@ -97,7 +97,7 @@ impl<M: Member> Inner<M> {
             }
             match wait {
                 None => return,
-                Some(Some(locked)) => self.unlocked(locked).await,
+                Some(Some(locked)) => _ = self.unlocked(locked).await,
                 Some(None) => tokio::time::sleep(PAUSE).await,
             }
         }

@@ -70,5 +70,5 @@ pub(crate) fn clone_range(work: &mut Work<'_>, args: &CloneRange) -> Step<Reply>
     work.drop_privileges(to, &mut target)?;
     target.modify(work.now);
     target.mark_content();
-    Ok(work.keep_changed(to, &target, before))
+    work.keep_changed(to, &target, before)
 }

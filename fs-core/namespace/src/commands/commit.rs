@@ -55,7 +55,7 @@ pub(crate) fn commit(work: &mut Work<'_>, action: Action) -> Step<Reply> {
     if written.is_some() {
         inode.mark_content();
     }
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }
 
 /// The whole content of a small file, in its inode.

@@ -5,6 +5,7 @@ use crate::commands::setattr;
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::{DirChange, Reply};
 use crate::records::{Body, Directory, Entry, File, Inode};
+use crate::split::Place;
 use types::limits::SYMLINK_BYTES_MAX;
 use types::{AccessMask, Device, FileKind, FsError, Guard, InodeId, Mode, SetAttr, Slot};
 
@@ -14,18 +15,18 @@ const SPREAD_DEPTH: u16 = 2;
 const SLOTS: u32 = 1 << 16;
 
 /// Makes the inode, or takes the one that stands there when `exists` and the verifier allow it.
-pub(crate) fn create(work: &mut Work<'_>, create: Create) -> Step<Reply> {
+pub(crate) fn create(work: &mut Work<'_>, place: Place, create: Create) -> Step<Reply> {
     if let NodeSpec::Symlink(target) = &create.node {
         check_target(target)?;
     }
-    let mut dir = work.read().directory(create.dir)?;
+    let (holder, mut dir) = work.read().holder_at(place, create.dir, &create.name)?;
     allow(&work.cred, &dir, AccessMask::EXECUTE)?;
-    if let Some((_, entry)) = work.find(create.dir, &dir, &create.name)? {
+    if let Some((_, entry)) = work.find(holder, &dir, &create.name)? {
         return found(work, &create, &dir, &entry);
     }
     work.allow_entries(&dir)?;
     let (kind, device, body) = node(work, &create.node, &dir, create.dir)?;
-    let slot = slot_of(&create, dir.as_directory()?);
+    let slot = slot_of(&create, holder, dir.as_directory()?);
     let (gid, mode) = access::inherit(&work.cred, dir.gid, dir.mode, kind, Mode(create.mode.0 & 0o7777));
     let ino = work.new_inode_id(slot)?;
     let mode = if kind == FileKind::Symlink { Mode(0o777) } else { mode };
@@ -34,10 +35,10 @@ pub(crate) fn create(work: &mut Work<'_>, create: Create) -> Step<Reply> {
         file.verifier = create.verifier;
     }
     first_attributes(work, &mut inode, &create.set)?;
-    let change = work.add_entry(create.dir, &mut dir, Entry { name: create.name, ino, kind })?;
-    work.put_inode(create.dir, &dir);
+    let change = work.add_entry(holder, &mut dir, Entry { name: create.name, ino, kind })?;
+    work.put_holder(holder, &dir);
     work.put_inode(ino, &inode);
-    let attr = work.read().attr(ino, &inode);
+    let attr = work.read().attr(ino, &inode)?;
     Ok(Reply::Created { attr, dir: change, created: true })
 }
 
@@ -57,12 +58,8 @@ fn found(work: &Work<'_>, create: &Create, dir: &Inode, entry: &Entry) -> Step<R
     if !accept {
         return Err(FsError::Exists.into());
     }
-    let attr = work.read().attr(entry.ino, &inode);
-    Ok(Reply::Created {
-        attr,
-        dir: DirChange { before: dir.change, after: dir.change },
-        created: same_verifier,
-    })
+    let attr = work.read().attr(entry.ino, &inode)?;
+    Ok(Reply::Created { attr, dir: DirChange::new(dir.change, dir.change), created: same_verifier })
 }
 
 /// A target that can be stored (symlink(2)).
@@ -87,7 +84,14 @@ fn node(work: &Work<'_>, node: &NodeSpec, dir: &Inode, dir_ino: InodeId) -> Step
             }
             let &Directory { depth, hash_key, .. } = dir.as_directory()?;
             let depth = depth.saturating_add(1);
-            let body = Directory { parent: dir_ino, depth, displaced: 0, hash_key, guard: Guard::default() };
+            let body = Directory {
+                parent: dir_ino,
+                depth,
+                displaced: 0,
+                hash_key,
+                guard: Guard::default(),
+                split: None,
+            };
             (FileKind::Directory, none, Body::Directory(body))
         }
         NodeSpec::Symlink(target) => (FileKind::Symlink, none, Body::Symlink(target.clone())),
@@ -102,14 +106,14 @@ fn node(work: &Work<'_>, node: &NodeSpec, dir: &Inode, dir_ino: InodeId) -> Step
 }
 
 /// A file lives in the slot of its entry; a directory near the root in one of its own, or in one of a few.
-fn slot_of(create: &Create, parent: &Directory) -> Slot {
+fn slot_of(create: &Create, holder: InodeId, parent: &Directory) -> Slot {
     let among = match create.node {
         NodeSpec::Directory => SLOTS,
         NodeSpec::DirectoryAmong(slots) => slots.clamp(1, SLOTS),
-        _ => return create.dir.slot(),
+        _ => return holder.slot(),
     };
     if parent.depth >= SPREAD_DEPTH {
-        return create.dir.slot();
+        return holder.slot();
     }
     let cookie = crate::cookie::natural(&parent.hash_key, &create.name).0;
     let spread = (cookie ^ create.dir.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;

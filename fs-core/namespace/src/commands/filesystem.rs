@@ -37,6 +37,7 @@ pub(crate) fn make(work: &mut Work<'_>, name: &str, hash_key: [u8; 16]) -> Step<
         displaced: 0,
         hash_key,
         guard: Guard::default(),
+        split: None,
     });
     let root = work.new_inode(FileKind::Directory, Mode(0o755), (work.cred.uid, work.cred.gid), body);
     work.put_inode(InodeId::ROOT, &root);

@@ -3,14 +3,21 @@
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::Reply;
 use crate::records::Entry;
+use crate::split::Place;
 use types::limits::LINKS_MAX;
 use types::{AccessMask, FileKind, FsError, InodeId, Name};
 
 /// Gives `ino` the name `name` in `dir`.
-pub(crate) fn link(work: &mut Work<'_>, ino: InodeId, dir_ino: InodeId, name: Name) -> Step<Reply> {
-    let mut dir = work.read().directory(dir_ino)?;
+pub(crate) fn link(
+    work: &mut Work<'_>,
+    place: Place,
+    ino: InodeId,
+    dir_ino: InodeId,
+    name: Name,
+) -> Step<Reply> {
+    let (holder, mut dir) = work.read().holder_at(place, dir_ino, &name)?;
     allow(&work.cred, &dir, AccessMask::EXECUTE)?;
-    if work.find(dir_ino, &dir, &name)?.is_some() {
+    if work.find(holder, &dir, &name)?.is_some() {
         return Err(FsError::Exists.into());
     }
     work.allow_entries(&dir)?;
@@ -26,9 +33,9 @@ pub(crate) fn link(work: &mut Work<'_>, ino: InodeId, dir_ino: InodeId, name: Na
     }
     inode.links += 1;
     inode.touch(work.now);
-    let change = work.add_entry(dir_ino, &mut dir, Entry { name, ino, kind: inode.kind })?;
-    work.put_inode(dir_ino, &dir);
+    let change = work.add_entry(holder, &mut dir, Entry { name, ino, kind: inode.kind })?;
+    work.put_holder(holder, &dir);
     work.put_inode(ino, &inode);
-    let attr = work.read().attr(ino, &inode);
+    let attr = work.read().attr(ino, &inode)?;
     Ok(Reply::Created { attr, dir: change, created: true })
 }

@@ -53,7 +53,7 @@ pub(crate) fn empty(work: &mut Work<'_>, slot: Slot, from: &Bytes, inodes: bool)
     }
     close(work, slot)?;
     let (first, end) = match inodes {
-        true => keys::all_of(work.fs, slot, kind::INODE),
+        true => keys::inodes_and_parts(work.fs, slot),
         false => (keys::all_of(work.fs, slot, kind::INODE).0, keys::all_in(work.fs, slot).1),
     };
     let from = if from[..] > first[..] { &from[..] } else { &first[..] };

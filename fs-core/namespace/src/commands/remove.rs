@@ -3,20 +3,22 @@
 use crate::commands::retention;
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::{Failure, Reply};
+use crate::split::Place;
 use types::{AccessMask, FileKind, FsError, InodeId, Name};
 
 /// Removes `name` from `dir` while it still names `seen`.
 pub(crate) fn remove(
     work: &mut Work<'_>,
+    place: Place,
     dir_ino: InodeId,
     name: &Name,
     directory: bool,
     seen: InodeId,
     keep: bool,
 ) -> Step<Reply> {
-    let mut dir = work.read().directory(dir_ino)?;
+    let (holder, mut dir) = work.read().holder_at(place, dir_ino, name)?;
     allow(&work.cred, &dir, AccessMask::EXECUTE)?;
-    let Some((cookie, entry)) = work.find(dir_ino, &dir, name)? else { return Err(FsError::NotFound.into()) };
+    let Some((cookie, entry)) = work.find(holder, &dir, name)? else { return Err(FsError::NotFound.into()) };
     if entry.ino != seen {
         return Err(Failure::Moved.into());
     }
@@ -27,12 +29,12 @@ pub(crate) fn remove(
     match (directory, inode.kind == FileKind::Directory) {
         (true, false) => return Err(FsError::NotDirectory.into()),
         (false, true) => return Err(FsError::IsDirectory.into()),
-        (true, true) if inode.size > 0 => return Err(FsError::NotEmpty.into()),
-        (true, true) => retention::refuse_move(&inode, work.now)?,
+        (true, true) if work.read().has_entries(entry.ino, &inode)? => return Err(FsError::NotEmpty.into()),
+        (true, true) => retention::refuse_move(work, entry.ino, &inode)?,
         (false, false) => {}
     }
-    let change = work.remove_entry(dir_ino, &mut dir, cookie, &entry)?;
-    work.put_inode(dir_ino, &dir);
-    let removed = work.drop_link(dir_ino.slot(), entry.ino, inode, keep)?;
+    let change = work.remove_entry(holder, &mut dir, cookie, &entry)?;
+    work.put_holder(holder, &dir);
+    let removed = work.drop_link(holder.slot(), entry.ino, inode, keep)?;
     Ok(Reply::Removed { dir: change, removed })
 }

@@ -4,8 +4,9 @@ use crate::command::Exists;
 use crate::commands::retention;
 use crate::inodes::{Step, Work, allow};
 use crate::keys;
-use crate::outcome::{Failure, Removed, Reply};
+use crate::outcome::{DirChange, Failure, Removed, Reply};
 use crate::records::{Entry, Inode, Record, Renames};
+use crate::split::{Place, whole_of};
 use types::{AccessMask, Cookie, FileKind, FsError, InodeId, Name};
 
 /// Most levels that the walk to the root follows; a deeper tree cannot be made through paths.
@@ -29,7 +30,7 @@ struct Side {
     inode: Inode,
 }
 
-/// Both directories; one where they are the same.
+/// Both directories, or their parts that have the names; one where they are the same.
 struct Dirs {
     from_ino: InodeId,
     from: Inode,
@@ -46,27 +47,22 @@ impl Dirs {
 }
 
 /// Moves a name; see renameat2(2) for the rules and the order of errors.
-pub(crate) fn rename(work: &mut Work<'_>, args: Rename) -> Step<Reply> {
+pub(crate) fn rename(work: &mut Work<'_>, places: [Place; 2], args: Rename) -> Step<Reply> {
     let search = AccessMask::EXECUTE;
-    let from = work.read().directory(args.from_dir)?;
+    let (from_ino, from) = work.read().holder_at(places[0], args.from_dir, &args.from_name)?;
     allow(&work.cred, &from, search)?;
-    let to = if args.from_dir == args.to_dir {
-        None
-    } else {
-        Some((args.to_dir, work.read().directory(args.to_dir)?))
-    };
-    let mut dirs = Dirs { from_ino: args.from_dir, from, to };
+    let (to_ino, to) = work.read().holder_at(places[1], args.to_dir, &args.to_name)?;
+    let mut dirs = Dirs { from_ino, from, to: (to_ino != from_ino).then_some((to_ino, to)) };
     allow(&work.cred, dirs.to().1, search)?;
 
-    let Some(source) = side(work, args.from_dir, &dirs.from, &args.from_name)? else {
+    let Some(source) = side(work, from_ino, &dirs.from, &args.from_name)? else {
         return Err(FsError::NotFound.into());
     };
-    let target = side(work, args.to_dir, dirs.to().1, &args.to_name)?;
+    let target = side(work, to_ino, dirs.to().1, &args.to_name)?;
     if target.as_ref().map(|t| t.entry.ino) != args.seen {
         return Err(Failure::Moved.into());
     }
     let before = (dirs.from.change, dirs.to().1.change);
-    let change = |before, after| crate::outcome::DirChange { before, after };
     let exchanged = target.as_ref().filter(|_| args.exists == Exists::Exchange);
     let moves_directory =
         args.from_dir != args.to_dir && [Some(&source), exchanged].into_iter().flatten().any(is_directory);
@@ -75,8 +71,8 @@ pub(crate) fn rename(work: &mut Work<'_>, args: Rename) -> Step<Reply> {
     // Two names of one inode: nothing to do, and nothing to have the right to (rename(2)).
     if target.as_ref().is_some_and(|t| t.entry.ino == source.entry.ino) {
         return Ok(Reply::Renamed {
-            from: change(before.0, before.0),
-            to: change(before.1, before.1),
+            from: DirChange::new(before.0, before.0),
+            to: DirChange::new(before.1, before.1),
             moved: Vec::new(),
             removed: None,
         });
@@ -94,13 +90,13 @@ pub(crate) fn rename(work: &mut Work<'_>, args: Rename) -> Step<Reply> {
     } else {
         replace(work, &args, &mut dirs, source, target)?
     };
-    work.put_inode(dirs.from_ino, &dirs.from);
+    work.put_holder(dirs.from_ino, &dirs.from);
     if let Some((ino, inode)) = &dirs.to {
-        work.put_inode(*ino, inode);
+        work.put_holder(*ino, inode);
     }
     Ok(Reply::Renamed {
-        from: change(before.0, dirs.from.change),
-        to: change(before.1, dirs.to().1.change),
+        from: DirChange::new(before.0, dirs.from.change),
+        to: DirChange::new(before.1, dirs.to().1.change),
         moved,
         removed,
     })
@@ -155,13 +151,13 @@ fn check_rights(
     work.allow_entries(&dirs.from)?;
     work.allow_removal(&dirs.from, &source.inode)?;
     if args.exists != Exists::Restore || is_directory(source) {
-        retention::refuse_move(&source.inode, work.now)?;
+        retention::refuse_move(work, source.entry.ino, &source.inode)?;
     }
     let to = dirs.to().1;
     work.allow_entries(to)?;
     if let Some(target) = target {
         work.allow_removal(to, &target.inode)?;
-        retention::refuse_move(&target.inode, work.now)?;
+        retention::refuse_move(work, target.entry.ino, &target.inode)?;
         if args.exists != Exists::Exchange {
             match (is_directory(source), is_directory(target)) {
                 (true, false) => return Err(FsError::NotDirectory.into()),
@@ -178,7 +174,10 @@ fn check_rights(
         }
     }
     let replaced = target.filter(|_| args.exists != Exists::Exchange);
-    if replaced.is_some_and(|target| is_directory(target) && target.inode.size > 0) {
+    if let Some(target) = replaced
+        && is_directory(target)
+        && work.read().has_entries(target.entry.ino, &target.inode)?
+    {
         return Err(FsError::NotEmpty.into());
     }
     Ok(())
@@ -239,7 +238,7 @@ fn replace(
         Some(target) => {
             let (to_ino, to) = dirs.to();
             work.remove_entry(to_ino, to, target.cookie, &target.entry)?;
-            Some(work.drop_link(args.from_dir.slot(), target.entry.ino, target.inode, args.keep)?)
+            Some(work.drop_link(dirs.from_ino.slot(), target.entry.ino, target.inode, args.keep)?)
         }
         None => None,
     };
@@ -263,9 +262,9 @@ fn exchange(work: &mut Work<'_>, dirs: &mut Dirs, mut source: Side, mut target: 
 }
 
 /// A moved inode: its status changed, and a directory has a new parent.
-fn settle(work: &mut Work<'_>, side: &mut Side, parent: InodeId) -> Step<()> {
+fn settle(work: &mut Work<'_>, side: &mut Side, holder: InodeId) -> Step<()> {
     if is_directory(side) {
-        side.inode.as_directory_mut()?.parent = parent;
+        side.inode.as_directory_mut()?.parent = whole_of(holder);
     }
     side.inode.touch(work.now);
     work.put_inode(side.entry.ino, &side.inode);

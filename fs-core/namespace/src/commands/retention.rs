@@ -13,9 +13,9 @@ pub(crate) fn refuse(inode: &Inode, now: Time) -> Step<()> {
 }
 
 /// Fails where the directory may not lose its name, or its place: with something in it, or ever.
-pub(crate) fn refuse_move(inode: &Inode, now: Time) -> Step<()> {
-    let guard = inode.guard();
-    let refused = guard.stands(now) && (guard.itself || inode.size > 0);
+pub(crate) fn refuse_move(work: &Work<'_>, ino: InodeId, inode: &Inode) -> Step<()> {
+    let (guard, now) = (inode.guard(), work.now);
+    let refused = guard.stands(now) && (guard.itself || work.read().has_entries(ino, inode)?);
     if refused { Err(FsError::NotPermitted.into()) } else { refuse(inode, now) }
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn retain(
     }
     inode.as_file_mut()?.retention = retention;
     inode.touch(work.now);
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }
 
 /// See [`crate::Action::Guard`].
@@ -67,5 +67,5 @@ pub(crate) fn guard(work: &mut Work<'_>, ino: InodeId, guard: Option<Guard>) -> 
     let directory = inode.as_directory_mut()?;
     directory.guard = guard.map_or(Guard::default(), |guard| directory.guard.with(guard));
     inode.touch(work.now);
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }

@@ -25,7 +25,9 @@ pub(crate) fn setattr(
             allow(&work.cred, &inode, AccessMask::WRITE)?;
         }
     }
-    if if_ctime.is_some_and(|ctime| ctime != inode.ctime) {
+    if let Some(ctime) = if_ctime
+        && ctime != work.read().attr(ino, &inode)?.ctime
+    {
         return Err(FsError::Busy.into());
     }
     check(&work.cred, &inode, set, may_write)?;
@@ -43,12 +45,13 @@ pub(crate) fn setattr(
         }
         assign(&work.cred, &mut inode, set, work.now);
         inode.touch(work.now);
+        work.tell_parts(ino, &mut inode, set.mtime.is_some())?;
         if set.size.is_some() {
             inode.mark_content();
         }
         work.put_inode(ino, &inode);
     }
-    Ok(Reply::Attr { attr: work.read().attr(ino, &inode), before, drain })
+    work.changed(ino, &inode, before, drain)
 }
 
 /// See [`crate::Action::Touch`].
@@ -57,7 +60,7 @@ pub(crate) fn touch(work: &mut Work<'_>, ino: InodeId, at: Time, change_at_least
     let before = inode.change;
     inode.ctime = inode.ctime.max(at);
     inode.change = inode.change.max(change_at_least);
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }
 
 /// Whether `set` is an owner or a mode that the file has already, given by who may: only the time of its last change moves.

@@ -17,8 +17,8 @@ pub(crate) fn stage(work: &mut Work<'_>, near: InodeId, mode: Mode) -> Step<Repl
     work.put_inode(ino, &inode);
     let orphan = keys::orphan(work.file(ino));
     work.put(&orphan, &Orphan { since: work.now });
-    let attr = work.read().attr(ino, &inode);
-    Ok(Reply::Created { attr, dir: DirChange { before: dir.change, after: dir.change }, created: true })
+    let attr = work.read().attr(ino, &inode)?;
+    Ok(Reply::Created { attr, dir: DirChange::new(dir.change, dir.change), created: true })
 }
 
 impl Work<'_> {

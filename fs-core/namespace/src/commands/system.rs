@@ -4,6 +4,7 @@ use crate::extents::less;
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::Reply;
 use crate::records::{Body, Directory, Entry, Inode, SystemValue};
+use crate::split::whole_of;
 use crate::{keys, queries};
 use bytes::Bytes;
 use types::limits::{SYSTEM_ATTRIBUTES_MAX, XATTR_VALUE_BYTES_MAX};
@@ -12,9 +13,9 @@ use types::{AccessMask, FileKind, FsError, Guard, InodeId, Mode, Name};
 /// The name of the system directory in the root of its filesystem, which is hidden from everybody.
 const NAME: &[u8] = b".plexus";
 
-/// Whether `name` in `dir` is that of the system directory.
+/// Whether `name` in `dir`, or a part of it, is that of the system directory.
 pub(crate) fn is_hidden(dir: InodeId, name: &Name) -> bool {
-    dir == InodeId::ROOT && name.as_bytes() == NAME
+    whole_of(dir) == InodeId::ROOT && name.as_bytes() == NAME
 }
 
 /// That name.
@@ -25,13 +26,14 @@ pub(crate) fn name() -> Step<Name> {
 /// See [`crate::Action::MakeSystem`].
 pub(crate) fn make(work: &mut Work<'_>) -> Step<Reply> {
     let name = name()?;
-    let mut root = work.read().directory(InodeId::ROOT)?;
+    let root = work.read().directory(InodeId::ROOT)?;
+    let (holder, mut root) = work.read().holder(InodeId::ROOT, root, &name)?;
     let &Directory { depth, hash_key, .. } = root.as_directory()?;
     let there = root.change;
-    let unchanged = crate::DirChange { before: there, after: there };
-    if let Some((_, entry)) = work.read().entry_of_any(InodeId::ROOT, root.as_directory()?, &name)? {
+    let unchanged = crate::DirChange::new(there, there);
+    if let Some((_, entry)) = work.read().entry_of_any(holder, root.as_directory()?, &name)? {
         let inode = work.read().inode(entry.ino)?;
-        let attr = work.read().attr(entry.ino, &inode);
+        let attr = work.read().attr(entry.ino, &inode)?;
         return Ok(Reply::Created { attr, dir: unchanged, created: false });
     }
     let ino = work.new_inode_id(InodeId::ROOT.slot())?;
@@ -41,13 +43,13 @@ pub(crate) fn make(work: &mut Work<'_>) -> Step<Reply> {
         displaced: 0,
         hash_key,
         guard: Guard::default(),
+        split: None,
     });
     let inode = work.new_inode(FileKind::Directory, Mode(0o700), (0, 0), body);
-    let change =
-        work.add_any_entry(InodeId::ROOT, &mut root, Entry { name, ino, kind: FileKind::Directory })?;
-    work.put_inode(InodeId::ROOT, &root);
+    let change = work.add_any_entry(holder, &mut root, Entry { name, ino, kind: FileKind::Directory })?;
+    work.put_holder(holder, &root);
     work.put_inode(ino, &inode);
-    Ok(Reply::Created { attr: work.read().attr(ino, &inode), dir: change, created: true })
+    Ok(Reply::Created { attr: work.read().attr(ino, &inode)?, dir: change, created: true })
 }
 
 /// See [`crate::Action::SetSystem`].
@@ -73,7 +75,7 @@ pub(crate) fn set(
     }
     work.set_system(ino, &mut inode, name, value)?;
     inode.touch(work.now);
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }
 
 impl Work<'_> {

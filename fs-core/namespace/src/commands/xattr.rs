@@ -51,7 +51,7 @@ pub(crate) fn set(
         None => return Err(FsError::NoAttribute.into()),
     }
     inode.touch(work.now);
-    Ok(work.keep_changed(ino, &inode, before))
+    work.keep_changed(ino, &inode, before)
 }
 
 impl Work<'_> {

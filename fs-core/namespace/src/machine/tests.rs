@@ -12,12 +12,13 @@ use types::{
 };
 
 mod removal;
+mod split;
 
 const FS: FsId = FsId(1);
 const HASH_KEY: [u8; 16] = [3; 16];
 
 fn command(action: Action) -> Command {
-    Command { now: Time::default(), cred: Cred::root(), request: None, fs: FS, action, appends: Vec::new() }
+    Command::new(Time::default(), Cred::root(), FS, action)
 }
 
 fn apply(map: &mut MemoryMap, action: Action) -> Outcome {
@@ -92,7 +93,7 @@ fn entries_that_collide_are_found_and_removed_in_any_order() {
         let list = |map: &MemoryMap| {
             let root = FileId::root(FS);
             let all =
-                queries::directory::list(map, &Cred::root(), root, Cookie::START, 100, |_| false).unwrap();
+                queries::directory::list(map, &Cred::root(), root, Cookie::START, 100, |_, _| false).unwrap();
             all.0.into_iter().map(|entry| entry.cookie).collect::<Vec<_>>()
         };
         let home = natural(&HASH_KEY, &names[0]).0;

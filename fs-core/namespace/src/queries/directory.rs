@@ -2,9 +2,10 @@
 
 use super::{Answer, reader};
 use crate::commands::system;
-use crate::inodes::allow;
+use crate::inodes::{Reader, allow, attr};
 use crate::keys;
 use crate::records::{Entry, Inode, Record};
+use crate::split::{part_at, parts_from};
 use map::{MapError, OrderedMap};
 use types::{AccessMask, Attr, Cookie, Cred, FileId, FileKind, FsError, InodeId, Name};
 
@@ -16,9 +17,10 @@ pub fn lookup(map: &dyn OrderedMap, cred: &Cred, dir: FileId, name: &Name) -> An
     let read = reader(map, dir.fs);
     let inode = read.directory(dir.ino)?;
     allow(cred, &inode, AccessMask::EXECUTE)?;
-    let found = read.entry(dir.ino, inode.as_directory()?, name)?;
+    let (holder, inode) = read.holder(dir.ino, inode, name)?;
+    let found = read.entry(holder, inode.as_directory()?, name)?;
     let (_, entry) = found.ok_or(FsError::NotFound)?;
-    Ok((entry.ino, read.inode(entry.ino)?))
+    Ok((entry.ino, read.whole(entry.ino)?))
 }
 
 /// The inode that `name` names in `dir`, whoever asks.
@@ -27,9 +29,9 @@ pub fn lookup(map: &dyn OrderedMap, cred: &Cred, dir: FileId, name: &Name) -> An
 /// [`FsError::NotDirectory`], [`FsError::Stale`].
 pub fn named(map: &dyn OrderedMap, dir: FileId, name: &Name) -> Answer<Option<(InodeId, Inode)>> {
     let read = reader(map, dir.fs);
-    let inode = read.inode(dir.ino)?;
-    let Some((_, entry)) = read.entry(dir.ino, inode.as_directory()?, name)? else { return Ok(None) };
-    Ok(Some((entry.ino, read.inode(entry.ino)?)))
+    let (holder, inode) = read.holder(dir.ino, read.inode(dir.ino)?, name)?;
+    let Some((_, entry)) = read.entry(holder, inode.as_directory()?, name)? else { return Ok(None) };
+    Ok(Some((entry.ino, read.whole(entry.ino)?)))
 }
 
 /// The directory that `dir` is in; the root is in itself.
@@ -41,7 +43,7 @@ pub fn parent(map: &dyn OrderedMap, cred: &Cred, dir: FileId) -> Answer<(InodeId
     let inode = read.directory(dir.ino)?;
     allow(cred, &inode, AccessMask::EXECUTE)?;
     let parent = inode.as_directory()?.parent;
-    Ok((parent, read.inode(parent)?))
+    Ok((parent, read.whole(parent)?))
 }
 
 /// One entry of a listing.
@@ -57,10 +59,11 @@ pub struct Listed {
     pub kind: FileKind,
     /// Its attributes, where asked for.
     pub attr: Option<Attr>,
+    holder: InodeId,
 }
 
 /// Up to `limit` entries after `after`, and whether the directory ends there; with attributes of inodes for which
-/// `attrs` says so.
+/// `attrs` says so, given what keeps the entry and the inode, but for split directories. It needs no two shards at one moment.
 ///
 /// # Errors
 /// [`FsError::NotDirectory`], [`FsError::AccessDenied`].
@@ -70,37 +73,60 @@ pub fn list(
     dir: FileId,
     after: Cookie,
     limit: usize,
-    attrs: impl Fn(InodeId) -> bool,
+    attrs: impl Fn(InodeId, InodeId) -> bool,
 ) -> Answer<(Vec<Listed>, bool)> {
     let read = reader(map, dir.fs);
     let inode = read.inode(dir.ino)?;
     inode.as_directory()?;
     allow(cred, &inode, AccessMask::READ)?;
+    let (mut entries, mut end) = page(&read, dir.ino, after, limit)?;
+    if inode.split().is_some() {
+        let mut left = limit;
+        for part in parts_from(dir.ino, part_at(after)) {
+            let (more, is_all) = page(&read, part, after, left)?;
+            left -= more.len();
+            entries.extend(more);
+            if !is_all {
+                end = false;
+                break;
+            }
+        }
+        entries.sort_by_key(|entry| entry.cookie);
+        // A name may have left the base, and come to a part, between the looks at them.
+        entries.dedup_by_key(|entry| entry.cookie);
+        end &= entries.len() <= limit;
+        entries.truncate(limit);
+    }
+    for entry in entries.iter_mut().filter(|entry| attrs(entry.holder, entry.file.ino)) {
+        let inode = read.inode(entry.file.ino)?;
+        entry.attr = inode.split().is_none().then(|| attr(entry.file, &inode));
+    }
+    Ok((entries, end))
+}
+
+/// As [`list`], of what a directory or a part keeps itself, without attributes.
+fn page(read: &Reader<'_>, holder: InodeId, after: Cookie, limit: usize) -> Answer<(Vec<Listed>, bool)> {
     let mut entries: Vec<Result<Listed, MapError>> = Vec::new();
     let mut end = true;
     if after < Cookie::LAST {
-        let (from, to) = keys::entries_after(dir, after);
-        map.scan(&from, &to, &mut |key, value| {
+        let (from, to) = keys::entries_after(read.file(holder), after);
+        read.map.scan(&from, &to, &mut |key, value| {
             if entries.len() == limit {
                 end = false;
                 return false;
             }
             let entry = Entry::decode(value);
-            if matches!(&entry, Ok(entry) if system::is_hidden(dir.ino, &entry.name)) {
+            if matches!(&entry, Ok(entry) if system::is_hidden(holder, &entry.name)) {
                 return true;
             }
             let entry = entry.and_then(|Entry { name, ino, kind }| {
                 let cookie = keys::entry_cookie(key)
                     .ok_or_else(|| MapError::Broken("an entry's key has no cookie".into()))?;
-                Ok(Listed { cookie, name, file: read.file(ino), kind, attr: None })
+                Ok(Listed { cookie, name, file: read.file(ino), kind, attr: None, holder })
             });
             entries.push(entry);
             true
         })?;
     }
-    let mut entries = entries.into_iter().collect::<Result<Vec<_>, _>>()?;
-    for entry in entries.iter_mut().filter(|entry| attrs(entry.file.ino)) {
-        entry.attr = Some(read.attr(entry.file.ino, &read.inode(entry.file.ino)?));
-    }
-    Ok((entries, end))
+    Ok((entries.into_iter().collect::<Result<_, _>>()?, end))
 }

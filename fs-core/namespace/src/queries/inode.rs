@@ -9,12 +9,12 @@ use bytes::Bytes;
 use map::OrderedMap;
 use types::{AccessMask, Attr, Cred, FileId, FsError, FsId, SetAttr, Time};
 
-/// The inode as it is stored.
+/// The inode as it is stored; a split directory together with its parts.
 ///
 /// # Errors
 /// [`FsError::Stale`] when it is gone.
 pub fn inode(map: &dyn OrderedMap, file: FileId) -> Answer<Inode> {
-    Ok(reader(map, file.fs).inode(file.ino)?)
+    Ok(reader(map, file.fs).whole(file.ino)?)
 }
 
 /// The attributes of an inode as it is stored.

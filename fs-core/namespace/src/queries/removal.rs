@@ -44,7 +44,7 @@ pub fn left_in(map: &dyn OrderedMap, fs: FsId, slot: Slot) -> Answer<Option<Left
 
 fn in_slot(map: &dyn OrderedMap, fs: FsId, slot: Slot) -> Answer<Left> {
     let counters = map.get(&keys::counters(fs, slot))?.map(|value| Counters::decode(&value)).transpose()?;
-    let (inodes, behind_inodes) = keys::all_of(fs, slot, kind::INODE);
+    let (inodes, behind_inodes) = keys::inodes_and_parts(fs, slot);
     let open = counters.is_none_or(|counters| !counters.closed) || any(map, &inodes, &behind_inodes)?;
     let (garbage, behind) = keys::all_of(fs, slot, kind::GARBAGE);
     let others = any(map, &inodes, &garbage)? || any(map, &behind, &keys::all_in(fs, slot).1)?;

@@ -5,8 +5,13 @@ use crate::commands::system;
 use crate::inodes::{Reader, allow};
 use crate::keys;
 use crate::records::{EntryName, Inode, Record, SystemValue};
+use crate::split::{PARTS, parts_from};
 use map::{MapError, OrderedMap};
+use std::cmp::Ordering;
 use types::{AccessMask, Cred, FileId, FileKind, FsId, InodeId, Name};
+
+/// Entries that a part is asked for beyond its share of a page.
+const BEYOND_SHARE: usize = 32;
 
 /// The system directory of a filesystem, where it has been made.
 ///
@@ -14,8 +19,9 @@ use types::{AccessMask, Cred, FileId, FileKind, FsId, InodeId, Name};
 /// [`types::FsError::Stale`] where there is no such filesystem.
 pub fn directory(map: &dyn OrderedMap, fs: FsId) -> Answer<Option<FileId>> {
     let read = reader(map, fs);
-    let root = read.directory(InodeId::ROOT)?;
-    let found = read.entry_of_any(InodeId::ROOT, root.as_directory()?, &system::name()?)?;
+    let name = system::name()?;
+    let (holder, root) = read.holder(InodeId::ROOT, read.directory(InodeId::ROOT)?, &name)?;
+    let found = read.entry_of_any(holder, root.as_directory()?, &name)?;
     Ok(found.map(|(_, entry)| read.file(entry.ino)))
 }
 
@@ -25,7 +31,7 @@ pub fn directory(map: &dyn OrderedMap, fs: FsId) -> Answer<Option<FileId>> {
 /// [`types::FsError::Stale`].
 pub fn all(map: &dyn OrderedMap, file: FileId) -> Answer<(Inode, Vec<(Name, SystemValue)>)> {
     let read = reader(map, file.fs);
-    let inode = read.inode(file.ino)?;
+    let inode = read.whole(file.ino)?;
     let values = if inode.xattrs == 0 { Vec::new() } else { values(&read, file)? };
     Ok((inode, values))
 }
@@ -62,6 +68,19 @@ pub struct Named {
     pub file: FileId,
     /// What stands behind it, where that was asked for.
     pub found: Option<(Inode, Option<SystemValue>)>,
+    holder: InodeId,
+    is_directory: bool,
+}
+
+impl Named {
+    /// What it is listed by: its name, with the `/` of a directory.
+    pub fn listed(&self) -> impl Iterator<Item = u8> {
+        self.name.as_bytes().iter().copied().chain(self.is_directory.then_some(b'/'))
+    }
+
+    fn order(&self, other: &Named) -> Ordering {
+        self.listed().cmp(other.listed())
+    }
 }
 
 /// What is asked of a listing by name.
@@ -76,7 +95,8 @@ pub struct From<'a> {
 }
 
 /// Up to `limit` entries in the order of names, and whether the directory ends there; with inode and the system
-/// attribute `value` of those for which `near` says so.
+/// attribute `value` of those for which `near` says so, given what keeps the entry and the inode, but for split directories.
+/// It needs no two shards at one moment.
 ///
 /// # Errors
 /// [`types::FsError::NotDirectory`], [`types::FsError::AccessDenied`].
@@ -86,40 +106,89 @@ pub fn list(
     dir: FileId,
     at: From<'_>,
     value: Option<&Name>,
-    near: impl Fn(InodeId) -> bool,
+    near: impl Fn(InodeId, InodeId) -> bool,
 ) -> Answer<(Vec<Named>, bool)> {
     let read = reader(map, dir.fs);
     let inode = read.directory(dir.ino)?;
     allow(cred, &inode, AccessMask::READ)?;
+    let (mut entries, end) =
+        if inode.split().is_some() { merged(&read, dir.ino, at)? } else { page(&read, dir.ino, at, None)? };
+    for entry in entries.iter_mut().filter(|entry| near(entry.holder, entry.file.ino)) {
+        let inode = read.inode(entry.file.ino)?;
+        if inode.split().is_none() {
+            entry.found = Some(with_value(&read, entry.file, inode, value)?);
+        }
+    }
+    Ok((entries, end))
+}
+
+/// A page of a split directory. It ends where the first of them ends that has more, so it may be short.
+fn merged(read: &Reader<'_>, dir: InodeId, at: From<'_>) -> Answer<(Vec<Named>, bool)> {
+    let share = From { limit: at.limit.min(at.limit / usize::from(PARTS) + BEYOND_SHARE), ..at };
+    let (mut entries, mut until) = (Vec::new(), None::<Vec<u8>>);
+    let mut all_read = Ok(());
+    for (holder, at) in parts_from(dir, 0).map(|part| (part, share)).chain([(dir, at)]) {
+        // All are asked before an error counts: from shards that are far away they are fetched together then.
+        let (more, is_all) = match page(read, holder, at, until.as_deref()) {
+            Ok(page) => page,
+            Err(error) => {
+                all_read = all_read.and(Err(error));
+                continue;
+            }
+        };
+        if !is_all {
+            until = Some(more.last().into_iter().flat_map(Named::listed).collect());
+        }
+        entries.extend(more);
+    }
+    all_read?;
+    if let Some(until) = &until {
+        entries.retain(|entry| entry.listed().le(until.iter().copied()));
+    }
+    entries.sort_by(Named::order);
+    // A name may have left the base, and come to a part, between the looks at them.
+    entries.dedup_by(|a, b| a.order(b).is_eq());
+    let end = until.is_none() && entries.len() <= at.limit;
+    entries.truncate(at.limit);
+    Ok((entries, end))
+}
+
+/// What a directory or a part keeps itself, as far as `until`, and whether that is all of it.
+fn page(
+    read: &Reader<'_>,
+    holder: InodeId,
+    at: From<'_>,
+    until: Option<&[u8]>,
+) -> Answer<(Vec<Named>, bool)> {
     let mut entries: Vec<Result<Named, MapError>> = Vec::new();
     let mut end = true;
-    let (from, to) = keys::entry_names_from(dir, at.from);
-    map.scan(&from, &to, &mut |key, record| {
+    let (from, to) = keys::entry_names_from(read.file(holder), at.from);
+    read.map.scan(&from, &to, &mut |key, record| {
         let listed = keys::listed_name(key).unwrap_or_default();
         // What ends where the bound goes on stands behind the bound among keys, and before it among names.
         if listed < at.from || at.past && listed == at.from {
             return true;
+        }
+        if until.is_some_and(|until| listed > until) {
+            return false;
         }
         if entries.len() == at.limit {
             end = false;
             return false;
         }
         let named = EntryName::decode(record).and_then(|EntryName { ino, kind, .. }| {
-            let name = if kind == FileKind::Directory { listed.strip_suffix(b"/") } else { Some(listed) };
+            let is_directory = kind == FileKind::Directory;
+            let name = if is_directory { listed.strip_suffix(b"/") } else { Some(listed) };
             let name = name.and_then(|name| Name::new(name.to_vec()).ok());
             let name = name.ok_or_else(|| MapError::Broken("an entry's key has no name".into()))?;
-            Ok(Named { name, file: read.file(ino), found: None })
+            Ok(Named { name, file: read.file(ino), found: None, holder, is_directory })
         });
-        if !matches!(&named, Ok(named) if system::is_hidden(dir.ino, &named.name)) {
+        if !matches!(&named, Ok(named) if system::is_hidden(holder, &named.name)) {
             entries.push(named);
         }
         true
     })?;
-    let mut entries = entries.into_iter().collect::<Result<Vec<_>, _>>()?;
-    for entry in entries.iter_mut().filter(|entry| near(entry.file.ino)) {
-        entry.found = Some(of(map, entry.file, value)?);
-    }
-    Ok((entries, end))
+    Ok((entries.into_iter().collect::<Result<_, _>>()?, end))
 }
 
 /// An inode and one of its system attributes.
@@ -128,7 +197,15 @@ pub fn list(
 /// [`types::FsError::Stale`].
 pub fn of(map: &dyn OrderedMap, file: FileId, value: Option<&Name>) -> Answer<(Inode, Option<SystemValue>)> {
     let read = reader(map, file.fs);
-    let inode = read.inode(file.ino)?;
+    with_value(&read, file, read.whole(file.ino)?, value)
+}
+
+fn with_value(
+    read: &Reader<'_>,
+    file: FileId,
+    inode: Inode,
+    value: Option<&Name>,
+) -> Answer<(Inode, Option<SystemValue>)> {
     let value = match value.filter(|_| inode.xattrs > 0) {
         Some(name) => read.record(&keys::system(file, name))?,
         None => None,

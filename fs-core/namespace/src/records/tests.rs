@@ -44,8 +44,13 @@ fn records_on_drives_are_frozen() {
     frozen(&inode(FileKind::File, Body::File(file)), &of(0, file_bytes));
     let hash_key = *b"0123456789abcdef";
     let guard = Guard { until: 300, itself: true };
-    let directory = Directory { parent: InodeId::ROOT, depth: 3, displaced: 1, hash_key, guard };
+    let directory = Directory { parent: InodeId::ROOT, depth: 3, displaced: 1, hash_key, guard, split: None };
     let directory_bytes = b"\x02\x01\x03\x010123456789abcdef\xd8\x04\x01";
+    let split = Some(Split { modified: Some(Time { seconds: 1, nanoseconds: 5 }) });
+    frozen(
+        &inode(FileKind::Directory, Body::Directory(Directory { split, ..directory.clone() })),
+        &[&[5, 1], &common[..], directory_bytes, b"\x01\x02\x05"].concat(),
+    );
     frozen(&inode(FileKind::Directory, Body::Directory(directory)), &of(1, directory_bytes));
     frozen(&inode(FileKind::Symlink, Body::Symlink(Bytes::from_static(b"t"))), &of(2, b"\x01\x01t"));
     for (number, kind) in

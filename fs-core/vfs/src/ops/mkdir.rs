@@ -17,13 +17,15 @@ pub struct Mkdir {
     pub set: SetAttr,
 }
 
-/// The change attribute of a directory around an operation, both read atomically with it.
+/// The change attribute of a directory around an operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct DirChange {
     /// Before.
     pub before: u64,
     /// After.
     pub after: u64,
+    /// No other change lies between the two (RFC 8881, `change_info4`). That may be otherwise only in a directory that is split over shards.
+    pub atomic: bool,
 }
 
 /// What was made.

@@ -41,6 +41,6 @@ pub(super) async fn create<V: Vfs>(c: &mut Compound<'_, V>, args: CreateArgs) ->
     }
     .or_status()?;
     c.set_current(Place::File(dir.sibling(made.attr.file)));
-    let change = ChangeInfo { atomic: true, before: made.dir.before, after: made.dir.after };
+    let change = ChangeInfo { atomic: made.dir.atomic, before: made.dir.before, after: made.dir.after };
     Ok(CreateOk { change, attrset: args.attrs.mask })
 }

@@ -12,6 +12,6 @@ pub(super) async fn link<V: Vfs>(c: &mut Compound<'_, V>, args: LinkArgs) -> Res
     }
     let request = Link { file: file.file, dir: dir.file, name: name(&args.name)? };
     let reply = c.vfs().link(&c.change(&dir, 0)?, request).await.or_status()?;
-    let change = ChangeInfo { atomic: true, before: reply.dir.before, after: reply.dir.after };
+    let change = ChangeInfo { atomic: reply.dir.atomic, before: reply.dir.before, after: reply.dir.after };
     Ok(ChangeOk { change })
 }

@@ -108,10 +108,10 @@ pub(super) async fn open<V: Vfs>(c: &mut Compound<'_, V>, args: OpenArgs) -> Res
 }
 
 fn answer(stateid: Stateid, reply: &OpenReply, plan: Plan, delegation: OpenDelegation) -> OpenOk {
-    let change = reply.dir.unwrap_or(DirChange { before: 0, after: 0 });
+    let change = reply.dir.unwrap_or(DirChange { before: 0, after: 0, atomic: true });
     OpenOk {
         stateid,
-        change: ChangeInfo { atomic: true, before: change.before, after: change.after },
+        change: ChangeInfo { atomic: change.atomic, before: change.before, after: change.after },
         rflags: LOCKTYPE_POSIX | PRESERVE_UNLINKED,
         attrset: if reply.created { plan.set_new } else { plan.set_old },
         delegation,

@@ -16,6 +16,6 @@ pub(super) async fn remove<V: Vfs>(c: &mut Compound<'_, V>, args: RemoveArgs) ->
         reply => reply,
     }
     .or_status()?;
-    let change = ChangeInfo { atomic: true, before: reply.dir.before, after: reply.dir.after };
+    let change = ChangeInfo { atomic: reply.dir.atomic, before: reply.dir.before, after: reply.dir.after };
     Ok(ChangeOk { change })
 }

@@ -12,6 +12,7 @@ pub(super) async fn removexattr<V: Vfs>(
     let file = c.writable()?;
     let request = RemoveXattr { file: file.file, name: xattr_name(&args.name)? };
     let reply = c.vfs().removexattr(&c.change(&file, 0)?, request).await.or_status()?;
-    let change = ChangeInfo { atomic: true, before: reply.change.before, after: reply.change.after };
+    let change =
+        ChangeInfo { atomic: reply.change.atomic, before: reply.change.before, after: reply.change.after };
     Ok(ChangeOk { change })
 }

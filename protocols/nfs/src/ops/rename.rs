@@ -22,6 +22,6 @@ pub(super) async fn rename<V: Vfs>(c: &mut Compound<'_, V>, args: RenameArgs) ->
         Err(types::FsError::NotEmpty | types::FsError::IsDirectory) => return Err(Status::Exist),
         reply => reply.or_status()?,
     };
-    let change = |c: DirChange| ChangeInfo { atomic: true, before: c.before, after: c.after };
+    let change = |c: DirChange| ChangeInfo { atomic: c.atomic, before: c.before, after: c.after };
     Ok(RenameOk { source: change(reply.from_dir), target: change(reply.to_dir) })
 }

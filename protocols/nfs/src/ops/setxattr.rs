@@ -21,6 +21,7 @@ pub(super) async fn setxattr<V: Vfs>(
     };
     let request = SetXattr { file: file.file, name: xattr_name(&args.name)?, value: args.value.0, how };
     let reply = c.vfs().setxattr(&c.change(&file, 0)?, request).await.or_status()?;
-    let change = ChangeInfo { atomic: true, before: reply.change.before, after: reply.change.after };
+    let change =
+        ChangeInfo { atomic: reply.change.atomic, before: reply.change.before, after: reply.change.after };
     Ok(ChangeOk { change })
 }

@@ -4,6 +4,7 @@ use super::keys;
 use crate::parts::{Parts, joined};
 use bytes::Bytes;
 use map::{Machine, MemoryMap};
+use namespace::queries::route::route;
 use namespace::{
     Action, Changed, Command, Create, Exists, Extent, Namespace, NewStripe, NodeSpec, Outcome, Reply, Space,
     reply_of,
@@ -110,6 +111,10 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     story.tell(Action::Drain { ino: file });
     story.tell(Action::ForgetStripes { stripes: vec![stripe] });
     seeds.push(story.commands());
+    story.tell(Action::SplitDirectory { dir: InodeId::ROOT });
+    let file = story.create("in a part", NodeSpec::File);
+    story.tell(Action::Link { ino: file, dir: InodeId::ROOT, name: name("D") });
+    seeds.push(story.commands());
     seeds
 }
 
@@ -138,14 +143,11 @@ impl Story {
     #[expect(clippy::expect_used, reason = "a map in memory can be read")]
     fn tell(&mut self, action: Action) {
         let request = RequestId { client: 1, channel: 0, sequence: self.told.len() as u64, step: 0 };
-        let command = Command {
-            now: Time::default(),
-            cred: Cred::root(),
+        let mut command = Command {
             request: Some(request),
-            fs: FsId(1),
-            action,
-            appends: Vec::new(),
+            ..Command::new(Time::default(), Cred::root(), FsId(1), action)
         };
+        command.places = route(&self.map, &command, false, u64::MAX).expect("a map").places;
         let encoded = command.encode().expect("a small command");
         let reply = Namespace.apply(&mut self.map, &encoded).expect("a map");
         self.commands.push(encoded);

@@ -299,14 +299,9 @@ async fn what_transactions_leave_is_named() {
     assert_eq!(found[0].0, fsck::Kind::Transaction);
     assert_eq!(found[0].1, "in shard 4, transaction 7.1.3 holds 1 keys, which its coordinator does not know");
 
-    let command = namespace::Command {
-        now: types::Time::default(),
-        cred: types::Cred::root(),
-        request: None,
-        fs: types::FsId(1),
-        action: namespace::Action::GrantStripes { near: types::InodeId::ROOT, count: 1 },
-        appends: Vec::new(),
-    };
+    let action = namespace::Action::GrantStripes { near: types::InodeId::ROOT, count: 1 };
+    let command =
+        namespace::Command::new(types::Time::default(), types::Cred::root(), types::FsId(1), action);
     let commit = Commit {
         tx,
         age,

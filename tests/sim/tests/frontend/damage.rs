@@ -5,12 +5,12 @@ mod transactions;
 use crate::rig::{Rig, attr, commit, directory, file, name, open, root, unlink, write};
 use bytes::Bytes;
 use fsck::Kind;
-use map::{MemoryMap, OrderedMap, OrderedMapMut};
-use namespace::keys;
+use map::{Machine, MemoryMap, OrderedMap, OrderedMapMut};
 use namespace::records::{
     Account, Body, Buried, Client, Counters, Entry, EntryName, Extent, Filesystem, Inode, Intent, Orphan,
     Piece, Record, Replay, Reserved, Source, Stripe, SystemValue, Unfolded, Xattr,
 };
+use namespace::{Action, Command, Namespace, Place, keys};
 use sim::checked::{checked, checked_shards, parted};
 use std::collections::BTreeMap;
 use types::{Cookie, FileId, FsId, InodeId, Mode, RequestId, SetAttr, ShardId, Slot, StripeId, Time};
@@ -115,6 +115,16 @@ impl Good {
         });
     }
 
+    /// Splits /a, which is no damage; the part that comes so many after the one in whose range `small` is.
+    fn split(&mut self, further: u8) -> FileId {
+        let action = Action::SplitDirectory { dir: self.a.ino };
+        let command = Command::new(Time::default(), types::Cred::root(), self.fs, action);
+        Namespace.apply(&mut self.map, &command.encode().unwrap()).unwrap();
+        assert!(self.checked().damage.is_empty());
+        let index = (self.cookie(self.a, "small", false).0 >> 59) as u8;
+        FileId { ino: Place::Part((index + further) % 16).of(self.a.ino), ..self.a }
+    }
+
     /// What fsck says when it is in several shards.
     fn checked(&self) -> fsck::Report {
         let (slots, mut stored) = parted(&self.map, SHARDS).unwrap();
@@ -160,9 +170,9 @@ type Plant = (&'static str, Kind, &'static str, fn(&mut Good));
 
 /// What is planted, the kind that it must be named as, a part of the sentence, and how.
 const PLANTS: &[Plant] = &[
-    ("a record of a later version", Kind::Record, "unknown version 5", |good| {
+    ("a record of a later version", Kind::Record, "unknown version 6", |good| {
         let value = good.map.get(&keys::inode(good.small)).unwrap().unwrap();
-        good.map.put(&keys::inode(good.small), [&[5], &value[1..]].concat().into());
+        good.map.put(&keys::inode(good.small), [&[6], &value[1..]].concat().into());
     }),
     ("a record with a byte too many", Kind::Record, "bytes too many", |good| {
         let value = good.map.get(&keys::inode(good.small)).unwrap().unwrap();
@@ -242,6 +252,32 @@ const PLANTS: &[Plant] = &[
             let Body::Directory(body) = &mut inode.body else { panic!("no directory") };
             body.hash_key[3] ^= 1;
         });
+    }),
+    ("a split directory without a part", Kind::Split, "has no part", |good| {
+        let part = good.split(0);
+        good.map.delete(&keys::part(part));
+    }),
+    ("a part with another owner", Kind::Split, "default/a: part", |good| {
+        let part = good.split(0);
+        good.edit(&keys::part(part), |part: &mut Inode| part.uid += 1);
+    }),
+    ("parts of a directory that is not split", Kind::Split, "not split", |good| {
+        let whole: Inode = good.get(&keys::inode(good.a));
+        good.split(0);
+        good.put(&keys::inode(good.a), &whole);
+    }),
+    ("a part that counts wrongly", Kind::DirectorySize, "default/a", |good| {
+        let part = good.split(0);
+        good.edit(&keys::part(part), |part: &mut Inode| part.size = 1);
+    }),
+    ("a name in the base and in a part", Kind::Cookie, "none looks for it", |good| {
+        let part = good.split(0);
+        good.name(part, "small", good.cookie(good.a, "small", false), good.small);
+    }),
+    ("a name in another part", Kind::Cookie, "none looks for it", |good| {
+        let part = good.split(1);
+        good.name(part, "small", good.cookie(good.a, "small", false), good.small);
+        good.remove_names(good.a, "small", false);
     }),
     ("a link too many", Kind::Links, "default/a/twice", |good| {
         good.inode(good.twice, |inode| inode.links = 3);

@@ -25,6 +25,7 @@ mod replays;
 mod restart;
 mod rig;
 mod scrub;
+mod split;
 mod stopped;
 mod together;
 mod touched;

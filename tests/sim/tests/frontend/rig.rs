@@ -37,9 +37,11 @@ impl Rig {
         Rig::of_shards(5, stripe_bytes, weather)
     }
 
-    /// One shard or many, as a seed has it.
+    /// One shard or many, and directories that are split with their first entries or not, as a seed has it.
     pub(crate) fn of_seed(seed: u64, stripe_bytes: usize, weather: &Weather) -> Rig {
-        Rig::of_shards([1, 2, 5, 16][(seed % 4) as usize], stripe_bytes, weather)
+        let mut rig = Rig::of_shards([1, 2, 5, 16][(seed % 4) as usize], stripe_bytes, weather);
+        rig.options.split_entries = [0, 1, 0, 3][(seed / 4 % 4) as usize];
+        rig
     }
 
     pub(crate) fn of_shards(shards: u16, stripe_bytes: usize, weather: &Weather) -> Rig {

@@ -89,6 +89,7 @@ impl Site {
             fold_bytes: if random.below(2) == 0 { 1 } else { 4 << 20 },
             // None, less than there is to read, or more.
             read_cache_bytes: [0, 100_000, 64 << 20][random.below(3) as usize],
+            split_entries: [0, 1, 0, 0, 3, 0, 0][(seed % 7) as usize],
             workers: env::sim::workers(random.clone()),
             ..Options::default()
         };

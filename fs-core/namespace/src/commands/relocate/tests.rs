@@ -48,8 +48,7 @@ impl Bench {
     }
 
     fn apply(&mut self, action: Action) -> Outcome {
-        let command =
-            Command { now: at(5), cred: Cred::root(), request: None, fs: FS, action, appends: Vec::new() };
+        let command = Command::new(at(5), Cred::root(), FS, action);
         let answer = Namespace.apply(&mut self.map, &command.encode().unwrap()).unwrap();
         reply_of(&answer).unwrap()
     }

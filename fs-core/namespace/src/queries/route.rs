@@ -1,0 +1,75 @@
+//! Where a command that changes names has to go, which depends on whether their directories are split.
+
+use super::{Answer, reader};
+use crate::command::{Action, Command};
+use crate::inodes::Stop;
+use crate::machine::{first_answer_in, is_answered};
+use crate::split::{PARTS, Place, may_split};
+use map::OrderedMap;
+use types::{FileId, InodeId, Name};
+
+/// What has to be known before a command is proposed. Nothing of it needs several shards at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Route {
+    /// For [`Command::places`].
+    pub places: [Place; 2],
+    /// A directory that gets a name, and is large enough to be split first.
+    pub outgrown: Option<InodeId>,
+    /// Where a directory is split: the request has taken effect before.
+    pub answered: bool,
+}
+
+/// The route of `command`, where directories are split from `entries_max` entries on. What is wrong with it is left to the command to
+/// say. `again`: it is for [`crate::first_answer`].
+///
+/// # Errors
+/// Those of the map.
+pub fn route(map: &dyn OrderedMap, command: &Command, again: bool, entries_max: u64) -> Answer<Route> {
+    let (read, mut route) = (reader(map, command.fs), Route::default());
+    let names = command.action.names();
+    let mut is_gone = false;
+    for (at, (dir, name)) in names.into_iter().flatten().enumerate() {
+        let inode = match read.directory(dir) {
+            Err(Stop::Fail(_)) => {
+                is_gone |= at == 0;
+                continue;
+            }
+            found => found?,
+        };
+        route.places[at] = read.place(dir, &inode, name)?;
+        let leaves = at == 0 && matches!(command.action, Action::Remove { .. } | Action::Rename { .. });
+        if !leaves && inode.size >= entries_max && may_split(dir, inode.as_directory()?) {
+            route.outgrown = Some(dir);
+        }
+    }
+    let [Some((dir, _)), _] = names else { return Ok(route) };
+    // A request goes where it has taken effect: the name may have left the base by that, and the directory may have gone since.
+    let tried = match route.places {
+        _ if is_gone => [Place::Whole].into_iter().chain((0..PARTS).map(Place::Part)).collect(),
+        [Place::Whole, Place::Whole] => Vec::new(),
+        [part @ Place::Part(_), _] => vec![Place::Base, part],
+        [place, _] => vec![place],
+    };
+    for place in tried {
+        let slot = place.of(dir).slot();
+        let answered = if again {
+            first_answer_in(map, command, slot)?.is_some()
+        } else {
+            is_answered(map, command, slot)?
+        };
+        if answered {
+            return Ok(Route { places: [place, route.places[1]], outgrown: None, answered: true });
+        }
+    }
+    Ok(route)
+}
+
+/// Something in the slot in which a file of this name would be made.
+///
+/// # Errors
+/// [`types::FsError::NotDirectory`], [`types::FsError::Stale`].
+pub fn near(map: &dyn OrderedMap, dir: FileId, name: &Name) -> Answer<FileId> {
+    let read = reader(map, dir.fs);
+    let place = read.place(dir.ino, &read.inode(dir.ino)?, name)?;
+    Ok(read.file(place.of(dir.ino)))
+}
