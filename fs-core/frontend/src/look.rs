@@ -1,4 +1,4 @@
-//! Reading metadata: over several shards at one moment, and never what a transaction is about to change.
+//! Reading metadata: over several shards at one moment, and never what a transaction is about to change; but see [`crowded`].
 
 mod crowded;
 
@@ -221,13 +221,6 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     /// As [`Self::look`], for what need not be of one moment: each shard is as it was when it was first asked.
     pub(crate) async fn look_at_each<T>(
-        &self,
-        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
-    ) -> Result<T, Stop> {
-        self.look_at_each_of(Locking::AllOthers(None), query).await
-    }
-
-    async fn look_at_each_of<T>(
         &self,
         locking: Locking,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,

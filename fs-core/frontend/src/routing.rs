@@ -2,6 +2,7 @@
 
 use crate::{Frontend, Shards, Stripes};
 use map::{MapError, OrderedMap};
+use metadata::Locking;
 use namespace::queries::route::{Route, route};
 use namespace::queries::{Answer, QueryError, inode};
 use namespace::{Action, Command, DirChange, Outcome, Place, Reply};
@@ -25,7 +26,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             && route.places != [Place::Whole; 2]
         {
             let now = |map: &dyn OrderedMap| changes(map, &command, route.places);
-            let exact = self.look_at_each(now).await.unwrap_or_default();
+            let exact = self.look_at_each(Locking::AllOthers(None), now).await.unwrap_or_default();
             let is_exact = (0..2).all(|at| exact[at].is_some() || route.places[at] == Place::Whole);
             let after = if is_exact { exact } else { self.past(now).await.unwrap_or_default() };
             of_whole(reply, &command, [before, after], is_exact && !route.answered);
@@ -42,7 +43,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let route = route(map, command, again, entries_max)?;
             Ok((route, changes(map, command, route.places)?))
         };
-        self.unlocked(|| self.look_at_each(look)).await
+        // Locks are for the command to queue at: no transaction brings a name back to the base, and all else the shard checks.
+        self.unlocked(|| self.look_at_each(Locking::Nobody, look)).await
     }
 
     /// One at a time; others go on meanwhile, and the next name tries again where this fails.

@@ -124,9 +124,9 @@ impl PowerCut {
             r#"[ "$ROUND" != 0 ] || mkfs.ext4 -q /dev/ubda
 mount /dev/ubda /mnt
 modprobe -a fuse nfsv4
-# Everything is folded at once and read again all the time.
+# Everything is folded at once and read again all the time, and directories are split early.
 # The client of the last life is dead with its machine: nobody reclaims, and a long grace is lost time.
-printf 'nfs.lease = 2\nnfs.grace = 2\nfold.age = 0\nscrub.period = 1\n' >/tmp/plexus.toml
+printf 'nfs.lease = 2\nnfs.grace = 2\nfold.age = 0\ndirectory.split = 4\nscrub.period = 1\n' >/tmp/plexus.toml
 /host/plexusd --data /mnt/data --config /tmp/plexus.toml {flags} >/job/ready 2>/job/daemon.log &
 daemon=$!
 for _ in $(seq 600); do

@@ -30,7 +30,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
         let locking = |passes| if passes { Locking::Nobody } else { Locking::AllOthers(None) };
-        self.patiently(|passes| self.look_at_each_of(locking(passes), &query)).await
+        self.patiently(|passes| self.look_at_each(locking(passes), &query)).await
     }
 
     /// `look` is told whether it may pass locks.
