@@ -88,7 +88,8 @@ fn of_whole(reply: &mut Reply, command: &Command, [before, after]: [Changes; 2],
         let with_others = !is_sure || after[at] != alone;
         let after = after[at].unwrap_or(0);
         // What a transaction has not written yet is not in what was read; more than is true must never be said.
-        let before = before[at].unwrap_or(after).min(after.saturating_sub(own));
+        // Where nothing was changed both are the same: Linux tells by that whether an open has made the file.
+        let before = before[at].filter(|_| own > 0).unwrap_or(after).min(after.saturating_sub(own));
         *change = DirChange { before, after, with_others };
     };
     match (reply, &command.action) {

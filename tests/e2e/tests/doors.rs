@@ -12,3 +12,11 @@ fn both_doors_answer_as_a_local_folder_does() {
         assert!(report.steps.get(kind).is_some_and(|(done, _)| *done > 5), "{kind}: {report:?}");
     }
 }
+
+#[test]
+fn also_where_directories_are_split() {
+    let mut doors = Doors::plexus(2, 1000);
+    doors.options.configuration += "\ndirectory.split = 2";
+    let report = doors.run().unwrap_or_else(|error| panic!("{error}"));
+    assert!(report.total().0 > 500, "{report:?}");
+}

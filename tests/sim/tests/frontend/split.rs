@@ -1,6 +1,6 @@
 //! Directories that are split over shards are one directory to everybody. Half of the seeds of the random tests have them, too.
 
-use crate::rig::{Real, Rig, asking, attr, clear, directory, file, name, refused, root, unlink};
+use crate::rig::{BOTH, NONE, Real, Rig, asking, attr, clear, directory, file, name, refused, root, unlink};
 use namespace::Place;
 use sim::weather::Weather;
 use std::collections::BTreeSet;
@@ -28,6 +28,15 @@ async fn split(rig: &mut Rig) -> (Real, FileId, FileId) {
 async fn make(real: &Real, ctx: &Ctx, dir: FileId, text: &str) -> FsResult<CreateReply> {
     let (name, kind, mode) = (name(text), NodeKind::File, Mode(0o644));
     real.mknod(ctx, Mknod { dir, name, kind, mode, set: SetAttr::default() }).await
+}
+
+/// Opens as `O_CREAT` does.
+async fn open_or_make(real: &Real, dir: FileId, text: &str) -> OpenReply {
+    let (target, access, deny) = (OpenTarget::Entry { dir, name: name(text) }, BOTH, NONE);
+    let create = Some(Create { how: CreateHow::Unchecked, mode: Mode(0o644), set: SetAttr::default() });
+    let request =
+        Open { target, access, deny, create, truncate: false, reclaim: false, for_execution: false };
+    real.open(&root(), request).await.unwrap()
 }
 
 async fn set(real: &Real, file: FileId, set: SetAttr) -> types::Attr {
@@ -141,6 +150,8 @@ async fn while_many_change_it_it_is_split_listed_asked_and_given_another_mode() 
             for listed in [by_cookie(&real, dir, 7).await, by_name(&real, dir, 7).await] {
                 assert!(listed.ends_with(&stay) && listed.is_sorted_by(|a, b| a < b), "{listed:?}");
             }
+            let found = open_or_make(&real, dir, "stays 10").await.dir.unwrap();
+            assert_eq!(found.before, found.after, "Linux would think that it has made the file");
             assert_eq!(by_cookie(&real, top, 7).await, [name("d")]);
         }
         done.store(true, Ordering::Relaxed);
