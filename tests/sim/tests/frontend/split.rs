@@ -100,9 +100,11 @@ async fn files_spread_over_all_shards_and_are_listed_once_however_uneven_the_par
     let shards: BTreeSet<_> = all.iter().map(|(_, slot)| slot.0 / 4096).collect();
     assert!(shards.len() == 16 && all[..100].iter().all(|(_, slot)| *slot == dir.ino.slot()));
     all.sort();
-    for parts in [16, 2] {
-        let stays = |slot| (0..parts).any(|index| Place::Part(index).of(dir.ino).slot() == slot);
-        for (name, _) in all.extract_if(.., |(_, slot)| !stays(*slot)) {
+    // Then the last part has most: a page has to end where its share does, before what others have brought.
+    for first in [0, 15] {
+        let stays = |slot| (first..16).any(|index| Place::Part(index).of(dir.ino).slot() == slot);
+        for (name, _) in all.extract_if(.., |(name, slot)| !stays(*slot) && !name.as_bytes().ends_with(b"0"))
+        {
             real.unlink(&root(), Unlink { dir, name }).await.unwrap();
         }
         let names: Vec<Name> = all.iter().map(|(name, _)| name.clone()).collect();
