@@ -35,6 +35,16 @@ pub(crate) enum Stop {
     Away,
 }
 
+impl Stop {
+    /// For a caller that does not wait.
+    fn into_error(self) -> FsError {
+        match self {
+            Stop::Fs(error) => error,
+            Stop::Locked(_) | Stop::Away => FsError::Delay,
+        }
+    }
+}
+
 impl From<FsError> for Stop {
     fn from(error: FsError) -> Stop {
         Stop::Fs(error)
@@ -60,10 +70,7 @@ fn stop(error: QueryError) -> Stop {
 
 /// The error for a caller of a question that no transaction can be in the way of.
 pub(crate) fn answer<T>(answer: Answer<T>) -> Result<T, FsError> {
-    answer.map_err(|error| match stop(error) {
-        Stop::Fs(error) => error,
-        Stop::Locked(_) | Stop::Away => FsError::Delay,
-    })
+    answer.map_err(|error| stop(error).into_error())
 }
 
 /// A look at shards that may take several tries, all over the same views.
@@ -127,13 +134,7 @@ pub(crate) async fn read<T>(
     view: &impl ShardsView,
     query: impl Fn(&dyn OrderedMap) -> Answer<T>,
 ) -> Result<T, FsError> {
-    loop {
-        match query(view) {
-            Err(QueryError::Map(MapError::Absent)) => {}
-            found => return answer(found),
-        }
-        answer(view.fetch().await.map_err(QueryError::from))?;
-    }
+    fetching(view, query).await.map_err(Stop::into_error)
 }
 
 /// As [`read`], of a view that has locks.

@@ -109,6 +109,16 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Whether there is a key in `from..to`.
+pub(crate) fn has_any(map: &dyn OrderedMap, from: &[u8], to: &[u8]) -> Result<bool, MapError> {
+    let mut any = false;
+    map.scan(from, to, &mut |_, _| {
+        any = true;
+        false
+    })?;
+    Ok(any)
+}
+
 /// What the inode says of itself.
 pub(crate) fn attr(file: FileId, inode: &Inode) -> Attr {
     Attr {

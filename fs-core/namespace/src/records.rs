@@ -250,6 +250,13 @@ pub struct Directory {
     pub split: Option<Split>,
 }
 
+impl Directory {
+    /// As it begins.
+    pub(crate) fn new(parent: InodeId, depth: u16, hash_key: [u8; 16]) -> Directory {
+        Directory { parent, depth, displaced: 0, hash_key, guard: Guard::default(), split: None }
+    }
+}
+
 /// What follows the inode of a split directory, and that of a part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {

@@ -7,7 +7,7 @@
 //! A part is kept like the inode of a directory, with a copy of owner and mode, under a kind of key that no handle leads to.
 
 use crate::cookie::{natural, neighbours};
-use crate::inodes::{Reader, Step, Work};
+use crate::inodes::{Reader, Step, Work, has_any};
 use crate::keys::{self, kind};
 use crate::outcome::{Failure, Reply};
 use crate::records::{Body, Directory, Inode, Record, Split};
@@ -96,15 +96,10 @@ impl Reader<'_> {
             return Ok(Place::Whole);
         }
         let cookie = natural(&body.hash_key, name);
-        let mut place = Place::Part(part_at(cookie));
-        if inode.size > 0 {
-            let (dir, near) = (self.file(dir), neighbours(cookie));
-            self.map.scan(&keys::entry(dir, near.start), &keys::entry(dir, near.end), &mut |_, _| {
-                place = Place::Base;
-                false
-            })?;
-        }
-        Ok(place)
+        let (dir, near) = (self.file(dir), neighbours(cookie));
+        let is_of_base =
+            inode.size > 0 && has_any(self.map, &keys::entry(dir, near.start), &keys::entry(dir, near.end))?;
+        Ok(if is_of_base { Place::Base } else { Place::Part(part_at(cookie)) })
     }
 
     /// What keeps the entry of `name` in `dir`: the directory itself, or a part.

@@ -5,11 +5,12 @@ use crate::exports::{PseudoId, PseudoLook};
 use crate::handle::Handle;
 use bytes::Bytes;
 use nfs_wire::{
-    Attributes, Bitmap, Fattr, FileType, Fsid, OpenArguments, SetTime as WireSetTime, SpecData, Status, attr,
+    Attributes, Bitmap, ChangeInfo, Fattr, FileType, Fsid, OpenArguments, SetTime as WireSetTime, SpecData,
+    Status, attr,
 };
 use std::time::Duration;
 use types::{Attr, FileKind, Mode, SetAttr, SetTime, Time, limits};
-use vfs::StatFsReply;
+use vfs::{DirChange, StatFsReply};
 use xdr::Opaque;
 
 const NANOSECONDS: u32 = 1_000_000_000;
@@ -309,6 +310,11 @@ pub(crate) fn settable(fattr: &Fattr, minor: u32, new: bool) -> Result<SetAttr, 
         mtime: wire.time_modify_set.map(set_time).transpose()?,
         btime: wire.time_create.map(checked_time).transpose()?,
     })
+}
+
+/// The change attribute around an operation, as `change_info4`.
+pub(crate) fn change_info(DirChange { before, after, atomic }: DirChange) -> ChangeInfo {
+    ChangeInfo { atomic, before, after }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! steps over all its slots, in an order in which no command that was on its way meets anything half removed: first
 //! every slot is closed and loses its inodes, without which nothing can be changed; then goes the rest.
 
-use crate::inodes::{Step, Work};
+use crate::inodes::{Step, Work, has_any};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
 use crate::records::{Counters, Filesystem, Inode, Record, Removal, Reserved, Stripe, Unfolded};
@@ -66,7 +66,7 @@ pub(crate) fn empty(work: &mut Work<'_>, slot: Slot, from: &Bytes, inodes: bool)
     for (key, value) in found {
         remove_record(work, slot, &key, &value)?;
     }
-    if is_all && !has_any(work, &garbage, &behind)? {
+    if is_all && !has_any(work.map, &garbage, &behind)? {
         work.map.delete(&keys::counters(work.fs, slot));
         work.map.delete(&keys::account(work.fs, slot));
         work.map.delete(&keys::renames_in(work.fs, slot));
@@ -94,15 +94,6 @@ fn gather(work: &Work<'_>, from: &[u8], to: &[u8], found: &mut Vec<(Vec<u8>, Byt
         found.len() < RECORDS
     })?;
     Ok(())
-}
-
-fn has_any(work: &Work<'_>, from: &[u8], to: &[u8]) -> Step<bool> {
-    let mut any = false;
-    work.map.scan(from, to, &mut |_, _| {
-        any = true;
-        false
-    })?;
-    Ok(any)
 }
 
 fn kind_of(key: &[u8]) -> u8 {

@@ -8,7 +8,7 @@ use crate::split::whole_of;
 use crate::{keys, queries};
 use bytes::Bytes;
 use types::limits::{SYSTEM_ATTRIBUTES_MAX, XATTR_VALUE_BYTES_MAX};
-use types::{AccessMask, FileKind, FsError, Guard, InodeId, Mode, Name};
+use types::{AccessMask, FileKind, FsError, InodeId, Mode, Name};
 
 /// The name of the system directory in the root of its filesystem, which is hidden from everybody.
 const NAME: &[u8] = b".plexus";
@@ -37,14 +37,7 @@ pub(crate) fn make(work: &mut Work<'_>) -> Step<Reply> {
         return Ok(Reply::Created { attr, dir: unchanged, created: false });
     }
     let ino = work.new_inode_id(InodeId::ROOT.slot())?;
-    let body = Body::Directory(Directory {
-        parent: InodeId::ROOT,
-        depth: depth + 1,
-        displaced: 0,
-        hash_key,
-        guard: Guard::default(),
-        split: None,
-    });
+    let body = Body::Directory(Directory::new(InodeId::ROOT, depth + 1, hash_key));
     let inode = work.new_inode(FileKind::Directory, Mode(0o700), (0, 0), body);
     let change = work.add_any_entry(holder, &mut root, Entry { name, ino, kind: FileKind::Directory })?;
     work.put_holder(holder, &root);

@@ -1,6 +1,7 @@
 //! Filesystems that are being removed, and what is left of them.
 
 use super::Answer;
+use crate::inodes::has_any;
 use crate::keys::{self, kind};
 use crate::records::{Counters, Record, Removal};
 use map::{MapError, OrderedMap};
@@ -39,23 +40,14 @@ pub fn removals(map: &dyn OrderedMap) -> Answer<Vec<(FsId, Removal)>> {
 /// Those of the map.
 pub fn left_in(map: &dyn OrderedMap, fs: FsId, slot: Slot) -> Answer<Option<Left>> {
     let (first, end) = keys::all_in(fs, slot);
-    if any(map, &first, &end)? { in_slot(map, fs, slot).map(Some) } else { Ok(None) }
+    if has_any(map, &first, &end)? { in_slot(map, fs, slot).map(Some) } else { Ok(None) }
 }
 
 fn in_slot(map: &dyn OrderedMap, fs: FsId, slot: Slot) -> Answer<Left> {
     let counters = map.get(&keys::counters(fs, slot))?.map(|value| Counters::decode(&value)).transpose()?;
     let (inodes, behind_inodes) = keys::inodes_and_parts(fs, slot);
-    let open = counters.is_none_or(|counters| !counters.closed) || any(map, &inodes, &behind_inodes)?;
+    let open = counters.is_none_or(|counters| !counters.closed) || has_any(map, &inodes, &behind_inodes)?;
     let (garbage, behind) = keys::all_of(fs, slot, kind::GARBAGE);
-    let others = any(map, &inodes, &garbage)? || any(map, &behind, &keys::all_in(fs, slot).1)?;
-    Ok(Left { slot, open, only_garbage: !others && any(map, &garbage, &behind)? })
-}
-
-fn any(map: &dyn OrderedMap, from: &[u8], to: &[u8]) -> Result<bool, MapError> {
-    let mut any = false;
-    map.scan(from, to, &mut |_, _| {
-        any = true;
-        false
-    })?;
-    Ok(any)
+    let others = has_any(map, &inodes, &garbage)? || has_any(map, &behind, &keys::all_in(fs, slot).1)?;
+    Ok(Left { slot, open, only_garbage: !others && has_any(map, &garbage, &behind)? })
 }

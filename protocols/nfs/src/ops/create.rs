@@ -2,7 +2,7 @@
 
 use crate::attrs;
 use crate::compound::{Compound, OrStatus, Place, name};
-use nfs_wire::{ChangeInfo, CreateArgs, CreateOk, CreateType, Status};
+use nfs_wire::{CreateArgs, CreateOk, CreateType, Status};
 use types::{Device, Mode};
 use vfs::{Mkdir, Mknod, NodeKind, Symlink, Vfs};
 
@@ -41,6 +41,6 @@ pub(super) async fn create<V: Vfs>(c: &mut Compound<'_, V>, args: CreateArgs) ->
     }
     .or_status()?;
     c.set_current(Place::File(dir.sibling(made.attr.file)));
-    let change = ChangeInfo { atomic: made.dir.atomic, before: made.dir.before, after: made.dir.after };
+    let change = attrs::change_info(made.dir);
     Ok(CreateOk { change, attrset: args.attrs.mask })
 }

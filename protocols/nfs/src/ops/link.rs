@@ -1,7 +1,8 @@
 //! LINK (RFC 8881 section 18.9).
 
+use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
-use nfs_wire::{ChangeInfo, ChangeOk, LinkArgs, Status};
+use nfs_wire::{ChangeOk, LinkArgs, Status};
 use vfs::{Link, Vfs};
 
 pub(super) async fn link<V: Vfs>(c: &mut Compound<'_, V>, args: LinkArgs) -> Result<ChangeOk, Status> {
@@ -12,6 +13,6 @@ pub(super) async fn link<V: Vfs>(c: &mut Compound<'_, V>, args: LinkArgs) -> Res
     }
     let request = Link { file: file.file, dir: dir.file, name: name(&args.name)? };
     let reply = c.vfs().link(&c.change(&dir, 0)?, request).await.or_status()?;
-    let change = ChangeInfo { atomic: reply.dir.atomic, before: reply.dir.before, after: reply.dir.after };
+    let change = change_info(reply.dir);
     Ok(ChangeOk { change })
 }

@@ -7,8 +7,7 @@ use crate::delegations::{self, WANT_MASK, Wish};
 use crate::state::Opened;
 use crate::status::status;
 use nfs_wire::{
-    Bitmap, ChangeInfo, CreateHow as WireHow, OpenArgs, OpenClaim, OpenDelegation, OpenHow, OpenOk, Stateid,
-    Status, attr,
+    Bitmap, CreateHow as WireHow, OpenArgs, OpenClaim, OpenDelegation, OpenHow, OpenOk, Stateid, Status, attr,
 };
 use std::sync::Arc;
 use types::{Delegation, FileId, FsError, Mode, SetAttr};
@@ -111,7 +110,7 @@ fn answer(stateid: Stateid, reply: &OpenReply, plan: Plan, delegation: OpenDeleg
     let change = reply.dir.unwrap_or(DirChange { before: 0, after: 0, atomic: true });
     OpenOk {
         stateid,
-        change: ChangeInfo { atomic: change.atomic, before: change.before, after: change.after },
+        change: attrs::change_info(change),
         rflags: LOCKTYPE_POSIX | PRESERVE_UNLINKED,
         attrset: if reply.created { plan.set_new } else { plan.set_old },
         delegation,

@@ -1,7 +1,8 @@
 //! REMOVE, of files and of directories (RFC 8881 section 18.25).
 
+use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
-use nfs_wire::{ChangeInfo, ChangeOk, RemoveArgs, Status};
+use nfs_wire::{ChangeOk, RemoveArgs, Status};
 use types::FsError;
 use vfs::{Rmdir, Unlink, Vfs};
 
@@ -16,6 +17,6 @@ pub(super) async fn remove<V: Vfs>(c: &mut Compound<'_, V>, args: RemoveArgs) ->
         reply => reply,
     }
     .or_status()?;
-    let change = ChangeInfo { atomic: reply.dir.atomic, before: reply.dir.before, after: reply.dir.after };
+    let change = change_info(reply.dir);
     Ok(ChangeOk { change })
 }

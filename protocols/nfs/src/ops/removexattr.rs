@@ -1,8 +1,9 @@
 //! REMOVEXATTR (RFC 8276 section 8.4.5).
 
 use super::getxattr::xattr_name;
+use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus};
-use nfs_wire::{ChangeInfo, ChangeOk, RemovexattrArgs, Status};
+use nfs_wire::{ChangeOk, RemovexattrArgs, Status};
 use vfs::{RemoveXattr, Vfs};
 
 pub(super) async fn removexattr<V: Vfs>(
@@ -12,7 +13,6 @@ pub(super) async fn removexattr<V: Vfs>(
     let file = c.writable()?;
     let request = RemoveXattr { file: file.file, name: xattr_name(&args.name)? };
     let reply = c.vfs().removexattr(&c.change(&file, 0)?, request).await.or_status()?;
-    let change =
-        ChangeInfo { atomic: reply.change.atomic, before: reply.change.before, after: reply.change.after };
+    let change = change_info(reply.change);
     Ok(ChangeOk { change })
 }

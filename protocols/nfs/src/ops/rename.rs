@@ -1,8 +1,9 @@
 //! RENAME (RFC 8881 section 18.26).
 
+use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
-use nfs_wire::{ChangeInfo, RenameArgs, RenameOk, Status};
-use vfs::{DirChange, Rename, RenameHow, Vfs};
+use nfs_wire::{RenameArgs, RenameOk, Status};
+use vfs::{Rename, RenameHow, Vfs};
 
 pub(super) async fn rename<V: Vfs>(c: &mut Compound<'_, V>, args: RenameArgs) -> Result<RenameOk, Status> {
     let from = c.saved_file()?;
@@ -22,6 +23,5 @@ pub(super) async fn rename<V: Vfs>(c: &mut Compound<'_, V>, args: RenameArgs) ->
         Err(types::FsError::NotEmpty | types::FsError::IsDirectory) => return Err(Status::Exist),
         reply => reply.or_status()?,
     };
-    let change = |c: DirChange| ChangeInfo { atomic: c.atomic, before: c.before, after: c.after };
-    Ok(RenameOk { source: change(reply.from_dir), target: change(reply.to_dir) })
+    Ok(RenameOk { source: change_info(reply.from_dir), target: change_info(reply.to_dir) })
 }

@@ -1,8 +1,9 @@
 //! SETXATTR (RFC 8276 section 8.4.3).
 
 use super::getxattr::xattr_name;
+use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus};
-use nfs_wire::{ChangeInfo, ChangeOk, SetXattrOption, SetxattrArgs, Status};
+use nfs_wire::{ChangeOk, SetXattrOption, SetxattrArgs, Status};
 use types::limits;
 use vfs::{SetXattr, SetXattrHow, Vfs};
 
@@ -21,7 +22,6 @@ pub(super) async fn setxattr<V: Vfs>(
     };
     let request = SetXattr { file: file.file, name: xattr_name(&args.name)?, value: args.value.0, how };
     let reply = c.vfs().setxattr(&c.change(&file, 0)?, request).await.or_status()?;
-    let change =
-        ChangeInfo { atomic: reply.change.atomic, before: reply.change.before, after: reply.change.after };
+    let change = change_info(reply.change);
     Ok(ChangeOk { change })
 }

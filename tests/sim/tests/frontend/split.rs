@@ -1,4 +1,4 @@
-//! Directories that are split over shards are one directory to everybody. Half of the seeds of the random tests have them, too.
+//! Directories that are split over shards are one directory to everybody. Some seeds of the random tests have them, too.
 
 use crate::rig::{BOTH, NONE, Real, Rig, asking, attr, clear, directory, file, name, refused, root, unlink};
 use namespace::Place;
