@@ -23,7 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
 use tokio::task::AbortHandle;
-use types::{ByteRange, Cred, FileId, FsError, FsId};
+use types::{ByteRange, Cred, FileId, FsError, FsId, SetAttr};
 use vfs::*;
 
 /// First and longest pause between tries.
@@ -67,6 +67,8 @@ pub(crate) struct Shared {
 /// asking for something else.
 pub(crate) struct Noting {
     _life: OwnedRwLockReadGuard<()>,
+    /// The life that was asked first, and may have done it.
+    asked_in: u64,
     /// The turn of what was written.
     written: Turn,
     /// What was heard of a file lasts.
@@ -195,9 +197,12 @@ impl Shared {
         let places = touches::places(request);
         let changing = self.beside.change(touches::inodes(&places, request), touches::moves(request));
         let _changing = self.known.change(&places);
+        let mut first_life = None;
         loop {
             let client = self.present().await?;
-            let mut noting = Noting { _life: self.life.clone().read_owned().await, written: 0, lasts: false };
+            let _life = self.life.clone().read_owned().await;
+            let asked_in = *first_life.get_or_insert_with(|| self.retained.life());
+            let mut noting = Noting { _life, asked_in, written: 0, lasts: false };
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -281,13 +286,29 @@ impl Shared {
         self.send(&ctx, &request, None).await
     }
 
+    /// A change that comes after all that was written to `file`. Where that was written again meanwhile the answer may be a former life's, so it is
+    /// made once more.
+    async fn change_after_writes(
+        &self,
+        ctx: &Ctx,
+        file: FileId,
+        request: Request,
+    ) -> FsResult<(Reply, Noting)> {
+        loop {
+            let (reply, noting) = self.change(ctx, request.clone()).await?;
+            if !self.retained.came_back_since(file, noting.asked_in) {
+                return Ok((reply, noting));
+            }
+        }
+    }
+
     /// A change that replaces bytes of a file durably: what is kept of them must not come back.
     async fn cut(&self, ctx: &Ctx, file: FileId, gone: ByteRange, request: Request) -> FsResult<Reply> {
         let _pause = self.behind.pause(Some(file));
         self.deliver(file).await;
         let gate = self.retained.gate(file);
         let _alone = gate.write().await;
-        let (reply, _noting) = self.change(ctx, request).await?;
+        let (reply, _noting) = self.change_after_writes(ctx, file, request).await?;
         self.retained.cut(file, gone);
         Ok(reply)
     }
@@ -404,7 +425,8 @@ impl Shared {
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let (access, deny, truncate) = (request.access, request.deny, request.truncate);
-        let cuts = truncate || request.create.as_ref().is_some_and(|create| create.set.size.is_some());
+        let size = truncate.then_some(0).or(request.create.as_ref().and_then(|create| create.set.size));
+        let cuts = size.is_some();
         let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
         let _pause = cuts.then(|| self.behind.pause(target));
         // The reply says what the file is.
@@ -428,12 +450,23 @@ impl Shared {
             return Err(FsError::Io);
         };
         let file = reply.attr.file;
-        if cuts && !reply.created {
-            self.retained.cut(file, ByteRange { offset: reply.attr.size, end: u64::MAX });
+        let size = size.filter(|_| !reply.created);
+        if let Some(offset) = size {
+            self.retained.cut(file, ByteRange { offset, end: u64::MAX });
         }
+        let is_undone = size.is_some() && self.retained.came_back_since(file, noting.asked_in);
         let there = Some(reply.open);
         let open = self.opens.add(OpenFile { file, client: ctx.client, access, deny, there, is_lost: false });
         drop(noting);
+        if is_undone {
+            let cut =
+                SetAttrOf { file, open: None, set: SetAttr { size, ..SetAttr::default() }, if_ctime: None };
+            let Ok((Reply::SetAttrOf(now), _)) = self.change(ctx, cut.into()).await else {
+                self.close(ctx, Close { open }).await?;
+                return Err(FsError::Io);
+            };
+            reply.attr = now.attr;
+        }
         if committing.contains(&file) {
             self.deliver(file).await;
             if let Ok((Reply::GetAttr(now), _)) = self.ask(ctx, GetAttr { file }.into()).await {

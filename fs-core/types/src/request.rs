@@ -15,3 +15,12 @@ pub struct RequestId {
     /// Which change within the request, when it makes several (the operation of a compound).
     pub step: u16,
 }
+
+impl RequestId {
+    /// That of a second change which one operation makes, as an open that finds a file and then cuts it. Clients leave the highest bit of
+    /// `step` to this.
+    #[must_use]
+    pub fn second(self) -> RequestId {
+        RequestId { step: self.step | 1 << 15, ..self }
+    }
+}

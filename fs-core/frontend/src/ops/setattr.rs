@@ -8,7 +8,7 @@ use crate::propose::unexpected;
 use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Reply};
-use types::{Attr, FileId, FsError, SetAttr, Time};
+use types::{Attr, FileId, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
 pub(crate) async fn setattr<S: Shards, D: Stripes>(
@@ -37,7 +37,7 @@ async fn first_answer<S: Shards, D: Stripes>(
     set: SetAttr,
 ) -> Result<GetAttrReply, FsError> {
     let action = Action::SetAttr { ino: file.ino, set, may_write: true, if_ctime: None };
-    match fe.propose(ctx, file.fs, || Ok(action.clone())).await? {
+    match fe.propose(&Ctx { again: true, ..ctx.clone() }, file.fs, || Ok(action.clone())).await? {
         Reply::Attr { attr, .. } => Ok(GetAttrReply::untrusted(attr)),
         reply => Err(unexpected(&reply)),
     }
@@ -50,8 +50,7 @@ pub(crate) async fn resize<S: Shards, D: Stripes>(
     node: &Held,
     size: u64,
 ) -> Result<(), FsError> {
-    // Its create may have used the request's identity already; cutting again does no harm.
-    let ctx = Ctx { request: None, again: false, ..ctx.clone() };
+    let ctx = Ctx { request: ctx.request.map(RequestId::second), ..ctx.clone() };
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     change(fe, &ctx, node, set, true, None).await.map(drop)
 }
@@ -74,9 +73,31 @@ async fn change<S: Shards, D: Stripes>(
     if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {
         return fe.attr(node.file).await;
     }
+    let mut ctx = ctx.clone();
+    let request = ctx.request;
+    let (waits, is_doubted) = {
+        let state = node.state.lock();
+        (!state.dirty.is_empty(), state.doubted == request)
+    };
+    let meets_writes = orders_writes && request.is_some() && (waits || is_doubted);
+    if meets_writes {
+        match first_answer(fe, &ctx, node.file, set.clone()).await {
+            Err(FsError::NotDone) => {}
+            // What waited at the first try is still there, or in the map by now.
+            Ok(_) if is_doubted => ctx.request = None,
+            // What waits was written after it.
+            first => return first.map(|first| fe.laid_over(first.attr)),
+        }
+    }
     let changes = set != SetAttr::default();
     let action = Action::SetAttr { ino: node.file.ino, set, may_write, if_ctime };
-    match fe.propose(ctx, node.file.fs, || Ok(action.clone())).await? {
+    let outcome = fe.propose(&ctx, node.file.fs, || Ok(action.clone())).await;
+    match outcome {
+        Err(FsError::Uncertain) if meets_writes => node.state.lock().doubted = request,
+        Ok(_) if is_doubted => node.state.lock().doubted = None,
+        _ => {}
+    }
+    match outcome? {
         Reply::Attr { mut attr, drain, .. } => {
             if drain {
                 fe.later(Work::Drain(node.file));

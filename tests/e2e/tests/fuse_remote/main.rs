@@ -5,6 +5,7 @@
 mod behind;
 mod locks;
 mod trust;
+mod unheard;
 
 use fabric::Token;
 use model::Model;

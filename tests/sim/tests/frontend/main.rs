@@ -9,6 +9,7 @@ mod clock;
 mod commands;
 mod concurrent;
 mod crossing;
+mod cuts;
 mod damage;
 mod degraded;
 mod ended;

@@ -1,0 +1,76 @@
+//! A file is cut once, however often that is asked for: what others have written since stays.
+
+use crate::rig::{Rig, asking, attr, commit, file, read, write};
+use sim::weather::{Mishap, Weather};
+use types::{FileId, FsError, Mode, Name, RequestId, SetAttr};
+use vfs::*;
+
+fn numbered() -> Ctx {
+    asking(RequestId { client: 77, channel: 1, sequence: 1, step: 0 })
+}
+
+/// The ways to empty `file`, which is `f` in `dir`.
+fn cuts(dir: FileId, file: FileId) -> [Request; 3] {
+    let (access, deny) = (OpenAccess { read: false, write: true }, OpenAccess::default());
+    let open = |target, create| Open {
+        target,
+        access,
+        deny,
+        create,
+        truncate: true,
+        reclaim: false,
+        for_execution: false,
+    };
+    let create = Create { how: CreateHow::Unchecked, mode: Mode(0o600), set: SetAttr::default() };
+    let set = SetAttr { size: Some(0), ..SetAttr::default() };
+    [
+        SetAttrOf { file, open: None, set, if_ctime: None }.into(),
+        open(OpenTarget::File(file), None).into(),
+        open(OpenTarget::Entry { dir, name: Name::new("f".to_owned()).unwrap() }, Some(create)).into(),
+    ]
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_written_since_stays_when_a_cut_comes_again_in_the_next_life() {
+    let mut left = Vec::new();
+    for (way, again) in [(0, false), (0, true), (1, false), (2, false), (2, true)] {
+        let mut rig = Rig::new(4096);
+        let (real, top) = rig.start().await;
+        let f = file(&real, top, "f").await;
+        write(&real, f, 0, b"old").await.unwrap();
+        let cut = cuts(top, f)[way].clone();
+        cut.clone().run(&real, &numbered()).await.unwrap();
+        drop(real);
+
+        let (real, _) = rig.start().await;
+        write(&real, f, 0, b"synced, ").await.unwrap();
+        commit(&real, f).await.unwrap();
+        write(&real, f, 8, b"waiting").await.unwrap();
+        cut.run(&real, &Ctx { again, ..numbered() }).await.unwrap();
+        left.push(read(&real, f, 0, 99).await);
+    }
+    assert_eq!(left, ["synced, waiting"; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_waited_is_cut_also_where_the_first_outcome_was_not_heard() {
+    let mut unheard = 0;
+    for seed in 0..60 {
+        let weather = Weather::delaying(seed, 3);
+        let mut rig = Rig::in_weather(4096, &weather);
+        let (real, top) = rig.start().await;
+        let f = file(&real, top, "f").await;
+        write(&real, f, 0, b"old").await.unwrap();
+        let cut = cuts(top, f)[seed as usize % 3].clone();
+        let mishap = if seed < 20 { Mishap::Command } else { Mishap::Reply };
+        weather.set(mishap, 60);
+        unheard += u32::from(cut.clone().run(&real, &numbered()).await.err() == Some(FsError::Uncertain));
+        weather.set(mishap, 0);
+        if seed % 2 == 0 {
+            commit(&real, f).await.unwrap();
+        }
+        cut.run(&real, &numbered()).await.unwrap();
+        assert_eq!(attr(&real, f).await.unwrap().size, 0, "seed {seed}");
+    }
+    assert!(unheard > 10, "{unheard}");
+}
