@@ -4,7 +4,7 @@
 //! begins a [`Use`], is told which delegations of others are in its way ([`Delegations::in_way`]), has their holders
 //! asked, and goes on when none is left. A holder that keeps a delegation for longer than a term after it was asked loses it to whoever
 //! waits. Nothing is delegated to anybody against a use of another that is under way, and a file that was asked back is not delegated
-//! again for a while, which grows as long as that goes on.
+//! again for a while, which grows as long as that goes on. A directory ([`Delegation::Directory`]) is in the way of its own holder, too.
 //!
 //! Who writes behind ([`Delegation::Behind`]), and decides on locks by itself, says of what it sends under which delegation that is
 //! ([`Delegations::write`]): what comes after the delegation is lost is refused, and it is not lost while such a write is being taken.
@@ -136,9 +136,9 @@ impl Need {
     }
 }
 
-/// Whether a client may have nobody else beside it.
-fn is_alone(kind: Delegation) -> bool {
-    kind >= Delegation::Write
+/// Whether what `user` does can be in the way of what `holder` holds.
+fn concerns<C: Eq>(user: C, holder: C, kind: Delegation) -> bool {
+    user != holder || kind == Delegation::Directory
 }
 
 impl<C> File<C> {
@@ -225,7 +225,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             let Some(at) = self.files.get_mut(file) else { continue };
             let mut asked = false;
             for held in &mut at.holders {
-                if held.client == client || !need.meets(held.kind) {
+                if !concerns(client, held.client, held.kind) || !need.meets(held.kind) {
                     continue;
                 }
                 let delegated = Delegated { client: held.client, file: *file, id: held.id, kind: held.kind };
@@ -290,7 +290,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
 
     fn writer(&self, client: C, file: FileId) -> Option<&Holder<C>> {
         let at = self.files.get(&file)?;
-        at.holders.iter().find(|held| is_alone(held.kind) && held.client != client)
+        at.holders.iter().find(|held| held.kind.is_alone() && held.client != client)
     }
 
     /// The holder is asked at `now` although nobody waits.
@@ -364,12 +364,12 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
     ) -> Result<DelegationId, Refusal> {
         if let Some(at) = self.files.get(&file) {
             let is_in_way =
-                |held: &Holder<C>| held.client != client && (is_alone(kind) || is_alone(held.kind));
-            let mut of_others = at.uses.iter().filter(|(user, _)| *user != client);
+                |held: &Holder<C>| held.client != client && (kind.is_alone() || held.kind.is_alone());
+            let mut uses = at.uses.iter().filter(|(user, _)| concerns(*user, client, kind));
             if at.holders.iter().any(|held| held.client == client) {
                 return Err(Refusal::Held);
             }
-            if at.holders.iter().any(is_in_way) || of_others.any(|(_, need)| need.meets(kind)) {
+            if at.holders.iter().any(is_in_way) || uses.any(|(_, need)| need.meets(kind)) {
                 return Err(Refusal::Contended);
             }
         }
@@ -428,7 +428,7 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         kind: Delegation,
     ) -> Result<DelegationId, Refusal> {
         let holders = self.files.get(&file).map_or(&[][..], |at| &at.holders);
-        let in_way = |held: &Holder<C>| held.client == client || is_alone(kind) || is_alone(held.kind);
+        let in_way = |held: &Holder<C>| held.client == client || kind.is_alone() || held.kind.is_alone();
         if holders.iter().any(in_way) {
             return Err(Refusal::Contended);
         }

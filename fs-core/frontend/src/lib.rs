@@ -308,6 +308,11 @@ macro_rules! implement {
                 self.0.locks.elsewhere(file, client)
             }
 
+            async fn expect_back(&self, client: vfs::ClientId) -> vfs::FsResult<()> {
+                let (this, holds) = (self.clone(), locking::Holds::open(locking::ShareAccess::NONE));
+                propose::whole(async move { this.note_holds(client, holds).await }).await
+            }
+
             fn may_claim(&self, client: Option<vfs::ClientId>) -> bool {
                 self.0.clients.in_grace() && client.is_none_or(|client| self.0.clients.owes(client))
             }

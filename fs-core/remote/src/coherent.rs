@@ -76,7 +76,10 @@ pub struct Coherent<V> {
 /// What a request is about to change.
 struct Touched {
     leased: Vec<Leased>,
-    files: Vec<(FileId, Need)>,
+    /// What may be delegated.
+    used: Vec<(FileId, Need)>,
+    /// Those of them whose bytes may be replaced.
+    files: Vec<FileId>,
     /// Folders of whose names one is about to change.
     dirs: Vec<FileId>,
     /// Where the names lead that change.
@@ -417,7 +420,7 @@ impl<V: Vfs> Coherent<V> {
         self.all_are_back(ctx).await?;
         for tries in 1..=TRIES {
             let touched = self.touched(ctx.client, request).await;
-            let (using, waited) = self.delegating.begin(ctx, &touched.files).await?;
+            let (using, waited) = self.delegating.begin(ctx, &touched.used).await?;
             // Meanwhile another file may have come to a name.
             if !waited {
                 let replacing = self.replace(ctx, &touched.files, request.replaces()).await?;
@@ -435,14 +438,18 @@ impl<V: Vfs> Coherent<V> {
     }
 
     async fn touched(&self, client: ClientId, request: &impl Touches) -> Touched {
-        let (leased, files) = (Vec::with_capacity(4), Vec::with_capacity(3));
-        let mut touched = Touched { leased, files, dirs: Vec::new(), led: Vec::new() };
+        let (leased, used) = (Vec::with_capacity(4), Vec::with_capacity(3));
+        let mut touched = Touched { leased, used, files: Vec::new(), dirs: Vec::new(), led: Vec::new() };
         for place in request.touches() {
             match place {
-                Place::Folder(dir) => touched.leased.push(Leased::Attributes(dir)),
+                Place::Folder(dir) => {
+                    touched.leased.push(Leased::Attributes(dir));
+                    touched.used.push((dir, Need::Change));
+                }
                 Place::File(file) => {
                     touched.leased.push(Leased::Attributes(file));
-                    touched.files.push((file, request.need()));
+                    touched.used.push((file, request.need()));
+                    touched.files.push(file);
                 }
                 Place::New(dir, name) => {
                     let missing = Leased::missing(dir, &name);
@@ -458,9 +465,8 @@ impl<V: Vfs> Coherent<V> {
                     // Otherwise there is nothing of that name to be changed.
                     if let Some(Attr { file, kind, .. }) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
-                        if kind == FileKind::File {
-                            touched.files.push((file, request.need()));
-                        }
+                        touched.used.push((file, request.need()));
+                        touched.files.extend((kind == FileKind::File).then_some(file));
                         touched.dirs.push(dir);
                     }
                 }

@@ -160,7 +160,8 @@ fn record(id: DelegationId, held: Option<&Held>) -> [u8; RECORD_BYTES] {
     bytes[..8].copy_from_slice(&id.0.to_be_bytes());
     bytes[8] = GONE;
     if let Some(held) = held {
-        bytes[8] = if held.kind == Delegation::Read { READ } else { WRITE };
+        // To a next life a directory is like a file that its reader does not claim.
+        bytes[8] = if held.kind.is_alone() { WRITE } else { READ };
         bytes[9..25].copy_from_slice(&held.client.0.to_be_bytes());
         bytes[25..29].copy_from_slice(&held.file.fs.0.to_be_bytes());
         bytes[29..].copy_from_slice(&held.file.ino.0.to_be_bytes());

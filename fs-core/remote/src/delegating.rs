@@ -192,8 +192,9 @@ impl Delegating {
     /// # Errors
     /// [`FsError::Delay`] for those who ask again.
     pub(crate) async fn clear(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<bool, FsError> {
-        // What is brought back after a restart was there together with all that is delegated.
-        if ctx.restores {
+        // What is brought back after a restart was there together with all that is delegated. Who wants a first answer changes nothing, and
+        // has yet to hear of the restart, which others may wait for.
+        if ctx.restores || ctx.again {
             return Ok(false);
         }
         let mut waited = false;

@@ -9,7 +9,7 @@ use vfs::*;
 pub(crate) enum Place {
     /// The attributes of this inode.
     File(FileId),
-    /// The attributes of this directory, of which nothing is delegated.
+    /// The attributes of this directory.
     Folder(FileId),
     /// Where this name leads, and the attributes of the inode that it has led to, if there is one.
     Entry(FileId, Name),

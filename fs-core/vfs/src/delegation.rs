@@ -3,7 +3,7 @@
 use crate::{ClientId, OpenAccess};
 use types::{Delegation, DelegationId, FileId};
 
-/// Asks that a file be delegated to the client of the request, which has it open with the rights that this needs.
+/// Asks that a file be delegated to the client of the request, which has it open with the rights that this needs; or a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Delegate {
     /// The file.

@@ -94,6 +94,15 @@ macro_rules! contract {
                 let _ = (file, client, locks);
             }
 
+            /// After a restart this client is waited for like one that has something open. Durable when it returns.
+            ///
+            /// # Errors
+            /// That it cannot be written down.
+            fn expect_back(&self, client: ClientId) -> impl Future<Output = FsResult<()>> + Send {
+                let _ = client;
+                async { Ok(()) }
+            }
+
             /// Whether this client may still claim what it had before a restart; `None`: whether anybody may.
             fn may_claim(&self, client: Option<ClientId>) -> bool {
                 let _ = client;

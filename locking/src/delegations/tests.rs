@@ -1,7 +1,7 @@
 //! Delegations case by case, and against files that are numbers.
 
 use super::*;
-use Delegation::{Behind, Read, Write};
+use Delegation::{Behind, Directory, Read, Write};
 use Need::{Change, Lock, Look};
 use proptest::prelude::*;
 use types::{FsId, InodeId};
@@ -14,6 +14,20 @@ fn file(number: u64) -> FileId {
 
 fn clients<C: Copy>(of: &[Delegated<C>]) -> Vec<C> {
     of.iter().map(|delegated| delegated.client).collect()
+}
+
+#[test]
+fn a_directory_is_in_the_way_of_its_own_holder_too() {
+    let mut all = Delegations::new(TERM);
+    let needs = [(file(1), Change)];
+    let change = all.begin('a', needs.to_vec());
+    assert_eq!(all.grant(0, 'a', file(1), Directory), Err(Refusal::Contended));
+    all.end(change);
+    for client in ['a', 'b'] {
+        all.grant(0, client, file(1), Directory).unwrap();
+    }
+    assert!(!all.in_way(1, 'c', &[(file(1), Look)], |_| true).waits);
+    assert_eq!(clients(&all.in_way(1, 'a', &needs, |_| true).ask), ['a', 'b']);
 }
 
 #[test]

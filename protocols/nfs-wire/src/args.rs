@@ -4,7 +4,7 @@
 use crate::{
     Bitmap, ChannelAttrs, ChannelFromClient, ClientOwner, Component, DataContent, Fattr, FileHandle,
     IO_BYTES_MAX, ImplId, LockType, OWNER_BYTES_MAX, SecinfoStyle, SessionId, SetXattrOption, SpecData,
-    StableHow, StateOwner, Stateid, Verifier, XATTR_BYTES_MAX,
+    StableHow, StateOwner, Stateid, Time, Verifier, XATTR_BYTES_MAX,
 };
 use xdr::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct, xdr_union};
 
@@ -50,6 +50,14 @@ xdr_struct! {
     pub struct CreateVerfAttrs { pub verifier: Verifier, pub attrs: Fattr }
     pub struct ClaimDelegateCur { pub stateid: Stateid, pub file: Component }
     pub struct DelegreturnArgs { pub stateid: Stateid }
+    pub struct GetDirDelegationArgs {
+        pub signal_deleg_avail: bool,
+        pub notification_types: Bitmap,
+        pub child_attr_delay: Time,
+        pub dir_attr_delay: Time,
+        pub child_attributes: Bitmap,
+        pub dir_attributes: Bitmap,
+    }
     pub struct OpenDowngradeArgs {
         pub stateid: Stateid,
         pub seqid: u32,

@@ -123,6 +123,7 @@ operations! {
         43 CreateSession(CreateSessionArgs) -> CreateSessionOk,
         44 DestroySession(DestroySessionArgs) -> (),
         45 FreeStateid(FreeStateidArgs) -> (),
+        46 GetDirDelegation(GetDirDelegationArgs) -> GetDirDelegationOk,
         52 SecinfoNoName(SecinfoNoNameArgs) -> SecinfoOk,
         53 Sequence(SequenceArgs) -> SequenceOk,
         55 TestStateid(TestStateidArgs) -> TestStateidOk,
@@ -142,7 +143,7 @@ operations! {
     }
     refused {
         7 Delegpurge, 19 Openattr, 20 OpenConfirm, 30 Renew, 35 Setclientid,
-        36 SetclientidConfirm, 39 ReleaseLockowner, 46 GetDirDelegation, 47 Getdeviceinfo,
+        36 SetclientidConfirm, 39 ReleaseLockowner, 47 Getdeviceinfo,
         48 Getdevicelist, 49 Layoutcommit, 50 Layoutget, 51 Layoutreturn, 54 SetSsv, 56 WantDelegation,
         61 CopyNotify, 64 Layouterror, 65 Layoutstats, 66 OffloadCancel, 67 OffloadStatus, 70 WriteSame,
     }

@@ -34,6 +34,14 @@ xdr_struct! {
         pub space_limit: SpaceLimit,
         pub permissions: Ace,
     }
+    /// GET_DIR_DELEGATION4resok.
+    pub struct DirDelegation {
+        pub cookieverf: Verifier,
+        pub stateid: Stateid,
+        pub notification: Bitmap,
+        pub child_attributes: Bitmap,
+        pub dir_attributes: Bitmap,
+    }
     /// nfs_modified_limit4.
     pub struct ModifiedLimit { pub blocks: u32, pub bytes_per_block: u32 }
     pub struct ReadOk { pub eof: bool, pub data: Opaque<IO_BYTES_MAX> }
@@ -82,6 +90,8 @@ xdr_union! {
     pub enum OpenDelegation {
         0 => None(()), 1 => Read(ReadDelegation), 2 => Write(WriteDelegation), 3 => NoneExt(WhyNoDelegation),
     }
+    /// GET_DIR_DELEGATION4res_non_fatal; whether the server will tell when there is one.
+    pub enum GetDirDelegationOk { 0 => Given(DirDelegation), 1 => Unavailable(bool) }
     /// nfs_space_limit4.
     pub enum SpaceLimit { 1 => Size(u64), 2 => Blocks(ModifiedLimit) }
     /// open_none_delegation4; whether the server will tell when that changes.

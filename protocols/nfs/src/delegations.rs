@@ -1,4 +1,4 @@
-//! Delegations: who is offered one, and what holders are asked (RFC 8881 sections 10.4 and 20).
+//! Delegations: who is offered one, and what holders are asked (RFC 8881 sections 10.4, 10.9 and 20).
 
 use crate::backchannel::CallError;
 use crate::clients::Client;
@@ -13,7 +13,10 @@ use nfs_wire::{
 use std::sync::Arc;
 use std::time::Duration;
 use types::{Attr, Cred, Delegation, FileKind};
-use vfs::{AskHolder, Close, Ctx, Delegate, HolderQuestion, NotDelegated, Open, OpenAccess, OpenTarget, Vfs};
+use vfs::{
+    AskHolder, Close, Ctx, Delegate, FsResult, GetAttr, HolderQuestion, NotDelegated, Open, OpenAccess,
+    OpenId, OpenTarget, Vfs,
+};
 use xdr::{Decoder, Opaque};
 
 /// What a client would like to be delegated (OPEN4_SHARE_ACCESS_WANT_...).
@@ -100,6 +103,9 @@ pub(crate) async fn offer<V: Vfs>(
         Wish::Again(kind) => (kind, true),
         Wish::Nothing | Wish::None(_) => return unasked(wish),
     };
+    if attr.kind != FileKind::File {
+        return not_given(NotDelegated::NotSupported, explain);
+    }
     match give(c, client, (file, attr), kind, reclaim).await {
         Ok(stateid) => given(stateid, kind),
         Err(why) => not_given(why, explain),
@@ -130,25 +136,49 @@ fn given(stateid: Stateid, kind: Delegation) -> OpenDelegation {
     OpenDelegation::Write(WriteDelegation { stateid, recall: false, space_limit, permissions })
 }
 
-async fn give<V: Vfs>(
+/// Delegates `file`, if it still is as `attr` has it.
+pub(crate) async fn give<V: Vfs>(
     c: &Compound<'_, V>,
     client: &Arc<Client>,
     (file, attr): (&FileRef, &Attr),
     kind: Delegation,
     reclaim: bool,
 ) -> Result<Stateid, NotDelegated> {
-    if attr.kind != FileKind::File {
-        return Err(NotDelegated::NotSupported);
-    }
     // Who cannot be asked is given nothing.
     if !c.shared.clients.can_be_called(client) || !client.state().table.has_room() {
         return Err(NotDelegated::Full);
     }
     let ctx = Ctx { client: client.vfs, impatient: true, ..Ctx::new(file.cred.clone()) };
-    let id = c.vfs().delegate(&ctx, Delegate { file: file.file, kind, reclaim }).await?;
+    let wanted = Delegate { file: file.file, kind, reclaim };
+    let id = c.vfs().delegate(&ctx, wanted).await?;
+    let Ok((open, change)) = hold(c.vfs(), &ctx, wanted).await else {
+        c.vfs().give_back(id);
+        return Err(NotDelegated::Contended);
+    };
+    // Others may have changed it, or taken its name away, before it was delegated: nobody would tell the client, which has seen it as it was.
+    let is_as_seen = reclaim || change == attr.change;
+    let delegation = DelegationState { id, kind, open, handle: file.handle().encode(), change };
+    let entered = {
+        let mut state = client.state();
+        (is_as_seen && !state.ended).then(|| state.table.delegated(file.file, delegation))
+    };
+    let Some(stateid) = entered else {
+        close(c.shared, client, open).await;
+        c.vfs().give_back(id);
+        return Err(NotDelegated::Contended);
+    };
+    Ok(stateid)
+}
+
+/// The open behind a delegation that is in force, and the change attribute of what is delegated.
+async fn hold<V: Vfs>(vfs: &V, ctx: &Ctx, given: Delegate) -> FsResult<(Option<OpenId>, u64)> {
+    let Delegate { file, kind, reclaim } = given;
+    if kind == Delegation::Directory {
+        return Ok((None, vfs.getattr(ctx, GetAttr { file }).await?.attr.change));
+    }
     // What is read and written through it goes on when the file is closed.
     let request = Open {
-        target: OpenTarget::File(file.file),
+        target: OpenTarget::File(file),
         access: OpenAccess { read: true, write: kind == Delegation::Write },
         deny: OpenAccess::default(),
         create: None,
@@ -156,33 +186,13 @@ async fn give<V: Vfs>(
         reclaim,
         for_execution: kind == Delegation::Read,
     };
-    let Ok(opened) = c.vfs().open(&ctx, request).await else {
-        c.vfs().give_back(id);
-        return Err(NotDelegated::Contended);
-    };
-    // Others may have changed it, or taken its name away, before it was delegated: nobody would tell the client, which has seen it as it was.
-    let is_as_seen = reclaim || opened.attr.change == attr.change;
-    let delegation = DelegationState {
-        id,
-        kind,
-        open: opened.open,
-        handle: file.handle().encode(),
-        change: opened.attr.change,
-    };
-    let entered = {
-        let mut state = client.state();
-        (is_as_seen && !state.ended).then(|| state.table.delegated(file.file, delegation))
-    };
-    let Some(stateid) = entered else {
-        close(c.shared, client, opened.open).await;
-        c.vfs().give_back(id);
-        return Err(NotDelegated::Contended);
-    };
-    Ok(stateid)
+    let opened = vfs.open(ctx, request).await?;
+    Ok((Some(opened.open), opened.attr.change))
 }
 
-/// Ends the open behind a delegation.
-pub(crate) async fn close<V: Vfs>(shared: &Arc<Shared<V>>, client: &Client, open: vfs::OpenId) {
+/// Ends the open behind a delegation, if it has one.
+pub(crate) async fn close<V: Vfs>(shared: &Arc<Shared<V>>, client: &Client, open: Option<OpenId>) {
+    let Some(open) = open else { return };
     let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
     if let Err(error) = shared.vfs.close(&ctx, Close { open }).await {
         tracing::warn!(%error, "the open of a delegation could not be closed");
@@ -200,10 +210,8 @@ pub(crate) async fn answer<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) 
         HolderQuestion::Lost => {
             let Some(client) = shared.clients.by_vfs_id(question.client) else { return false };
             let open = client.state().table.revoke(question.id);
-            if let Some(open) = open {
-                // Nothing comes through it any more; who asks does not wait for its end.
-                tokio::spawn(async move { close(&shared, &client, open).await });
-            }
+            // Nothing comes through it any more; who asks does not wait for its end.
+            tokio::spawn(async move { close(&shared, &client, open).await });
             false
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A request comes in by `connection`, `compound` runs its operations one after the other, each a file in
 //! `ops`. What outlives a request is in `clients` (who), `session` (what was answered) and `state` (what is
-//! open). No delegations, no pNFS and no ACLs are offered.
+//! open). No pNFS and no ACLs are offered.
 
 #![forbid(unsafe_code)]
 
@@ -19,6 +19,7 @@ mod handle;
 mod line;
 mod ops;
 mod outlet;
+mod seen;
 mod server;
 mod session;
 mod state;

@@ -16,6 +16,7 @@ mod destroy_clientid;
 mod destroy_session;
 mod exchange_id;
 mod free_stateid;
+mod get_dir_delegation;
 mod getattr;
 mod getfh;
 mod getxattr;
@@ -95,6 +96,9 @@ pub(crate) async fn run<V: Vfs>(c: &mut Compound<'_, V>, args: Args) -> Result<R
         Args::CreateSession(args) => Reply::CreateSession(create_session::create_session(c, args).await?),
         Args::DestroySession(args) => Reply::DestroySession(destroy_session::destroy_session(c, args).await?),
         Args::FreeStateid(args) => Reply::FreeStateid(free_stateid::free_stateid(c, args)?),
+        Args::GetDirDelegation(_) => {
+            Reply::GetDirDelegation(get_dir_delegation::get_dir_delegation(c).await?)
+        }
         Args::SecinfoNoName(args) => Reply::SecinfoNoName(secinfo_no_name::secinfo_no_name(c, args).await?),
         // Only as the first operation (RFC 8881 section 18.46.3).
         Args::Sequence(_) => return Err(Status::SequencePos),

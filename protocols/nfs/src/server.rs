@@ -5,6 +5,7 @@ use crate::connection;
 use crate::delegations;
 use crate::exports::ExportTable;
 use crate::groups::Groups;
+use crate::seen::Seen;
 use crate::session::Session;
 use crate::{NfsConfig, status};
 use bytes::Bytes;
@@ -46,6 +47,7 @@ pub(crate) struct Shared<V> {
     pub(crate) vfs: Arc<V>,
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
+    pub(crate) seen: Seen,
     pub(crate) requests: Arc<Semaphore>,
     exports: RwLock<ExportTable>,
     groups: Option<Groups>,
@@ -67,6 +69,7 @@ impl<V: Vfs> Server<V> {
         let shared = Shared {
             vfs,
             clients,
+            seen: Seen::default(),
             requests: Arc::new(Semaphore::new(config.requests)),
             exports: RwLock::new(config.exports.clone()),
             groups: config.groups.clone().map(Groups::new),

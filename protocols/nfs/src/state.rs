@@ -42,8 +42,8 @@ pub(crate) enum Kind {
 pub(crate) struct DelegationState {
     pub(crate) id: DelegationId,
     pub(crate) kind: Delegation,
-    /// What is read and written through it.
-    pub(crate) open: OpenId,
+    /// What is read and written through it; a directory has none.
+    pub(crate) open: Option<OpenId>,
     /// The file, as the client knows it.
     pub(crate) handle: Bytes,
     /// The change attribute when it was given.
@@ -234,7 +234,7 @@ impl StateTable {
             Kind::Open(open) => open,
             Kind::Lock(lock) => self.open_at(lock.open).ok_or(Status::BadStateId)?,
             Kind::Delegation(held) if need == Need::Read || held.kind == Delegation::Write => {
-                return Ok(Some(held.open));
+                return Ok(held.open);
             }
             Kind::Delegation(_) => return Err(Status::OpenMode),
             Kind::Revoked => return Err(Status::DelegRevoked),
@@ -470,7 +470,7 @@ impl StateTable {
         let state = self.states.get_mut(&index)?;
         let Kind::Delegation(held) = std::mem::replace(&mut state.kind, Kind::Revoked) else { return None };
         self.revoked += 1;
-        Some(held.open)
+        held.open
     }
 
     /// Whether the client has lost delegations and not freed them.

@@ -5,6 +5,7 @@ use crate::programs::guest_cache;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::thread::CpuSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -57,7 +58,8 @@ pub struct Guest {
     limit: Duration,
     memory_mb: u32,
     cpus: u32,
-    host: Option<PathBuf>,
+    /// Of this machine, each with its name in the guest's root.
+    folders: BTreeMap<&'static str, PathBuf>,
     disks: Vec<PathBuf>,
     network: bool,
     tap: Option<String>,
@@ -93,7 +95,7 @@ impl Guest {
             limit: Duration::from_secs(300),
             memory_mb: 1024,
             cpus: 2,
-            host: None,
+            folders: BTreeMap::new(),
             disks: Vec::new(),
             network: true,
             tap: None,
@@ -117,7 +119,14 @@ impl Guest {
     /// A folder of this machine to be seen at `/host`.
     #[must_use]
     pub fn host(mut self, folder: &Path) -> Guest {
-        self.host = Some(folder.to_owned());
+        self.folders.insert("host", folder.to_owned());
+        self
+    }
+
+    /// Another, to be seen at `/shared`.
+    #[must_use]
+    pub fn shared(mut self, folder: &Path) -> Guest {
+        self.folders.insert("shared", folder.to_owned());
         self
     }
 
@@ -209,8 +218,8 @@ impl Guest {
             .args(["quiet", "panic=-1"])
             .arg(format!("rootflags={}", cache.join("root").display()))
             .arg(format!("guest_job={}", job.display()));
-        if let Some(host) = &self.host {
-            command.arg(format!("guest_host={}", host.canonicalize()?.display()));
+        for (name, folder) in &self.folders {
+            command.arg(format!("guest_{name}={}", folder.canonicalize()?.display()));
         }
         Ok(command)
     }
@@ -248,8 +257,8 @@ impl Guest {
         if self.network {
             command.args(["-netdev", "user,id=n0,ipv6=off", "-device", "virtio-net-pci,netdev=n0,romfile="]);
         }
-        if let Some(host) = &self.host {
-            command.arg("-virtfs").arg(share(host, "host"));
+        for (name, folder) in &self.folders {
+            command.arg("-virtfs").arg(share(folder, name));
         }
         command
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use types::{Delegation, DelegationId, FileId, FsError, Leased};
+use types::{DelegationId, FileId, FsError, Leased};
 use vfs::{ClientId, Ctx, Delegate, FsResult, NotDelegated, Vfs};
 
 /// For how long a change may still come that nobody waits for any more, or whose outcome is not known.
@@ -60,9 +60,7 @@ impl<V: Vfs> Coherent<V> {
     ) -> Result<DelegationId, NotDelegated> {
         let given = self.delegating.delegate(ctx, request, is_in_use).await?;
         let what = Leased::Attributes(request.file);
-        if request.kind != Delegation::Read
-            && self.leases.lock().lasts_for_others(self.now(), ctx.client, what)
-        {
+        if request.kind.is_alone() && self.leases.lock().lasts_for_others(self.now(), ctx.client, what) {
             drop(self.change(ctx.client, vec![what], &[]).await);
         }
         Ok(given)

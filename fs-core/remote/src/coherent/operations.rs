@@ -36,6 +36,11 @@ impl<V: Vfs> Coherent<V> {
 
     /// Whether something is in the way of a delegation that the table of delegations does not know of.
     fn is_in_use(&self, client: ClientId, Delegate { file, kind, reclaim }: Delegate) -> bool {
+        if kind == Delegation::Directory {
+            // A change whose outcome nobody has heard may still come.
+            let leases = self.leases.lock();
+            return leases.changes_since(Leased::Attributes(file), leases.mark()).is_none();
+        }
         // What others may still claim cannot be in the way of what is claimed, too.
         !reclaim && self.inner.may_claim(None)
             || self.inner.open_elsewhere(file, client).is_in_way_of(kind)
@@ -249,6 +254,9 @@ operations! {
     }
 
     async fn delegate(&self, ctx: &Ctx, request: Delegate) -> Result<DelegationId, NotDelegated> {
+        if request.kind == Delegation::Directory {
+            self.inner.expect_back(ctx.client).await.map_err(|_| NotDelegated::Full)?;
+        }
         self.delegated(ctx, request, || self.is_in_use(ctx.client, request)).await
     }
 

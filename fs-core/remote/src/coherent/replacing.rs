@@ -6,7 +6,6 @@ use crate::listeners::News;
 use crate::server::BACK_WITHIN;
 use crate::unsynced::{Bytes, Replacing, Turn};
 use env::awake;
-use locking::Need;
 use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, FsError};
 use vfs::*;
@@ -31,14 +30,14 @@ impl<V: Vfs> Coherent<V> {
     pub(super) async fn replace(
         &self,
         ctx: &Ctx,
-        files: &[(FileId, Need)],
+        files: &[FileId],
         bytes: Bytes,
     ) -> FsResult<Vec<Replacing<'_>>> {
         let mut replacing = Vec::new();
         if bytes == Bytes::None {
             return Ok(replacing);
         }
-        for (file, _) in files {
+        for file in files {
             replacing.extend(self.unsynced.replace(ctx.client, *file, bytes));
             let Bytes::Of(range) = bytes else { continue };
             // What is brought back was there together with what others bring back.

@@ -3,11 +3,12 @@
 use super::{Caller, Compound};
 use crate::exports::{Exported, PseudoId};
 use crate::handle::Handle;
+use crate::seen::Sight;
 use crate::status::{name_status, status};
 use nfs_wire::{Stateid, Status};
 use serve::ExportAccess;
 use std::sync::Arc;
-use types::{Cred, FileId, FsError, Name, RequestId};
+use types::{Attr, Cred, FileId, FsError, Name, RequestId};
 use vfs::{Ctx, Vfs};
 use xdr::rpc::Credential;
 
@@ -79,6 +80,12 @@ impl<V: Vfs> Compound<'_, V> {
         };
         let again = slot.session.is_former();
         Ok(Ctx { client, request: Some(request), again, impatient: true, ..Ctx::new(file.cred.clone()) })
+    }
+
+    /// A directory as this request finds it.
+    pub(crate) fn sight(&self, attr: &Attr) -> Result<Sight, Status> {
+        let slot = self.slot.as_ref().ok_or(Status::OpNotInSession)?;
+        Ok(Sight { change: attr.change, channel: slot.channel(), at: env::awake::now() })
     }
 
     /// The file system.

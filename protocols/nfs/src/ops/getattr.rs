@@ -2,7 +2,9 @@
 
 use crate::attrs;
 use crate::compound::{Compound, OrStatus, Place};
+use nfs_wire::attr::CHANGE;
 use nfs_wire::{Attributes, Bitmap, GetattrArgs, GetattrOk, Status};
+use types::FileKind;
 use vfs::{GetAttr, StatFs, Vfs};
 
 pub(super) async fn getattr<V: Vfs>(c: &mut Compound<'_, V>, args: GetattrArgs) -> Result<GetattrOk, Status> {
@@ -23,6 +25,9 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
         Place::File(file) => {
             let ctx = c.ctx(file)?;
             let attr = c.vfs().getattr(&ctx, GetAttr { file: file.file }).await.or_status()?.attr;
+            if attr.kind == FileKind::Directory && wanted.contains(CHANGE) {
+                c.shared.seen.told(ctx.client, file.file, c.sight(&attr)?);
+            }
             let statfs = if attrs::wants_statfs(wanted) {
                 Some(c.vfs().statfs(&ctx, StatFs { fs: file.file.fs }).await.or_status()?)
             } else {

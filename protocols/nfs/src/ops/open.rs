@@ -234,5 +234,5 @@ fn under_delegation<V: Vfs>(
     if file.is_some_and(|file| file != of) {
         return Err(Status::BadStateId);
     }
-    if access.write && held.kind == Delegation::Read { Err(Status::OpenMode) } else { Ok(of) }
+    if access.write && held.kind != Delegation::Write { Err(Status::OpenMode) } else { Ok(of) }
 }

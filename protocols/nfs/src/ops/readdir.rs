@@ -9,7 +9,7 @@ use vfs::{ReadDir, StatFs, Vfs};
 use xdr::Opaque;
 
 /// Cookies never become invalid, so the verifier never changes.
-const COOKIE_VERIFIER: [u8; 8] = [0; 8];
+pub(super) const COOKIE_VERIFIER: [u8; 8] = [0; 8];
 /// Verifier, end of the list, end of the directory.
 const REPLY_BYTES: usize = 8 + 4 + 4;
 /// What an entry with attributes takes about, to ask for neither too many nor too few at a time.

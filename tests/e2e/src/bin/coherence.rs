@@ -36,6 +36,9 @@ struct Arguments {
     /// Only the FUSE mounts
     #[arg(long)]
     fuse: bool,
+    /// The guest in QEMU, in place of 6.1 in User Mode Linux
+    #[arg(long, conflicts_with = "fuse")]
+    qemu: bool,
     /// Minor version of NFS, 1 or 2, at the mount with defaults; the other mount has the other
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=2))]
     minor: u32,
@@ -61,6 +64,9 @@ fn main() -> ExitCode {
     coherence.generation = arguments.generation;
     coherence.minor = arguments.minor;
     coherence.options.flags = arguments.flags.split_whitespace().map(str::to_owned).collect();
+    if arguments.qemu {
+        coherence.guest = Some(e2e::Guest::qemu());
+    }
     if arguments.fuse {
         coherence.guest = None;
     }

@@ -31,12 +31,11 @@ const DISK_BYTES: u64 = 16 << 30;
 /// So long after a mount is back, one of its workers may still meet what the former one had open.
 const AFTER_KILL: u64 = 5_000_000_000;
 
-/// Mounts twice and leads workers: `PORT MINOR MASTER-PORT JOB`. Two mounts of one minor version would be one client to the
+/// Mounts twice and leads workers: `PORT MINOR MASTER-PORT`. Two mounts of one minor version would be one client to the
 /// server, which has nothing to ask back from a client for the client's own sake.
 const SCRIPT: &str = r#"#!/bin/bash
 modprobe nfsv4
-mkdir -p /tmp/strict /tmp/defaults /tmp/job
-mount -t hostfs none /tmp/job -o "$4" || exit 2
+mkdir -p /tmp/strict /tmp/defaults
 mount -t nfs4 -o vers=4.$((3 - $2)),port=$1,actimeo=0,lookupcache=none $HOST:/default /tmp/strict || exit 3
 mount -t nfs4 -o vers=4.$2,port=$1 $HOST:/default /tmp/defaults || exit 3
 /host/coherence-hand lead $HOST:$3 || exit 4
@@ -154,10 +153,9 @@ fn boot(
 ) -> Result<(RunningGuest, Far), CoherenceError> {
     let limit = Duration::from_secs(600)
         + Duration::from_millis(50) * u32::try_from(plan.operations).unwrap_or(u32::MAX);
-    let guest = guest.clone().host(&build_folder()?).limit(limit);
+    let guest = guest.clone().host(&build_folder()?).shared(job).limit(limit);
     let ports = [daemon.nfs().port().to_string(), listener.local_addr()?.port().to_string()];
-    let job = job.display().to_string();
-    let mut guest = guest.start(SCRIPT, &[&ports[0], &plan.minor.to_string(), &ports[1], &job])?;
+    let mut guest = guest.start(SCRIPT, &[&ports[0], &plan.minor.to_string(), &ports[1]])?;
     listener.set_nonblocking(true)?;
     let start = Instant::now();
     let mut far = loop {
@@ -233,8 +231,8 @@ impl Run<'_> {
         let is_far = Self::in_guest(door);
         let (way_name, root, job) = match way {
             Way::Fuse => ("fuse", self.mounts[door].at.clone(), self.job.clone()),
-            Way::Strict => ("strict", PathBuf::from("/tmp/strict"), PathBuf::from("/tmp/job")),
-            Way::Defaults => ("defaults", PathBuf::from("/tmp/defaults"), PathBuf::from("/tmp/job")),
+            Way::Strict => ("strict", PathBuf::from("/tmp/strict"), PathBuf::from("/shared")),
+            Way::Defaults => ("defaults", PathBuf::from("/tmp/defaults"), PathBuf::from("/shared")),
         };
         self.posts[post].number = number;
         self.lives.push(Life { door, guest: is_far.then_some(self.clocks.len()), counted: 0 });

@@ -1,5 +1,7 @@
 //! Files are delegated to clients that can be called, and asked back before others see or do anything that would make them wrong.
 
+mod directories;
+
 use crate::client::*;
 use model::Model;
 use nfs::NfsConfig;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
 
+mod directories;
+
 use e2e::s3_request::{S3Request, exchange, now};
 use e2e::{Daemon, DaemonOptions, Guest, Mount, RunningGuest};
 use rustix::fs::{FlockOperation, fcntl_lock};

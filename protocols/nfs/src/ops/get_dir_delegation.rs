@@ -1,0 +1,42 @@
+//! GET_DIR_DELEGATION (RFC 8881 sections 10.9 and 18.39). No notifications are offered: any change has the directory asked back.
+
+use super::readdir::COOKIE_VERIFIER;
+use crate::compound::{Compound, FileRef, OrStatus, Place};
+use crate::delegations;
+use nfs_wire::{Bitmap, DirDelegation, GetDirDelegationOk, Stateid, Status};
+use types::{AccessMask, Delegation, FileKind};
+use vfs::{Access, AccessReply, Vfs};
+
+pub(super) async fn get_dir_delegation<V: Vfs>(
+    c: &mut Compound<'_, V>,
+) -> Result<GetDirDelegationOk, Status> {
+    let given = match c.place()? {
+        Place::Pseudo(_) => None,
+        Place::File(dir) => give(c, dir).await?,
+    };
+    // No error: the GETATTR that follows is what the client needs.
+    let Some(stateid) = given else { return Ok(GetDirDelegationOk::Unavailable(false)) };
+    c.current_stateid = Some(stateid);
+    Ok(GetDirDelegationOk::Given(DirDelegation {
+        cookieverf: COOKIE_VERIFIER,
+        stateid,
+        notification: Bitmap::default(),
+        child_attributes: Bitmap::default(),
+        dir_attributes: Bitmap::default(),
+    }))
+}
+
+async fn give<V: Vfs>(c: &Compound<'_, V>, dir: &FileRef) -> Result<Option<Stateid>, Status> {
+    let request = Access { file: dir.file, mask: AccessMask::READ };
+    let AccessReply { attr, granted } = c.vfs().access(&c.ctx(dir)?, request).await.or_status()?;
+    if attr.kind != FileKind::Directory {
+        return Err(Status::NotDir);
+    }
+    let client = c.client()?;
+    // Who may not list it does not keep others waiting for it either.
+    if !granted.contains(AccessMask::READ) || !c.shared.seen.is_current(client.vfs, dir.file, c.sight(&attr)?)
+    {
+        return Ok(None);
+    }
+    Ok(delegations::give(c, client, (dir, &attr), Delegation::Directory, false).await.ok())
+}
