@@ -36,6 +36,8 @@ pub enum Need {
     Lock,
     /// To change anything of it, or to open it for that.
     Change,
+    /// To change a directory.
+    Names,
 }
 
 /// A delegation and who holds it.
@@ -132,7 +134,10 @@ pub struct Delegations<C> {
 impl Need {
     /// Whether a delegation of this kind is in the way of others who need this.
     const fn meets(self, kind: Delegation) -> bool {
-        matches!((self, kind), (Need::Change, _) | (_, Delegation::Write) | (Need::Lock, Delegation::Behind))
+        matches!(
+            (self, kind),
+            (Need::Change | Need::Names, _) | (_, Delegation::Write) | (Need::Lock, Delegation::Behind)
+        )
     }
 }
 
@@ -465,7 +470,9 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
 
     fn add(&mut self, client: C, file: FileId, kind: Delegation, state: State) -> Option<DelegationId> {
         let count = self.counts.get(&client).copied().unwrap_or(0);
-        if self.ids.len() >= ALL_MAX || count >= PER_CLIENT_MAX {
+        // Linux keeps directories for as long as it has memory: half is left to files.
+        let part = if kind == Delegation::Directory { 2 } else { 1 };
+        if self.ids.len() >= ALL_MAX / part || count >= PER_CLIENT_MAX / part {
             return None;
         }
         self.counts.insert(client, count + 1);

@@ -44,8 +44,6 @@ pub(crate) struct State {
     pub(crate) changes: u64,
     /// Counts the ends of write-backs: what waited may be in the map since.
     pub(crate) left: u64,
-    /// A new size or time of which nobody has heard whether it was set. What waited then may be written back over it.
-    pub(crate) doubted: Option<RequestId>,
     /// Opens that hold the inode.
     pub(crate) opens: u32,
     /// It has lost its last name, and goes with its last open.
@@ -110,7 +108,7 @@ impl State {
     }
 
     fn idle(&self) -> bool {
-        self.opens == 0 && self.is_clean() && !self.orphan && self.doubted.is_none()
+        self.opens == 0 && self.is_clean() && !self.orphan
     }
 }
 

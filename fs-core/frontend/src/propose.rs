@@ -70,11 +70,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     /// Hands a command to its shard; `again`: finds its first answer.
     pub(crate) async fn submit(&self, command: &Command, again: bool) -> Result<Outcome, FsError> {
-        if again {
+        let may = if again { Err(FsError::NotDone) } else { self.room_to_change(&command.action).await };
+        if let Err(refusal) = may {
             let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
-            return self.unlocked(|| self.look(first)).await?.ok_or(FsError::NotDone);
+            return self.unlocked(|| self.look(first)).await?.ok_or(refusal);
         }
-        self.room_to_change(&command.action).await?;
         let (home, course) = (command.home(), course(command));
         let submitted = self.0.shards.submit(home, command.encode()?, course).await;
         let encoded = submitted.map_err(|error| match error {

@@ -13,6 +13,7 @@ use crate::recover;
 use crate::retained::{Kept, Noted, Place, Retained};
 use crate::touches;
 use crate::trust;
+use crate::unanswered::Unanswered;
 use crate::unsynced::Turn;
 use crate::wire::{self, Ask, Remark, Tell, With};
 use bytes::Bytes;
@@ -23,13 +24,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
 use tokio::task::AbortHandle;
-use types::{ByteRange, Cred, FileId, FsError, FsId, SetAttr};
+use types::{ByteRange, Cred, FileId, FsError, FsId};
 use vfs::*;
 
 /// First and longest pause between tries.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// How long a daemon may say "later" before the caller hears of it.
-const LATER_MAX: Duration = Duration::from_secs(120);
 
 /// How long the end of this client waits for a daemon that is away.
 const FAREWELL: Duration = Duration::from_secs(5);
@@ -50,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) link: watch::Sender<Way>,
     pub(crate) opens: Opens,
     pub(crate) retained: Retained,
+    pub(crate) unanswered: Unanswered,
     pub(crate) beside: Beside,
     pub(crate) known: Known,
     pub(crate) behind: Behind,
@@ -67,8 +67,6 @@ pub(crate) struct Shared {
 /// asking for something else.
 pub(crate) struct Noting {
     _life: OwnedRwLockReadGuard<()>,
-    /// The life that was asked first, and may have done it.
-    asked_in: u64,
     /// The turn of what was written.
     written: Turn,
     /// What was heard of a file lasts.
@@ -122,6 +120,7 @@ impl RemoteVfs {
             link,
             opens,
             retained,
+            unanswered: Unanswered::default(),
             beside,
             known: Known::default(),
             behind,
@@ -192,17 +191,15 @@ impl Shared {
 
     /// Sends until there is an answer.
     async fn send(&self, ctx: &Ctx, request: &Request, saying: Option<Saying>) -> FsResult<(Reply, Noting)> {
-        let begun = Instant::now();
+        // Since when the daemon says "later", and whether it may have done the request at an earlier try.
+        let (mut put_off, mut is_repeated) = (None, false);
         let mut pauses = Pauses::new();
         let places = touches::places(request);
         let changing = self.beside.change(touches::inodes(&places, request), touches::moves(request));
         let _changing = self.known.change(&places);
-        let mut first_life = None;
         loop {
             let client = self.present().await?;
-            let _life = self.life.clone().read_owned().await;
-            let asked_in = *first_life.get_or_insert_with(|| self.retained.life());
-            let mut noting = Noting { _life, asked_in, written: 0, lasts: false };
+            let mut noting = Noting { _life: self.life.clone().read_owned().await, written: 0, lasts: false };
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -215,8 +212,15 @@ impl Shared {
             };
             match once(&client, ctx.clone(), request, remark).await {
                 Ok((Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _))
-                    if begun.elapsed() < LATER_MAX => {}
-                Ok((reply, beside)) => {
+                    if put_off.get_or_insert_with(Instant::now).elapsed() < self.options.patience =>
+                {
+                    is_repeated = true
+                }
+                Ok((mut reply, beside)) => {
+                    if is_repeated && let Ok(Reply::Open(opened)) = &mut reply {
+                        // The name may have gone since the file was made.
+                        opened.trust = Duration::ZERO;
+                    }
                     match beside {
                         Some(With::Folder(folder)) => changing.heard(folder),
                         Some(With::Written(turn)) => noting.written = turn,
@@ -227,6 +231,7 @@ impl Shared {
                 }
                 Err(FabricError::Closed | FabricError::TimedOut) => {
                     self.lost(&client);
+                    (put_off, is_repeated) = (None, true);
                     continue;
                 }
                 Err(FabricError::Busy) => {}
@@ -283,23 +288,8 @@ impl Shared {
     async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, Noting)> {
         let channel = self.channels.take().await?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
+        let _asked = self.unanswered.note(channel.id(), &request);
         self.send(&ctx, &request, None).await
-    }
-
-    /// A change that comes after all that was written to `file`. Where that was written again meanwhile the answer may be a former life's, so it is
-    /// made once more.
-    async fn change_after_writes(
-        &self,
-        ctx: &Ctx,
-        file: FileId,
-        request: Request,
-    ) -> FsResult<(Reply, Noting)> {
-        loop {
-            let (reply, noting) = self.change(ctx, request.clone()).await?;
-            if !self.retained.came_back_since(file, noting.asked_in) {
-                return Ok((reply, noting));
-            }
-        }
     }
 
     /// A change that replaces bytes of a file durably: what is kept of them must not come back.
@@ -308,7 +298,7 @@ impl Shared {
         self.deliver(file).await;
         let gate = self.retained.gate(file);
         let _alone = gate.write().await;
-        let (reply, _noting) = self.change_after_writes(ctx, file, request).await?;
+        let (reply, _noting) = self.change(ctx, request).await?;
         self.retained.cut(file, gone);
         Ok(reply)
     }
@@ -424,9 +414,7 @@ impl Shared {
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
-        let (access, deny, truncate) = (request.access, request.deny, request.truncate);
-        let size = truncate.then_some(0).or(request.create.as_ref().and_then(|create| create.set.size));
-        let cuts = size.is_some();
+        let (access, deny, cuts) = (request.access, request.deny, request.size().is_some());
         let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
         let _pause = cuts.then(|| self.behind.pause(target));
         // The reply says what the file is.
@@ -450,23 +438,12 @@ impl Shared {
             return Err(FsError::Io);
         };
         let file = reply.attr.file;
-        let size = size.filter(|_| !reply.created);
-        if let Some(offset) = size {
-            self.retained.cut(file, ByteRange { offset, end: u64::MAX });
+        if cuts && !reply.created {
+            self.retained.cut(file, ByteRange { offset: reply.attr.size, end: u64::MAX });
         }
-        let is_undone = size.is_some() && self.retained.came_back_since(file, noting.asked_in);
         let there = Some(reply.open);
         let open = self.opens.add(OpenFile { file, client: ctx.client, access, deny, there, is_lost: false });
         drop(noting);
-        if is_undone {
-            let cut =
-                SetAttrOf { file, open: None, set: SetAttr { size, ..SetAttr::default() }, if_ctime: None };
-            let Ok((Reply::SetAttrOf(now), _)) = self.change(ctx, cut.into()).await else {
-                self.close(ctx, Close { open }).await?;
-                return Err(FsError::Io);
-            };
-            reply.attr = now.attr;
-        }
         if committing.contains(&file) {
             self.deliver(file).await;
             if let Ok((Reply::GetAttr(now), _)) = self.ask(ctx, GetAttr { file }.into()).await {

@@ -86,6 +86,13 @@ struct Touched {
     led: Vec<Option<FileId>>,
 }
 
+impl Touched {
+    fn file(&mut self, file: FileId, need: Need) {
+        self.used.push((file, need));
+        self.files.push(file);
+    }
+}
+
 /// A change on its way.
 struct Changing<'a, V> {
     coherent: &'a Coherent<V>,
@@ -444,12 +451,11 @@ impl<V: Vfs> Coherent<V> {
             match place {
                 Place::Folder(dir) => {
                     touched.leased.push(Leased::Attributes(dir));
-                    touched.used.push((dir, Need::Change));
+                    touched.used.push((dir, Need::Names));
                 }
                 Place::File(file) => {
                     touched.leased.push(Leased::Attributes(file));
-                    touched.used.push((file, request.need()));
-                    touched.files.push(file);
+                    touched.file(file, request.need());
                 }
                 Place::New(dir, name) => {
                     let missing = Leased::missing(dir, &name);
@@ -465,8 +471,11 @@ impl<V: Vfs> Coherent<V> {
                     // Otherwise there is nothing of that name to be changed.
                     if let Some(Attr { file, kind, .. }) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
-                        touched.used.push((file, request.need()));
-                        touched.files.extend((kind == FileKind::File).then_some(file));
+                        match kind {
+                            FileKind::File => touched.file(file, request.need()),
+                            FileKind::Directory => touched.used.push((file, Need::Names)),
+                            _ => {}
+                        }
                         touched.dirs.push(dir);
                     }
                 }

@@ -13,11 +13,14 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Mutex as AsyncMutex;
 use types::{Delegation, DelegationId, FileId, FsId, InodeId};
 use vfs::ClientId;
 
 const MAGIC: &str = "plexus-delegated 1 ";
+/// The extension of an empty file beside it, which says that directories may be among what is delegated.
+const DIRECTORIES: &str = "directories";
 /// In the place of a boot, while it is not known what was delegated.
 const NO_BOOT: &str = "-";
 /// Number, kind, client, filesystem, inode.
@@ -48,6 +51,8 @@ pub struct DelegatedFile {
     left: Left,
     /// Whether it is there: made before the first delegation, durably.
     there: AsyncMutex<bool>,
+    /// Whether the one for directories is.
+    directories: AtomicBool,
     writing: Mutex<Option<Writing>>,
 }
 
@@ -68,11 +73,17 @@ impl DelegatedFile {
             Err(error) => return Err(error),
         };
         let there = AsyncMutex::new(left != Left::Nothing);
-        Ok(DelegatedFile { path, boot: boot.to_owned(), left, there, writing: Mutex::new(None) })
+        let directories = path.with_extension(DIRECTORIES).try_exists()?.into();
+        Ok(DelegatedFile { path, boot: boot.to_owned(), left, there, directories, writing: Mutex::new(None) })
     }
 
     pub(crate) fn left(&self) -> &Left {
         &self.left
+    }
+
+    /// Whether directories may be among what this life or a former one has delegated.
+    pub(crate) fn has_directories(&self) -> bool {
+        self.directories.load(Ordering::Acquire)
     }
 
     /// Writes down what there is in this life; `None`: that it is not known yet. Durable when this returns.
@@ -87,13 +98,18 @@ impl DelegatedFile {
         Ok(())
     }
 
-    /// Before the first delegation of this life.
-    pub(crate) async fn prepare(self: &std::sync::Arc<Self>) -> io::Result<()> {
+    /// Before a delegation of this kind.
+    pub(crate) async fn prepare(self: &std::sync::Arc<Self>, kind: Delegation) -> io::Result<()> {
         let mut there = self.there.lock().await;
         if !*there {
             let this = self.clone();
             off_runtime(move || this.begin(Some(&[]))).await?;
             *there = true;
+        }
+        if kind == Delegation::Directory && !self.has_directories() {
+            let path = self.path.with_extension(DIRECTORIES);
+            off_runtime(move || durable::replace(&path, b"")).await?;
+            self.directories.store(true, Ordering::Release);
         }
         Ok(())
     }
@@ -135,6 +151,10 @@ impl DelegatedFile {
             let path = self.path.clone();
             off_runtime(move || fs::remove_file(path)).await?;
             *there = false;
+        }
+        if self.directories.swap(false, Ordering::AcqRel) {
+            let path = self.path.with_extension(DIRECTORIES);
+            off_runtime(move || fs::remove_file(path)).await?;
         }
         Ok(())
     }
@@ -228,7 +248,7 @@ mod tests {
         let open = |boot: &str| DelegatedFile::open(path.clone(), boot).unwrap();
         let life = Arc::new(open("a"));
         assert_eq!((life.left(), path.exists()), (&Left::Nothing, false));
-        life.prepare().await.unwrap();
+        life.prepare(Delegation::Directory).await.unwrap();
         assert_eq!(open("a").left(), &Left::Nothing);
         let (one, two) = (held(1, Delegation::Read), held(2, Delegation::Write));
         for held in [one, two] {
@@ -250,7 +270,9 @@ mod tests {
         }
         assert_eq!(open("a").left(), &Left::Known(vec![two]));
         assert!(fs::metadata(&path).unwrap().len() < 2 * (SPARE * RECORD_BYTES) as u64);
+        assert!(open("b").has_directories());
         next.clear().await.unwrap();
+        assert!(!open("b").has_directories());
         assert_eq!((open("b").left(), path.exists()), (&Left::Nothing, false));
     }
 

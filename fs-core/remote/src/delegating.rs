@@ -269,8 +269,13 @@ impl Delegating {
 
     /// Whether anything may be in the way of `client`: it is not known what a former life has delegated.
     fn is_unknown(&self, client: ClientId, of: &[(FileId, Need)]) -> bool {
+        let may_meet = |need| match need {
+            Need::Look => false,
+            Need::Lock | Need::Change => true,
+            Need::Names => self.file.as_ref().is_some_and(|file| file.has_directories()),
+        };
         self.unknown.load(Ordering::Acquire)
-            && of.iter().any(|(_, need)| *need != Need::Look)
+            && of.iter().any(|(_, need)| may_meet(*need))
             && !(self.may_claim)(client)
     }
 
@@ -301,7 +306,7 @@ impl Delegating {
             return Err(NotDelegated::Contended);
         }
         if let Some(written) = &self.file {
-            written.prepare().await.map_err(|error| not_written(&error))?;
+            written.prepare(kind).await.map_err(|error| not_written(&error))?;
         }
         let given = {
             let mut table = self.table.lock();

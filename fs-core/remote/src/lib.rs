@@ -46,6 +46,7 @@ mod shared;
 mod sought;
 mod touches;
 mod trust;
+mod unanswered;
 mod unsynced;
 mod wire;
 

@@ -28,13 +28,20 @@ pub struct RemoteOptions {
     pub retained_bytes: u64,
     /// Age at which unstable data are committed in the background; by then the daemon has written them back by itself.
     pub commit_after: Duration,
+    /// How long a daemon may say "later" before the caller hears of it.
+    pub patience: Duration,
 }
 
 impl RemoteOptions {
     /// Sensible values for the mount session `session`.
     #[must_use]
     pub fn new(session: u128) -> RemoteOptions {
-        RemoteOptions { session, retained_bytes: 64 << 20, commit_after: Duration::from_secs(5) }
+        RemoteOptions {
+            session,
+            retained_bytes: 64 << 20,
+            commit_after: Duration::from_secs(5),
+            patience: Duration::from_secs(120),
+        }
     }
 
     /// To whom opens and locks belong.

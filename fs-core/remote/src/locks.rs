@@ -17,6 +17,7 @@ impl Shared {
             Decides::Here(outcome) => return outcome,
             Decides::Daemon(asking) => self.goes(request.file, asking).await,
         };
+        asking.gives_up(&request);
         match self.ask(ctx, request.clone().into()).await {
             Ok((_, _noting)) => {
                 asking.granted(&request);

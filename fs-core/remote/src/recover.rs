@@ -3,13 +3,14 @@
 use crate::client::Pauses;
 use crate::client::{Shared, again, once};
 use crate::link::{self, Greeted};
+use crate::unanswered::Effect;
 use crate::wire::{Ask, Tell, With};
 use fabric::{Client, FabricError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
-use types::{Cred, FsError, SetAttr, SetTime};
+use types::{ByteRange, Cred, FsError, SetAttr, SetTime};
 use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf};
 
 /// Keeps a way to the daemon open for as long as the mount lives.
@@ -22,11 +23,11 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
         }
         shared.link.send_replace(None);
         tracing::warn!("the daemon is gone; requests wait for it");
-        let mut pauses = Pauses::new();
+        let (mut pauses, mut restored) = (Pauses::new(), instance);
         let (client, same_life) = loop {
             let (mounted, listens) = (*shared.mounted.lock(), shared.listens.load(Ordering::Acquire));
             match link::connect(&shared.address, shared.options.client(), mounted, listens).await {
-                Ok(greeted) => match restore(&shared, &greeted, instance).await {
+                Ok(greeted) => match restore(&shared, &greeted, instance, &mut restored).await {
                     Ok(()) => {
                         let same_life = greeted.instance == instance;
                         instance = greeted.instance;
@@ -50,23 +51,31 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
     }
 }
 
-/// Restores opens, locks, unstable data and what is written behind, in this order, before anybody else may ask.
-async fn restore(shared: &Shared, greeted: &Greeted, instance: u64) -> Result<(), FabricError> {
+/// Restores opens, locks, unstable data and what is written behind, in this order, before anybody else may ask. `instance` is the life that was last
+/// worked with, `restored` the last that has got all of it, which takes nothing a second time.
+async fn restore(
+    shared: &Shared,
+    greeted: &Greeted,
+    instance: u64,
+    restored: &mut u64,
+) -> Result<(), FabricError> {
     let client = &greeted.client;
     // Whoever had an answer of the last life has noted it now.
     let _alone = shared.life.write().await;
-    let same_life = greeted.instance == instance;
+    let same_life = greeted.instance == *restored;
     if !(same_life && greeted.known) {
         opens(shared, client).await?;
         locks(shared, client).await?;
     }
     if !same_life {
+        unanswered(shared, client).await?;
         data(shared, client).await?;
     }
     if !(same_life && greeted.known) {
         shared.claim_behind(client).await?;
     }
-    if !same_life {
+    *restored = greeted.instance;
+    if greeted.instance != instance {
         reclaimed(shared, client).await?;
     }
     Ok(())
@@ -85,22 +94,25 @@ async fn reclaimed(shared: &Shared, client: &Client<Ask, Tell>) -> Result<(), Fa
     Ok(())
 }
 
+fn restoring(owner: vfs::ClientId) -> Ctx {
+    Ctx { client: owner, restores: true, ..Ctx::new(Cred::root()) }
+}
+
 /// Asks until the daemon no longer says "later".
 async fn ask(
     client: &Client<Ask, Tell>,
     owner: vfs::ClientId,
     request: Request,
 ) -> Result<FsResult<Reply>, FabricError> {
-    Ok(ask_for_all(client, owner, request).await?.0)
+    Ok(ask_for_all(client, restoring(owner), request).await?.0)
 }
 
 /// As [`ask`], with what comes beside the reply.
 async fn ask_for_all(
     client: &Client<Ask, Tell>,
-    owner: vfs::ClientId,
+    ctx: Ctx,
     request: Request,
 ) -> Result<(FsResult<Reply>, Option<With>), FabricError> {
-    let ctx = Ctx { client: owner, restores: true, ..Ctx::new(Cred::root()) };
     let mut pauses = Pauses::new();
     // Bounded, so that one thing that never comes right does not keep all others waiting.
     for _ in 0..60 {
@@ -147,11 +159,19 @@ async fn opens(shared: &Shared, client: &Client<Ask, Tell>) -> Result<(), Fabric
             && let Some(open_there) = there
         {
             // Closed meanwhile.
-            let request = vfs::Close { open: open_there };
-            if let Err(error) = ask(client, open.client, request.into()).await? {
-                tracing::warn!(%error, "an open that is not needed stays");
-            }
+            close(client, open.client, open_there).await?;
         }
+    }
+    Ok(())
+}
+
+async fn close(
+    client: &Client<Ask, Tell>,
+    owner: vfs::ClientId,
+    open: vfs::OpenId,
+) -> Result<(), FabricError> {
+    if let Err(error) = ask(client, owner, vfs::Close { open }.into()).await? {
+        tracing::warn!(%error, "an open that is not needed stays");
     }
     Ok(())
 }
@@ -164,6 +184,33 @@ async fn locks(shared: &Shared, client: &Client<Ask, Tell>) -> Result<(), Fabric
             tracing::error!(%error, %file, "a lock did not survive the restart");
             shared.behind.forget_owner(file, owner);
             shared.opens.lose(file);
+        }
+    }
+    Ok(())
+}
+
+/// Notes what a former life has done without being heard, so that it is not undone by what is written again.
+async fn unanswered(shared: &Shared, client: &Client<Ask, Tell>) -> Result<(), FabricError> {
+    let owner = shared.options.client();
+    for (id, request) in shared.unanswered.all() {
+        let Effect { size, sets_mtime } = Effect::of(&request);
+        let first_answer = Ctx { request: Some(id), again: true, ..restoring(owner) };
+        let file = match ask_for_all(client, first_answer, request).await?.0 {
+            Ok(Reply::SetAttrOf(reply)) => reply.attr.file,
+            Ok(Reply::Open(reply)) => {
+                close(client, owner, reply.open).await?;
+                if reply.created {
+                    continue;
+                }
+                reply.attr.file
+            }
+            _ => continue,
+        };
+        if let Some(offset) = size {
+            shared.retained.cut(file, ByteRange { offset, end: u64::MAX });
+        }
+        if sets_mtime {
+            shared.retained.pin_mtime(file);
         }
     }
     Ok(())
@@ -182,7 +229,7 @@ async fn data(shared: &Shared, client: &Client<Ask, Tell>) -> Result<(), FabricE
             None
         };
         for (place, kept) in shared.retained.of(file) {
-            match ask_for_all(client, root, again(file, &kept)).await? {
+            match ask_for_all(client, restoring(root), again(file, &kept)).await? {
                 (Ok(Reply::Write(reply)), Some(With::Written(turn)))
                     if reply.durability == Durability::Unstable =>
                 {

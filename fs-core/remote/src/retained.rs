@@ -4,7 +4,7 @@ use crate::unsynced::Turn;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::RwLock;
@@ -59,8 +59,6 @@ struct Table {
     replaced: VecDeque<Replaced>,
     turns: HashMap<FileId, Turns>,
     life: u64,
-    /// Files that were written again at the start of this life.
-    brought_back: HashSet<FileId>,
 }
 
 /// What is known of the writes of one file.
@@ -233,22 +231,6 @@ impl Retained {
         table.replaced.clear();
         table.turns.clear();
         table.life += 1;
-        table.brought_back = table.files.keys().copied().collect();
-    }
-
-    /// Counts the daemon's lives.
-    pub(crate) fn life(&self) -> u64 {
-        self.table.lock().life
-    }
-
-    /// Whether the file may have been written again, over what was done to it in that life.
-    pub(crate) fn came_back_since(&self, file: FileId, life: u64) -> bool {
-        let table = self.table.lock();
-        match table.life - life {
-            0 => false,
-            1 => table.brought_back.contains(&file),
-            _ => true,
-        }
     }
 
     /// The modification time was set: writing again must leave it.

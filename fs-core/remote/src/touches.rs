@@ -163,13 +163,11 @@ impl Touches for Open {
     }
 
     fn need(&self) -> Need {
-        let cuts = self.truncate || self.create.as_ref().is_some_and(|create| create.set.size.is_some());
-        let changes = self.access.write || self.deny.read || self.deny.write || cuts;
+        let changes = self.access.write || self.deny.read || self.deny.write || self.size().is_some();
         if changes { Need::Change } else { Need::Look }
     }
 
     fn replaces(&self) -> Bytes {
-        let size = self.create.as_ref().and_then(|create| create.set.size);
-        if self.truncate { from(0) } else { size.map_or(Bytes::None, from) }
+        self.size().map_or(Bytes::None, from)
     }
 }

@@ -29,8 +29,8 @@ impl Bytes {
     /// Whether it matters which of the two comes first.
     fn meets(self, other: Bytes) -> bool {
         match (self, other) {
-            (Bytes::None, _) | (_, Bytes::None) | (Bytes::AtEnd, Bytes::AtEnd) => false,
-            (Bytes::AtEnd, Bytes::Of(_)) | (Bytes::Of(_), Bytes::AtEnd) => true,
+            (Bytes::None, _) | (_, Bytes::None) => false,
+            (Bytes::AtEnd, _) | (_, Bytes::AtEnd) => true,
             (Bytes::Of(one), Bytes::Of(other)) => one.overlaps(&other),
         }
     }
@@ -201,7 +201,9 @@ impl Unsynced {
         let of = table.files.get_mut(&replacing.file)?;
         let change = of.changes.iter().find(|one| one.number == replacing.number)?;
         let (client, met) = (change.client, change.met);
-        if met {
+        // What is before it may never be written there again: its mount may not hear of it, or die with the daemon.
+        let follows_others = change.bytes == Bytes::AtEnd && of.written.keys().any(|other| *other != client);
+        if met || follows_others {
             return None;
         }
         of.written.entry(client).or_default().add(range, turn);
@@ -277,7 +279,7 @@ mod tests {
             (Bytes::Of(range(0, 10)), Bytes::Of(range(9, 12)), false),
             (Bytes::Of(range(0, 10)), Bytes::Of(range(10, 12)), true),
             (Bytes::Of(range(0, 10)), Bytes::AtEnd, false),
-            (Bytes::AtEnd, Bytes::AtEnd, true),
+            (Bytes::AtEnd, Bytes::AtEnd, false),
         ] {
             let (first, second) = (begin(ONE, one), begin(TWO, other));
             assert_eq!(unsynced.written(&first, range(0, 10)).is_some(), together);

@@ -17,6 +17,16 @@ fn clients<C: Copy>(of: &[Delegated<C>]) -> Vec<C> {
 }
 
 #[test]
+fn directories_leave_room_for_files() {
+    let mut all = Delegations::new(TERM);
+    for client in 0..9 {
+        let refusal = (1..).find_map(|number| all.grant(0, client, file(number), Directory).err());
+        assert_eq!(refusal, Some(Refusal::Full));
+        all.grant(0, client, file(0), Read).unwrap();
+    }
+}
+
+#[test]
 fn a_directory_is_in_the_way_of_its_own_holder_too() {
     let mut all = Delegations::new(TERM);
     let needs = [(file(1), Change)];

@@ -33,7 +33,7 @@ pub(crate) struct Head<V> {
     pub(crate) numbers: Numbers,
     pub(crate) options: MountOptions,
     pub(crate) callers: Callers,
-    pub(crate) lockers: Lockers,
+    pub(crate) lockers: Arc<Lockers>,
     pub(crate) gone: Arc<Gone>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) trusted: Arc<Trusted>,
@@ -52,7 +52,7 @@ impl<V: Vfs> Head<V> {
     ) -> (Head<V>, Orders) {
         let desk = Desk::new(runtime, options.in_flight);
         let numbers = Numbers { root };
-        let (callers, lockers, gone) = (Callers::default(), Lockers::default(), Arc::default());
+        let (callers, lockers, gone) = (Callers::default(), Arc::default(), Arc::default());
         let (pages, orders) = Pages::new();
         let pages = Arc::new(pages);
         let (trusted, names_expire) = (Arc::default(), false);

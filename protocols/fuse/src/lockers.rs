@@ -33,6 +33,11 @@ impl Lockers {
         Ok(())
     }
 
+    /// Whether the end of what `owner` holds of `file` is still to come.
+    pub(crate) fn knows(&self, file: FileId, owner: u64) -> bool {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner).holders.contains(&(file, owner))
+    }
+
     /// A descriptor of `owner` on `file` closes: whether there may be locks to give up.
     pub(crate) fn closes(&self, file: FileId, owner: u64) -> bool {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).holders.remove(&(file, owner))

@@ -102,6 +102,11 @@ impl Model {
         self.state().lost_replies.extend(instead);
     }
 
+    /// The next `times` that something is to be made durable fail.
+    pub fn refuse_commits(&self, times: u32) {
+        self.state().refused_commits = times;
+    }
+
     /// The next `times` that a client is to end fail, and it has what it had.
     pub fn refuse_ends(&self, times: u32) {
         self.state().refused_ends = times;
@@ -280,7 +285,12 @@ impl Vfs for Model {
     }
 
     async fn commit(&self, _ctx: &Ctx, request: Commit) -> FsResult<CommitReply> {
-        self.state().commit(&request)
+        let mut state = self.state();
+        if state.refused_commits > 0 {
+            state.refused_commits -= 1;
+            return Err(FsError::Io);
+        }
+        state.commit(&request)
     }
 
     async fn allocate(&self, ctx: &Ctx, request: Allocate) -> FsResult<()> {

@@ -29,6 +29,7 @@ pub(crate) struct State {
     pub(crate) lost_replies: VecDeque<FsError>,
     /// Ends of clients that fail before the next one that does not.
     pub(crate) refused_ends: u32,
+    pub(crate) refused_commits: u32,
 }
 
 impl State {
@@ -46,6 +47,7 @@ impl State {
             replay: Replay::default(),
             lost_replies: VecDeque::new(),
             refused_ends: 0,
+            refused_commits: 0,
         };
         let now = state.now();
         let body = Body::Directory(Directory::new(InodeId::ROOT));

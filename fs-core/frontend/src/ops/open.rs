@@ -57,8 +57,7 @@ async fn open_found<S: Shards, D: Stripes>(
 ) -> Result<OpenReply, FsError> {
     let Found { file, kind, dir, created } = found;
     must_be_file(kind)?;
-    let size = request.create.as_ref().and_then(|create| create.set.size);
-    let size = request.truncate.then_some(0).or(size).filter(|_| !created);
+    let size = request.size().filter(|_| !created);
     let node = fe.0.nodes.get(file);
     let open = fe.0.opens.next();
     {
@@ -114,8 +113,10 @@ async fn find<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: &Open,
 ) -> Result<Found, FsError> {
+    if ctx.again && request.create.is_none() && !request.truncate {
+        return Err(FsError::NotDone);
+    }
     let (dir, name) = match &request.target {
-        OpenTarget::File(_) if ctx.again => return Err(FsError::NotDone),
         OpenTarget::File(file) => {
             return Ok(Found { file: *file, kind: fe.inode(*file).await?.kind, dir: None, created: false });
         }
@@ -131,7 +132,7 @@ async fn find<S: Shards, D: Stripes>(
         Ok(Found { file: FileId { ino, ..dir }, kind: found.kind, dir: dir_change, created: false })
     };
     let Some(create) = &request.create else {
-        return if ctx.again { Err(FsError::NotDone) } else { there_is().await };
+        return there_is().await;
     };
     // Who empties a file by opening it must not be refused what a new one would be.
     if fe.0.stripes.metadata_room() != Room::Ample

@@ -40,7 +40,7 @@ async fn remove<S: Shards, D: Stripes>(
         let look = || fe.look(|map| directory::lookup(map, &ctx.cred, dir, &name));
         let seen = match fe.unlocked(look).await {
             Ok((ino, inode)) => Some(attr_of(FileId { ino, ..dir }, &inode)),
-            Err(FsError::NotFound) if ctx.request.is_some() => None,
+            Err(FsError::NotFound | FsError::Stale | FsError::AccessDenied) if ctx.request.is_some() => None,
             Err(_) if ctx.again => None,
             Err(error) => return Err(error),
         };

@@ -5,7 +5,7 @@
 
 use super::file::OfFile;
 use super::{AGE, Behind};
-use locking::{Answer, Client, Conflict, Event, Locks, Space, Waits};
+use locking::{Answer, Client, Conflict, Event, LockMode, Locks, Space, Waits};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Mutex as AsyncMutex;
@@ -146,6 +146,20 @@ impl FileLocks {
         let had = |held: &Conflict| held.owner == request.owner && held.mode != request.mode;
         if request.space == Space::Flock && self.held.held_in(Space::Flock).any(had) {
             self.note(Event::Unlock { owner: request.owner, space: request.space, range: request.range });
+        }
+    }
+
+    /// Notes what a request gives up whatever its answer will be: what is unlocked, another flock(2), or to have alone what is to be shared.
+    fn gives_up(&mut self, event: Event) {
+        let Event::Lock { request, .. } = event else { return self.note(event) };
+        let ByteRange { offset, end } = request.range;
+        let own = self.held.held_in(request.space).filter(|held| held.owner == request.owner);
+        let bytes: u64 =
+            own.map(|held| held.range.end.min(end).saturating_sub(held.range.offset.max(offset))).sum();
+        if request.mode == LockMode::Shared && bytes == request.range.len() {
+            self.note(event);
+        } else {
+            self.refused(event);
         }
     }
 
@@ -294,6 +308,11 @@ impl<'a> Asking<'a> {
         });
         table.wanted.push(self.file);
         self.behind.news.notify_one();
+    }
+
+    /// The daemon is about to be asked. Others may get what is given up before it is answered: a restart in between must not claim that.
+    pub(crate) fn gives_up(&self, lock: &Lock) {
+        self.behind.table.lock().edit(self.file, |of| of.locks.gives_up(lock.event(None)));
     }
 
     /// The daemon has granted a lock, or heard that one was given up.

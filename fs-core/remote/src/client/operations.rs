@@ -131,16 +131,15 @@ impl Vfs for RemoteVfs {
                 let gone = ByteRange { offset: size, end: u64::MAX };
                 self.shared.cut(ctx, file, gone, request.into()).await?
             }
-            None if request.set.mtime.is_some() => {
+            None => {
                 // A time that is set is that of no earlier write.
                 self.shared.deliver(file).await;
-                let (reply, _noting) = self.shared.change_after_writes(ctx, file, request.into()).await?;
-                self.shared.retained.pin_mtime(file);
+                let sets_mtime = request.set.mtime.is_some();
+                let (reply, _noting) = self.shared.change(ctx, request.into()).await?;
+                if sets_mtime {
+                    self.shared.retained.pin_mtime(file);
+                }
                 reply
-            }
-            None => {
-                self.shared.deliver(file).await;
-                self.shared.change(ctx, request.into()).await?.0
             }
         };
         if let Reply::SetAttrOf(reply) = reply { Ok(reply) } else { Err(FsError::Io) }

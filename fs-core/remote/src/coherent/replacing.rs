@@ -26,7 +26,7 @@ impl<V: Vfs> Coherent<V> {
     /// Begins to replace bytes of these files: others that keep what they have written of them forget it first.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again by themselves.
+    /// [`FsError::Delay`] for those who ask again by themselves; that what others keep cannot be made durable.
     pub(super) async fn replace(
         &self,
         ctx: &Ctx,
@@ -46,8 +46,11 @@ impl<V: Vfs> Coherent<V> {
                 continue;
             }
             // Who forgets them must have nothing to lose, should they not be replaced in the end.
-            if let Err(error) = self.inner.commit(ctx, Commit { file: *file, range }).await {
-                tracing::debug!(%error, %file, "what is replaced is not durable before");
+            match self.inner.commit(ctx, Commit { file: *file, range }).await {
+                Ok(_) | Err(FsError::Stale) => {}
+                // Cutting files is how a full drive is relieved.
+                Err(FsError::NoSpace) if range.end == u64::MAX => {}
+                Err(error) => return Err(error),
             }
             for other in others {
                 self.has_forgotten(ctx, other, *file, range).await?;

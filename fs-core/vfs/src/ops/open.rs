@@ -75,6 +75,14 @@ pub struct Open {
     pub for_execution: bool,
 }
 
+impl Open {
+    /// The size that a file is given which is there already.
+    #[must_use]
+    pub fn size(&self) -> Option<u64> {
+        if self.truncate { Some(0) } else { self.create.as_ref()?.set.size }
+    }
+}
+
 /// What was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OpenReply {

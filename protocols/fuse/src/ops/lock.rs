@@ -2,13 +2,14 @@
 
 use crate::caller;
 use crate::head::{Head, NONSENSE};
+use crate::lockers::Lockers;
 use crate::status;
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, Request};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{ByteRange, FsError};
-use vfs::{Ctx, FsResult, Lock, LockKind, LockSpace, OpenId, TestLock, Vfs};
+use vfs::{Ctx, FsResult, Lock, LockKind, LockSpace, OpenId, ReleaseOwner, TestLock, Vfs};
 
 /// Values of `l_type` in struct flock (fcntl(2)), the same on all architectures of Linux that we build for.
 const F_RDLCK: i32 = 0;
@@ -111,8 +112,18 @@ pub(crate) fn set<V: Vfs>(
     if wait && kind != LockKind::Unlock {
         head.desk.answer_at_leisure(reply, wait_for(vfs, ctx, lock, pid), |reply, ()| reply.ok());
     } else {
-        head.desk.answer(pid, reply, async move { vfs.lock(&ctx, lock).await }, |reply, ()| reply.ok());
+        head.desk.answer(pid, reply, try_for(vfs, head.lockers.clone(), ctx, lock), |reply, ()| reply.ok());
     }
+}
+
+/// Asks for a lock without waiting for others. An owner that closes the file before the answer, as one that is killed does, keeps nothing.
+async fn try_for<V: Vfs>(vfs: Arc<V>, lockers: Arc<Lockers>, ctx: Ctx, lock: Lock) -> FsResult<()> {
+    let Lock { file, owner, kind, .. } = lock;
+    vfs.lock(&ctx, lock).await?;
+    if kind != LockKind::Unlock && !lockers.knows(file, owner.owner) {
+        vfs.release_owner(&ctx, ReleaseOwner { file, owner }).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the lock is granted or the caller has a signal to attend to: the kernel cannot tell us, and

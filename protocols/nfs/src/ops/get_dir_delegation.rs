@@ -7,6 +7,9 @@ use nfs_wire::{Bitmap, DirDelegation, GetDirDelegationOk, Stateid, Status};
 use types::{AccessMask, Delegation, FileKind};
 use vfs::{Access, AccessReply, Vfs};
 
+/// Of a directory without subdirectories.
+const LINKS_OF_LEAF: u32 = 2;
+
 pub(super) async fn get_dir_delegation<V: Vfs>(
     c: &mut Compound<'_, V>,
 ) -> Result<GetDirDelegationOk, Status> {
@@ -31,6 +34,10 @@ async fn give<V: Vfs>(c: &Compound<'_, V>, dir: &FileRef) -> Result<Option<State
     let AccessReply { attr, granted } = c.vfs().access(&c.ctx(dir)?, request).await.or_status()?;
     if attr.kind != FileKind::Directory {
         return Err(Status::NotDir);
+    }
+    // Linux would open its subdirectories without asking whether they have changed.
+    if attr.links != LINKS_OF_LEAF {
+        return Ok(None);
     }
     let client = c.client()?;
     // Who may not list it does not keep others waiting for it either.

@@ -83,7 +83,7 @@ fn a_holder_that_has_nothing_open_is_waited_for_after_a_kill() {
 
 #[test]
 #[ignore = "needs the newest guest, run by part 17 of test-full"]
-fn a_tree_is_walked_again_without_questions() {
+fn a_tree_is_walked_again_with_few_questions() {
     let mut site = Site::with(&Guest::qemu(), 2, LEASES);
     let [without, with] = ["N", "Y"].map(|asks| {
         for number in 0..100 {
@@ -94,5 +94,20 @@ fn a_tree_is_walked_again_without_questions() {
         [(); 4].map(|()| site.asked(&format!("list(os.walk('{asks}'))")))
     });
     println!("111 directories, walked four times: {with:?} questions, {without:?} without delegations");
-    assert!(with[3] * 10 < without[3]);
+    assert!(with[3] * 5 < without[3]);
+}
+
+#[test]
+#[ignore = "needs the newest guest, run by part 17 of test-full"]
+fn a_busy_directory_below_one_that_rests_is_listed_as_it_is() {
+    let mut site = Site::with(&Guest::qemu(), 2, LEASES);
+    fs::create_dir_all(site.here("rests/busy")).unwrap();
+    for _ in 0..3 {
+        assert_eq!(site.nfs("os.close(os.open('rests', os.O_DIRECTORY))"), "None");
+    }
+    assert_eq!(site.nfs("os.path.isdir('rests/busy')"), "True");
+    for (name, all) in [("a", "a"), ("b", "a b"), ("c", "a b c"), ("d", "a b c d")] {
+        fs::write(site.here("rests/busy").join(name), "").unwrap();
+        assert_eq!([site.list("rests/busy"), site.list("rests/busy")], [all; 2]);
+    }
 }

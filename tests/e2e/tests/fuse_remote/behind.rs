@@ -43,7 +43,7 @@ async fn append_behind(daemon: &Daemon, vfs: &RemoteVfs, opened: &OpenReply) -> 
     panic!("every write went to the daemon at once");
 }
 
-async fn content(vfs: &RemoteVfs, session: u128, opened: &OpenReply) -> Vec<u8> {
+pub(super) async fn content(vfs: &RemoteVfs, session: u128, opened: &OpenReply) -> Vec<u8> {
     let request = Read { file: opened.attr.file, open: Some(opened.open), offset: 0, length: 1 << 20 };
     vfs.read(&ctx_of(session), request).await.unwrap().data.to_vec()
 }

@@ -3,11 +3,12 @@
 use super::behind::{listening, open};
 use super::*;
 use locking::{Locks, Waits};
+use std::process::{Command, Stdio};
 use suites::Random;
 
 const ALL: ByteRange = ByteRange { offset: 0, end: 100 };
 
-fn lock(opened: &OpenReply, (session, owner): (u128, u64), kind: LockKind) -> Lock {
+pub(super) fn lock(opened: &OpenReply, (session, owner): (u128, u64), kind: LockKind) -> Lock {
     Lock {
         file: opened.attr.file,
         open: Some(opened.open),
@@ -20,7 +21,7 @@ fn lock(opened: &OpenReply, (session, owner): (u128, u64), kind: LockKind) -> Lo
     }
 }
 
-async fn take(vfs: &RemoteVfs, lock: Lock) -> FsResult<()> {
+pub(super) async fn take(vfs: &RemoteVfs, lock: Lock) -> FsResult<()> {
     let ctx = ctx_of(lock.owner.client.0);
     vfs.lock(&ctx, lock).await
 }
@@ -172,4 +173,43 @@ async fn two_mounts_that_decide_on_locks_agree() {
             }
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_is_killed_while_its_lock_waits_for_the_grace_does_not_keep_it() {
+    const SCRIPT: &str = "
+import fcntl, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+child = os.fork()
+if not child:
+    fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    os._exit(0)
+while 'request_wait_answer' not in open(f'/proc/{child}/wchan').read(): pass
+os.fsync(fd)
+os.kill(child, 9)
+os.wait()
+print(flush=True)
+sys.stdin.read()";
+    let (daemon, scratch) = (Daemon::start(), TempDir::new().unwrap());
+    let away = daemon.mount(1).await;
+    let opened = create(&away, daemon.model.root(), "f").await;
+    take(&away, lock(&opened, (1, 1), LockKind::Shared)).await.unwrap();
+    drop(away);
+    let daemon = daemon.reborn().await;
+    let _mounted = mount_at(&daemon, &scratch.path().join("mount")).await;
+    let mut python = Command::new("python3");
+    python
+        .args(["-c", SCRIPT])
+        .arg(scratch.path().join("mount/f"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut parent = python.spawn().unwrap();
+    std::io::Read::read_exact(parent.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+
+    daemon.model.end_grace();
+    // Nothing shows that it was granted and given up; the mount asks again within a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let is_held = at_the_daemon(&daemon, opened.attr.file).await;
+    parent.wait().unwrap();
+    assert!(!is_held);
 }

@@ -33,7 +33,7 @@ fn cuts(dir: FileId, file: FileId) -> [Request; 3] {
 #[tokio::test(start_paused = true)]
 async fn what_was_written_since_stays_when_a_cut_comes_again_in_the_next_life() {
     let mut left = Vec::new();
-    for (way, again) in [(0, false), (0, true), (1, false), (2, false), (2, true)] {
+    for (way, again) in [(0, false), (0, true), (1, false), (1, true), (2, false), (2, true)] {
         let mut rig = Rig::new(4096);
         let (real, top) = rig.start().await;
         let f = file(&real, top, "f").await;
@@ -49,7 +49,7 @@ async fn what_was_written_since_stays_when_a_cut_comes_again_in_the_next_life() 
         cut.run(&real, &Ctx { again, ..numbered() }).await.unwrap();
         left.push(read(&real, f, 0, 99).await);
     }
-    assert_eq!(left, ["synced, waiting"; 5]);
+    assert_eq!(left, ["synced, waiting"; 6]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn what_waited_is_cut_also_where_the_first_outcome_was_not_heard() {
         write(&real, f, 0, b"old").await.unwrap();
         let cut = cuts(top, f)[seed as usize % 3].clone();
         let mishap = if seed < 20 { Mishap::Command } else { Mishap::Reply };
-        weather.set(mishap, 60);
+        weather.set(mishap, if seed % 5 == 0 { 60 } else { 100 });
         unheard += u32::from(cut.clone().run(&real, &numbered()).await.err() == Some(FsError::Uncertain));
         weather.set(mishap, 0);
         if seed % 2 == 0 {

@@ -77,3 +77,25 @@ async fn steps_beyond_what_is_remembered_are_refused_not_repeated() {
     refused(mkdir(&real, &numbered(1, 0), top, "again").await, FsError::StaleRequest);
     mkdir(&real, &numbered(1, 69), top, "d69").await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_is_answered_again_when_its_directory_is_gone() {
+    let (real, top) = Rig::new(4096).start().await;
+    let dir = mkdir(&real, &root(), top, "outer").await.unwrap().attr.file;
+    mkdir(&real, &root(), dir, "inner").await.unwrap();
+    let inner = || Rmdir { dir, name: name("inner") };
+    real.rmdir(&numbered(1, 0), inner()).await.unwrap();
+    real.rmdir(&root(), Rmdir { dir: top, name: name("outer") }).await.unwrap();
+    real.rmdir(&numbered(1, 0), inner()).await.unwrap();
+    refused(real.rmdir(&numbered(2, 0), inner()).await, FsError::Stale);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_made_is_answered_again_when_there_is_no_room_for_more() {
+    let mut rig = Rig::new(4096);
+    let (real, top) = rig.start().await;
+    let first = mkdir(&real, &numbered(1, 0), top, "one").await.unwrap();
+    rig.stripes.set_room(frontend::Room::Scarce);
+    assert_eq!(mkdir(&real, &numbered(1, 0), top, "one").await, Ok(first));
+    refused(mkdir(&real, &numbered(2, 0), top, "two").await, FsError::NoSpace);
+}

@@ -54,12 +54,13 @@ async fn every_change_waits_for_the_holder_also_its_own() {
         (&["d"], rename(&[], "f", &["d"])),
         (&["d"], rename(&["d"], "e", &[])),
         (&["d"], rename(&[], "d", &[])),
-        (&["d", "e"], inside(remove("e"))),
+        (&["empty"], [walk(&[]), vec![remove("empty")]].concat()),
     ];
     for ((path, change), by) in changes.iter().flat_map(|change| [(change, 0), (change, 1)]) {
         let (_, running) = serve(config(1)).await;
         let mut both = [callable(&running, "a").await, Client::new(running.address, "b").await];
-        both[1].at(&[], vec![mkdir("d"), mkdir("e")]).await.unwrap();
+        both[1].at(&[], vec![mkdir("empty")]).await.unwrap();
+        both[1].at(&[], vec![mkdir("d"), Args::Open(open_args("e", "o", READ, 0))]).await.unwrap();
         both[1].open("f", "o").await;
         let dir = see(&mut both[0], path).await;
         let held = get(&mut both[0], &dir).await.unwrap();
@@ -73,11 +74,10 @@ async fn every_change_waits_for_the_holder_also_its_own() {
 }
 
 #[tokio::test]
-async fn several_hold_one_while_its_files_and_what_is_below_are_changed() {
+async fn several_hold_one_while_its_files_are_changed() {
     let (_, running) = serve(config(1)).await;
     let mut writer = Client::new(running.address, "w").await;
     let (file, state) = writer.open("f", "o").await;
-    writer.at(&[], vec![mkdir("d")]).await.unwrap();
     let mut holders = [callable(&running, "a").await, callable(&running, "b").await];
     for holder in &mut holders {
         let dir = see(holder, &[]).await;
@@ -87,7 +87,6 @@ async fn several_hold_one_while_its_files_and_what_is_below_are_changed() {
         assert_eq!(holder.on(&file, read(held, 0, 1)).await, Err(Status::BadStateId));
     }
     writer.on(&file, write(state, 0, b"new")).await.unwrap();
-    writer.at(&["d"], vec![mkdir("below")]).await.unwrap();
     running.stop().await;
 }
 
@@ -101,6 +100,9 @@ async fn none_is_given_to_who_may_have_older_names_or_cannot_be_called() {
     see(&mut a, &[]).await;
     let (file, _) = deaf.open("f", "o").await;
     assert_eq!(get(&mut a, &dir).await, None, "it has not heard of f");
+    deaf.at(&[], vec![mkdir("d"), mkdir("below")]).await.unwrap();
+    let above = see(&mut a, &["d"]).await;
+    assert_eq!(get(&mut a, &above).await, None, "it would trust what is below, too");
 
     assert_eq!(a.on(&file, wish()).await, Err(Status::NotDir));
     assert_eq!(a.run(vec![wish()]).await, [Err(Status::NoFileHandle)]);
@@ -145,4 +147,25 @@ async fn after_a_restart_holders_hear_of_it_and_changes_wait_until_all_have() {
     callable(&running, "b").await;
     a.at(&[], vec![mkdir("d")]).await.unwrap();
     running.stop().await;
+}
+
+#[tokio::test]
+async fn after_a_power_cut_new_names_wait_only_if_directories_were_delegated() {
+    for of_directory in [false, true] {
+        let lives = Lives::new();
+        let (_, running) = lives.begin("boot", 1).await;
+        let mut a = callable(&running, "a").await;
+        delegated(&open(&mut a, "f", BOTH).await.unwrap().1, true);
+        if of_directory {
+            let dir = see(&mut a, &[]).await;
+            get(&mut a, &dir).await.unwrap();
+        }
+        running.stop().await;
+        lives.model.restart();
+
+        let (_, running) = lives.begin("another boot", 2).await;
+        let made = callable(&running, "b").await.at(&[], vec![mkdir("d")]).await;
+        assert_eq!(made.err(), of_directory.then_some(Status::Delay));
+        running.stop().await;
+    }
 }
