@@ -212,6 +212,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         state.dirty_since = None;
         state.change_seen = 0;
         state.change_kept = 0;
+        state.doubted.clear();
     }
 
     /// The file was cut or extended in the map: so are the data that wait. Only while nothing is under way.

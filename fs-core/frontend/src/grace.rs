@@ -79,7 +79,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 let node = this.0.nodes.get(file);
                 let _still = node.gate.write().await;
                 // With the gate held, nobody is between having taken the last name and knowing of it.
-                node.state.lock().orphan = true;
+                match this.inode(file).await {
+                    Ok(inode) if inode.links == 0 => node.state.lock().orphan = true,
+                    // An upload has got its name since.
+                    Ok(_) | Err(FsError::Stale) => return,
+                    Err(_) => return this.0.missed.store(true, Ordering::Relaxed),
+                }
                 this.drop_orphan_held(&node).await;
             });
         }

@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub(crate) changes: u64,
     /// Counts the ends of write-backs: what waited may be in the map since.
     pub(crate) left: u64,
+    /// Requests for a new size or time whose outcome nobody has heard, one of a channel. What waited then may be written back over it.
+    pub(crate) doubted: Vec<RequestId>,
     /// Opens that hold the inode.
     pub(crate) opens: u32,
     /// It has lost its last name, and goes with its last open.
@@ -107,8 +109,14 @@ impl State {
         }
     }
 
+    /// Notes whether a request is [`Self::doubted`].
+    pub(crate) fn doubt(&mut self, request: RequestId, is_doubted: bool) {
+        self.doubted.retain(|other| (other.client, other.channel) != (request.client, request.channel));
+        self.doubted.extend(is_doubted.then_some(request));
+    }
+
     fn idle(&self) -> bool {
-        self.opens == 0 && self.is_clean() && !self.orphan
+        self.opens == 0 && self.is_clean() && !self.orphan && self.doubted.is_empty()
     }
 }
 

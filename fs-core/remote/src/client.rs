@@ -414,7 +414,8 @@ impl Shared {
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
-        let (access, deny, cuts) = (request.access, request.deny, request.size().is_some());
+        let (access, deny, size) = (request.access, request.deny, request.size());
+        let cuts = size.is_some();
         let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
         let _pause = cuts.then(|| self.behind.pause(target));
         // The reply says what the file is.
@@ -438,8 +439,8 @@ impl Shared {
             return Err(FsError::Io);
         };
         let file = reply.attr.file;
-        if cuts && !reply.created {
-            self.retained.cut(file, ByteRange { offset: reply.attr.size, end: u64::MAX });
+        if let Some(offset) = size.filter(|_| !reply.created) {
+            self.retained.cut(file, ByteRange { offset, end: u64::MAX });
         }
         let there = Some(reply.open);
         let open = self.opens.add(OpenFile { file, client: ctx.client, access, deny, there, is_lost: false });

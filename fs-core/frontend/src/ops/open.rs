@@ -156,7 +156,12 @@ async fn find<S: Shards, D: Stripes>(
         exists,
         verifier,
     };
-    match fe.propose(ctx, dir.fs, || Ok(Action::Create(action.clone()))).await? {
+    let outcome = fe.propose(ctx, dir.fs, || Ok(Action::Create(action.clone()))).await;
+    // Where room was scarce, only the cut has a first answer.
+    if matches!(outcome, Err(FsError::NotDone)) && request.truncate && create.how == CreateHow::Unchecked {
+        return there_is().await.map_err(|_| FsError::NotDone);
+    }
+    match outcome? {
         Reply::Created { attr, dir, created } => {
             Ok(Found { file: attr.file, kind: attr.kind, dir: Some(change(dir)), created })
         }

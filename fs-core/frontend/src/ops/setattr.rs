@@ -2,7 +2,7 @@
 
 use super::may_use::may_use;
 use crate::background::Work;
-use crate::nodes::{Held, State};
+use crate::nodes::Held;
 use crate::present::lay_over;
 use crate::propose::unexpected;
 use crate::{Frontend, Shards, Stripes};
@@ -10,9 +10,6 @@ use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Reply};
 use types::{Attr, FileId, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
-
-/// How often a new size or time is proposed whose outcome is not heard, while writes wait for it.
-const UNHEARD_MAX: usize = 4;
 
 pub(crate) async fn setattr<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
@@ -76,21 +73,30 @@ async fn change<S: Shards, D: Stripes>(
     if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {
         return fe.attr(node.file).await;
     }
-    let meets_writes = orders_writes && ctx.request.is_some() && !node.state.lock().dirty.is_empty();
-    if meets_writes {
-        match first_answer(fe, ctx, node.file, set.clone()).await {
+    let mut ctx = ctx.clone();
+    let meets_writes = |request: &RequestId| {
+        let state = node.state.lock();
+        !state.dirty.is_empty() || state.doubted.contains(request)
+    };
+    let over_writes = ctx.request.filter(|request| orders_writes && meets_writes(request));
+    if let Some(request) = over_writes {
+        match first_answer(fe, &ctx, node.file, set.clone()).await {
             Err(FsError::NotDone) => {}
+            // What waited at the first try is still there, or in the map by now: it is done once more.
+            Ok(_) if node.state.lock().doubted.contains(&request) => ctx.request = None,
             // What waits was written after it.
             first => return first.map(|first| fe.laid_over(first.attr)),
         }
     }
     let changes = set != SetAttr::default();
     let action = Action::SetAttr { ino: node.file.ino, set, may_write, if_ctime };
-    let reply = match meets_writes {
-        true => propose_over_writes(fe, ctx, node, &action, size).await?,
-        false => fe.propose(ctx, node.file.fs, || Ok(action.clone())).await?,
-    };
-    match reply {
+    let outcome = fe.propose(&ctx, node.file.fs, || Ok(action.clone())).await;
+    if let Some(request) = over_writes
+        && matches!(outcome, Ok(_) | Err(FsError::Uncertain))
+    {
+        node.state.lock().doubt(request, outcome.is_err());
+    }
+    match outcome? {
         Reply::Attr { mut attr, drain, .. } => {
             if drain {
                 fe.later(Work::Drain(node.file));
@@ -105,41 +111,18 @@ async fn change<S: Shards, D: Stripes>(
                 // Before what waits is cut: it may have been seen beside the new change attribute.
                 state.note_change(attr.change);
             }
+            // What waits need not go out first, so that a full drive can be relieved.
+            if let Some(size) = size {
+                fe.resize_waiting(&mut state, size);
+            }
             if orders_writes {
-                overtake(fe, &mut state, size);
+                state.dirty.written = None;
             }
             lay_over(&mut attr, &state);
             Ok(attr)
         }
         reply => Err(unexpected(&reply)),
     }
-}
-
-/// Proposes a new size or time of a file of which data wait, which must not be written back over it: a retry may only be given the first answer.
-async fn propose_over_writes<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    node: &Held,
-    action: &Action,
-    size: Option<u64>,
-) -> Result<Reply, FsError> {
-    for _ in 0..UNHEARD_MAX {
-        match fe.propose(ctx, node.file.fs, || Ok(action.clone())).await {
-            Err(FsError::Uncertain) => {}
-            heard => return heard,
-        }
-    }
-    // Its client asks until it is done; that it may cut the file is known.
-    overtake(fe, &mut node.state.lock(), size);
-    Err(FsError::Uncertain)
-}
-
-/// A new size or time comes after what waits. That need not go out first, so that a full drive can be relieved.
-fn overtake<S: Shards, D: Stripes>(fe: &Frontend<S, D>, state: &mut State, size: Option<u64>) {
-    if let Some(size) = size {
-        fe.resize_waiting(state, size);
-    }
-    state.dirty.written = None;
 }
 
 /// Whether a file of which data wait has already what `set` says, as when tar gives it to who made it. The time of its last change moves

@@ -11,7 +11,8 @@ use std::time::Instant;
 use tokio::sync::Mutex as AsyncMutex;
 use types::{ByteRange, DelegationId, FileId};
 use vfs::{
-    ClientId, FsResult, Lock, LockKind, LockOwner, ReleaseOwner, TestLock, TestLockReply, decided, in_way,
+    ClientId, FsResult, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock, TestLockReply, decided,
+    in_way,
 };
 
 const SPACES: [Space; 2] = [Space::Range, Space::Flock];
@@ -312,6 +313,10 @@ impl<'a> Asking<'a> {
 
     /// The daemon is about to be asked. Others may get what is given up before it is answered: a restart in between must not claim that.
     pub(crate) fn gives_up(&self, lock: &Lock) {
+        // Who is interrupted in its wait counts on the range that it had.
+        if lock.wait && lock.space == LockSpace::Range && lock.kind != LockKind::Unlock {
+            return;
+        }
         self.behind.table.lock().edit(self.file, |of| of.locks.gives_up(lock.event(None)));
     }
 
@@ -353,7 +358,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use types::FsId;
-    use vfs::LockSpace;
 
     fn lock() -> impl Strategy<Value = Lock> {
         let kind = prop_oneof![

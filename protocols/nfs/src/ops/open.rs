@@ -10,7 +10,7 @@ use nfs_wire::{
     Bitmap, CreateHow as WireHow, OpenArgs, OpenClaim, OpenDelegation, OpenHow, OpenOk, Stateid, Status, attr,
 };
 use std::sync::Arc;
-use types::{Delegation, FileId, FsError, Mode, SetAttr};
+use types::{Cred, Delegation, FileId, FsError, Mode, SetAttr};
 use vfs::{Close, Create, CreateHow, DirChange, NotDelegated, Open, OpenAccess, OpenReply, OpenTarget, Vfs};
 
 /// Locks are those of POSIX (OPEN4_RESULT_LOCKTYPE_POSIX).
@@ -56,9 +56,16 @@ pub(super) async fn open<V: Vfs>(c: &mut Compound<'_, V>, args: OpenArgs) -> Res
         return Err(Status::Delay);
     }
 
-    let mut reply = c.vfs().open(&c.change(&plan.dir, 0)?, plan.request.clone()).await;
+    let opener = match args.claim {
+        // It has been open at the client all along, with no more rights than its delegation has, whatever the mode says by now.
+        OpenClaim::DelegateCur(_) | OpenClaim::DelegateCurFh(_) => {
+            &FileRef { cred: Cred::root(), ..plan.dir.clone() }
+        }
+        _ => &plan.dir,
+    };
+    let mut reply = c.vfs().open(&c.change(opener, 0)?, plan.request.clone()).await;
     if reply == Err(FsError::ShareConflict) && c.shared.evict_silent(&client).await {
-        reply = c.vfs().open(&c.change(&plan.dir, 1)?, plan.request.clone()).await;
+        reply = c.vfs().open(&c.change(opener, 1)?, plan.request.clone()).await;
     }
     if plan.request.reclaim
         && let Err(error) = &reply

@@ -4,7 +4,8 @@ use super::open::share;
 use crate::compound::{Compound, OrStatus};
 use crate::state::Opened;
 use nfs_wire::{OpenDowngradeArgs, StateidOk, Status};
-use vfs::{Close, Reopen, Vfs};
+use types::Cred;
+use vfs::{Close, Ctx, Reopen, Vfs};
 
 pub(super) async fn open_downgrade<V: Vfs>(
     c: &mut Compound<'_, V>,
@@ -23,8 +24,9 @@ pub(super) async fn open_downgrade<V: Vfs>(
         return Err(Status::Inval);
     }
     let Some((kept, others)) = opens.split_first() else { return Err(Status::BadStateId) };
+    // All these rights were granted, whatever the mode says by now.
+    let ctx = Ctx { cred: Cred::root(), ..c.ctx(&file)? };
     // The others go first: what they deny would stand against the one that is kept.
-    let ctx = c.ctx(&file)?;
     for open in others {
         c.vfs().close(&ctx, Close { open: open.id }).await.or_status()?;
     }

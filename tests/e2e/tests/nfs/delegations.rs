@@ -519,3 +519,30 @@ async fn a_file_whose_name_goes_before_it_is_delegated_stays_with_the_server() {
     }
     assert!(gone_before > 0, "the name was always removed after it was delegated");
 }
+
+#[tokio::test]
+async fn what_is_open_stays_writable_when_its_mode_says_otherwise() {
+    let chmod = |mode| {
+        let attrs = Attributes { mode: Some(mode), ..Attributes::default() }.to_fattr(&Attributes::KNOWN);
+        Args::Setattr(SetattrArgs { stateid: Stateid::ANONYMOUS, attrs })
+    };
+    let (_, running) = serve(config(1)).await;
+    let mut a = callable(&running, "a").await;
+    a.at(&[], vec![chmod(0o777)]).await.unwrap();
+    a.uid = 1000;
+
+    let (file, opened) = open(&mut a, "delegated", BOTH).await.unwrap();
+    a.on(&file, chmod(0o444)).await.unwrap();
+    let claim = OpenClaim::DelegateCurFh(delegated(&opened, true));
+    let claim = OpenArgs { how: OpenHow::NoCreate(()), claim, ..open_args("", "later", BOTH, 0) };
+    let claimed = a.on(&file, Args::Open(claim)).await;
+
+    open(&mut a, "shared", READ).await.unwrap();
+    let (file, OpenOk { stateid, .. }) = open(&mut a, "shared", BOTH - READ).await.unwrap();
+    a.on(&file, chmod(0o444)).await.unwrap();
+    let less = OpenDowngradeArgs { stateid, seqid: 0, share_access: BOTH - READ, share_deny: 0 };
+    let downgraded = a.on(&file, Args::OpenDowngrade(less)).await;
+    assert_eq!([claimed.err(), downgraded.err()], [None; 2]);
+    a.on(&file, write(Stateid { seqid: 0, ..stateid }, 0, b"x")).await.unwrap();
+    running.stop().await;
+}

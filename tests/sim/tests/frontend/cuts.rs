@@ -74,3 +74,28 @@ async fn what_waited_is_cut_also_where_the_first_outcome_was_not_heard() {
     }
     assert!(unheard > 10, "{unheard}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_lost_to_a_cut_that_never_happens() {
+    let weather = Weather::default();
+    let mut rig = Rig::in_weather(4096, &weather);
+    let (real, top) = rig.start().await;
+    let f = file(&real, top, "f").await;
+    write(&real, f, 0, b"old").await.unwrap();
+    weather.set(Mishap::Command, 100);
+    cuts(top, f)[0].clone().run(&real, &numbered()).await.unwrap_err();
+    weather.set(Mishap::Command, 0);
+    assert_eq!(read(&real, f, 0, 9).await, "old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_that_has_made_room_has_a_first_answer() {
+    let mut rig = Rig::new(4096);
+    let (real, top) = rig.start().await;
+    let cut = cuts(top, file(&real, top, "f").await)[2].clone();
+    let again = Ctx { again: true, ..numbered() };
+    assert_eq!(cut.clone().run(&real, &again).await.err(), Some(FsError::NotDone));
+    rig.stripes.set_room(frontend::Room::Scarce);
+    cut.clone().run(&real, &numbered()).await.unwrap();
+    cut.run(&real, &again).await.unwrap();
+}

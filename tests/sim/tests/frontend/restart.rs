@@ -289,3 +289,37 @@ async fn an_orphan_that_was_claimed_goes_at_its_last_close() {
         rig.must_be_empty().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_gets_its_name_while_orphans_go_is_not_taken_for_one() {
+    for seed in 0..8 {
+        let mut rig = Rig::in_weather(4096, &Weather::delaying(seed, 100));
+        let (real, top) = rig.start().await;
+        let stage = || Stage { near: top, mode: types::Mode(0o644) };
+        open_by(&real, 5, file(&real, top, "held").await, false).await.unwrap();
+        for _ in 0..600 {
+            real.stage(&root(), stage()).await.unwrap();
+        }
+        drop(real);
+        let (real, _) = rig.start().await;
+        let staged = real.stage(&root(), stage()).await.unwrap();
+        let upload = staged.attr.file;
+        real.reclaimed(&root(), Reclaimed { client: ClientId(5) }).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(3 * seed)).await;
+        let (source, retention) = (PutSource::Staged(upload), types::Retention::default());
+        let put = Put {
+            dir: top,
+            name: name("put"),
+            source,
+            values: Vec::new(),
+            only: PutIf::Any,
+            keep: None,
+            retention,
+        };
+        real.put(&root(), put).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        write(&real, upload, 0, b"kept").await.unwrap();
+        close(&real, staged.open).await;
+        assert_eq!(read(&real, upload, 0, 9).await, "kept", "seed {seed}");
+    }
+}

@@ -7,7 +7,7 @@ fn wish() -> Args {
     Args::GetDirDelegation(GetDirDelegationArgs {
         signal_deleg_avail: true,
         notification_types: Bitmap::of(&[2, 3]),
-        child_attr_delay: at_once.clone(),
+        child_attr_delay: at_once,
         dir_attr_delay: at_once,
         child_attributes: Bitmap::default(),
         dir_attributes: Bitmap::default(),
