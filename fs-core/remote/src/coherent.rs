@@ -78,19 +78,10 @@ struct Touched {
     leased: Vec<Leased>,
     /// What may be delegated.
     used: Vec<(FileId, Need)>,
-    /// Those of them whose bytes may be replaced.
-    files: Vec<FileId>,
     /// Folders of whose names one is about to change.
     dirs: Vec<FileId>,
     /// Where the names lead that change.
     led: Vec<Option<FileId>>,
-}
-
-impl Touched {
-    fn file(&mut self, file: FileId, need: Need) {
-        self.used.push((file, need));
-        self.files.push(file);
-    }
 }
 
 /// A change on its way.
@@ -430,7 +421,7 @@ impl<V: Vfs> Coherent<V> {
             let (using, waited) = self.delegating.begin(ctx, &touched.used).await?;
             // Meanwhile another file may have come to a name.
             if !waited {
-                let replacing = self.replace(ctx, &touched.files, request.replaces()).await?;
+                let replacing = self.replace(ctx, &touched.used, request.replaces()).await?;
                 let mut changing = self.change(ctx.client, touched.leased, &touched.dirs).await;
                 // From here on nobody is let trust these names, whatever comes to them. Where many replace one all the time, the last try
                 // has to do.
@@ -446,7 +437,7 @@ impl<V: Vfs> Coherent<V> {
 
     async fn touched(&self, client: ClientId, request: &impl Touches) -> Touched {
         let (leased, used) = (Vec::with_capacity(4), Vec::with_capacity(3));
-        let mut touched = Touched { leased, used, files: Vec::new(), dirs: Vec::new(), led: Vec::new() };
+        let mut touched = Touched { leased, used, dirs: Vec::new(), led: Vec::new() };
         for place in request.touches() {
             match place {
                 Place::Folder(dir) => {
@@ -455,7 +446,7 @@ impl<V: Vfs> Coherent<V> {
                 }
                 Place::File(file) => {
                     touched.leased.push(Leased::Attributes(file));
-                    touched.file(file, request.need());
+                    touched.used.push((file, request.need()));
                 }
                 Place::New(dir, name) => {
                     let missing = Leased::missing(dir, &name);
@@ -472,7 +463,7 @@ impl<V: Vfs> Coherent<V> {
                     if let Some(Attr { file, kind, .. }) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
                         match kind {
-                            FileKind::File => touched.file(file, request.need()),
+                            FileKind::File => touched.used.push((file, request.need())),
                             FileKind::Directory => touched.used.push((file, Need::Names)),
                             _ => {}
                         }

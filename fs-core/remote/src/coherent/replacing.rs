@@ -6,6 +6,7 @@ use crate::listeners::News;
 use crate::server::BACK_WITHIN;
 use crate::unsynced::{Bytes, Replacing, Turn};
 use env::awake;
+use locking::Need;
 use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, FsError};
 use vfs::*;
@@ -23,21 +24,21 @@ impl<V> Changing<'_, V> {
 }
 
 impl<V: Vfs> Coherent<V> {
-    /// Begins to replace bytes of these files: others that keep what they have written of them forget it first.
+    /// Begins to replace bytes of the files among these: others that keep what they have written of them forget it first.
     ///
     /// # Errors
     /// [`FsError::Delay`] for those who ask again by themselves; that what others keep cannot be made durable.
     pub(super) async fn replace(
         &self,
         ctx: &Ctx,
-        files: &[FileId],
+        used: &[(FileId, Need)],
         bytes: Bytes,
     ) -> FsResult<Vec<Replacing<'_>>> {
         let mut replacing = Vec::new();
         if bytes == Bytes::None {
             return Ok(replacing);
         }
-        for file in files {
+        for (file, _) in used.iter().filter(|(_, need)| *need != Need::Names) {
             replacing.extend(self.unsynced.replace(ctx.client, *file, bytes));
             let Bytes::Of(range) = bytes else { continue };
             // What is brought back was there together with what others bring back.

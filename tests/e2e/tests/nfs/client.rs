@@ -362,6 +362,15 @@ pub(crate) fn mkdir(name: &str) -> Args {
     Args::Create(CreateArgs { kind: CreateType::Dir(()), name: component(name), attrs })
 }
 
+pub(crate) fn remove(name: &str) -> Args {
+    Args::Remove(RemoveArgs { target: component(name) })
+}
+
+pub(crate) fn chmod(mode: u32) -> Args {
+    let attrs = Attributes { mode: Some(mode), ..Attributes::default() }.to_fattr(&Attributes::KNOWN);
+    Args::Setattr(SetattrArgs { stateid: Stateid::ANONYMOUS, attrs })
+}
+
 pub(crate) fn open_args(name: &str, owner: &'static str, access: u32, deny: u32) -> OpenArgs {
     let attrs = Attributes { mode: Some(0o644), ..Attributes::default() }.to_fattr(&Attributes::KNOWN);
     OpenArgs {

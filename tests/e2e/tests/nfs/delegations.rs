@@ -522,10 +522,6 @@ async fn a_file_whose_name_goes_before_it_is_delegated_stays_with_the_server() {
 
 #[tokio::test]
 async fn what_is_open_stays_writable_when_its_mode_says_otherwise() {
-    let chmod = |mode| {
-        let attrs = Attributes { mode: Some(mode), ..Attributes::default() }.to_fattr(&Attributes::KNOWN);
-        Args::Setattr(SetattrArgs { stateid: Stateid::ANONYMOUS, attrs })
-    };
     let (_, running) = serve(config(1)).await;
     let mut a = callable(&running, "a").await;
     a.at(&[], vec![chmod(0o777)]).await.unwrap();

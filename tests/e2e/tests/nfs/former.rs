@@ -33,10 +33,6 @@ async fn is_there(model: &Model, name: &str) -> bool {
     }
 }
 
-fn remove(name: &str) -> Args {
-    Args::Remove(RemoveArgs { target: component(name) })
-}
-
 fn exclusive(name: &str, how: CreateHow) -> Args {
     Args::Open(OpenArgs { how: OpenHow::Create(how), ..open_args(name, "x", 3, 0) })
 }

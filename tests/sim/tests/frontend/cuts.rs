@@ -1,8 +1,8 @@
 //! A file is cut once, however often that is asked for: what others have written since stays.
 
-use crate::rig::{Rig, asking, attr, commit, file, read, write};
+use crate::rig::{Rig, asking, attr, commit, file, name, read, write};
 use sim::weather::{Mishap, Weather};
-use types::{FileId, FsError, Mode, Name, RequestId, SetAttr};
+use types::{FileId, FsError, Mode, RequestId, SetAttr};
 use vfs::*;
 
 fn numbered() -> Ctx {
@@ -26,7 +26,7 @@ fn cuts(dir: FileId, file: FileId) -> [Request; 3] {
     [
         SetAttrOf { file, open: None, set, if_ctime: None }.into(),
         open(OpenTarget::File(file), None).into(),
-        open(OpenTarget::Entry { dir, name: Name::new("f".to_owned()).unwrap() }, Some(create)).into(),
+        open(OpenTarget::Entry { dir, name: name("f") }, Some(create)).into(),
     ]
 }
 

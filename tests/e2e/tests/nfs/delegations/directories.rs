@@ -31,10 +31,6 @@ async fn get(client: &mut Client, dir: &FileHandle) -> Option<Stateid> {
     }
 }
 
-fn remove(name: &str) -> Args {
-    Args::Remove(RemoveArgs { target: component(name) })
-}
-
 fn rename(from: &[&str], old: &str, to: &[&str]) -> Vec<Args> {
     let rename = Args::Rename(RenameArgs { old: component(old), new: component("moved") });
     [walk(from), vec![Args::Savefh(())], walk(to), vec![rename]].concat()
@@ -43,13 +39,12 @@ fn rename(from: &[&str], old: &str, to: &[&str]) -> Vec<Args> {
 #[tokio::test]
 async fn every_change_waits_for_the_holder_also_its_own() {
     let inside = |op| [walk(&["d"]), vec![op]].concat();
-    let attrs = Attributes { mode: Some(0o700), ..Attributes::default() }.to_fattr(&Attributes::KNOWN);
     let link = inside(Args::Link(LinkArgs { name: component("new") }));
     let changes = [
         (&["d"][..], inside(mkdir("new"))),
         (&["d"], inside(Args::Open(open_args("new", "o", READ, 0)))),
         (&["d"], inside(remove("e"))),
-        (&["d"], inside(Args::Setattr(SetattrArgs { stateid: Stateid::ANONYMOUS, attrs }))),
+        (&["d"], inside(chmod(0o700))),
         (&["d"], [walk(&["f"]), vec![Args::Savefh(())], link].concat()),
         (&["d"], rename(&[], "f", &["d"])),
         (&["d"], rename(&["d"], "e", &[])),
