@@ -399,6 +399,12 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         self.files.get(&file)?.holders.iter().find(|held| held.client == client).map(|held| held.id)
     }
 
+    /// Of which kind that is.
+    #[must_use]
+    pub fn kind_held_by(&self, client: C, file: FileId) -> Option<Delegation> {
+        self.files.get(&file)?.holders.iter().find(|held| held.client == client).map(|held| held.kind)
+    }
+
     /// Whether the client has this delegation, and was not asked to give it back.
     #[must_use]
     pub fn is_left_to(&self, client: C, id: DelegationId) -> bool {

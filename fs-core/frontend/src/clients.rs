@@ -9,7 +9,7 @@ use namespace::Action;
 use namespace::queries::client;
 use namespace::records::Kept;
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
 use tokio::time::Instant;
@@ -36,8 +36,8 @@ pub(crate) struct Clients {
 struct Table {
     /// What is remembered of each.
     holds: HashMap<ClientId, Holds>,
-    /// Whom we have heard of since the start.
-    heard: HashSet<ClientId>,
+    /// What those have got since the start who were owed something, until they say that they claim no more.
+    regained: HashMap<ClientId, Holds>,
     /// When somebody has claimed something that it was owed.
     claimed: Option<Instant>,
     grace: Grace,
@@ -58,7 +58,7 @@ impl Clients {
         let grace = Grace::new(holds.iter().map(|(client, holds)| (Client(client.0), *holds)));
         Ok(Clients {
             in_grace: AtomicBool::new(!grace.is_over()),
-            table: Mutex::new(Table { holds, heard: HashSet::new(), claimed: None, grace }),
+            table: Mutex::new(Table { holds, regained: HashMap::new(), claimed: None, grace }),
             changing: [const { AsyncMutex::const_new(()) }; LOCKS],
             over: Notify::new(),
         })
@@ -108,8 +108,9 @@ impl Clients {
     /// What a client is going to have that it is not known for yet.
     fn new_holds(&self, client: ClientId, gets: Holds) -> Result<Option<Holds>, FsError> {
         let mut table = self.table.lock();
-        if self.in_grace.load(Ordering::Acquire) {
-            table.heard.insert(client);
+        if gets != Holds::NOTHING && table.grace.owes(Client(client.0)) {
+            let regained = table.regained.entry(client).or_default();
+            *regained = regained.and(gets);
         }
         let known = table.holds.get(&client).copied();
         if known.is_none() && table.holds.len() >= CLIENTS_MAX {
@@ -192,9 +193,27 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         if remembered {
             let action = Action::EndClients { clients: vec![client.0] };
             self.propose_as(Cred::root(), CLUSTER, action).await?;
-            clients.table.lock().holds.remove(&client);
+            let mut table = clients.table.lock();
+            table.holds.remove(&client);
+            table.regained.remove(&client);
         }
         Ok(remembered)
+    }
+
+    /// The client says that it claims nothing more. Where that is too late, it knows now what it has lost, and is remembered again for the rest.
+    pub(crate) async fn end_claims(&self, client: ClientId) -> Result<(), FsError> {
+        let clients = &self.0.clients;
+        let regained = {
+            // Wholly before the end of the time of grace, or after it.
+            let _one = clients.changing(client).await;
+            self.settle_client(client);
+            clients.table.lock().regained.get(&client).copied()
+        };
+        if let Some(regained) = regained {
+            self.note_holds(client, regained).await?;
+            clients.table.lock().regained.remove(&client);
+        }
+        Ok(())
     }
 
     /// The client claims nothing more.
@@ -204,8 +223,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Whoever has not come back can claim nothing any more, also not after a crash at any moment of this: first it is
-    /// written down, then others may have what it had.
+    /// Whoever is not through with its claims has none any more, also not after a crash at any moment of this: first it is
+    /// written down, then others may have what it had (RFC 8881 section 8.4.3).
     pub(crate) async fn end_grace(&self) -> Result<(), FsError> {
         let clients = &self.0.clients;
         let mut all = Vec::with_capacity(LOCKS);
@@ -215,16 +234,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let late: Vec<ClientId> =
             clients.table.lock().grace.owed().map(|client| ClientId(client.0)).collect();
         for part in late.chunks(COMMAND_KEYS_MAX) {
-            // Who has come back and was too slow has what it has reclaimed by now.
-            let gone: Vec<u128> = {
-                let heard = &clients.table.lock().heard;
-                part.iter().filter(|client| !heard.contains(client)).map(|client| client.0).collect()
-            };
-            tracing::warn!(late = part.len(), gone = gone.len(), "clients have not reclaimed in time");
-            let action = Action::DisownClients { clients: gone.clone() };
+            tracing::warn!(late = part.len(), "clients have not reclaimed in time");
+            let action = Action::DisownClients { clients: part.iter().map(|client| client.0).collect() };
             self.propose_as(Cred::root(), CLUSTER, action).await?;
-            let mut table = clients.table.lock();
-            table.holds.extend(gone.into_iter().map(|client| (ClientId(client), Holds::NOTHING)));
+            clients.table.lock().holds.extend(part.iter().map(|client| (*client, Holds::NOTHING)));
         }
         for client in late {
             self.settle_client(client);

@@ -384,6 +384,6 @@ implement! {
     unremembered_whole end_client(EndClient) -> ();
     unremembered_whole keep_client(KeepClient) -> ();
     may_end_early kept_clients(KeptClients) -> vfs::KeptClientsReply;
-    unremembered reclaimed(Reclaimed) -> ();
+    unremembered_whole reclaimed(Reclaimed) -> ();
     unremembered_whole forget_requests(ForgetRequests) -> ();
 }

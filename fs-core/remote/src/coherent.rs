@@ -12,18 +12,20 @@ use crate::delegating::{Delegating, MOMENT, Using};
 use crate::former::Former;
 use crate::known::LASTING;
 use crate::listeners::{Listeners, News};
+use crate::naming::{HeldName, Naming};
 use crate::returning::{LOOK, Returning};
 use crate::shared::Shared;
 use crate::sought::Sought;
 use crate::touches::{Place, Touches};
 use crate::unsynced::{Replacing, Unsynced};
+use futures_util::future::poll_immediate;
 use locking::{Change, Granted, Leases, Mark, Need};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -38,7 +40,7 @@ pub(crate) const TRUST: Duration = Duration::from_secs(1);
 const TERM: Duration = Duration::from_secs(3);
 /// Whose number no client has.
 const NOBODY: ClientId = ClientId(u128::MAX);
-/// How often it is looked again what a name leads to, after a wait.
+/// How often clients are asked about the file of a name. At the last time others who change that name wait, too.
 const TRIES: usize = 8;
 
 /// What is about to change, and the lease that ends with saying so.
@@ -67,6 +69,7 @@ pub struct Coherent<V> {
     /// Folders in which it is not to be trusted that there is no such name.
     filling: Shared,
     sought: Sought,
+    naming: Naming,
     /// A lease has been given back.
     back: Notify,
     delegating: Delegating,
@@ -92,6 +95,14 @@ struct Changing<'a, V> {
     is_in_doubt: bool,
     using: Option<Using<'a>>,
     replacing: Vec<Replacing<'a>>,
+    names: Vec<HeldName<'a>>,
+}
+
+impl<'a, V> Changing<'a, V> {
+    fn with(mut self, names: Vec<HeldName<'a>>) -> Self {
+        self.names = names;
+        self
+    }
 }
 
 impl<V> Drop for Changing<'_, V> {
@@ -153,6 +164,7 @@ impl<V: Vfs> Coherent<V> {
             contested,
             filling,
             sought,
+            naming: Naming::default(),
             back,
             delegating,
             unsynced,
@@ -416,54 +428,64 @@ impl<V: Vfs> Coherent<V> {
     /// [`FsError::Delay`] for those who ask again.
     async fn alone(&self, ctx: &Ctx, request: &impl Touches) -> FsResult<Changing<'_, V>> {
         self.all_are_back(ctx).await?;
-        for tries in 1..=TRIES {
-            let touched = self.touched(ctx.client, request).await;
-            let (using, waited) = self.delegating.begin(ctx, &touched.used).await?;
-            // Meanwhile another file may have come to a name.
-            if !waited {
-                let replacing = self.replace(ctx, &touched.used, request.replaces()).await?;
-                let mut changing = self.change(ctx.client, touched.leased, &touched.dirs).await;
-                // From here on nobody is let trust these names, whatever comes to them. Where many replace one all the time, the last try
-                // has to do.
-                if tries < TRIES && !touched.led.is_empty() && self.lead(request).await != touched.led {
-                    continue;
-                }
+        let places = request.touches();
+        let hold_names = || self.naming.hold(places.iter().filter_map(Place::name).collect());
+        let (mut names, mut tries) = (hold_names().await, 1);
+        loop {
+            let Touched { leased, used, dirs, led } = self.touched(ctx.client, &places, request.need()).await;
+            let mut asking = pin!(async {
+                let using = self.delegating.begin(ctx, &used).await?;
+                let replacing = self.replace(ctx, &used, request.replaces()).await?;
+                let mut changing = self.change(ctx.client, leased, &dirs).await;
                 (changing.using, changing.replacing) = (Some(using), replacing);
-                return Ok(changing);
+                FsResult::Ok(changing)
+            });
+            if let Some(changing) = poll_immediate(&mut asking).await {
+                return Ok(changing?.with(names));
             }
+            if tries == TRIES {
+                return Ok(asking.await?.with(names));
+            }
+            // A kernel that is changing one of these names itself answers only afterwards.
+            drop(names);
+            let changing = asking.await?;
+            names = hold_names().await;
+            if self.lead(&places).await == led {
+                return Ok(changing.with(names));
+            }
+            tries += 1;
         }
-        Err(FsError::Delay)
     }
 
-    async fn touched(&self, client: ClientId, request: &impl Touches) -> Touched {
+    async fn touched(&self, client: ClientId, places: &[Place], need: Need) -> Touched {
         let (leased, used) = (Vec::with_capacity(4), Vec::with_capacity(3));
         let mut touched = Touched { leased, used, dirs: Vec::new(), led: Vec::new() };
-        for place in request.touches() {
-            match place {
+        for place in places {
+            match *place {
                 Place::Folder(dir) => {
                     touched.leased.push(Leased::Attributes(dir));
                     touched.used.push((dir, Need::Names));
                 }
                 Place::File(file) => {
                     touched.leased.push(Leased::Attributes(file));
-                    touched.used.push((file, request.need()));
+                    touched.used.push((file, need));
                 }
-                Place::New(dir, name) => {
-                    let missing = Leased::missing(dir, &name);
+                Place::New(dir, ref name) => {
+                    let missing = Leased::missing(dir, name);
                     self.sought.made(client, missing);
                     if !touched.leased.contains(&missing) {
                         touched.leased.push(missing);
                     }
                 }
-                Place::Entry(dir, name) => {
-                    touched.leased.push(Leased::missing(dir, &name));
-                    let found = self.found(dir, name).await;
+                Place::Entry(dir, ref name) => {
+                    touched.leased.push(Leased::missing(dir, name));
+                    let found = self.found(dir, name.clone()).await;
                     touched.led.push(found.as_ref().map(|attr| attr.file));
                     // Otherwise there is nothing of that name to be changed.
                     if let Some(Attr { file, kind, .. }) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
                         match kind {
-                            FileKind::File => touched.used.push((file, request.need())),
+                            FileKind::File => touched.used.push((file, need)),
                             FileKind::Directory => touched.used.push((file, Need::Names)),
                             _ => {}
                         }
@@ -475,12 +497,12 @@ impl<V: Vfs> Coherent<V> {
         touched
     }
 
-    /// Where the names lead that `request` changes.
-    async fn lead(&self, request: &impl Touches) -> Vec<Option<FileId>> {
+    /// Where the names among these lead.
+    async fn lead(&self, places: &[Place]) -> Vec<Option<FileId>> {
         let mut lead = Vec::new();
-        for place in request.touches() {
+        for place in places {
             if let Place::Entry(dir, name) = place {
-                lead.push(self.found(dir, name).await.map(|attr| attr.file));
+                lead.push(self.found(*dir, name.clone()).await.map(|attr| attr.file));
             }
         }
         lead
@@ -510,8 +532,8 @@ impl<V: Vfs> Coherent<V> {
                 Leased::Names(_) => {}
             }
         }
-        let (change, using, replacing) = (Some(change), None, Vec::new());
-        let changing = Changing { coherent: self, change, is_in_doubt: false, using, replacing };
+        let (change, using, replacing, names) = (Some(change), None, Vec::new(), Vec::new());
+        let changing = Changing { coherent: self, change, is_in_doubt: false, using, replacing, names };
         if may_be_trusted {
             tokio::time::sleep_until(former).await;
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use types::{Cred, Delegation, DelegationId, FileId, FsError, FsId};
-use vfs::{AskHolder, ClientId, Ctx, Delegate, HolderQuestion, NotDelegated};
+use vfs::{AskHolder, ClientId, Ctx, Delegate, HolderQuestion, Lock, LockKind, NotDelegated};
 
 /// For how long those are waited for who ask again by themselves: most holders answer sooner.
 pub(crate) const MOMENT: Duration = Duration::from_millis(250);
@@ -175,16 +175,15 @@ impl Delegating {
         millis(awake::now().saturating_duration_since(self.begun))
     }
 
-    /// Begins a use of files by the client of `ctx`, and waits until no delegation is in its way. Says also whether it had
-    /// to wait.
+    /// Begins a use of files by the client of `ctx`, and waits until no delegation is in its way.
     ///
     /// # Errors
     /// [`FsError::Delay`] for those who ask again.
-    pub(crate) async fn begin(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<(Using<'_>, bool), FsError> {
+    pub(crate) async fn begin(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<Using<'_>, FsError> {
         let used = self.table.lock().begin(ctx.client, of.to_vec());
         let using = Using { delegating: self, used: Some(used) };
-        let waited = self.clear(ctx, of).await?;
-        Ok((using, waited))
+        self.clear(ctx, of).await?;
+        Ok(using)
     }
 
     /// Waits until no delegation is in the way. Says whether it had to.
@@ -265,6 +264,16 @@ impl Delegating {
     /// Whether somebody else may change `file` without anybody being told, now or once it has claimed that.
     pub(crate) fn may_be_written(&self, client: ClientId, file: FileId) -> bool {
         self.table.lock().may_be_written(client, file) || self.unknown.load(Ordering::Acquire)
+    }
+
+    /// Whether `client` has a delegation by which it can have taken such a lock without asking.
+    pub(crate) fn covers(&self, client: ClientId, lock: &Lock) -> bool {
+        match self.table.lock().kind_held_by(client, lock.file) {
+            Some(Delegation::Write) => true,
+            Some(Delegation::Read) => lock.kind == LockKind::Shared,
+            // Mounts tell their locks in another way.
+            Some(Delegation::Behind | Delegation::Directory) | None => false,
+        }
     }
 
     /// Whether anything may be in the way of `client`: it is not known what a former life has delegated.

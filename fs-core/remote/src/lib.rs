@@ -37,6 +37,7 @@ mod late;
 mod link;
 mod listeners;
 mod locks;
+mod naming;
 mod opens;
 mod recover;
 mod retained;

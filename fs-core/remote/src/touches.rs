@@ -2,7 +2,7 @@
 
 use crate::unsynced::Bytes;
 use locking::Need;
-use types::{ByteRange, FileId, Name};
+use types::{ByteRange, FileId, Leased, Name};
 use vfs::*;
 
 /// What changes.
@@ -15,6 +15,16 @@ pub(crate) enum Place {
     Entry(FileId, Name),
     /// That there is no such name.
     New(FileId, Name),
+}
+
+impl Place {
+    /// The name, if it is one.
+    pub(crate) fn name(&self) -> Option<Leased> {
+        match self {
+            Place::Entry(dir, name) | Place::New(dir, name) => Some(Leased::missing(*dir, name)),
+            Place::File(_) | Place::Folder(_) => None,
+        }
+    }
 }
 
 /// An operation that changes attributes or names.

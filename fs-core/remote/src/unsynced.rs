@@ -111,6 +111,14 @@ pub(crate) struct Replacing<'a> {
 }
 
 impl Replacing<'_> {
+    /// What is cut off which file, if that is what happens.
+    pub(crate) fn cuts(&self) -> Option<(FileId, ByteRange)> {
+        match self.bytes {
+            Bytes::Of(range) if range.end == u64::MAX => Some((self.file, range)),
+            _ => None,
+        }
+    }
+
     /// They are durable now, and `client` keeps nothing of what it had written there before.
     pub(crate) fn done(&self, client: ClientId) {
         if let Bytes::Of(range) = self.bytes {

@@ -123,14 +123,19 @@ impl State {
         self.free_orphans();
     }
 
-    /// Who has not come back has nothing any more.
+    /// Who says too late that it claims no more is remembered again for what it has.
+    pub(crate) fn reclaimed(&mut self, client: ClientId) {
+        let opens = || self.opens.table.values().filter(|open| open.client == client);
+        let denies = opens().any(|open| open.deny != NOTHING);
+        self.clients
+            .note(client, Had { opens: opens().next().is_some(), denies, locks: self.locks.has_any(client) });
+        self.settle(client);
+    }
+
+    /// Who is not through with its claims has none after another restart.
     pub(crate) fn end_grace(&mut self) {
         for client in std::mem::take(&mut self.clients.owed).into_keys() {
-            let has =
-                self.opens.table.values().any(|open| open.client == client) || self.locks.has_any(client);
-            if let Some(remembered) = self.clients.remembered.get_mut(&client)
-                && !has
-            {
+            if let Some(remembered) = self.clients.remembered.get_mut(&client) {
                 remembered.had = Had::default();
             }
         }

@@ -102,9 +102,14 @@ impl Model {
         self.state().lost_replies.extend(instead);
     }
 
-    /// The next `times` that something is to be made durable fail.
-    pub fn refuse_commits(&self, times: u32) {
-        self.state().refused_commits = times;
+    /// The next time that something is to be made durable fails so.
+    pub fn refuse_commit(&self, error: FsError) {
+        self.state().refused_commit = Some(error);
+    }
+
+    /// The next unlink is not done before `until` has ended.
+    pub fn stall_unlink(&self, until: impl Future<Output = ()> + Send + 'static) {
+        self.state().stall = Some(Box::pin(until));
     }
 
     /// The next `times` that a client is to end fail, and it has what it had.
@@ -242,6 +247,10 @@ impl Vfs for Model {
     }
 
     async fn unlink(&self, ctx: &Ctx, request: Unlink) -> FsResult<RemoveReply> {
+        let stall = self.state().stall.take();
+        if let Some(until) = stall {
+            until.await;
+        }
         self.change(ctx, |state| state.unlink(ctx, &request))
     }
 
@@ -286,9 +295,8 @@ impl Vfs for Model {
 
     async fn commit(&self, _ctx: &Ctx, request: Commit) -> FsResult<CommitReply> {
         let mut state = self.state();
-        if state.refused_commits > 0 {
-            state.refused_commits -= 1;
-            return Err(FsError::Io);
+        if let Some(error) = state.refused_commit.take() {
+            return Err(error);
         }
         state.commit(&request)
     }
@@ -384,7 +392,7 @@ impl Vfs for Model {
     }
 
     async fn reclaimed(&self, _ctx: &Ctx, request: Reclaimed) -> FsResult<()> {
-        self.state().settle(request.client);
+        self.state().reclaimed(request.client);
         Ok(())
     }
 

@@ -164,7 +164,7 @@ impl Locks {
 
 impl State {
     /// Takes the lock, or says who is in the way: `Ok(false)`.
-    fn try_lock(&mut self, lock: &Lock) -> FsResult<bool> {
+    fn try_lock(&mut self, ctx: &Ctx, lock: &Lock) -> FsResult<bool> {
         self.inode(lock.file)?;
         if lock.range.is_empty() {
             return Err(FsError::Invalid);
@@ -173,7 +173,9 @@ impl State {
             self.opened(open, lock.file, OpenAccess::default())?;
         }
         if lock.kind != LockKind::Unlock {
-            self.demand_lock(lock.owner.client, lock.reclaim)?;
+            if lock.reclaim || !ctx.restores {
+                self.demand_lock(lock.owner.client, lock.reclaim)?;
+            }
             self.clients.note(lock.owner.client, Had { locks: true, ..Had::default() });
         }
         if self.locks.conflict((lock.file.ino, lock.space), lock.owner, lock.range, lock.kind).is_some() {
@@ -211,10 +213,10 @@ impl Drop for Ticket<'_> {
 }
 
 impl Model {
-    pub(crate) async fn lock_or_wait(&self, _ctx: &Ctx, lock: Lock) -> FsResult<()> {
+    pub(crate) async fn lock_or_wait(&self, ctx: &Ctx, lock: Lock) -> FsResult<()> {
         let number = {
             let mut state = self.state();
-            if state.try_lock(&lock)? {
+            if state.try_lock(ctx, &lock)? {
                 return Ok(());
             }
             if !lock.wait {
@@ -231,7 +233,7 @@ impl Model {
             if !state.locks.waits.contains_key(&ticket.1) {
                 return Poll::Ready(Err(FsError::Interrupted));
             }
-            match state.try_lock(&lock) {
+            match state.try_lock(ctx, &lock) {
                 Ok(true) => return Poll::Ready(Ok(())),
                 Ok(false) => {}
                 Err(error) => return Poll::Ready(Err(error)),

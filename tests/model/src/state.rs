@@ -7,6 +7,7 @@ use crate::locks::Locks;
 use crate::opens::Opens;
 use crate::replay::Replay;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use types::{AccessMask, Cred, FileId, FileKind, FsError, FsId, InodeId, Mode, Name, Time};
 use vfs::{DirChange, FsResult, Verifier};
 
@@ -29,7 +30,8 @@ pub(crate) struct State {
     pub(crate) lost_replies: VecDeque<FsError>,
     /// Ends of clients that fail before the next one that does not.
     pub(crate) refused_ends: u32,
-    pub(crate) refused_commits: u32,
+    pub(crate) refused_commit: Option<FsError>,
+    pub(crate) stall: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl State {
@@ -47,7 +49,8 @@ impl State {
             replay: Replay::default(),
             lost_replies: VecDeque::new(),
             refused_ends: 0,
-            refused_commits: 0,
+            refused_commit: None,
+            stall: None,
         };
         let now = state.now();
         let body = Body::Directory(Directory::new(InodeId::ROOT));

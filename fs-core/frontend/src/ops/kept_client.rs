@@ -59,8 +59,7 @@ pub(crate) async fn reclaimed<S: Shards, D: Stripes>(
     _: &Ctx,
     request: Reclaimed,
 ) -> Result<(), FsError> {
-    fe.settle_client(request.client);
-    Ok(())
+    fe.end_claims(request.client).await
 }
 
 pub(crate) async fn forget_requests<S: Shards, D: Stripes>(

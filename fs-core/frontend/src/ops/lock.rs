@@ -7,7 +7,7 @@ use vfs::{Ctx, Lock, LockKind, ReleaseOwner, TestLock, TestLockReply};
 
 pub(crate) async fn lock<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
-    _: &Ctx,
+    ctx: &Ctx,
     request: Lock,
 ) -> Result<(), FsError> {
     if let Some(open) = request.open {
@@ -16,7 +16,9 @@ pub(crate) async fn lock<S: Shards, D: Stripes>(
         fe.inode(request.file).await?;
     }
     if request.kind != LockKind::Unlock {
-        fe.0.clients.may_lock(request.owner.client, request.reclaim)?;
+        if request.reclaim || !ctx.restores {
+            fe.0.clients.may_lock(request.owner.client, request.reclaim)?;
+        }
         fe.note_holds(request.owner.client, Holds::LOCK).await?;
     }
     fe.0.locks.lock(&request).await

@@ -19,6 +19,7 @@ impl<V> Changing<'_, V> {
     pub(super) async fn make<T>(&mut self, work: impl Future<Output = FsResult<T>>) -> FsResult<T> {
         self.is_in_doubt = true;
         let outcome = work.await;
+        self.names.clear();
         self.is_in_doubt = matches!(outcome, Err(FsError::Uncertain));
         outcome
     }

@@ -95,7 +95,7 @@ macro_rules! operations {
             $(async fn $change(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 let mut alone = self.alone(ctx, &request).await?;
                 let reply = alone.make(self.inner.$change(ctx, request)).await?;
-                alone.replaced(ctx.client);
+                alone.replaced(ctx).await;
                 Ok(reply)
             })*
             $($rest)*
@@ -152,7 +152,11 @@ operations! {
             return Err(FsError::Io);
         }
         // Nobody begins to decide on locks of the file alone meanwhile.
-        let (_using, _) = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
+        let _using = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
+        // Nobody can claim a lock in its way, and who had to wait for the grace to end would give the delegation back too late.
+        if self.inner.may_claim(None) && self.delegating.covers(ctx.client, &request) {
+            return self.inner.lock(&Ctx { restores: true, ..ctx.clone() }, request).await;
+        }
         self.inner.lock(ctx, request).await
     }
 
@@ -206,7 +210,7 @@ operations! {
             return self.open_by_name(ctx, request).await;
         }
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
-        let (_using, _) = self.delegating.begin(ctx, &of).await?;
+        let _using = self.delegating.begin(ctx, &of).await?;
         if let Some(file) = known
             && request.need() == Need::Look
         {
@@ -214,7 +218,7 @@ operations! {
         }
         let mut alone = self.alone(ctx, &request).await?;
         let reply = alone.make(self.inner.open(ctx, request)).await?;
-        alone.replaced(ctx.client);
+        alone.replaced(ctx).await;
         Ok(reply)
     }
 
@@ -223,7 +227,7 @@ operations! {
         self.delegating.see(ctx, request.from, Need::Look).await?;
         let mut alone = self.alone(ctx, &request).await?;
         alone.make(self.inner.clone_range(ctx, request)).await?;
-        alone.replaced(ctx.client);
+        alone.replaced(ctx).await;
         Ok(())
     }
 

@@ -16,10 +16,19 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// How soon one is asked again that was not there to be asked.
 const AGAIN: Duration = Duration::from_millis(20);
 
-impl<V> Changing<'_, V> {
-    /// The bytes have been replaced durably: `client` keeps nothing of them either.
-    pub(super) fn replaced(&self, client: ClientId) {
-        self.replacing.iter().for_each(|replacing| replacing.done(client));
+impl<V: Vfs> Changing<'_, V> {
+    /// The bytes have been replaced durably: the client of `ctx` keeps nothing of them either, nor do those for whose there was no room.
+    pub(super) async fn replaced(&self, ctx: &Ctx) {
+        for replacing in &self.replacing {
+            replacing.done(ctx.client);
+            let Some((file, range)) = replacing.cuts().filter(|_| !ctx.restores) else { continue };
+            for other in self.coherent.unsynced.kept_by_others(ctx.client, file, Bytes::Of(range)) {
+                let patient = Ctx { impatient: false, ..ctx.clone() };
+                if let Err(error) = self.coherent.has_forgotten(&patient, other, file, range).await {
+                    tracing::warn!(%error, %file, "a restart may bring back what was cut off");
+                }
+            }
+        }
     }
 }
 
@@ -49,8 +58,8 @@ impl<V: Vfs> Coherent<V> {
             // Who forgets them must have nothing to lose, should they not be replaced in the end.
             match self.inner.commit(ctx, Commit { file: *file, range }).await {
                 Ok(_) | Err(FsError::Stale) => {}
-                // Cutting files is how a full drive is relieved.
-                Err(FsError::NoSpace) if range.end == u64::MAX => {}
+                // Cutting files is how a full drive is relieved: they forget once that is done.
+                Err(FsError::NoSpace) if range.end == u64::MAX => continue,
                 Err(error) => return Err(error),
             }
             for other in others {

@@ -222,13 +222,29 @@ async fn nobody_forgets_what_could_not_be_made_durable() {
     let daemon = Daemon::start();
     let two = Two::at(&daemon).await;
     write(&two.one, &two.of_one, WriteOffset::At(0), b"kept").await;
-    two.model.refuse_commits(1);
+    two.model.refuse_commit(FsError::Io);
     // Refused in any case, as the file is root's.
     let stranger = Ctx { cred: Cred { uid: 7, ..Cred::root() }, ..ctx_of(2) };
     let over = Write { offset: WriteOffset::At(0), ..two.appending("over", Durability::Unstable) };
     two.other.write(&stranger, over).await.unwrap_err();
     let _daemon = daemon.reborn().await;
     assert_eq!(read(&two.one, &two.of_one).await, b"kept");
+}
+
+#[tokio::test]
+async fn what_there_is_no_room_for_is_forgotten_only_once_it_is_cut_off() {
+    // The file is root's.
+    for (uid, left) in [(0, ""), (7, "kept")] {
+        let daemon = Daemon::start();
+        let two = Two::at(&daemon).await;
+        write(&two.one, &two.of_one, WriteOffset::At(0), b"kept").await;
+        two.model.refuse_commit(FsError::NoSpace);
+        let cutter = Ctx { cred: Cred { uid, ..Cred::root() }, ..ctx_of(2) };
+        let cut = two.setting(SetAttr { size: Some(0), ..SetAttr::default() });
+        assert_eq!(cut.run(&two.other, &cutter).await.is_ok(), uid == 0);
+        let _daemon = daemon.reborn().await;
+        assert_eq!(read(&two.one, &two.of_one).await, left.as_bytes());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! Files are delegated to clients that can be called, and asked back before others see or do anything that would make them wrong.
 
 mod directories;
+mod names;
 
 use crate::client::*;
 use model::Model;
@@ -489,35 +490,26 @@ async fn what_is_claimed_and_nobody_wants_stays_with_its_holder() {
     running.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_whose_name_goes_before_it_is_delegated_stays_with_the_server() {
-    let mut gone_before = 0;
-    for _ in 0..40 {
-        let lives = Lives::new();
-        // Its first delegation waits for a disk, for long enough to remove the name.
-        let (files, running) = lives.begin("boot", 1).await;
-        let mut a = callable(&running, "a").await;
-        let removing = ask(&files, |files: Arc<Files>| async move {
-            let dir =
-                files.filesystem(&root(), vfs::Filesystem { name: "default".to_owned() }).await.unwrap().root;
-            let name = Name::new(b"f".to_vec()).unwrap();
-            while files.unlink(&root(), Unlink { dir, name: name.clone() }).await.is_err() {
-                tokio::task::yield_now().await;
-            }
-        });
-        let (file, opened) = open(&mut a, "f", BOTH).await.unwrap();
-        match &opened.delegation {
-            OpenDelegation::Write(given) => {
-                let called = tokio::time::timeout(Duration::from_secs(5), a.next_call()).await;
-                recalls(called.expect("it is asked before the name goes"), given.stateid, &file);
-                assert!(a.on(&file, give_back(given.stateid)).await.is_ok());
-            }
-            _ => gone_before += 1,
-        }
-        removing.await.unwrap();
-        running.stop().await;
-    }
-    assert!(gone_before > 0, "the name was always removed after it was delegated");
+#[tokio::test]
+async fn a_holder_brings_its_locks_while_others_may_still_claim_theirs() {
+    let lives = Lives::new();
+    let (_, running) = lives.begin("boot", 3).await;
+    let mut absent = Client::new(running.address, "absent").await;
+    let (plain, state) = absent.open("plain", "o").await;
+    absent.on(&plain, lock(state, "l", LockType::Write, 0, 9)).await.unwrap();
+    running.stop().await;
+    let (file, _) = lives.leave_two().await;
+
+    let (_, running) = lives.begin("boot", 2).await;
+    let mut a = introduced(&running, "a").await;
+    let Ok(Reply::Open(opened)) = a.on(&file, reclaim(2)).await else { panic!() };
+    assert!(a.run(vec![complete()]).await[0].is_ok());
+    let locked = a.on(&file, lock(opened.stateid, "l", LockType::Write, 0, 9)).await;
+    assert!(matches!(locked, Ok(Reply::Lock(LockOutcome::Granted(_)))), "{locked:?}");
+    assert!(a.on(&file, give_back(delegated(&opened, true))).await.is_ok());
+    let another = a.on(&file, lock(opened.stateid, "m", LockType::Write, 20, 9)).await;
+    assert_eq!(another.err(), Some(Status::Grace));
+    running.stop().await;
 }
 
 #[tokio::test]

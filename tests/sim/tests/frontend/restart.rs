@@ -49,6 +49,7 @@ async fn who_is_claiming_when_the_grace_ends_gets_more_time_and_not_for_ever() {
     refused(open_by(&real, 5, held, true).await.map(|_| ()), FsError::NoGrace);
 
     // One that goes on and on.
+    real.reclaimed(&root(), Reclaimed { client: ClientId(5) }).await.unwrap();
     drop(real);
     let (real, _) = rig.start().await;
     let begin = tokio::time::Instant::now();
@@ -216,6 +217,7 @@ async fn a_claim_that_comes_too_late_never_stands() {
         tokio::time::sleep(rig.options.grace + Duration::from_secs(1)).await;
         refused(open_by(&real, 2, one, true).await, FsError::NoGrace);
         refused(attr(&real, one).await, FsError::Stale);
+        real.reclaimed(&root(), Reclaimed { client: ClientId(2) }).await.unwrap();
         lock_by(&real, 3, two, false).await.unwrap_err();
         let other = file(&real, top, "other").await;
         lock_by(&real, 3, other, false).await.unwrap();
@@ -237,6 +239,25 @@ async fn a_claim_that_comes_too_late_never_stands() {
         clear(&real, top).await;
         rig.must_be_empty().await;
     }
+}
+
+/// The second edge condition of RFC 8881 section 8.4.3.
+#[tokio::test(start_paused = true)]
+async fn who_fell_silent_amid_its_claims_has_none_after_another_restart() {
+    let mut rig = Rig::new(4096);
+    let (real, top) = rig.start().await;
+    let held = file(&real, top, "held").await;
+    open_by(&real, 1, held, false).await.unwrap();
+    lock_by(&real, 1, held, false).await.unwrap();
+    drop(real);
+    let (real, _) = rig.start().await;
+    open_by(&real, 1, held, true).await.unwrap();
+    tokio::time::sleep(rig.options.grace * 3).await;
+    lock_by(&real, 2, held, false).await.unwrap();
+    drop(real);
+    let (real, _) = rig.start().await;
+    refused(lock_by(&real, 1, held, true).await, FsError::NoGrace);
+    lock_by(&real, 2, held, true).await.unwrap();
 }
 
 /// An orphan is dropped once, whether its name goes before the end of the time of grace, at it, or after it.
