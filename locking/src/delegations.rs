@@ -11,8 +11,9 @@
 //!
 //! Moments are counted by whoever holds this state; only their order and distance matter. Source: RFC 8881 section 10.4.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+use std::ops::Range;
 use types::{Delegation, DelegationId, FileId};
 
 /// Delegations at once, at most.
@@ -26,6 +27,8 @@ const CALM_MAX: u64 = 64_000;
 const BEHIND_TERM: u64 = 10_000;
 /// Files that are left alone at once; others are delegated again.
 const CALM_FILES_MAX: usize = 1 << 14;
+/// Delegations to write of which it is remembered that they have ended.
+const ENDED_MAX: usize = 256;
 
 /// What somebody is about to do with a file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -120,6 +123,10 @@ struct Calm {
     span: u64,
 }
 
+/// How many delegations to write had ended at some moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ends(usize);
+
 /// All delegations of one owner of this state.
 #[derive(Debug)]
 pub struct Delegations<C> {
@@ -127,6 +134,9 @@ pub struct Delegations<C> {
     ids: HashMap<DelegationId, FileId>,
     counts: HashMap<C, usize>,
     calm: HashMap<FileId, Calm>,
+    /// The last files whose writers have lost their delegations or given them back, the newest first, and how many there were in all.
+    ended: VecDeque<FileId>,
+    ends: Ends,
     term: u64,
     next: u64,
 }
@@ -156,8 +166,8 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
     /// None yet; a holder that was asked has `term` milliseconds.
     #[must_use]
     pub fn new(term: u64) -> Delegations<C> {
-        let (files, ids, counts, calm) = Default::default();
-        Delegations { files, ids, counts, calm, term, next: 1 }
+        let (files, ids, counts, calm, ended, ends) = Default::default();
+        Delegations { files, ids, counts, calm, ended, ends, term, next: 1 }
     }
 
     /// Changes the time that holders have.
@@ -287,6 +297,21 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         }
     }
 
+    /// To be taken before attributes are read of files that show only then.
+    #[must_use]
+    pub fn ends(&self) -> Ends {
+        self.ends
+    }
+
+    /// Whether somebody may have known more of `file` than was known here, at some moment `since`.
+    #[must_use]
+    pub fn was_written(&self, since: Ends, client: C, file: FileId) -> bool {
+        let count = self.ends.0.wrapping_sub(since.0);
+        self.written_by(client, file).is_some()
+            || count > ENDED_MAX
+            || self.ended.iter().take(count).any(|ended| *ended == file)
+    }
+
     /// Whether somebody but `client` may write `file` without anybody being told, now or once it has claimed that.
     #[must_use]
     pub fn may_be_written(&self, client: C, file: FileId) -> bool {
@@ -330,10 +355,12 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
         has_it
     }
 
-    /// That write has come to its end.
-    pub fn written(&mut self, id: DelegationId) {
-        if let Some(held) = self.held(id) {
-            held.writes -= 1;
+    /// That write has come to its end. The time that it `took` is not the holder's, who sends the next only now.
+    pub fn written(&mut self, took: Range<u64>, id: DelegationId) {
+        let Some(held) = self.held(id) else { return };
+        held.writes -= 1;
+        if let State::Asked(at) = &mut held.state {
+            *at += took.end.saturating_sub(took.start.max(*at));
         }
     }
 
@@ -469,6 +496,11 @@ impl<C: Copy + Eq + Hash> Delegations<C> {
             if *count == 0 {
                 self.counts.remove(&held.client);
             }
+        }
+        if held.kind.is_alone() {
+            self.ended.truncate(ENDED_MAX - 1);
+            self.ended.push_front(file);
+            self.ends.0 = self.ends.0.wrapping_add(1);
         }
         self.tidy(file);
         Some(Delegated { client: held.client, file, id, kind: held.kind })

@@ -19,7 +19,7 @@ mod owner;
 mod share;
 mod waits;
 
-pub use delegations::{Delegated, Delegations, InWay, Need, Refusal, Use};
+pub use delegations::{Delegated, Delegations, Ends, InWay, Need, Refusal, Use};
 pub use event::{Answer, Conflict, Event, Outcome, Request};
 pub use grace::{Grace, Holds};
 pub use leases::{Change, Granted, Holder, LeaseId, Leases, Mark};

@@ -87,11 +87,8 @@ async fn pass(
     filling: &[Filling],
     progress: &Arc<Progress>,
 ) -> Result<Lacking, FsError> {
-    // Write-backs that began under an older map end first: their stripes may lack what is to be filled.
-    // One that fails for good has made no stripe; one that may yet take effect is waited for.
-    if let Err(error @ (FsError::Delay | FsError::Uncertain)) = files.flush_all().await {
-        return Err(error);
-    }
+    // Stripes that were begun under an older map may lack what is to be filled.
+    files.stripes_landed().await?;
     let map = drives.now().recorded.map.clone();
     let cells: BTreeSet<(GroupId, usize)> = filling.iter().map(|&(group, cell, _)| (group, cell)).collect();
     progress.left.store(left(&map, files, &cells).await?, Ordering::Relaxed);

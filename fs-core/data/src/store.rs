@@ -243,7 +243,7 @@ impl StripeStore {
     /// Lets every drive verify its chunk of a stripe, and writes anew what is damaged or missing.
     ///
     /// # Errors
-    /// `Lost`, `Unavailable`, `BadPlace`, and those of writing.
+    /// `Lost`, `Unavailable`, `BadPlace`, `Fenced`.
     pub async fn repair(&self, place: &StripePlace) -> Result<RepairReport, DataError> {
         repair::repair(&self.inner, place).await
     }

@@ -5,6 +5,7 @@ use env::start_here;
 use map::OrderedMap;
 use metadata::{Course, MetadataError};
 use namespace::{Action, Append, Applied, Claim, Command, Failure, Outcome, Reply};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -87,6 +88,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             error => {
                 tracing::error!(%error, "shard does not answer");
                 self.0.ledger.mark_all();
+                // It may have left an orphan, or something to drain.
+                self.0.missed.store(true, Ordering::Relaxed);
                 FsError::Uncertain
             }
         })?;

@@ -23,13 +23,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         // Whoever finds none left asks for all who wait.
         let mut ids = ids.lock().await;
         if let Some(id) = ids.next() {
-            return Ok(self.0.laying.lay(StripeId(id)));
+            return Ok(self.0.laying.lay(file.fs, StripeId(id)));
         }
         let action = Action::GrantStripes { near: file.ino, count: GRANT };
         match self.propose_as(Cred::root(), file.fs, action).await? {
             Reply::Granted { first, count } => {
                 *ids = first.0 + 1..first.0 + u64::from(count);
-                Ok(self.0.laying.lay(first))
+                Ok(self.0.laying.lay(file.fs, first))
             }
             reply => Err(propose::unexpected(&reply)),
         }

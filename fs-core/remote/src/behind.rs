@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use types::{DelegationId, FileId, FsError};
+use types::{DelegationId, FileId};
 use vfs::{Ctx, FsResult, OpenId, Write, WriteReply};
 
 /// Bytes that are here of all files together, at most; others go to the daemon at once.
@@ -75,9 +75,13 @@ impl Drop for Committing<'_> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let mut table = self.behind.table.lock();
+        // An append may have come before what the pause was for.
         match self.file {
-            None => table.pauses -= 1,
-            Some(file) => table.edit(file, |of| of.pauses -= 1),
+            None => {
+                table.pauses -= 1;
+                table.files.values_mut().for_each(OfFile::forget_end);
+            }
+            Some(file) => table.edit(file, OfFile::resume),
         }
     }
 }
@@ -128,7 +132,7 @@ impl Behind {
         let table = &mut *table;
         let pauses = table.pauses;
         let Some(of) = table.files.get_mut(&write.file) else { return Ok(Kept::No) };
-        if let Some(error) = write.open.and_then(|open| of.failure(open)) {
+        if let Some(error) = write.open.and_then(|open| of.take_failure(open)) {
             return Err(error);
         }
         if pauses > 0 || table.bytes + write.data.len() > BYTES_MAX {
@@ -296,9 +300,14 @@ impl Behind {
         self.table.lock().edit(file, OfFile::finished)
     }
 
-    /// What has become of writes through an open; told once.
+    /// What has become of writes through an open, unless a write or fsync(2) was told.
     pub(crate) fn failure(&self, file: FileId, open: OpenId) -> FsResult<()> {
-        self.table.lock().edit(file, |of| of.failure(open)).map_or(Ok(()), Err)
+        self.table.lock().files.get(&file).and_then(|of| of.failure(open)).map_or(Ok(()), Err)
+    }
+
+    /// fsync(2) is told.
+    pub(crate) fn forget_failure(&self, file: FileId, open: OpenId) {
+        self.table.lock().edit(file, |of| of.take_failure(open));
     }
 
     /// The first failure that nobody was told of.
@@ -308,7 +317,39 @@ impl Behind {
     }
 
     /// An open has ended: what nobody was told of will not be.
-    pub(crate) fn closed(&self, file: FileId, open: OpenId) -> Option<FsError> {
-        self.table.lock().edit(file, |of| of.closed(open))
+    pub(crate) fn closed(&self, file: FileId, open: OpenId) {
+        self.table.lock().edit(file, |of| of.closed(open));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{Cred, FsId};
+    use vfs::{Durability, Verifier, WriteOffset};
+
+    #[test]
+    fn an_end_that_was_heard_of_during_a_cut_is_not_appended_at() {
+        let (behind, file, durability) = (Behind::default(), FileId::root(FsId(1)), Durability::Unstable);
+        let append =
+            Write { file, open: Some(OpenId(1)), offset: WriteOffset::End, data: "x".into(), durability };
+        let pass = || {
+            behind.passes(&append).succeeded(&WriteReply {
+                offset: 9,
+                durability,
+                verifier: Verifier(Default::default()),
+            })
+        };
+        let keep = || behind.keep(&Ctx::new(Cred::root()), &append);
+        pass();
+        behind.given(file, Some(DelegationId(1)), Instant::now());
+        for cut in [Some(file), None] {
+            let pause = behind.pause(cut);
+            pass();
+            drop(pause);
+            assert!(matches!(keep(), Ok(Kept::No)));
+        }
+        pass();
+        assert!(matches!(keep(), Ok(Kept::Yes(WriteReply { offset: 10, .. }))));
     }
 }

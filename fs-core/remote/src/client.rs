@@ -443,7 +443,8 @@ impl Shared {
             self.retained.cut(file, ByteRange { offset, end: u64::MAX });
         }
         let there = Some(reply.open);
-        let open = self.opens.add(OpenFile { file, client: ctx.client, access, deny, there, is_lost: false });
+        let (client, is_lost, loss) = (ctx.client, false, None);
+        let open = self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss });
         drop(noting);
         if committing.contains(&file) {
             self.deliver(file).await;

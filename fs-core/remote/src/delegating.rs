@@ -7,7 +7,7 @@ use crate::former::off_runtime;
 use crate::listeners::Listeners;
 use crate::returning::Returning;
 use env::awake;
-use locking::{Delegations, Need, Refusal, Use};
+use locking::{Delegations, Ends, Need, Refusal, Use};
 use parking_lot::Mutex;
 use std::future::Future;
 use std::io;
@@ -186,17 +186,16 @@ impl Delegating {
         Ok(using)
     }
 
-    /// Waits until no delegation is in the way. Says whether it had to.
+    /// Waits until no delegation is in the way.
     ///
     /// # Errors
     /// [`FsError::Delay`] for those who ask again.
-    pub(crate) async fn clear(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<bool, FsError> {
+    pub(crate) async fn clear(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<(), FsError> {
         // What is brought back after a restart was there together with all that is delegated. Who wants a first answer changes nothing, and
         // has yet to hear of the restart, which others may wait for.
         if ctx.restores || ctx.again {
-            return Ok(false);
+            return Ok(());
         }
-        let mut waited = false;
         let patience = awake::now() + MOMENT;
         loop {
             let gone = self.gone.notified();
@@ -211,10 +210,8 @@ impl Delegating {
             for delegated in &found.ask {
                 self.ask(delegated, HolderQuestion::GiveBack).await;
             }
-            let waits = found.waits || self.is_unknown(ctx.client, of);
-            waited |= waits || !found.lost.is_empty();
-            if !waits {
-                return Ok(waited);
+            if !found.waits && !self.is_unknown(ctx.client, of) {
+                return Ok(());
             }
             for late in &found.late {
                 self.pass(*late).await?;
@@ -234,31 +231,34 @@ impl Delegating {
         }
     }
 
-    /// Waits until what is known here of `file` is all that there is to know. Says whether anything may have come to it meanwhile.
+    /// Waits until what is known here of `file` is all that there is to know.
     ///
     /// # Errors
     /// [`FsError::Delay`] for those who ask again.
-    pub(crate) async fn look(&self, ctx: &Ctx, file: FileId) -> Result<bool, FsError> {
+    pub(crate) async fn look(&self, ctx: &Ctx, file: FileId) -> Result<(), FsError> {
         if ctx.restores {
-            return Ok(false);
+            return Ok(());
         }
-        let Some((held, is_asked)) = self.table.lock().written_by(ctx.client, file) else { return Ok(false) };
+        let Some((held, is_asked)) = self.table.lock().written_by(ctx.client, file) else { return Ok(()) };
         if !is_asked {
             let says = self.ask(&held, HolderQuestion::IsUnchanged);
             let within = Instant::now() + if ctx.impatient { MOMENT } else { SAYS_WITHIN };
             if timeout_at(within, says).await == Ok(true) {
-                return Ok(true);
+                return Ok(());
             }
         }
         // Looking leaves it to who writes behind, as long as that answers.
         let need = if held.kind == Delegation::Behind { Need::Change } else { Need::Look };
-        self.clear(ctx, &[(file, need)]).await?;
-        Ok(true)
+        self.clear(ctx, &[(file, need)]).await
     }
 
-    /// Whether somebody else may know more of `file` than is known here.
-    pub(crate) fn is_written(&self, client: ClientId, file: FileId) -> bool {
-        self.table.lock().written_by(client, file).is_some()
+    pub(crate) fn ends(&self) -> Ends {
+        self.table.lock().ends()
+    }
+
+    /// Whether somebody else may have known more of `file` than was read `since`.
+    pub(crate) fn was_written(&self, since: Ends, client: ClientId, file: FileId) -> bool {
+        self.table.lock().was_written(since, client, file)
     }
 
     /// Whether somebody else may change `file` without anybody being told, now or once it has claimed that.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use types::{DelegationId, FileId};
+use types::{DelegationId, FileId, FsError};
 use vfs::{CommitReply, Durability, OpenId, Write, WriteOffset};
 
 /// Sends what has been here for long enough, or is enough, for as long as the mount lives.
@@ -72,6 +72,7 @@ impl Shared {
             };
             if let Err(error) = &outcome {
                 tracing::error!(%error, %file, "written data are lost");
+                self.opens.note_loss(file, *error);
                 failed = true;
             }
             self.behind.sent(file, run.number, outcome);
@@ -156,8 +157,9 @@ impl Shared {
     pub(crate) async fn claim_behind(&self, client: &Client<Ask, Tell>) -> Result<(), FabricError> {
         for file in self.behind.delegated() {
             let given = self.may_write_behind(client, file, true).await?;
-            if given.is_none() {
-                tracing::warn!(%file, "others have gone on: what was not sent yet is lost");
+            if given.is_none() && self.behind.order(file).is_some() {
+                tracing::error!(%file, "others have gone on: what was not sent yet is lost");
+                self.opens.note_loss(file, FsError::Io);
             }
             self.behind.claimed(file, given);
         }
@@ -170,9 +172,7 @@ impl Shared {
             return;
         }
         self.deliver(file).await;
-        if let Some(error) = self.behind.closed(file, open) {
-            tracing::error!(%error, %file, "nobody was told that written data are lost");
-        }
+        self.behind.closed(file, open);
         self.finish(file).await;
     }
 

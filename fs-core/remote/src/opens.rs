@@ -15,6 +15,8 @@ pub(crate) struct OpenFile {
     pub(crate) there: Option<OpenId>,
     /// Something that was acknowledged through it is gone.
     pub(crate) is_lost: bool,
+    /// Why something that was written to the file, through whichever open, was not taken since its last fsync(2).
+    pub(crate) loss: Option<FsError>,
 }
 
 /// The table of a mount's opens.
@@ -72,6 +74,17 @@ impl Opens {
         for open in self.table.lock().opens.values_mut().filter(|open| open.file == file) {
             open.is_lost = true;
         }
+    }
+
+    /// Something that was written behind will never be in the file. As on Linux, everybody who has it open hears of it.
+    pub(crate) fn note_loss(&self, file: FileId, why: FsError) {
+        for open in self.table.lock().opens.values_mut().filter(|open| open.file == file) {
+            open.loss = Some(why);
+        }
+    }
+
+    pub(crate) fn take_loss(&self, id: OpenId) -> FsResult<()> {
+        self.table.lock().opens.get_mut(&id).and_then(|open| open.loss.take()).map_or(Ok(()), Err)
     }
 
     /// Whether nothing that was acknowledged through this open is gone.

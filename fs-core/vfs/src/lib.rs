@@ -39,11 +39,20 @@ macro_rules! contract {
             $($(#[$doc])* fn $method(&self, ctx: &Ctx, request: $request)
                 -> impl Future<Output = FsResult<$reply>> + Send;)*
 
-            /// Returns when all that was written through an open has come to where everybody sees it, or will by itself, and tells, once, why some
-            /// of it never will: for heads whose clients can be told so when they close or sync a file.
+            /// Returns when all that was written through an open has come to where everybody sees it, or will by itself, and tells why some
+            /// of it never will: for heads whose clients can be told so when they close a file. Nobody may be listening then, so it is told again.
             fn settle(&self, file: FileId, open: OpenId) -> impl Future<Output = FsResult<()>> + Send {
                 let _ = (file, open);
                 async { Ok(()) }
+            }
+
+            /// For fsync(2), after the commit.
+            ///
+            /// # Errors
+            /// Why something that was acknowledged will never be in the file, whoever wrote it at this mount: once for each open.
+            fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
+                let _ = (file, open);
+                Ok(())
             }
 
             /// From now on `told` is called with what may be trusted ([`GetAttrReply::trust`],

@@ -164,7 +164,7 @@ fn who_writes_behind_is_asked_by_who_looks_and_stopped_by_who_locks_or_changes()
     for _ in 0..2 {
         let found = all.in_way(2 + BEHIND_TERM, 'b', &needs, |_| true);
         assert_eq!((found.lost, found.waits, found.until), (vec![], true, None), "a write is being taken");
-        all.written(id);
+        all.written(0..0, id);
     }
     assert_eq!(clients(&all.in_way(2 + BEHIND_TERM, 'b', &needs, |_| true).lost), ['a']);
     assert!(all.is_empty() && all.files.is_empty());
@@ -172,10 +172,10 @@ fn who_writes_behind_is_asked_by_who_looks_and_stopped_by_who_locks_or_changes()
     let id = all.grant(100_000, 'a', file(1), Behind).unwrap();
     all.give_up('b');
     assert!(all.write(100_000, 'a', file(1), id));
-    all.written(id);
+    all.written(0..0, id);
     all.give_up('a');
     assert!(all.write(100_000, 'a', file(1), id), "it has come back before anybody has passed");
-    all.written(id);
+    all.written(0..0, id);
     assert_eq!(
         clients(&all.in_way(100_000, 'b', &needs, |_| true).lost),
         ['a'],
@@ -322,7 +322,7 @@ proptest! {
                 }
                 (4, _) => if let Some(id) = on_its_way.take() {
                     known = behind.remove(0);
-                    all.written(id);
+                    all.written(0..0, id);
                 },
                 (5, Some((_, id))) if behind.is_empty() => {
                     prop_assert!(all.give_back(id).is_some());

@@ -77,6 +77,24 @@ fn who_writes_to_a_full_drive_is_told() {
 }
 
 #[test]
+fn a_loss_that_a_close_was_told_of_fails_the_next_fsync_of_every_open() {
+    let scratch = TempDir::new().unwrap();
+    let daemon = start(&scratch, &["--drive-size", "64M"]);
+    let mount = mount(&daemon, &scratch, "mount");
+    let path = mount.at.join("f");
+    let (mut file, other) = (append(&path), append(&path));
+    // Whoever starts a program closes copies of its descriptors, and does not look at the outcome.
+    while nix::unistd::close(file.try_clone().unwrap().into_raw_fd()).is_ok() {
+        file.write_all(&[7; 32 << 10]).unwrap();
+    }
+    assert_eq!(nix::unistd::close(file.try_clone().unwrap().into_raw_fd()), Err(Errno::ENOSPC));
+    for open in [file, other] {
+        assert_eq!(open.sync_all().unwrap_err().kind(), ErrorKind::StorageFull);
+        open.sync_all().expect("it is told once");
+    }
+}
+
+#[test]
 fn what_was_written_outlives_the_daemon_and_others_never_see_less() {
     let scratch = TempDir::new().unwrap();
     let mut daemon = start(&scratch, &["--drive-size", "1G"]);

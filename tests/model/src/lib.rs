@@ -107,14 +107,21 @@ impl Model {
         self.state().refused_commit = Some(error);
     }
 
-    /// The next unlink is not done before `until` has ended.
-    pub fn stall_unlink(&self, until: impl Future<Output = ()> + Send + 'static) {
+    /// The next unlink is not done, or the next listing that was read not answered, before `until` has ended.
+    pub fn stall(&self, until: impl Future<Output = ()> + Send + 'static) {
         self.state().stall = Some(Box::pin(until));
     }
 
     /// The next `times` that a client is to end fail, and it has what it had.
     pub fn refuse_ends(&self, times: u32) {
         self.state().refused_ends = times;
+    }
+
+    async fn stalled(&self) {
+        let stall = self.state().stall.take();
+        if let Some(until) = stall {
+            until.await;
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -247,10 +254,7 @@ impl Vfs for Model {
     }
 
     async fn unlink(&self, ctx: &Ctx, request: Unlink) -> FsResult<RemoveReply> {
-        let stall = self.state().stall.take();
-        if let Some(until) = stall {
-            until.await;
-        }
+        self.stalled().await;
         self.change(ctx, |state| state.unlink(ctx, &request))
     }
 
@@ -263,7 +267,9 @@ impl Vfs for Model {
     }
 
     async fn readdir(&self, ctx: &Ctx, request: ReadDir) -> FsResult<ReadDirReply> {
-        self.state().readdir(ctx, &request)
+        let reply = self.state().readdir(ctx, &request);
+        self.stalled().await;
+        reply
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {

@@ -14,9 +14,9 @@ use types::limits::BLOCK_BYTES;
 pub struct RepairReport {
     /// Indexes of chunks that were written anew.
     pub repaired: Vec<u8>,
-    /// Indexes of chunks whose cells are lost or whose drives do not answer.
+    /// Indexes of chunks whose cells are lost or whose drives do not answer, or do not take them.
     pub away: Vec<u8>,
-    /// Of these, those whose cells are not lost: what their drives have was not looked at.
+    /// Of these, those whose cells are not lost: they have to be looked at again.
     pub unread: u8,
     /// Chunks that were found whole.
     pub whole: u8,
@@ -77,21 +77,25 @@ pub(super) async fn repair(inner: &Arc<Inner>, place: &StripePlace) -> Result<Re
         }
     }
     bad.sort_unstable();
-    report.away.sort_unstable();
     for &index in &bad {
-        rewrite(inner, place, index, &bad).await?;
-        report.repaired.push(index as u8);
+        if rewrite(inner, place, index, &bad).await? {
+            report.repaired.push(index as u8);
+        } else {
+            report.away.push(index as u8);
+            report.unread += 1;
+        }
     }
+    report.away.sort_unstable();
     Ok(report)
 }
 
-/// Computes one chunk from those that are not bad and puts it in its place.
+/// Computes one chunk from those that are not bad and puts it in its place. Says whether its drive has taken it.
 async fn rewrite(
     inner: &Arc<Inner>,
     place: &StripePlace,
     index: usize,
     bad: &[usize],
-) -> Result<(), DataError> {
+) -> Result<bool, DataError> {
     let view = inner.view();
     let cells = place.cells(&view.map)?;
     let window = Window { first: 0, end: (place.chunk_length() as usize / BLOCK_BYTES) as u16 };
@@ -115,10 +119,12 @@ async fn rewrite(
         Ok(_) => {
             count(&inner.counters.repaired);
             tracing::info!(stripe = place.stripe.0, index, drive = cell.drive.0, "chunk repaired");
-            Ok(())
+            Ok(true)
         }
-        Err(DriveError::NoSpace) => Err(DataError::NoSpace),
         Err(DriveError::Fenced { newest }) => Err(DataError::Fenced { newest }),
-        Err(error) => Err(DataError::Unavailable(error.to_string())),
+        Err(error) => {
+            tracing::warn!(stripe = place.stripe.0, index, drive = cell.drive.0, %error, "chunk not repaired");
+            Ok(false)
+        }
     }
 }

@@ -94,7 +94,7 @@ type Leaving = BTreeMap<StripeId, Counted>;
 
 /// Bytes in stripes that no file needs, at least: those in no live piece, or those that files have less.
 fn dead(account: &Account) -> u64 {
-    let in_files = account.used.saturating_sub(account.unfolded_bytes);
+    let in_files = account.used.saturating_sub(account.unfolded_bytes).saturating_sub(account.reserved);
     account.data.saturating_sub(account.live.min(in_files))
 }
 
@@ -132,12 +132,15 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             slots.map(|(slot, _)| *slot).collect::<Vec<_>>()
         });
         for slot in due.await? {
+            let dead_now = || self.with_ledger(|sums| sums.slots.get(&slot).map_or(0, dead));
+            let before = dead_now().await?;
             let result = self.clean_slot(slot, pace).await;
             let known = looked.entry(slot).or_default();
             match result {
-                Ok(()) => {
-                    let left = self.with_ledger(|sums| sums.slots.get(&slot).map(dead)).await?;
-                    *known = Looked { dead: left.unwrap_or(0), ..Looked::default() };
+                Ok(gained) => {
+                    // What has died meanwhile was not looked at.
+                    let dead = dead_now().await?.min(before.saturating_sub(gained));
+                    *known = Looked { dead, ..Looked::default() };
                 }
                 Err(error) => {
                     known.until = self.0.clock.monotonic() + period * ((1 << known.failures) - 1);
@@ -162,14 +165,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    async fn clean_slot(&self, slot: Slot, pace: &mut Pace) -> Result<(), FsError> {
+    /// Says how many bytes were dead of the stripes that it has chosen.
+    async fn clean_slot(&self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
+        let mut gained = 0;
         let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
         for fs in filesystems.into_iter().filter(|fs| self.0.removals.of(*fs).is_none()) {
             let mut after = None;
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;
                 if !stripes.is_empty() {
-                    self.clean_stripes(fs, slot, stripes, pace).await?;
+                    gained += self.clean_stripes(fs, slot, stripes, pace).await?;
                 }
                 after = next;
                 if after.is_none() {
@@ -177,7 +182,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 }
             }
         }
-        Ok(())
+        Ok(gained)
     }
 
     /// Stripes of a filesystem in a slot, and where to go on.
@@ -202,14 +207,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok((found, after))
     }
 
-    /// Cleans those of the stripes that are worth it.
+    /// Cleans those of the stripes that are worth it, and says how many bytes of them were dead.
     async fn clean_stripes(
         &self,
         fs: FsId,
         slot: Slot,
         mut stripes: Leaving,
         pace: &mut Pace,
-    ) -> Result<(), FsError> {
+    ) -> Result<u64, FsError> {
         let mut from = None;
         loop {
             let start = self.0.clock.monotonic();
@@ -231,7 +236,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let taken = leaving.values().map(|counted| counted.record.stored_bytes()).sum();
         // Short stripes may take no less when they are moved.
         if self.0.stripes.stored_bytes(needed) >= taken {
-            return Ok(());
+            return Ok(0);
         }
         let (mut taken, mut bytes, mut from) = (Vec::new(), 0, None);
         loop {
@@ -253,7 +258,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
             from = next;
             if from.is_none() {
-                return self.clean_parts(fs, &mut leaving, taken, pace).await;
+                self.clean_parts(fs, &mut leaving, taken, pace).await?;
+                return Ok(leaving.values().map(|it| u64::from(it.record.length) - it.needed).sum());
             }
             self.rest(took).await;
         }

@@ -9,6 +9,7 @@ use crate::{Frontend, Shards, Stripes};
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
 use namespace::{Action, Failure, Removed, Reply};
+use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FileKind, FsError, Name};
 use vfs::{Ctx, RemoveReply, Rmdir, Unlink};
 
@@ -103,7 +104,11 @@ impl Victim {
         } else if !removed.kept {
             fe.0.locks.forget(removed.file);
         }
-        let Some((_guard, node)) = self.0.filter(|(_, node)| node.file == removed.file) else { return };
+        let Some((_guard, node)) = self.0.filter(|(_, node)| node.file == removed.file) else {
+            // A first answer: nobody has taken note of the orphan then.
+            fe.0.missed.fetch_or(removed.kept, Ordering::Relaxed);
+            return;
+        };
         if removed.links > 0 {
             return;
         }

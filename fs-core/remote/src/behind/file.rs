@@ -79,7 +79,7 @@ pub(super) struct OfFile {
     given: Given,
     /// Nothing more is kept, and the delegation goes back.
     stopped: bool,
-    pub(super) pauses: u32,
+    pauses: u32,
     /// What is here is being made durable together with what is sent.
     pub(super) commits: bool,
     /// Until when locks may be decided on here, if so long.
@@ -250,7 +250,12 @@ impl OfFile {
     }
 
     /// What has become of writes through `open`.
-    pub(super) fn failure(&mut self, open: OpenId) -> Option<FsError> {
+    pub(super) fn failure(&self, open: OpenId) -> Option<FsError> {
+        self.failed.iter().find(|(failed, _)| *failed == open).map(|(_, error)| *error)
+    }
+
+    /// The same, for the last time.
+    pub(super) fn take_failure(&mut self, open: OpenId) -> Option<FsError> {
         let at = self.failed.iter().position(|(failed, _)| *failed == open)?;
         Some(self.failed.swap_remove(at).1)
     }
@@ -330,6 +335,11 @@ impl OfFile {
         self.forget_end();
     }
 
+    pub(super) fn resume(&mut self) {
+        self.pauses -= 1;
+        self.forget_end();
+    }
+
     /// The daemon has answered what it was asked at this moment; `false`: too late.
     pub(super) fn given(&mut self, id: Option<DelegationId>, asked: Instant) -> bool {
         self.renews = false;
@@ -396,12 +406,11 @@ impl OfFile {
     }
 
     /// An open has ended. With the last that has written or locked, the delegation is to go back.
-    pub(super) fn closed(&mut self, open: OpenId) -> Option<FsError> {
-        let failure = self.failure(open);
+    pub(super) fn closed(&mut self, open: OpenId) {
+        self.take_failure(open);
         self.users.retain(|user| *user != open);
         if self.users.is_empty() {
             self.stop();
         }
-        failure
     }
 }

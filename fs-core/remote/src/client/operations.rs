@@ -39,7 +39,7 @@ impl Vfs for RemoteVfs {
         ask read(Read) -> ReadReply [after file];
         ask seek(Seek) -> SeekReply [after file];
         ask getxattr(GetXattr) -> GetXattrReply;
-        change setxattr(SetXattr) -> SetXattrReply;
+        change setxattr(SetXattr) -> SetXattrReply [after file];
         ask listxattr(ListXattr) -> ListXattrReply;
         change removexattr(RemoveXattr) -> SetXattrReply;
         ask keep_client(KeepClient) -> ();
@@ -212,6 +212,11 @@ impl Vfs for RemoteVfs {
         }
         self.shared.opens.is_whole(open)?;
         self.shared.behind.failure(file, open)
+    }
+
+    fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
+        self.shared.opens.is_whole(open)?;
+        self.shared.opens.take_loss(open).inspect_err(|_| self.shared.behind.forget_failure(file, open))
     }
 
     fn listen<F, R>(&self, told: F)

@@ -2,17 +2,24 @@
 
 use super::Coherent;
 use crate::touches::Touches;
-use locking::Need;
+use locking::{Ends, Need};
 use std::future::Future;
 use std::time::Duration;
 use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
 impl<V: Vfs> Coherent<V> {
-    /// The attributes as they are now, of a file that somebody else may know more of than was read.
-    async fn newest(&self, ctx: &Ctx, attr: &mut Attr) -> FsResult<()> {
-        if self.delegating.is_written(ctx.client, attr.file) && self.delegating.look(ctx, attr.file).await? {
-            *attr = self.inner.getattr(ctx, GetAttr { file: attr.file }).await?.attr;
+    /// The attributes as they are now, of a file that somebody else may have known more of than was read `since`.
+    async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
+        if !self.delegating.was_written(since, ctx.client, attr.file) {
+            return Ok(());
+        }
+        self.delegating.look(ctx, attr.file).await?;
+        match self.inner.getattr(ctx, GetAttr { file: attr.file }).await {
+            Ok(now) => *attr = now.attr,
+            // Removed meanwhile, which is no reason for a listing to fail.
+            Err(FsError::Stale) => {}
+            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -20,9 +27,11 @@ impl<V: Vfs> Coherent<V> {
     /// Opens what is opened by name without being changed: which file that is shows only then.
     async fn open_by_name(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let need = request.need();
+        let since = self.delegating.ends();
         let mut reply = self.inner.open(ctx, request).await?;
         let outcome = async {
-            if self.delegating.see(ctx, reply.attr.file, need).await? {
+            self.delegating.see(ctx, reply.attr.file, need).await?;
+            if self.delegating.was_written(since, ctx.client, reply.attr.file) {
                 reply.attr = self.inner.getattr(ctx, GetAttr { file: reply.attr.file }).await?.attr;
             }
             Ok(())
@@ -166,8 +175,9 @@ operations! {
 
     async fn lookup(&self, ctx: &Ctx, request: Lookup) -> FsResult<LookupReply> {
         self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
         let mut reply = self.inner.lookup(ctx, request).await?;
-        self.newest(ctx, &mut reply.attr).await?;
+        self.newest(ctx, since, &mut reply.attr).await?;
         Ok(reply)
     }
 
@@ -183,18 +193,20 @@ operations! {
 
     async fn readdir(&self, ctx: &Ctx, request: ReadDir) -> FsResult<ReadDirReply> {
         self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
         let mut reply = self.inner.readdir(ctx, request).await?;
         for attr in reply.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()) {
-            self.newest(ctx, attr).await?;
+            self.newest(ctx, since, attr).await?;
         }
         Ok(reply)
     }
 
     async fn list(&self, ctx: &Ctx, request: List) -> FsResult<ListReply> {
         self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
         let mut reply = self.inner.list(ctx, request).await?;
         for entry in &mut reply.entries {
-            self.newest(ctx, &mut entry.attr).await?;
+            self.newest(ctx, since, &mut entry.attr).await?;
         }
         Ok(reply)
     }

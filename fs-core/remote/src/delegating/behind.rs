@@ -12,11 +12,12 @@ use vfs::{ClientId, Ctx, HolderQuestion};
 pub(crate) struct Late<'a> {
     delegating: &'a Delegating,
     id: DelegationId,
+    since: u64,
 }
 
 impl Drop for Late<'_> {
     fn drop(&mut self) {
-        self.delegating.table.lock().written(self.id);
+        self.delegating.table.lock().written(self.since..self.delegating.now(), self.id);
         self.delegating.gone.notify_waiters();
     }
 }
@@ -27,12 +28,12 @@ fn tell(returning: &Returning, listeners: &Listeners, client: ClientId) -> bool 
 
 impl Delegating {
     /// As [`Delegating::clear`] for one file; who writes it behind is asked to send what it has, and goes on.
-    pub(crate) async fn see(&self, ctx: &Ctx, file: FileId, need: Need) -> Result<bool, FsError> {
+    pub(crate) async fn see(&self, ctx: &Ctx, file: FileId, need: Need) -> Result<(), FsError> {
         if need == Need::Look {
             let written = self.table.lock().written_by(ctx.client, file);
             match written {
                 // Only who writes is in the way of a look.
-                None => return Ok(false),
+                None => return Ok(()),
                 Some((held, _)) if held.kind == Delegation::Behind => return self.look(ctx, file).await,
                 Some(_) => {}
             }
@@ -107,7 +108,50 @@ impl Delegating {
 
     /// `None`: the client has lost the delegation.
     pub(crate) fn late(&self, client: ClientId, file: FileId, id: DelegationId) -> Option<Late<'_>> {
-        let has_it = self.table.lock().write(self.now(), client, file, id);
-        has_it.then_some(Late { delegating: self, id })
+        let since = self.now();
+        let has_it = self.table.lock().write(since, client, file, id);
+        has_it.then(|| Late { delegating: self, id, since })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+    use std::time::Duration;
+    use types::FsId;
+
+    const MOUNT: ClientId = ClientId(1);
+
+    /// With a file that is written behind, and has just been asked back.
+    fn asked() -> (Delegating, FileId, DelegationId) {
+        let (may_claim, file) = (Box::new(|_| false), FileId::root(FsId(1)));
+        let all = Delegating::new(
+            env::awake::now(),
+            may_claim,
+            Arc::new(|_| Box::pin(async {})),
+            Arc::default(),
+            Arc::default(),
+        );
+        let id = all.table.lock().grant(0, MOUNT, file, Delegation::Behind).unwrap();
+        all.table.lock().ask(0, id);
+        (all, file, id)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_that_a_write_takes_here_is_not_held_against_its_mount() {
+        let (all, file, id) = asked();
+        let slow = all.late(MOUNT, file, id).unwrap();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        drop(slow);
+        assert!(all.late(MOUNT, file, id).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_waits_for_a_write_that_was_refused() {
+        let (all, file, id) = asked();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(all.late(MOUNT, file, id).is_none());
+        assert!(!all.table.lock().in_way(all.now(), ClientId(2), &[(file, Need::Change)], |_| true).waits);
     }
 }

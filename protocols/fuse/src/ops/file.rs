@@ -166,7 +166,7 @@ pub(crate) fn fsync<V: Vfs>(
             Ok(async move {
                 vfs.commit(&ctx, wanted).await?;
                 // What could not be written until then is told here.
-                vfs.settle(file, OpenId(open.0)).await
+                vfs.take_loss(file, OpenId(open.0))
             })
         },
         |reply, _| reply.ok(),

@@ -182,6 +182,49 @@ fn what_others_have_gone_on_without_does_not_come_back_in_another_life_of_the_da
     assert_eq!(at_the_daemon_now(&others, &daemon, file).len(), written);
 }
 
+#[test]
+fn a_listing_has_what_was_written_before_and_sent_while_it_was_read() {
+    let (daemon, others) = (Daemon::start(), Runtime::new().unwrap());
+    let dir = daemon.model.root();
+    let list = ReadDir { dir, after: types::Cookie::START, limit: 9, attrs: true };
+    // A mount stands still while nobody is in its runtime.
+    let stopped = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (one, open, written) = stopped.block_on(async {
+        let one = listening(&daemon, 1).await;
+        let opened = create(&one, dir, "f").await;
+        let written = append_behind(&daemon, &one, &opened).await;
+        (one, opened.open, written)
+    });
+    let two = others.block_on(listening(&daemon, 2));
+    let (has_read, is_read) = tokio::sync::oneshot::channel();
+    let (has_closed, is_closed) = tokio::sync::oneshot::channel();
+    daemon.model.stall(async move {
+        has_read.send(()).unwrap();
+        is_closed.await.unwrap();
+    });
+    let listing = others.spawn(async move { two.readdir(&ctx_of(2), list).await });
+    is_read.blocking_recv().unwrap();
+    let listed = stopped.block_on(async {
+        one.close(&ctx(), Close { open }).await.unwrap();
+        has_closed.send(()).unwrap();
+        listing.await.unwrap().unwrap()
+    });
+    assert_eq!(listed.entries[0].attr.as_ref().unwrap().size, written as u64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_writes_take_no_capability_away() {
+    let daemon = Daemon::start();
+    let one = listening(&daemon, 1).await;
+    let opened = create(&one, daemon.model.root(), "f").await;
+    append_behind(&daemon, &one, &opened).await;
+    let (file, name) = (opened.attr.file, types::XattrName::new(b"security.capability".to_vec()).unwrap());
+    let set = SetXattr { file, name: name.clone(), value: "some".into(), how: SetXattrHow::Create };
+    one.setxattr(&ctx(), set).await.unwrap();
+    one.settle(file, opened.open).await.unwrap();
+    one.getxattr(&ctx(), GetXattr { file, name }).await.unwrap();
+}
+
 fn at_the_daemon_now(runtime: &Runtime, daemon: &Daemon, file: FileId) -> Vec<u8> {
     runtime.block_on(at_the_daemon(daemon, file))
 }

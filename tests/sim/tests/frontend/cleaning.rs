@@ -4,8 +4,8 @@ use crate::rig::{Real, Rig, attr, clear, commit, directory, file, read, root, tr
 use env::{Random, SeededRandom};
 use sim::weather::Weather;
 use std::time::Duration;
-use types::{Attr, FileId};
-use vfs::{CloneRange, Vfs};
+use types::{Attr, ByteRange, FileId};
+use vfs::{Allocate, AllocateHow, CloneRange, Vfs};
 
 const STRIPE: usize = 64 << 10;
 
@@ -64,6 +64,34 @@ async fn what_is_mostly_overwritten_gives_its_space_back() {
     unlink(&real, dir, "one").await.unwrap();
     clear(&real, top).await;
     rig.must_be_empty().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_dies_while_a_slot_is_cleaned_has_its_turn_too() {
+    let mut rig = Rig::in_weather(STRIPE, &Weather::delaying(1, 100));
+    let (real, top) = rig.start().await;
+    let ((one, mut first), (two, mut second)) =
+        (long(&real, top, "one", 100).await, long(&real, top, "two", 100).await);
+    wear(&real, one, &mut first, 7).await;
+    while real.background().cleaned == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    wear(&real, two, &mut second, 7).await;
+    assert!(real.background().cleaned < 100 * 14_000, "it is still at the first");
+    tokio::time::sleep(Duration::from_secs(900)).await;
+    assert_eq!(real.background().cleaned, 200 * 14_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_reserved_hides_nothing_that_is_dead() {
+    let mut rig = Rig::new(STRIPE);
+    let (real, top) = rig.start().await;
+    let (one, mut data) = long(&real, top, "one", 40).await;
+    let (range, how) = (ByteRange::new(0, 16 << 20), AllocateHow::Reserve);
+    real.allocate(&root(), Allocate { file: one, open: None, range, how }).await.unwrap();
+    wear(&real, one, &mut data, 7).await;
+    tokio::time::sleep(Duration::from_secs(900)).await;
+    assert_eq!(real.background().cleaned, 40 * 14_000);
 }
 
 /// To move what a clone keeps where it is would only take more space, for good.

@@ -1,11 +1,14 @@
 //! Freeing what no file needs, and counting again what there is.
 
-use crate::rig::{Rig, clear, commit, file, read, truncate, unlink, write};
+use crate::rig::{
+    Rig, asking, clear, close, commit, file, name, open, read, refused, truncate, unlink, write,
+};
 use env::{Random, SeededRandom};
 use frontend::{Check, OnDrives};
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
-use types::StripeId;
+use types::{FsError, RequestId, StripeId};
+use vfs::{Unlink, Vfs};
 
 /// Bytes of one stripe here.
 const STRIPE: usize = 1000;
@@ -230,4 +233,29 @@ async fn a_writer_that_is_far_too_slow_is_waited_for() {
         rig.must_be_empty().await;
     }
     assert!(looked > 0, "nobody was too slow");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_space_of_a_file_returns_whose_removal_was_not_heard_of() {
+    for is_open in [false, true] {
+        let weather = Weather::default();
+        let mut rig = Rig::in_weather(STRIPE, &weather);
+        let (real, dir) = rig.start().await;
+        let one = file(&real, dir, "one").await;
+        write(&real, one, 0, &vec![1; 400 * STRIPE]).await.unwrap();
+        commit(&real, one).await.unwrap();
+        tokio::time::sleep(rig.options.grace * 2).await;
+        let opened = if is_open { Some(open(&real, one).await) } else { None };
+        let ctx = asking(RequestId { client: 77, channel: 1, sequence: 1, step: 0 });
+        let remove = || real.unlink(&ctx, Unlink { dir, name: name("one") });
+        weather.set(Mishap::Reply, 100);
+        refused(remove().await, FsError::Uncertain);
+        weather.set(Mishap::Reply, 0);
+        if let Some(opened) = opened {
+            remove().await.unwrap();
+            close(&real, opened).await;
+        }
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        assert_eq!(rig.stripes.count(), 0, "open: {is_open}");
+    }
 }

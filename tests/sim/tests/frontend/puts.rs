@@ -2,7 +2,9 @@
 
 use crate::rig::{Rig, read};
 use bytes::Bytes;
-use types::{Cred, FileId, FsError, Mode, Name, Retention};
+use sim::weather::Weather;
+use std::time::Duration;
+use types::{Cred, FileId, FsError, Mode, Name, Retention, StripeId};
 use vfs::{Ctx, FsResult, Put, PutIf, PutSource, Vfs};
 
 const STRIPE: usize = 64 << 10;
@@ -43,4 +45,24 @@ async fn what_takes_more_stripes_than_a_command_brings_is_put_all_the_same() {
     assert_eq!(rig.stripes.count(), 5 * 8);
     assert!(read(&real, one, 0, 1 << 20).await == data[..]);
     rig.audit().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rebuild_misses_no_stripe_that_is_on_its_way_into_the_map() {
+    for seed in 0..10 {
+        let weather = Weather::delaying(seed, 100);
+        let mut rig = Rig::in_weather(STRIPE, &weather);
+        let (real, top) = rig.start().await;
+        weather.delay_up_to(Duration::from_millis(200));
+        let rebuild = async {
+            while rig.stripes.count() == 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            real.stripes_landed().await.unwrap();
+            real.live_stripes(top.fs, StripeId(0), 9).await.unwrap()
+        };
+        let data = vec![7; 2 * STRIPE];
+        let (made, seen) = tokio::join!(put(&real, top, &data, PutIf::Any), rebuild);
+        assert_eq!((made.err(), seen.len()), (None, 2), "seed {seed}");
+    }
 }

@@ -368,7 +368,7 @@ impl Client {
         }
         let client = self.ctx(&Op::List(0)).client;
         files.reclaimed(&self.ctx(&Op::List(0)), Reclaimed { client }).await.unwrap();
-        self.model.end_grace();
+        self.model.reclaimed(&self.ctx(&Op::List(0)), Reclaimed { client }).await.unwrap();
         for node in &mut self.nodes {
             let ctx = Ctx::new(Cred::root());
             node.gone |= self.model.getattr(&ctx, GetAttr { file: node.ids[0] }).await.is_err();

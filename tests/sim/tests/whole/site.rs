@@ -332,7 +332,7 @@ impl Core {
     /// Makes every stripe whole, and notes which cells have all their chunks then. Whether nothing is lacking.
     pub(crate) async fn rebuild(&self) -> Result<bool, FsError> {
         let filling = filling(&self.map.lock());
-        self.files.flush_all().await?;
+        self.files.stripes_landed().await?;
         let mut whole = true;
         for (fs, stripe) in self.live_stripes().await? {
             let place = stripe_place(stripe).unwrap();

@@ -272,3 +272,30 @@ async fn a_replaced_drive_is_filled_by_repair() {
         bench.check(place).await;
     }
 }
+
+/// A drive that takes nothing more.
+struct Full(Arc<ChunkStore>);
+
+impl ChunkPeer for Full {
+    fn call(&self, request: DriveRequest) -> PeerFuture {
+        match request {
+            DriveRequest::Write(_) => Box::pin(async { Err(drive::DriveError::NoSpace) }),
+            request => self.0.call(request),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drive_that_takes_nothing_keeps_no_other_from_being_filled() {
+    let bench = Bench::new(1, 6, "4+2", 16 << 20).await;
+    let place = bench.write(1, 200_000).await;
+    let lacking = [0, 1].map(|index| &bench.stores[bench.locate(&place, index).0]);
+    for (index, store) in lacking.iter().enumerate() {
+        store.free(vec![place.key(index)], writer(1)).await.unwrap();
+    }
+    let mut peers = peers(&bench.stores);
+    peers.insert(lacking[0].drive(), Arc::new(Full(lacking[0].clone())));
+    bench.stripes.update(bench.map.clone(), peers).unwrap();
+    let report = bench.stripes.repair(&place).await;
+    assert_eq!(report, Ok(RepairReport { repaired: vec![1], away: vec![0], unread: 1, whole: 4 }));
+}

@@ -39,7 +39,7 @@ async fn a_removal_that_has_found_no_file_takes_none_that_is_delegated_meanwhile
     let (files, running) = lives.begin("boot", 1).await;
     let mut a = callable(&running, "a").await;
     let (arrives, has_arrived) = tokio::sync::oneshot::channel();
-    lives.model.stall_unlink(async move {
+    lives.model.stall(async move {
         arrives.send(()).unwrap();
         tokio::time::sleep(Duration::from_millis(300)).await;
     });
