@@ -8,6 +8,8 @@ mod commit;
 #[cfg(test)]
 mod crashes;
 mod engine;
+#[cfg(test)]
+mod faults;
 mod giving_way;
 mod open;
 #[cfg(test)]

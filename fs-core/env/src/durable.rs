@@ -22,6 +22,16 @@ pub fn replace_secret(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with(path, content, 0o600)
 }
 
+/// Syncs a file, and drops it from the system's memory. After a sync that has failed, Linux goes on showing what the drive never got.
+///
+/// # Errors
+/// What the file system says.
+pub fn forget_cached(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_data()?;
+    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
+}
+
 fn replace_with(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut staged = path.as_os_str().to_owned();
     staged.push(".new");

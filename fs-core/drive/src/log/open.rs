@@ -66,6 +66,7 @@ impl DriveLog {
             ..Config::default()
         };
         fs::create_dir_all(dir).map_err(|e| fail(e.to_string()))?;
+        distrust_tails(dir).map_err(|e| fail(e.to_string()))?;
         let failed = Failed::default();
         let watched = Arc::new(Watched::new(files, failed.clone()));
         let engine = catch_unwind(AssertUnwindSafe(|| Engine::open_with_file_system(config, watched)))
@@ -123,6 +124,13 @@ impl DriveLog {
             let _ = closed.await;
         }
     }
+}
+
+/// Has the last file of each of the engine's two queues read from the drive: what is written behind a record that is only in memory is lost with it.
+fn distrust_tails(dir: &Path) -> std::io::Result<()> {
+    let files = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
+    let last = |queue: &str| files.iter().filter(|file| file.extension().is_some_and(|it| it == queue)).max();
+    ["raftlog", "rewrite"].into_iter().filter_map(last).try_for_each(|file| env::durable::forget_cached(file))
 }
 
 fn sync_dir(dir: &Path) -> std::io::Result<()> {

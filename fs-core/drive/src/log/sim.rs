@@ -43,6 +43,10 @@ struct Disk {
     /// What there was before each step, if that is wanted.
     kept: Option<Vec<State>>,
     held: bool,
+    /// Reads that succeed before one fails.
+    good_reads: Option<u64>,
+    /// How the names end of files whose syncs fail.
+    unsyncable: Option<&'static str>,
 }
 
 #[derive(Clone, Default)]
@@ -154,6 +158,16 @@ impl SimFiles {
     /// Cuts the power right before the operation with this number, counted from 0.
     pub fn crash_at(&self, step: u64) {
         self.disk().crash_at = Some(step);
+    }
+
+    /// Lets one read fail, after so many others.
+    pub fn fail_read(&self, after: u64) {
+        self.disk().good_reads = Some(after);
+    }
+
+    /// Syncs of files whose names end so fail, and what they were for never reaches the disk.
+    pub fn fail_syncs_of(&self, ending: &'static str) {
+        self.disk().unsyncable = Some(ending);
     }
 
     /// Makes every sync wait until [`SimFiles::release`]: a drive that does not answer.
@@ -305,6 +319,12 @@ impl Handle for SimHandle {
             return Err(Error::other("the power is gone"));
         }
         let id = self.file;
+        let is_named =
+            |ending| disk.live.names.iter().any(|(name, file)| *file == id && name.ends_with(ending));
+        if disk.unsyncable.is_some_and(is_named) {
+            disk.live.files[id].unsynced.clear();
+            return Err(Error::other("it cannot be written"));
+        }
         let file = &mut disk.live.files[id];
         file.synced = file.now.clone();
         file.unsynced.clear();
@@ -316,7 +336,10 @@ impl Handle for SimHandle {
 
 impl Read for SimCursor {
     fn read(&mut self, buf: &mut [u8]) -> Result<usize> {
-        let disk = self.files.disk();
+        let mut disk = self.files.disk();
+        if let Some(good) = disk.good_reads.take() {
+            disk.good_reads = Some(good.checked_sub(1).ok_or_else(|| Error::other("it cannot be read"))?);
+        }
         let content = disk.live.files[self.file].now.get(self.at..).unwrap_or_default();
         let count = content.len().min(buf.len());
         buf[..count].copy_from_slice(&content[..count]);

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use types::ShardId;
 
-const SMALL: LogOptions = LogOptions { file_bytes: 64 << 10, purge_bytes: 128 << 10 };
+pub(super) const SMALL: LogOptions = LogOptions { file_bytes: 64 << 10, purge_bytes: 128 << 10 };
 
-fn record(index: u64, term: u64, bytes: usize) -> LogRecord {
+pub(super) fn record(index: u64, term: u64, bytes: usize) -> LogRecord {
     LogRecord { index, term, body: Bytes::from(vec![index as u8; bytes]) }
 }
 

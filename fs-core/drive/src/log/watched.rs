@@ -1,7 +1,10 @@
 //! A file system that remembers the first failed sync, and that writes what it allocates.
 //!
 //! The engine panics where a sync fails. Here it is told that all is well, and the commit thread,
-//! which looks at [`Failed`] before it acknowledges anything, poisons the log.
+//! which looks at [`Failed`] before it acknowledges anything, poisons the log. Nothing is removed or begun from then on:
+//! the engine takes the copies that it has made for durable.
+//!
+//! The engine takes whatever it cannot read of the last file for a torn tail. So a file is not cut of which a read has failed.
 //!
 //! Space that was allocated and never written is written for the first time with a record, and then every sync has the file
 //! system below write down that it is used now: another write and another flush of the drive. So it is filled with zeros first.
@@ -10,20 +13,24 @@
 //! read the rest of that block from the drive first. So the last block of a record is written whole.
 
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
-use std::io::{Result, Seek, SeekFrom, Write};
+use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use types::limits::BLOCK_BYTES;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// The first failed sync, once there is one.
+/// The first failure, once there is one.
 #[derive(Clone, Default)]
 pub(super) struct Failed(Arc<OnceLock<String>>);
 
 impl Failed {
     pub(super) fn reason(&self) -> Option<String> {
         self.0.get().cloned()
+    }
+
+    fn has_not(&self) -> Result<()> {
+        self.reason().map_or(Ok(()), |reason| Err(Error::other(reason)))
     }
 }
 
@@ -41,6 +48,13 @@ impl<F> Watched<F> {
 pub(super) struct WatchedHandle<H> {
     inner: Arc<H>,
     failed: Failed,
+    /// A read of this file.
+    unread: Failed,
+}
+
+pub(super) struct WatchedReader<R> {
+    inner: R,
+    unread: Failed,
 }
 
 pub(super) struct WatchedWriter<W> {
@@ -51,6 +65,7 @@ pub(super) struct WatchedWriter<W> {
 
 impl<H: Handle> Handle for WatchedHandle<H> {
     fn truncate(&self, offset: usize) -> Result<()> {
+        self.unread.has_not()?;
         self.inner.truncate(offset)
     }
 
@@ -67,6 +82,22 @@ impl<H: Handle> Handle for WatchedHandle<H> {
             let _ = self.failed.0.set(format!("a sync failed: {e}"));
         }
         Ok(())
+    }
+}
+
+impl<R: Read> Read for WatchedReader<R> {
+    fn read(&mut self, buf: &mut [u8]) -> Result<usize> {
+        self.inner.read(buf).inspect_err(|e| {
+            if e.kind() != ErrorKind::Interrupted {
+                let _ = self.unread.0.set(format!("a read failed: {e}"));
+            }
+        })
+    }
+}
+
+impl<R: Seek> Seek for WatchedReader<R> {
+    fn seek(&mut self, pos: SeekFrom) -> Result<u64> {
+        self.inner.seek(pos)
     }
 }
 
@@ -137,29 +168,35 @@ impl<W: WriteExt + Write + Seek> WriteExt for WatchedWriter<W> {
 
 impl<F: FileSystem> FileSystem for Watched<F> {
     type Handle = WatchedHandle<F::Handle>;
-    type Reader = F::Reader;
+    type Reader = WatchedReader<F::Reader>;
     type Writer = WatchedWriter<F::Writer>;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
+        self.failed.has_not()?;
         let inner = Arc::new(self.inner.create(path)?);
-        Ok(WatchedHandle { inner, failed: self.failed.clone() })
+        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<Self::Handle> {
         let inner = Arc::new(self.inner.open(path, perm)?);
-        Ok(WatchedHandle { inner, failed: self.failed.clone() })
+        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
+        self.failed.has_not()?;
         self.inner.delete(path)
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {
+        self.failed.has_not()?;
         self.inner.rename(from, to)
     }
 
     fn new_reader(&self, handle: Arc<Self::Handle>) -> Result<Self::Reader> {
-        self.inner.new_reader(handle.inner.clone())
+        Ok(WatchedReader {
+            inner: self.inner.new_reader(handle.inner.clone())?,
+            unread: handle.unread.clone(),
+        })
     }
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> Result<Self::Writer> {

@@ -306,7 +306,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn clean_together(
         &self,
         fs: FsId,
-        leaving: &Leaving,
+        leaving: &mut Leaving,
         parts: &[Part],
         pace: &mut Pace,
     ) -> Result<Option<usize>, FsError> {
@@ -324,8 +324,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     data.extend_from_slice(&bytes);
                     pace.step(bytes.len() / 2).await;
                 }
-                // Freed meanwhile.
-                Err(StripeError::Gone(_)) => {}
+                // Freed meanwhile, or lost: nothing is gained by it.
+                Err(StripeError::Gone(_)) => drop(leaving.remove(&part.stripe)),
                 Err(error) => return Err(crate::flush::data_error(error)),
             }
         }

@@ -84,6 +84,10 @@ fn look(config: &ShardConfig, seat: &MapSeat, log: &RaftLog) -> Result<Looked, M
     if !mark.is_whole {
         return Ok(useless(Some(map), &"it was not filled to the end"));
     }
+    // The shard begins with reading that from its primary.
+    if let Err(MetadataError::Map(e)) = config.hosting().over(&map) {
+        return Ok(useless(Some(map), &e));
+    }
     let (purged, last) = log.ends();
     let Some(at) = mark.progress.at() else { return Ok(blank(Some(map))) };
     if Some(at) >= purged && Some(at) <= last && !log.has(&at)? {

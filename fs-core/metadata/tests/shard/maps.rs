@@ -174,6 +174,24 @@ async fn a_copy_that_cannot_be_read_is_read_no_more() {
     close(logs).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_whose_transactions_cannot_be_read_keeps_no_shard_from_opening() {
+    let cluster = Cluster::new(5, 100_000);
+    for life in 1..=2 {
+        let (logs, maps, shard) = filled(&cluster).await;
+        shard.submit(add(b"n", 1)).await.unwrap();
+        assert_eq!(total(&shard.view().unwrap(), b"n"), life);
+        shard.standing().wait_for(|now| now.maps_whole() == 3).await.unwrap();
+        shard.close().await.unwrap();
+        drop((shard, maps));
+        close(logs).await;
+        // The record of the oldest transaction that waits.
+        let cells = cells(&cluster, 0);
+        cells.insert(*b"\0e", *b"damaged", cells.get_highest_seqno().unwrap() + 1);
+        cells.flush_active_memtable(0).unwrap();
+    }
+}
+
 /// Adds 1 until nothing of the present log is needed any more; how often.
 async fn add_until_purged(shard: &Shard, drive: &DriveLog) -> u64 {
     let log = drive.shard(ID);
@@ -188,12 +206,17 @@ async fn add_until_purged(shard: &Shard, drive: &DriveLog) -> u64 {
     sum
 }
 
+/// What the copy on a drive is made of.
+fn cells(cluster: &Cluster, n: usize) -> lsm_tree::AnyTree {
+    let mut copies = std::fs::read_dir(cluster.drives[n].map.join(COPIES)).unwrap();
+    let copy = copies.next().unwrap().unwrap().path();
+    lsm_tree::Config::new(copy, Default::default(), Default::default()).open().unwrap()
+}
+
 /// Changes a value in the map of a drive, as a disk that mistakes one place for another would: without
 /// `cell` it becomes another key's. What was there comes back.
 fn change_value(cluster: &Cluster, n: usize, cell: Option<Vec<u8>>) -> Vec<u8> {
-    let mut copies = std::fs::read_dir(cluster.drives[n].map.join(COPIES)).unwrap();
-    let copy = copies.next().unwrap().unwrap().path();
-    let cells = lsm_tree::Config::new(copy, Default::default(), Default::default()).open().unwrap();
+    let cells = cells(cluster, n);
     let key = |n: u64| [&b"\x01k"[..], &n.to_be_bytes()].concat();
     let stored = |n: u64| cells.get(key(n), SeqNo::MAX).unwrap().unwrap().to_vec();
     let (before, other) = (stored(71), stored(70));

@@ -1,0 +1,58 @@
+//! A drive that fails once, while its power stays on: the log makes nothing worse of that.
+
+use super::sim::{Fate, SimFiles};
+use super::tests::{SMALL, record};
+use super::{DriveLog, LogBounds, LogOptions, LogWrite};
+use std::sync::Arc;
+use types::ShardId;
+
+const ALL: Option<LogBounds> = Some(LogBounds { first: 1, last: 20 });
+
+/// Writes [`ALL`] to the log of shard 1, one by one.
+async fn fill(drive: &DriveLog, bytes: usize) {
+    for index in 1..=20 {
+        let write = LogWrite { entries: vec![record(index, 1, bytes)], ..LogWrite::default() };
+        drive.shard(ShardId(1)).write_durably(write).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_is_not_taken_for_a_torn_tail() {
+    let (dir, written) = (tempfile::tempdir().unwrap(), SimFiles::default());
+    let options = LogOptions { file_bytes: 1 << 20, ..SMALL };
+    let drive = DriveLog::open_on(dir.path(), options, Arc::new(written.clone())).unwrap();
+    fill(&drive, 10_000).await;
+    for read in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Arc::new(written.after_crash(dir.path(), Fate::Lost).unwrap());
+        files.fail_read(read);
+        let open = || DriveLog::open_on(dir.path(), options, files.clone());
+        let first = open();
+        let was_the_last = first.is_ok();
+        assert_eq!(first.or_else(|_| open()).unwrap().shard(ShardId(1)).bounds(), ALL, "read {read}");
+        if was_the_last {
+            return assert!(read > 5, "{read}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_removed_whose_copy_could_not_be_synced() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), SimFiles::default());
+    let drive = DriveLog::open_on(dir.path(), SMALL, Arc::new(files.clone())).unwrap();
+    fill(&drive, 100).await;
+    files.fail_syncs_of(".rewrite");
+    for index in 0.. {
+        let entries = vec![record(index, 1, 10_000)];
+        let write = LogWrite { entries, purge_to: Some(index), ..LogWrite::default() };
+        if drive.shard(ShardId(9)).write_durably(write).await.is_err() {
+            break;
+        }
+        assert!(index < 1000, "what is idle was never copied");
+    }
+    drive.close().await;
+    let dir = tempfile::tempdir().unwrap();
+    let files = files.after_crash(dir.path(), Fate::Kept).unwrap();
+    let drive = DriveLog::open_on(dir.path(), SMALL, Arc::new(files)).unwrap();
+    assert_eq!(drive.shard(ShardId(1)).bounds(), ALL);
+}
