@@ -12,7 +12,7 @@ use crate::shards::{OneShard, Shards};
 use crate::wires::Wires;
 use config::Config;
 use data::{StripeStore, StripeStoreConfig};
-use drive::{DriveRequest, Writer};
+use drive::Writer;
 use env::{Random, SystemClock};
 use frontend::{DataPlane, Frontend, Options};
 use metadata::{ShardSet, ShardSetConfig};
@@ -58,18 +58,16 @@ impl Core {
             random: random.clone(),
             wires: wires.clone(),
         };
-        let now = Now::open(recorded, &settings, folder.state.drives, folder.state.complete).await?;
+        let mut now = Now::open(recorded, &settings, folder.state.drives, folder.state.complete).await?;
         if !folder.state.complete {
             folder.complete()?;
         }
+        let writer = Writer { id: 1, epoch: folder.state.starts };
+        now.fence(writer).await?;
         let clock = Arc::new(SystemClock::new());
         // One frontend so far; its life is this start of the daemon.
         let starts = u32::try_from(folder.state.starts)?;
         let shards = open_shards(&now, &settings, starts, clock.clone()).await?;
-        let writer = Writer { id: 1, epoch: folder.state.starts };
-        for open in now.bays.iter().filter_map(|bay| bay.open.as_ref().ok()) {
-            open.peer.call(DriveRequest::Fence { writer }).await?;
-        }
         let (map, peers) = (now.recorded.map.clone(), now.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;
         let options = Options {

@@ -3,6 +3,9 @@
 //! Order of every change: the cluster map is durable first, then the data plane takes it, then the shard
 //! moves to its homes and maps. What a crash leaves half done goes on from the map at the next start.
 
+#[cfg(test)]
+mod tests;
+
 use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, bay_of, newest, next_life};
 use crate::cluster_map::{self, Recorded, weight};
 use crate::folder::FolderError;
@@ -10,7 +13,7 @@ use crate::shards::{self, Shards};
 use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
-use drive::{DriveRequest, Writer};
+use drive::{DriveError, DriveRequest, Writer};
 use futures_util::future::join_all;
 use metadata::{Home, MapSeat, MapState, PersistBudget, ShardConfig, ShardOptions, Standing};
 use namespace::Namespace;
@@ -73,7 +76,7 @@ pub(crate) enum DriveChangeError {
     #[error(transparent)]
     Data(#[from] DataError),
     #[error("the new drive does not answer: {0}")]
-    NewDrive(#[from] drive::DriveError),
+    NewDrive(#[from] DriveError),
     #[error("the shards could not be opened on their new homes, start plexusd again: {0}")]
     Shard(String),
 }
@@ -104,6 +107,23 @@ impl Now {
         let bytes = in_use.map(|bay| applied_bytes(&bay.headroom())).min().unwrap_or_default();
         let together = Arc::new(PersistBudget::new(TOGETHER, bytes));
         Ok(Now { recorded, bays: opened, together })
+    }
+
+    /// Shuts former lives of `writer` out of all drives. One that cannot write that down is not used.
+    pub(crate) async fn fence(&mut self, writer: Writer) -> Result<(), DriveError> {
+        for bay in &mut self.bays {
+            let Ok(open) = &bay.open else { continue };
+            match open.peer.call(DriveRequest::Fence { writer }).await {
+                Ok(_) => {}
+                Err(error @ DriveError::Fenced { .. }) => return Err(error),
+                Err(error) => {
+                    tracing::error!(bay = bay.number, drive = bay.drive.0, %error, "drive not opened");
+                    open.close().await;
+                    bay.open = Err(error.to_string());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The way to every drive that is open.
@@ -167,13 +187,39 @@ impl Now {
         (homes, self.maps().iter().map(|map| map.incarnation).collect())
     }
 
-    /// Gives seats that no drive keeps to drives that can. Whether any changed.
-    fn fill_seats(&mut self) -> bool {
+    /// Gives seats that no drive keeps to drives that can, if all `shards` can be opened from the seats that stay: what was in one that
+    /// moves never counts again. Whether any changed.
+    fn fill_seats(&mut self, shards: &[Standing]) -> bool {
         let open = |bay: &Bay| Some((bay.drive, bay.open.as_ref().ok().filter(|_| bay.serves())?.clone()));
         let open: BTreeMap<DriveId, Arc<OpenDrive>> = self.bays.iter().filter_map(open).collect();
         let log = |id| open.get(&id).is_some_and(|drive| drive.has_log());
         let map = |id| open.get(&id).is_some_and(|drive| drive.has_map());
-        self.recorded.fill_seats(log, map)
+        let before = self.recorded.clone();
+        if !self.recorded.fill_seats(log, map) {
+            return false;
+        }
+        let (homes, maps) = self.copies_left(shards);
+        let is_enough = homes >= self.homes_needed() && maps > 0;
+        if !is_enough {
+            tracing::error!(
+                homes,
+                maps,
+                "too many copies of the log or map of names have failed to be replaced; mend their drives and start plexusd again"
+            );
+            self.recorded = before;
+        }
+        is_enough
+    }
+
+    /// Of the homes and maps that can be used, the fewest that any of the shards has whole.
+    fn copies_left(&self, shards: &[Standing]) -> (usize, usize) {
+        let (homes, maps) = self.copies();
+        let left = |mut shard: Standing| {
+            shard.homes.retain(|home| homes.contains(&home.incarnation));
+            shard.maps.retain(|map| maps.contains(&map.incarnation));
+            (shard.homes_in(), shard.maps_whole())
+        };
+        shards.iter().cloned().map(left).reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or_default()
     }
 
     /// How many of the shard's homes must take part.
@@ -345,12 +391,15 @@ impl Drives {
                 "of some stripes {damage} chunks would be out of reach and parity makes good {parity}; wait until the others are back or filled"
             ));
         }
+        let mut seats = next.recorded.homes.iter().chain(&next.recorded.maps);
         let (homes, maps) = match shards::standing(&self.shards) {
-            Some(all) => {
-                let left = all.iter().map(|standing| left_without(&next.recorded, bay, standing));
-                left.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or_default()
+            Some(all) => next.copies_left(&all),
+            None if seats.all(|seat| seat.drive != bay.drive) => return Ok(()),
+            None => {
+                return lose(
+                    "it may have the only whole copy of some names; start plexusd again first".to_owned(),
+                );
             }
-            None => (next.any_homes().len(), next.maps().len()),
         };
         let needed = next.homes_needed();
         if homes < needed {
@@ -372,7 +421,7 @@ impl Drives {
         let Some(all) = shards::standing(&self.shards) else { return Ok(()) };
         all.iter().for_each(|standing| note_fallen(&now, standing));
         let mut next = Now::clone(&now);
-        if next.fill_seats() {
+        if next.fill_seats(&all) {
             tracing::warn!(homes = ?next.recorded.homes, maps = ?next.recorded.maps, "copies of the log or map of names move");
             self.install(next).await?;
         }
@@ -401,8 +450,8 @@ impl Drives {
     async fn install(&self, mut next: Now) -> Result<(), DriveChangeError> {
         let before = self.now();
         // Without a shard nothing could be copied to where a seat moves.
-        if shards::standing(&self.shards).is_some() {
-            next.fill_seats();
+        if let Some(all) = shards::standing(&self.shards) {
+            next.fill_seats(&all);
         }
         next.recorded.map.validate()?;
         cluster_map::save(&self.settings.folder, &next.recorded)?;
@@ -438,19 +487,6 @@ impl Drives {
         }
         closed
     }
-}
-
-/// Homes and whole maps that take part and are not of `bay`.
-fn left_without(recorded: &Recorded, bay: &Bay, standing: &Standing) -> (usize, usize) {
-    let of_bay = |seats: &[cluster_map::Seat]| -> Option<u128> {
-        let seat = seats.iter().find(|seat| seat.drive == bay.drive)?;
-        Some(bay.open.as_ref().ok()?.incarnation(seat.since))
-    };
-    let (home, map) = (of_bay(&recorded.homes), of_bay(&recorded.maps));
-    let homes = standing.homes.iter().filter(|h| h.takes_part && Some(h.incarnation) != home).count();
-    let whole = |m: &&metadata::MapStanding| matches!(m.state, MapState::Primary | MapState::Whole);
-    let maps = standing.maps.iter().filter(whole).filter(|m| Some(m.incarnation) != map).count();
-    (homes, maps)
 }
 
 /// Takes note of the logs and maps that fell out of the shard.
