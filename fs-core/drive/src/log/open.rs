@@ -12,7 +12,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 use types::ShardId;
@@ -66,9 +66,13 @@ impl DriveLog {
             ..Config::default()
         };
         fs::create_dir_all(dir).map_err(|e| fail(e.to_string()))?;
-        distrust_tails(dir).map_err(|e| fail(e.to_string()))?;
+        let listed = list(dir).map_err(|e| fail(e.to_string()))?;
+        // What is written behind a record that is only in the system's memory would be lost with it.
+        for last in listed.iter().filter_map(|queue| queue.iter().max()) {
+            env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
+        }
         let failed = Failed::default();
-        let watched = Arc::new(Watched::new(files, failed.clone()));
+        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));
         let engine = catch_unwind(AssertUnwindSafe(|| Engine::open_with_file_system(config, watched)))
             .map_err(|_| fail("the log engine panicked in recovery".to_owned()))?
             .map_err(|e| fail(e.to_string()))?;
@@ -126,11 +130,13 @@ impl DriveLog {
     }
 }
 
-/// Has the last file of each of the engine's two queues read from the drive: what is written behind a record that is only in memory is lost with it.
-fn distrust_tails(dir: &Path) -> std::io::Result<()> {
+/// The files of each of the engine's two queues.
+fn list(dir: &Path) -> std::io::Result<[Vec<PathBuf>; 2]> {
     let files = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
-    let last = |queue: &str| files.iter().filter(|file| file.extension().is_some_and(|it| it == queue)).max();
-    ["raftlog", "rewrite"].into_iter().filter_map(last).try_for_each(|file| env::durable::forget_cached(file))
+    let of = |queue: &str| {
+        files.iter().filter(|file| file.extension().is_some_and(|it| it == queue)).cloned().collect()
+    };
+    Ok(["raftlog", "rewrite"].map(of))
 }
 
 fn sync_dir(dir: &Path) -> std::io::Result<()> {

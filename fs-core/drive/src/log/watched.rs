@@ -5,6 +5,7 @@
 //! the engine takes the copies that it has made for durable.
 //!
 //! The engine takes whatever it cannot read of the last file for a torn tail. So a file is not cut of which a read has failed.
+//! And it takes a file that it cannot look at for none, and would begin it anew. So it has to open all that were listed before it does anything else.
 //!
 //! Space that was allocated and never written is written for the first time with a record, and then every sync has the file
 //! system below write down that it is used now: another write and another flush of the drive. So it is filled with zeros first.
@@ -12,9 +13,10 @@
 //! Files are used again, and what was in them has often left the system's memory. Where a record ends within a block, the system would
 //! read the rest of that block from the drive first. So the last block of a record is written whole.
 
+use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use types::limits::BLOCK_BYTES;
 
@@ -37,11 +39,23 @@ impl Failed {
 pub(super) struct Watched<F> {
     inner: Arc<F>,
     failed: Failed,
+    /// Files that are there, and that the engine has not opened yet.
+    unseen: Mutex<Vec<PathBuf>>,
 }
 
 impl<F> Watched<F> {
-    pub(super) fn new(inner: Arc<F>, failed: Failed) -> Watched<F> {
-        Watched { inner, failed }
+    pub(super) fn new(inner: Arc<F>, failed: Failed, listed: Vec<PathBuf>) -> Watched<F> {
+        Watched { inner, failed, unseen: Mutex::new(listed) }
+    }
+
+    fn has_seen_all(&self) -> Result<()> {
+        let overlooked =
+            |file: &PathBuf| Err(Error::other(format!("{} cannot be looked at", file.display())));
+        self.unseen.lock().first().map_or(Ok(()), overlooked)
+    }
+
+    fn may_change(&self) -> Result<()> {
+        self.has_seen_all().and(self.failed.has_not())
     }
 }
 
@@ -172,27 +186,29 @@ impl<F: FileSystem> FileSystem for Watched<F> {
     type Writer = WatchedWriter<F::Writer>;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
-        self.failed.has_not()?;
+        self.may_change()?;
         let inner = Arc::new(self.inner.create(path)?);
         Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<Self::Handle> {
+        self.unseen.lock().retain(|file| file != path.as_ref());
         let inner = Arc::new(self.inner.open(path, perm)?);
         Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
-        self.failed.has_not()?;
+        self.may_change()?;
         self.inner.delete(path)
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> Result<()> {
-        self.failed.has_not()?;
+        self.may_change()?;
         self.inner.rename(from, to)
     }
 
     fn new_reader(&self, handle: Arc<Self::Handle>) -> Result<Self::Reader> {
+        self.has_seen_all()?;
         Ok(WatchedReader {
             inner: self.inner.new_reader(handle.inner.clone())?,
             unread: handle.unread.clone(),
