@@ -37,7 +37,11 @@ impl WriteSet {
 
     /// Lays `later` over this set.
     pub fn merge(&mut self, later: WriteSet) {
-        self.0.extend(later.0);
+        if self.is_empty() {
+            *self = later;
+        } else {
+            self.0.extend(later.0);
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! openraft and the thin adapters around it. Nothing outside this module names its types.
 
+mod ahead;
 mod encode;
 mod execute;
 mod log;

@@ -1,10 +1,11 @@
 //! Raft's state machine: commands to the machine, their changes to the maps, all or nothing.
 
+use super::ahead::Ahead;
 use super::execute::{self, COMMIT_KEYS};
 use super::mark::Progress;
 use super::persist::Persist;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::batch::Replies;
+use crate::batch::{Batch, Replies};
 use crate::board::Board;
 use crate::command::Command;
 use crate::gate::Gate;
@@ -84,6 +85,7 @@ pub(crate) struct Applier {
     progress: Progress,
     since: Arc<Since>,
     persisted: Persisted,
+    ahead: Option<Ahead>,
 }
 
 type Answers = Vec<(ApplyResponder<TypeConfig>, Replies)>;
@@ -108,7 +110,7 @@ impl Applier {
         board.show(host.pending());
         let meta = purged.map(|id| SnapshotMeta { last_log_id: Some(id), ..progress.meta() });
         let persisted = Persisted(Arc::new(Mutex::new(meta)));
-        Ok(Applier { host, board, maps, gate, progress, since: Arc::new(since), persisted })
+        Ok(Applier { host, board, maps, gate, progress, since: Arc::new(since), persisted, ahead: None })
     }
 
     pub(crate) fn since(&self) -> Arc<Since> {
@@ -127,11 +129,22 @@ impl Applier {
         }
     }
 
+    /// Runs a batch that is likely to be the next entry. Where the map cannot be read, applying it finds that out again.
+    pub(crate) fn run_ahead(&mut self, batch: Batch) {
+        self.ahead =
+            Ahead::run(self.host.clone(), &self.maps.primary().map, self.progress.applied, batch).ok();
+    }
+
     async fn entry(&mut self, changes: &mut WriteSet, entry: &Entry) -> Result<Replies, MetadataError> {
         let mut replies = Replies::default();
         if let EntryPayload::Normal(batch) = &entry.payload {
-            for command in batch.0.iter() {
-                replies.0.push(self.command(changes, command).await?);
+            if let Some(ahead) = self.ahead.take().filter(|ahead| ahead.is_of(self.progress.applied, batch)) {
+                changes.merge(ahead.changes);
+                (self.host, replies) = (ahead.host, ahead.replies);
+            } else {
+                for command in batch.0.iter() {
+                    replies.0.push(self.command(changes, command).await?);
+                }
             }
             self.since.applied(batch.0.len() as u64, batch.bytes());
         }

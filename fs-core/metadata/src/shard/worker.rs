@@ -1,7 +1,7 @@
 //! The shard's worker: starts Raft, folds commands into entries, one entry at a time.
 
 use super::aside::Aside;
-use crate::batch::{Batch, COMMANDS_MAX};
+use crate::batch::{Batch, COMMANDS_MAX, Replies};
 use crate::board::Board;
 use crate::command::Command;
 use crate::gate::Gate;
@@ -11,6 +11,7 @@ use crate::roll::Roll;
 use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, homes, raft};
 use bytes::Bytes;
 use env::answer_and_go_on;
+use futures_util::future::join;
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -271,14 +272,14 @@ impl Running {
     /// Writes one entry and answers; whether the shard goes on.
     async fn entry(&self, group: Group) -> bool {
         let outcome = match self.gate.check() {
-            Ok(()) => self.raft.client_write(Batch(group.commands.into())).await.map_err(stopped),
+            Ok(()) => self.write(Batch(group.commands.into())).await,
             Err(e) => Err(e),
         };
         match outcome {
             Ok(written) => {
                 let steps = if group.replies.len() <= FEW { STEPS } else { 0 };
                 answer_and_go_on(steps, || {
-                    for (reply, result) in group.replies.into_iter().zip(written.data.0) {
+                    for (reply, result) in group.replies.into_iter().zip(written.0) {
                         let _ = reply.send(result.map_err(MetadataError::from));
                     }
                 });
@@ -292,6 +293,17 @@ impl Running {
                 false
             }
         }
+    }
+
+    /// Has `batch` written to the log, run meanwhile, and applied.
+    async fn write(&self, batch: Batch) -> Result<Replies, MetadataError> {
+        let written = self.raft.client_write(batch.clone());
+        let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
+            Box::pin(async move { applier.run_ahead(batch) })
+        });
+        // In this order, so that the homes have it first. That Raft has ended is told by the write.
+        let (written, _) = join(written, run).await;
+        Ok(written.map_err(stopped)?.data)
     }
 
     /// Asks for the maps to be made durable when enough was applied since it was.

@@ -5,6 +5,7 @@ use cluster::SlotTable;
 use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
+use map::Machine;
 use metadata::{Home, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) seats: Vec<usize>,
     lives: u64,
     pub(crate) options: ShardOptions,
+    pub(crate) machine: Arc<dyn Machine>,
 }
 
 impl Cluster {
@@ -45,7 +47,8 @@ impl Cluster {
         let root = tempfile::tempdir().unwrap();
         let options = ShardOptions { persist_commands, fill_bytes: 200, ..ShardOptions::default() };
         let seats = (0..count / 2 + 1).collect();
-        let mut cluster = Cluster { root, drives: Vec::new(), seats, lives: 0, options };
+        let mut cluster =
+            Cluster { root, drives: Vec::new(), seats, lives: 0, options, machine: Arc::new(Counter) };
         for n in 0..count {
             let drive = cluster.blank(n, 1);
             cluster.drives.push(drive);
@@ -103,7 +106,7 @@ impl Cluster {
         let config = ShardConfig {
             id: ID,
             voter: 1,
-            machine: Arc::new(Counter),
+            machine: self.machine.clone(),
             slots: Arc::new(SlotTable::even(1).unwrap()),
             homes,
             home_count: self.drives.len(),

@@ -1,6 +1,7 @@
 //! A shard on real drives: what is acknowledged is seen, and is there after any ending.
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
 
+mod ahead;
 mod cluster;
 mod counter;
 mod crashes;

@@ -1,0 +1,44 @@
+//! Commands that are run while their entry is being written to the log, when the shard has nothing else to do.
+//!
+//! Host and machine are deterministic, so the outcome is the one that applying the entry would have, if nothing else is applied first.
+//! Nobody sees it until the entry is committed.
+
+use super::execute;
+use super::types::LogId;
+use crate::batch::{Batch, Replies};
+use crate::host::Host;
+use map::{MapError, OrderedMap, WriteSet};
+use std::sync::Arc;
+
+/// What a batch does to a shard.
+pub(super) struct Ahead {
+    /// The last entry that was applied then.
+    after: Option<LogId>,
+    batch: Batch,
+    pub(super) host: Host,
+    pub(super) changes: WriteSet,
+    pub(super) replies: Replies,
+}
+
+impl Ahead {
+    /// Runs `batch` with `host` over `map`, which are as the entry `after` has left them.
+    ///
+    /// # Errors
+    /// [`MapError`]: the map cannot be read.
+    pub(super) fn run(
+        mut host: Host,
+        map: &dyn OrderedMap,
+        after: Option<LogId>,
+        batch: Batch,
+    ) -> Result<Ahead, MapError> {
+        let mut changes = WriteSet::default();
+        let replies = batch.0.iter().map(|command| execute::command(&mut host, map, &mut changes, command));
+        let replies = Replies(replies.collect::<Result<_, _>>()?);
+        Ok(Ahead { after, batch, host, changes, replies })
+    }
+
+    /// Whether it is what this very batch does behind the entry `after`.
+    pub(super) fn is_of(&self, after: Option<LogId>, batch: &Batch) -> bool {
+        self.after == after && Arc::ptr_eq(&self.batch.0, &batch.0)
+    }
+}
