@@ -212,11 +212,19 @@ impl Sub for Traffic {
     }
 }
 
-/// What a block device has counted since it is there, from its `stat` in /sys.
+/// Bytes that were written to the disk under a folder, by anybody. What the kernel counts for a process is no help: it counts whole
+/// folios of the page cache, of which a short write dirties a part.
 ///
 /// # Errors
-/// When there is none.
-pub fn traffic(stat: &str) -> io::Result<Traffic> {
+/// When the folder is on no block device.
+pub fn written_under(folder: &Path) -> io::Result<u64> {
+    let device = rustix::fs::stat(folder)?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    Ok(traffic(&format!("/sys/dev/block/{major}:{minor}/stat"))?.bytes)
+}
+
+/// What a block device has counted since it is there, from its `stat` in /sys.
+fn traffic(stat: &str) -> io::Result<Traffic> {
     let line = std::fs::read_to_string(stat)?;
     parse_traffic(&line).ok_or_else(|| io::Error::other(format!("{stat}: no counters in {line:?}")))
 }

@@ -13,6 +13,8 @@ pub const GUEST_ARCHIVE: &str = "/tmp/tree.tar";
 
 const MIB: u64 = 1 << 20;
 const SMALL: u64 = 4096;
+/// With less, what each of six disks has beside its chunks is too little for log, map and headroom.
+const SPACE_MIN: u64 = 1536 * MIB;
 
 /// A row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +97,7 @@ impl Load {
     #[must_use]
     pub fn space(&self) -> u64 {
         let data = 3 * self.sequential_bytes + 2 * self.synced_bytes + 2 * self.small_bytes;
-        data + self.tree_files * (64 << 10) + (512 << 20)
+        (data + self.tree_files * (64 << 10) + (512 << 20)).max(SPACE_MIN)
     }
 
     fn files(&self, processes: u32) -> u64 {

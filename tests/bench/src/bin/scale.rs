@@ -1,11 +1,12 @@
 //! What grows with the number of files, and what must not: time for a file, memory, space, the time of a restart.
 
-use bench::{disk, many, processes};
+use bench::disk::written_under;
+use bench::{drive_flags, many, processes, scattered};
 use clap::{Parser, ValueEnum};
 use e2e::{Daemon, DaemonOptions, Mount};
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -102,8 +103,7 @@ struct Pages {
 
 impl Work for Pages {
     fn step(&self, number: u64) -> Result<(), Failed> {
-        // Each page about as often as any other, in no order.
-        let page = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16) % self.pages;
+        let page = scattered(number, self.pages);
         Ok(self.file.write_all_at(&[number as u8; PAGE as usize], page * PAGE)?)
     }
 
@@ -124,16 +124,8 @@ fn look(scene: &Scene) -> Result<String, Failed> {
         capacity.dead.map_or(0, mib),
         capacity.metadata.map_or(0, mib),
         scene.daemon.resident()? >> 10,
-        mib(written(&scene.daemon.data())? - scene.written),
+        mib(written_under(&scene.daemon.data())? - scene.written),
     ))
-}
-
-/// Bytes that were written to the disk under a folder, by anybody. What the kernel counts for a process is no help: it counts whole
-/// folios of the page cache, of which a short write dirties a part.
-fn written(folder: &Path) -> Result<u64, Failed> {
-    let device = fs::metadata(folder)?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    Ok(disk::traffic(&format!("/sys/dev/block/{major}:{minor}/stat"))?.bytes)
 }
 
 /// Does `count` steps in windows that grow, and says what a step of each took.
@@ -214,7 +206,7 @@ fn overwrite(scene: &mut Scene, arguments: &Arguments) -> Result<(), Failed> {
     }
     file.sync_all()?;
     println!("  written in {:.0} s; {}", begun.elapsed().as_secs_f64(), look(scene)?);
-    let before = written(&scene.daemon.data())?;
+    let before = written_under(&scene.daemon.data())?;
     let work =
         Pages { file: File::options().write(true).open(&path)?, pages: (arguments.large << 20) / PAGE };
     windows(scene, arguments, &work)?;
@@ -225,7 +217,7 @@ fn overwrite(scene: &mut Scene, arguments: &Arguments) -> Result<(), Failed> {
         println!("  {:.0} s later: {}", begun.elapsed().as_secs_f64(), look(scene)?);
     }
     let user = arguments.count * PAGE;
-    let ratio = (written(&scene.daemon.data())? - before) as f64 / user as f64;
+    let ratio = (written_under(&scene.daemon.data())? - before) as f64 / user as f64;
     println!("  {ratio:.2} bytes to drives for each byte written");
     restart(scene, &path)
 }
@@ -234,18 +226,14 @@ fn main() -> Result<(), Failed> {
     let arguments = Arguments::parse();
     let temporary = tempfile::tempdir()?;
     let folder = arguments.folder.clone().unwrap_or_else(|| temporary.path().to_owned());
-    let (drives, protection) = if arguments.six { (6, "4+2") } else { (1, "none") };
-    let each = format!("{}M", arguments.size / drives);
-    let drives = drives.to_string();
-    let flags = ["--drives", &drives, "--protection", protection, "--drive-size", &each];
     let options = DaemonOptions {
-        flags: flags.map(String::from).to_vec(),
+        flags: drive_flags(arguments.six, arguments.size),
         configuration: CONFIGURATION.to_owned(),
         ..DaemonOptions::default()
     };
     let daemon = Daemon::start(&folder, &options)?;
     let mount = Mount::new(&daemon, &folder.join("mount"))?;
-    let mut scene = Scene { written: written(&folder)?, daemon, mount };
+    let mut scene = Scene { written: written_under(&folder)?, daemon, mount };
     for phase in &arguments.phases {
         println!("{phase:?}");
         match phase {
