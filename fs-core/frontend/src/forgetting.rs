@@ -107,7 +107,7 @@ impl Forgetting {
                 less.await;
             }
         };
-        tokio::time::timeout(WAIT_MAX, gone).await.map_err(|_| FsError::Delay)
+        Box::pin(tokio::time::timeout(WAIT_MAX, gone)).await.map_err(|_| FsError::Delay)
     }
 
     fn covers(&self, client: u128, channel: u32) -> bool {

@@ -147,7 +147,7 @@ async fn fetching<T>(
             Err(QueryError::Map(MapError::Absent)) => {}
             found => return found.map_err(stop),
         }
-        view.fetch().await.map_err(|error| stop(error.into()))?;
+        Box::pin(view.fetch()).await.map_err(|error| stop(error.into()))?;
     }
 }
 
@@ -262,7 +262,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         while looks < LOOKS_MAX {
             match self.glance(&mut eyes, looks, &query)? {
                 Glance::Found(found) => return Ok(found),
-                Glance::Missing => eyes.fetch().await?,
+                Glance::Missing => Box::pin(eyes.fetch()).await?,
                 Glance::Torn => {
                     looks += 1;
                     eyes = open(true);
@@ -300,7 +300,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             looks += 1;
             torn += usize::from(eyes.is_none());
             if let Some((eyes, now)) = eyes {
-                eyes.fetch().await?;
+                Box::pin(eyes.fetch()).await?;
                 begun = Some((eyes, now));
             }
         }
@@ -342,8 +342,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 Err(Stop::Fs(error)) => return Err(error),
                 Err(Stop::Locked(_)) if Instant::now() > deadline => return Err(FsError::Delay),
                 Err(Stop::Away) if Instant::now() > back => return Err(FsError::Delay),
-                Err(Stop::Away) => tokio::time::sleep(PAUSE).await,
-                Err(Stop::Locked(locked)) => self.0.shards.unlocked(locked).await,
+                Err(Stop::Away) => Box::pin(tokio::time::sleep(PAUSE)).await,
+                Err(Stop::Locked(locked)) => Box::pin(self.0.shards.unlocked(locked)).await,
             }
         }
     }

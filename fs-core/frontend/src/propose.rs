@@ -74,7 +74,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let may = if again { Err(FsError::NotDone) } else { self.room_to_change(&command.action).await };
         if let Err(refusal) = may {
             let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
-            return self.unlocked(|| self.look(first)).await?.ok_or(refusal);
+            return Box::pin(self.unlocked(|| self.look(first))).await?.ok_or(refusal);
         }
         let (home, course) = (command.home(), course(command));
         let submitted = self.0.shards.submit(home, command.encode()?, course).await;
@@ -112,7 +112,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 Room::Scarce => return Ok(()),
                 Room::Freeing if claim == Claim::Freeing => return Ok(()),
                 Room::Freeing => return Err(FsError::NoSpace),
-                Room::None => tokio::time::sleep(LOOK).await,
+                Room::None => Box::pin(tokio::time::sleep(LOOK)).await,
             }
         }
         Err(FsError::NoSpace)
@@ -134,7 +134,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 Err(Failure::Fs(error)) => return Err(error),
                 Err(Failure::DrainFirst) => {
                     for file in drained {
-                        self.drain(file).await?;
+                        Box::pin(self.drain(file)).await?;
                     }
                 }
                 Err(Failure::Moved | Failure::Split { .. }) => {}

@@ -126,7 +126,7 @@ impl Removals {
                 None => return Ok(()),
                 Some(Going::Gone) => return Err(FsError::Stale),
                 Some(Going::Deciding) if Instant::now() > end => return Err(FsError::Delay),
-                Some(Going::Deciding) => tokio::time::sleep(PAUSE).await,
+                Some(Going::Deciding) => Box::pin(tokio::time::sleep(PAUSE)).await,
             }
         }
     }

@@ -163,14 +163,14 @@ impl<M: Member> ShardSet<M> {
                 match member.submit(command.clone(), course == Course::Aside).await {
                     Err(MetadataError::Refused(Refused::Locked(tx))) if meetings < MEETINGS => {
                         meetings += 1;
-                        self.unlocked(Locked { shard, holder: tx.as_u128() }).await;
+                        Box::pin(self.unlocked(Locked { shard, holder: tx.as_u128() })).await;
                     }
                     Err(MetadataError::Refused(Refused::Elsewhere | Refused::Locked(_))) => break,
                     outcome => return outcome,
                 }
             }
         }
-        self.transact(shard, command).await
+        Box::pin(self.transact(shard, command)).await
     }
 
     /// A view of all shards, each as it is when it is first asked; [`Views::hold`] tells whether that makes a

@@ -196,7 +196,7 @@ impl Shared {
         let mut pauses = Pauses::new();
         let places = touches::places(request);
         let changing = self.beside.change(touches::inodes(&places, request), touches::moves(request));
-        let _changing = self.known.change(&places);
+        let forgotten = self.known.change(&places);
         loop {
             let client = self.present().await?;
             let mut noting = Noting { _life: self.life.clone().read_owned().await, written: 0, lasts: false };
@@ -222,7 +222,12 @@ impl Shared {
                         opened.trust = Duration::ZERO;
                     }
                     match beside {
-                        Some(With::Folder(folder)) => changing.heard(folder),
+                        Some(With::Folder(folder, renamed)) => {
+                            if let Some((name, attr)) = renamed.map(|renamed| *renamed) {
+                                forgotten.end_with(&ctx.cred, (folder.attr.file, name), attr);
+                            }
+                            changing.heard(folder);
+                        }
                         Some(With::Written(turn)) => noting.written = turn,
                         Some(With::Lasting) => noting.lasts = true,
                         None => {}
@@ -241,7 +246,7 @@ impl Shared {
                 }
             }
             drop(noting);
-            pauses.pause().await;
+            Box::pin(pauses.pause()).await;
         }
     }
 
@@ -281,7 +286,7 @@ impl Shared {
         for file in met {
             self.deliver(file).await;
         }
-        self.ask(ctx, request).await
+        Box::pin(self.ask(ctx, request)).await
     }
 
     /// A change, under an identity of ours.
@@ -504,7 +509,7 @@ pub(crate) async fn once(
         (Tell::Done(reply, beside), data) => {
             let reply = trust::since(asked, wire::join_reply(reply, data));
             let beside = beside.map(|beside| match beside {
-                With::Folder(folder) => With::Folder(trust::left(asked, folder)),
+                With::Folder(folder, renamed) => With::Folder(trust::left(asked, folder), renamed),
                 other @ (With::Written(_) | With::Lasting) => other,
             });
             Ok((reply, beside))

@@ -450,7 +450,7 @@ impl<V: Vfs> Coherent<V> {
             drop(names);
             let changing = asking.await?;
             names = hold_names().await;
-            if self.lead(&places).await == led {
+            if Box::pin(self.lead(&places)).await == led {
                 return Ok(changing.with(names));
             }
             tries += 1;
@@ -535,7 +535,7 @@ impl<V: Vfs> Coherent<V> {
         let (change, using, replacing, names) = (Some(change), None, Vec::new(), Vec::new());
         let changing = Changing { coherent: self, change, is_in_doubt: false, using, replacing, names };
         if may_be_trusted {
-            tokio::time::sleep_until(former).await;
+            Box::pin(tokio::time::sleep_until(former)).await;
         }
         for holder in &holders {
             let told = Told { what: holder.what, lease: holder.lease.0 };
@@ -549,7 +549,7 @@ impl<V: Vfs> Coherent<V> {
                 if !self.leases.lock().holds(self.now(), holder.what, holder.lease) {
                     break;
                 }
-                let _ = timeout_at(until, back).await;
+                let _ = Box::pin(timeout_at(until, back)).await;
             }
         }
         changing

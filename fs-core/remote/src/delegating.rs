@@ -204,17 +204,17 @@ impl Delegating {
             let found = self.table.lock().in_way(self.now(), ctx.client, of, may_pass);
             for lost in &found.lost {
                 tracing::warn!(file = %lost.file, client = format!("{:032x}", lost.client.0), "a delegation was not given back in time: it is taken away");
-                self.ask(lost, HolderQuestion::Lost).await;
+                Box::pin(self.ask(lost, HolderQuestion::Lost)).await;
             }
             self.note_gone(&found.lost);
             for delegated in &found.ask {
-                self.ask(delegated, HolderQuestion::GiveBack).await;
+                Box::pin(self.ask(delegated, HolderQuestion::GiveBack)).await;
             }
             if !found.waits && !self.is_unknown(ctx.client, of) {
                 return Ok(());
             }
             for late in &found.late {
-                self.pass(*late).await?;
+                Box::pin(self.pass(*late)).await?;
             }
             if !found.late.is_empty() {
                 continue;
@@ -222,7 +222,7 @@ impl Delegating {
             let until = found.until.map(|until| self.begun + Duration::from_millis(until));
             let until = until.into_iter().chain(ctx.impatient.then_some(patience)).min();
             match until {
-                Some(until) => drop(awake::timeout_at(until, gone).await),
+                Some(until) => drop(Box::pin(awake::timeout_at(until, gone)).await),
                 None => gone.await,
             }
             if ctx.impatient && awake::now() >= patience {
@@ -241,15 +241,14 @@ impl Delegating {
         }
         let Some((held, is_asked)) = self.table.lock().written_by(ctx.client, file) else { return Ok(()) };
         if !is_asked {
-            let says = self.ask(&held, HolderQuestion::IsUnchanged);
             let within = Instant::now() + if ctx.impatient { MOMENT } else { SAYS_WITHIN };
-            if timeout_at(within, says).await == Ok(true) {
+            if Box::pin(timeout_at(within, self.ask(&held, HolderQuestion::IsUnchanged))).await == Ok(true) {
                 return Ok(());
             }
         }
         // Looking leaves it to who writes behind, as long as that answers.
         let need = if held.kind == Delegation::Behind { Need::Change } else { Need::Look };
-        self.clear(ctx, &[(file, need)]).await
+        Box::pin(self.clear(ctx, &[(file, need)])).await
     }
 
     pub(crate) fn ends(&self) -> Ends {

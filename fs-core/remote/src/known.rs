@@ -71,6 +71,7 @@ pub(crate) struct Asked {
 /// A change that is under way.
 pub(crate) struct Changing<'a> {
     known: &'a Known,
+    asked: Asked,
     groups: Vec<usize>,
 }
 
@@ -97,6 +98,14 @@ impl State {
         self.groups[group].changed = self.turn;
     }
 
+    /// An own change of these has ended.
+    fn end(&mut self, groups: &[usize]) {
+        for &group in groups {
+            self.groups[group].under_way -= 1;
+            self.change(group);
+        }
+    }
+
     /// Nothing is kept; what comes back is to be dropped when nobody waits for this.
     fn empty(&mut self) -> (Files, Names) {
         (std::mem::take(&mut self.files), std::mem::take(&mut self.names))
@@ -104,8 +113,14 @@ impl State {
 
     /// Whether what was asked then is still so.
     fn holds(&self, asked: Asked, file: FileId) -> bool {
+        self.holds_beside(asked, file, &[])
+    }
+
+    /// As [`Self::holds`], where the question was itself a change of the groups `own`.
+    fn holds_beside(&self, asked: Asked, file: FileId, own: &[usize]) -> bool {
         let Group { under_way, changed } = self.groups[group(file)];
-        under_way == 0 && changed <= asked.turn && self.cleared <= asked.turn
+        let own = own.iter().filter(|own| **own == group(file)).count();
+        under_way as usize == own && changed <= asked.turn && self.cleared <= asked.turn
     }
 
     /// For how long an answer may be trusted now.
@@ -206,10 +221,8 @@ impl Known {
 
     /// To be called before a request is sent that changes these; what comes back is to be dropped when its outcome is known.
     pub(crate) fn change(&self, places: &[Place]) -> Changing<'_> {
-        if places.is_empty() {
-            return Changing { known: self, groups: Vec::new() };
-        }
         let mut state = self.state.lock();
+        let asked = Asked { at: Instant::now(), turn: state.turn };
         let mut groups = Vec::with_capacity(places.len());
         for place in places {
             let file = match place {
@@ -224,7 +237,7 @@ impl Known {
                 groups.push(group(file));
             }
         }
-        Changing { known: self, groups }
+        Changing { known: self, asked, groups }
     }
 
     /// The daemon was asked at `asked` whether it hears of the mount, and has all the time.
@@ -249,15 +262,26 @@ impl Known {
     }
 }
 
+impl Changing<'_> {
+    /// The change is done, and this was found after it and lasts: noted, unless something else has changed file or folder meanwhile.
+    pub(crate) fn end_with(mut self, cred: &Cred, place: (FileId, Name), attr: Attr) {
+        let (mut state, own) = (self.known.state.lock(), std::mem::take(&mut self.groups));
+        let holds = [place.0, attr.file].into_iter().all(|file| state.holds_beside(self.asked, file, &own));
+        state.end(&own);
+        if holds {
+            let (file, until) = (attr.file, self.asked.at + LASTING);
+            let entry = Entry { attr, place: Some((place, cred.clone())), until, turn: state.turn };
+            let forgotten = state.note(file, entry);
+            drop(state);
+            drop(forgotten);
+        }
+    }
+}
+
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
-        if self.groups.is_empty() {
-            return;
-        }
-        let mut state = self.known.state.lock();
-        for &group in &self.groups {
-            state.groups[group].under_way -= 1;
-            state.change(group);
+        if !self.groups.is_empty() {
+            self.known.state.lock().end(&self.groups);
         }
     }
 }
@@ -347,6 +371,32 @@ mod tests {
             note(known.ask());
             assert!(finds(&known));
         }
+    }
+
+    #[test]
+    fn what_was_renamed_is_known_by_its_new_name_unless_anything_came_between() {
+        let renamed = |between: for<'a> fn(&'a Known) -> Option<Changing<'a>>| {
+            let known = known();
+            let renaming = known.change(&[Place::Folder(ROOT), Place::Entry(ROOT, name("a"))]);
+            let _other = between(&known);
+            renaming.end_with(&Cred::root(), (ROOT, name("b")), attr(10));
+            assert!(known.find(&Cred::root(), &(ROOT, name("a")), |_| false).is_none());
+            known.is_heard(Instant::now());
+            known.find(&Cred::root(), &(ROOT, name("b")), |_| false).is_some()
+        };
+        assert!(renamed(|_| None));
+        assert!(renamed(|known| Some(known.change(&[Place::File(file(11))]))), "another file");
+        assert!(!renamed(|known| Some(known.change(&[Place::File(file(10))]))), "it is being written");
+        assert!(!renamed(|known| Some(known.change(&[Place::Folder(ROOT)]))), "it may be going");
+        assert!(!renamed(|known| Some(known.change(&[Place::Folder(ROOT)])).filter(|_| false)), "or be gone");
+        assert!(!renamed(|known| {
+            known.told(Leased::Names(file(10)));
+            None
+        }));
+        assert!(!renamed(|known| {
+            known.clear();
+            None
+        }));
     }
 
     #[test]

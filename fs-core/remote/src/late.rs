@@ -64,11 +64,11 @@ impl Shared {
             let write = Write { file, open, offset, data: run.data, durability: Durability::Unstable };
             if commits && run.number == last {
                 let _committing = self.behind.commits(file);
-                committed = self.write_and_commit(&run.ctx, write.clone()).await;
+                committed = Box::pin(self.write_and_commit(&run.ctx, write.clone())).await;
             }
             let outcome = match &committed {
                 Some(_) => Ok(()),
-                None => self.write_now(&run.ctx, write, true).await.map(drop),
+                None => Box::pin(self.write_now(&run.ctx, write, true)).await.map(drop),
             };
             if let Err(error) = &outcome {
                 tracing::error!(%error, %file, "written data are lost");
@@ -79,7 +79,7 @@ impl Shared {
         }
         drop(order);
         if failed {
-            self.finish(file).await;
+            Box::pin(self.finish(file)).await;
         }
         committed
     }

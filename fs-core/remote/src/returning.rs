@@ -248,14 +248,14 @@ impl Returning {
         let begun = Instant::now();
         loop {
             let back = self.back.notified();
-            self.look().await;
+            Box::pin(self.look()).await;
             if self.all_back.load(Ordering::Acquire) {
                 return Ok(());
             }
             if ctx.impatient && begun.elapsed() >= moment {
                 return Err(FsError::Delay);
             }
-            let _ = timeout_at(Instant::now() + LOOK, back).await;
+            let _ = Box::pin(timeout_at(Instant::now() + LOOK, back)).await;
         }
     }
 

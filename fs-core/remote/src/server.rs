@@ -127,12 +127,26 @@ impl<V: Vfs> Service<V> {
         false
     }
 
-    /// What a folder is after a change in it, if that may be trusted.
-    async fn beside(&self, ctx: &Ctx, folder: Option<FileId>) -> Option<GetAttrReply> {
-        let (file, mark) = (folder?, self.vfs.mark());
-        let GetAttrReply { attr, .. } = self.vfs.getattr(ctx, GetAttr { file }).await.ok()?;
-        self.vfs.grant(ctx.client, Leased::Attributes(file), mark, false)?;
-        Some(GetAttrReply { attr, trust: TRUST })
+    /// What a folder is after a change in it, if that may be trusted, and what has got the name `renamed` there.
+    async fn beside(&self, ctx: &Ctx, dir: FileId, renamed: Option<Name>) -> Option<With> {
+        let mark = self.vfs.mark();
+        let GetAttrReply { attr, .. } = Box::pin(self.vfs.getattr(ctx, GetAttr { file: dir })).await.ok()?;
+        self.vfs.grant(ctx.client, Leased::Attributes(dir), mark, false)?;
+        let named = match renamed {
+            Some(name) => Box::pin(self.lasting(ctx, dir, name)).await,
+            None => None,
+        };
+        Some(With::Folder(GetAttrReply { attr, trust: TRUST }, named))
+    }
+
+    /// What has `name` in `dir`, if the client may remember that.
+    async fn lasting(&self, ctx: &Ctx, dir: FileId, name: Name) -> Option<Box<(Name, Attr)>> {
+        let mark = self.vfs.mark();
+        let found = self.vfs.lookup(ctx, Lookup { dir, name: name.clone() }).await.ok()?;
+        let attr = Some(found.attr.clone()).filter(may_last)?;
+        let asked = Asked { dir: Some(dir), name: Some(name.clone()) };
+        let lasts = self.let_trust(ctx.client, &asked, &mut Reply::Find(FindReply::Entry(found)), mark);
+        lasts.then(|| Box::new((name, attr)))
     }
 
     /// The outcome of a request, and what comes beside it.
@@ -149,7 +163,7 @@ impl<V: Vfs> Service<V> {
                 return self.write(ctx, write, Some((id, noted))).await;
             }
             (Request::Commit(commit), Some(Remark::Noted(turn))) => {
-                let reply = self.vfs.commit_noted(ctx, commit, turn).await;
+                let reply = Box::pin(self.vfs.commit_noted(ctx, commit, turn)).await;
                 return (reply.map(Reply::Commit), None);
             }
             (request, None) => request,
@@ -157,6 +171,8 @@ impl<V: Vfs> Service<V> {
         };
         let mark = self.vfs.mark();
         let (asked, folder) = (Asked::of(&request), touches::folder(&request));
+        let renamed =
+            if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // Who speaks for another client goes on trusting.
         let leaves = matches!(&request, Request::EndClient(end) if end.client == ctx.client);
         let mut reply = request.run(&*self.vfs, ctx).await;
@@ -164,7 +180,7 @@ impl<V: Vfs> Service<V> {
             Ok(Reply::Filesystem(found)) => self.vfs.mounts(peer.connection, Some(found.root.fs)),
             Ok(_) if leaves => {
                 self.vfs.left(ctx.client);
-                self.vfs.leaves(ctx.client).await;
+                Box::pin(self.vfs.leaves(ctx.client)).await;
             }
             _ => {}
         }
@@ -173,10 +189,11 @@ impl<V: Vfs> Service<V> {
         if let Ok(heard) = &mut reply
             && !ctx.again
         {
-            beside = match self.let_trust(ctx.client, &asked, heard, mark) {
-                true => Some(With::Lasting),
-                false => self.beside(ctx, folder).await.map(With::Folder),
-            };
+            if self.let_trust(ctx.client, &asked, heard, mark) {
+                beside = Some(With::Lasting);
+            } else if let Some(dir) = folder {
+                beside = self.beside(ctx, dir, renamed).await;
+            }
         }
         (reply, beside)
     }
@@ -187,7 +204,7 @@ impl<V: Vfs> Service<V> {
         write: Write,
         late: Option<(DelegationId, Turn)>,
     ) -> (FsResult<Reply>, Option<With>) {
-        match self.vfs.write_of_mount(ctx, write, late).await {
+        match Box::pin(self.vfs.write_of_mount(ctx, write, late)).await {
             Ok((reply, turn)) => (Ok(Reply::Write(reply)), Some(With::Written(turn))),
             Err(error) => (Err(error), None),
         }
@@ -209,13 +226,14 @@ fn process_of(peer: &Peer) -> Option<u32> {
     if let Who::Unix { process, .. } = peer.who { process } else { None }
 }
 
-/// Whether it may be remembered what a file is: it has one name, by which that is done, and was last changed so long ago that what it takes on drives
-/// will not change by itself, which nobody is told of.
+/// Whether it may be remembered what a file is: it has one name, by which that is done, and what it takes on drives will not change by itself, which
+/// nobody is told of. Write-back and the draining of a cut bring that to the file's size, at most.
 fn may_last(attr: &Attr) -> bool {
     if attr.kind != FileKind::Directory && attr.links != 1 {
         return false;
     }
-    attr.ctime.seconds.saturating_add(SETTLED) < SystemClock::new().now().seconds
+    let is_counted = attr.kind == FileKind::File && attr.used == attr.size;
+    is_counted || attr.ctime.seconds.saturating_add(SETTLED) < SystemClock::new().now().seconds
 }
 
 /// What a request asks for, as far as that may be trusted.
@@ -244,7 +262,7 @@ impl<V: Vfs> Handler<Ask, Tell> for Service<V> {
             Ask::Hello { client, mounted, listens } => {
                 let hello = self.hello(peer, client, mounted);
                 if listens {
-                    self.vfs.listens_again(client, process_of(peer)).await;
+                    Box::pin(self.vfs.listens_again(client, process_of(peer))).await;
                 }
                 (hello, Bytes::new())
             }
@@ -257,14 +275,16 @@ impl<V: Vfs> Handler<Ask, Tell> for Service<V> {
                 let (reply, data) = wire::split_reply(reply);
                 (Tell::Done(reply, beside), data)
             }
-            Ask::News { client } => (Tell::News(self.vfs.news(client, process_of(peer)).await), Bytes::new()),
+            Ask::News { client } => {
+                (Tell::News(Box::pin(self.vfs.news(client, process_of(peer))).await), Bytes::new())
+            }
             Ask::Hear { client } => (Tell::Heard(self.vfs.hear(client)), Bytes::new()),
             Ask::Forgotten { told } => {
                 self.vfs.forgotten(&told);
                 (Tell::Noted, Bytes::new())
             }
             Ask::WriteBehind { client, file, reclaim } => {
-                let given = self.vfs.let_write_behind(client, file, reclaim).await;
+                let given = Box::pin(self.vfs.let_write_behind(client, file, reclaim)).await;
                 (Tell::WriteBehind(given), Bytes::new())
             }
             Ask::IsOurs { client, id } => (Tell::IsOurs(self.vfs.is_left_to(client, id)), Bytes::new()),
@@ -280,7 +300,7 @@ impl<V: Vfs> Handler<Ask, Tell> for Service<V> {
                 (Tell::Noted, Bytes::new())
             }
             Ask::CaughtUp { client, passing } => {
-                self.vfs.caught_up(client, process_of(peer), passing).await;
+                Box::pin(self.vfs.caught_up(client, process_of(peer), passing)).await;
                 (Tell::Noted, Bytes::new())
             }
         }
@@ -328,6 +348,26 @@ impl<V: Vfs> Handler<Ask, Tell> for Service<V> {
                     vfs.end_mount(client).await;
                 }
             });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::example;
+
+    #[test]
+    fn a_file_that_has_just_changed_lasts_only_where_write_back_adds_nothing_to_what_it_takes() {
+        let now = SystemClock::new().now();
+        let file = Attr { ctime: now, size: 100, used: 100, ..example::attr(FileId::root(FsId(1))) };
+        assert!(may_last(&file));
+        assert!(!may_last(&Attr { links: 2, ..file.clone() }));
+        for used in [40, 4096] {
+            let mut attr = Attr { used, ..file.clone() };
+            assert!(!may_last(&attr));
+            attr.ctime.seconds -= SETTLED + 1;
+            assert!(may_last(&attr));
         }
     }
 }

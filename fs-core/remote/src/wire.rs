@@ -8,11 +8,11 @@ use bytes::Bytes;
 use fabric::{Limits, Query};
 use serde::{Deserialize, Serialize};
 use types::limits::IO_BYTES_MAX;
-use types::{DelegationId, FileId, FsError, FsId};
+use types::{Attr, DelegationId, FileId, FsError, FsId, Name};
 use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Reply, Request};
 
 /// Name and version of what is spoken; a daemon of another version refuses.
-pub(crate) const SERVICE: &str = "vfs/13";
+pub(crate) const SERVICE: &str = "vfs/14";
 
 /// What is said beside a request.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -66,8 +66,8 @@ impl Query for Ask {
 /// What comes beside an outcome.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum With {
-    /// What the folder is now in which a name has changed.
-    Folder(GetAttrReply),
+    /// What the folder is now in which a name has changed; after a rename also the new name and what has it, if that lasts.
+    Folder(GetAttrReply, Option<Box<(Name, Attr)>>),
     /// What the reply says of a file, which has no other name, lasts for as long as the daemon hears of the client ([`Ask::Hear`]).
     Lasting,
     /// The turn of what was written, which [`News::Forget`] is compared with.

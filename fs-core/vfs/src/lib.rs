@@ -140,8 +140,9 @@ macro_rules! contract {
             /// # Errors
             /// Those of the operation.
             pub async fn run<V: Vfs>(self, vfs: &V, ctx: &Ctx) -> FsResult<Reply> {
+                // Each in a box: else every request would be as large as the largest, and be copied so by all who wait for it.
                 match self {
-                    $(Request::$request(request) => vfs.$method(ctx, request).await.map(Reply::$request),)*
+                    $(Request::$request(request) => Box::pin(vfs.$method(ctx, request)).await.map(Reply::$request),)*
                 }
             }
 

@@ -6,7 +6,7 @@ use crate::waiters::Waiters;
 use env::start_here;
 use fuser::Errno;
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use tokio::runtime::Handle;
@@ -66,13 +66,13 @@ impl Desk {
             // No room: this thread waits, and the kernel keeps what it would have read.
             Err(_) => self.runtime.block_on(self.room.clone().acquire_owned()),
         };
-        let waiters = self.waiters.clone();
+        // Kilobytes, which the task would have in itself twice.
+        let (waiters, mut work) = (self.waiters.clone(), Box::pin(work));
         start_here(&self.runtime, async move {
-            let mut work = pin!(work);
             let result = match at_once(work.as_mut()).await {
                 Some(result) => result,
                 None if caller == UNTIL_DONE => work.await,
-                None => return until_killed(&waiters, caller, reply, work, done, permit).await,
+                None => return until_killed(&waiters, caller, reply, work.as_mut(), done, permit).await,
             };
             finish(reply, result, done);
         });

@@ -81,11 +81,11 @@ async fn open_found<S: Shards, D: Stripes>(
     }
     // Who removes the filesystem has seen this open, or this sees that it goes.
     if let Err(error) = fe.0.removals.present(file.fs).await {
-        super::close::close_open(fe, open).await?;
+        Box::pin(super::close::close_open(fe, open)).await?;
         return Err(error);
     }
     let opened = match size {
-        Some(size) => super::setattr::resize(fe, ctx, &node, size).await,
+        Some(size) => Box::pin(super::setattr::resize(fe, ctx, &node, size)).await,
         None => Ok(()),
     };
     let opened = match opened {
@@ -95,7 +95,7 @@ async fn open_found<S: Shards, D: Stripes>(
     match opened {
         Ok(attr) => Ok(OpenReply { open, attr, created, dir, trust: Duration::ZERO }),
         Err(error) => {
-            super::close::close_open(fe, open).await?;
+            Box::pin(super::close::close_open(fe, open)).await?;
             Err(error)
         }
     }

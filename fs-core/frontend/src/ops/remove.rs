@@ -128,7 +128,7 @@ impl Victim {
         };
         // The last close may have come between the command and this.
         if !open {
-            fe.drop_orphan_held(&node).await;
+            Box::pin(fe.drop_orphan_held(&node)).await;
         }
     }
 }

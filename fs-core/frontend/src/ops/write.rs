@@ -32,21 +32,23 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
     let room = match make_room(fe, &node, &request).await {
         Ok(room) => room,
         // What was done before it was full is done.
-        Err(error) => match known(fe, &node, append_of(ctx, &request)).await? {
-            Some(Appended { offset, whole: true, .. }) => return done_before(fe, &node, offset).await,
+        Err(error) => match Box::pin(known(fe, &node, append_of(ctx, &request))).await? {
+            Some(Appended { offset, whole: true, .. }) => {
+                return Box::pin(done_before(fe, &node, offset)).await;
+            }
             _ => return Err(error),
         },
     };
     let mut taken = take(fe, ctx, &node, &request).await?;
     for _ in 0..TRIES {
         let Taken::HasPrivileges = taken else { break };
-        drop_privileges(fe, ctx, file).await?;
+        Box::pin(drop_privileges(fe, ctx, file)).await?;
         taken = take(fe, ctx, &node, &request).await?;
     }
     drop(room);
     let offset = match taken {
         Taken::At(offset) => offset,
-        Taken::Before(offset) => return done_before(fe, &node, offset).await,
+        Taken::Before(offset) => return Box::pin(done_before(fe, &node, offset)).await,
         Taken::HasPrivileges => return Err(FsError::Delay),
     };
     let durability = settle(fe, &node, request.durability).await?;
@@ -122,7 +124,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
         if reserve() {
             let memory = Taking { counter, bytes };
             let mut drives = fe.room_for(&node.state.lock(), bytes, false);
-            if drives.is_none() && is_reserved(fe, request).await {
+            if drives.is_none() && Box::pin(is_reserved(fe, request)).await {
                 drives = fe.room_for(&node.state.lock(), bytes, true);
             }
             if let Some(drives) = drives {
@@ -133,7 +135,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
                 return Err(FsError::NoSpace);
             }
             refused = true;
-            fe.look_for_room().await?;
+            Box::pin(fe.look_for_room()).await?;
             continue;
         }
         result?;
@@ -143,7 +145,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
             ended.await;
             Ok(())
         } else if attempt <= 1 {
-            fe.flush(node).await
+            Box::pin(fe.flush(node)).await
         } else {
             let _one = fe.0.making_room.lock().await;
             // Somebody else may have made room meanwhile.
@@ -151,7 +153,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
                 counter.fetch_sub(bytes, Ordering::Relaxed);
                 Ok(())
             } else {
-                fe.flush_all().await
+                Box::pin(fe.flush_all()).await
             }
         };
         if attempt > 1 {

@@ -28,14 +28,14 @@ impl<M: Member> Member for Anywhere<M> {
     async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
         match self {
             Anywhere::Here(member) => member.submit(command, aside).await,
-            Anywhere::There(remote) => remote.submit(command, aside).await,
+            Anywhere::There(remote) => Box::pin(remote.submit(command, aside)).await,
         }
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
         match self {
             Anywhere::Here(member) => member.tell(record).await,
-            Anywhere::There(remote) => remote.tell(record).await,
+            Anywhere::There(remote) => Box::pin(remote.tell(record)).await,
         }
     }
 

@@ -16,9 +16,12 @@ const DOUBT: Duration = Duration::from_secs(30);
 
 impl<V> Changing<'_, V> {
     /// Makes the change. Where its outcome is not heard it may come later: so nobody is let trust for a while what it touches.
-    pub(super) async fn make<T>(&mut self, work: impl Future<Output = FsResult<T>>) -> FsResult<T> {
+    pub(super) async fn make<T, F>(&mut self, work: impl FnOnce() -> F) -> FsResult<T>
+    where
+        F: Future<Output = FsResult<T>>,
+    {
         self.is_in_doubt = true;
-        let outcome = work.await;
+        let outcome = work().await;
         self.names.clear();
         self.is_in_doubt = matches!(outcome, Err(FsError::Uncertain));
         outcome

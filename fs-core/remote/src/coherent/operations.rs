@@ -15,7 +15,7 @@ impl<V: Vfs> Coherent<V> {
             return Ok(());
         }
         self.delegating.look(ctx, attr.file).await?;
-        match self.inner.getattr(ctx, GetAttr { file: attr.file }).await {
+        match Box::pin(self.inner.getattr(ctx, GetAttr { file: attr.file })).await {
             Ok(now) => *attr = now.attr,
             // Removed meanwhile, which is no reason for a listing to fail.
             Err(FsError::Stale) => {}
@@ -103,7 +103,7 @@ macro_rules! operations {
             })*
             $(async fn $change(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
                 let mut alone = self.alone(ctx, &request).await?;
-                let reply = alone.make(self.inner.$change(ctx, request)).await?;
+                let reply = alone.make(|| self.inner.$change(ctx, request)).await?;
                 alone.replaced(ctx).await;
                 Ok(reply)
             })*
@@ -219,7 +219,7 @@ operations! {
         };
         let denies = request.deny.read || request.deny.write;
         if known.is_none() && request.create.is_none() && !request.truncate && !denies {
-            return self.open_by_name(ctx, request).await;
+            return Box::pin(self.open_by_name(ctx, request)).await;
         }
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
         let _using = self.delegating.begin(ctx, &of).await?;
@@ -229,7 +229,7 @@ operations! {
             self.delegating.see(ctx, file, Need::Look).await?;
         }
         let mut alone = self.alone(ctx, &request).await?;
-        let reply = alone.make(self.inner.open(ctx, request)).await?;
+        let reply = alone.make(|| self.inner.open(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)
     }
@@ -238,7 +238,7 @@ operations! {
         self.all_are_back(ctx).await?;
         self.delegating.see(ctx, request.from, Need::Look).await?;
         let mut alone = self.alone(ctx, &request).await?;
-        alone.make(self.inner.clone_range(ctx, request)).await?;
+        alone.make(|| self.inner.clone_range(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(())
     }

@@ -24,7 +24,8 @@ impl<V: Vfs> Changing<'_, V> {
             let Some((file, range)) = replacing.cuts().filter(|_| !ctx.restores) else { continue };
             for other in self.coherent.unsynced.kept_by_others(ctx.client, file, Bytes::Of(range)) {
                 let patient = Ctx { impatient: false, ..ctx.clone() };
-                if let Err(error) = self.coherent.has_forgotten(&patient, other, file, range).await {
+                if let Err(error) = Box::pin(self.coherent.has_forgotten(&patient, other, file, range)).await
+                {
                     tracing::warn!(%error, %file, "a restart may bring back what was cut off");
                 }
             }
@@ -56,14 +57,14 @@ impl<V: Vfs> Coherent<V> {
                 continue;
             }
             // Who forgets them must have nothing to lose, should they not be replaced in the end.
-            match self.inner.commit(ctx, Commit { file: *file, range }).await {
+            match Box::pin(self.inner.commit(ctx, Commit { file: *file, range })).await {
                 Ok(_) | Err(FsError::Stale) => {}
                 // Cutting files is how a full drive is relieved: they forget once that is done.
                 Err(FsError::NoSpace) if range.end == u64::MAX => continue,
                 Err(error) => return Err(error),
             }
             for other in others {
-                self.has_forgotten(ctx, other, *file, range).await?;
+                Box::pin(self.has_forgotten(ctx, other, *file, range)).await?;
             }
         }
         Ok(replacing)
@@ -132,7 +133,7 @@ impl<V: Vfs> Coherent<V> {
     pub(super) async fn write_noted(&self, ctx: &Ctx, request: Write) -> FsResult<(WriteReply, Turn)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone(ctx, &request).await?;
-        let mut reply = alone.make(self.inner.write(ctx, request)).await?;
+        let mut reply = alone.make(|| self.inner.write(ctx, request)).await?;
         // Who cannot be told keeps it at its own risk.
         let is_told = self.listeners.has(ctx.client);
         let Some(replacing) = alone.replacing.first().filter(|_| is_told) else { return Ok((reply, 0)) };
@@ -144,7 +145,7 @@ impl<V: Vfs> Coherent<V> {
         if let Some(turn) = self.unsynced.written(replacing, range) {
             return Ok((reply, turn));
         }
-        self.inner.commit(ctx, Commit { file, range }).await?;
+        Box::pin(self.inner.commit(ctx, Commit { file, range })).await?;
         replacing.done(ctx.client);
         reply.durability = Durability::File;
         Ok((reply, 0))

@@ -213,6 +213,38 @@ async fn what_a_mount_trusts_is_not_delegated_and_what_is_delegated_it_does_not_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mount_remembers_what_it_has_renamed_until_somebody_takes_the_name() {
+    let daemon = Daemon::start();
+    let (one, two) = (daemon.mount(1).await, daemon.mount(2).await);
+    let dir = daemon.model.root();
+    let file = create(&one, dir, "0").await.attr.file;
+    one.listen(|_| async {});
+    let named = |number: u32| name(&number.to_string());
+    let find = async |number| match one.find(&ctx_of(1), Find { dir, name: named(number) }).await.unwrap() {
+        FindReply::Entry(found) => Some(found.attr),
+        FindReply::Missing { .. } => None,
+    };
+    let deadline = Instant::now() + Duration::from_secs(20);
+    let mut last = 0;
+    // Until the daemon hears of the mount.
+    loop {
+        assert!(Instant::now() < deadline, "the daemon is asked each time");
+        let (from_name, to_name, how) = (named(last), named(last + 1), RenameHow::Replace);
+        one.rename(&ctx_of(1), Rename { from_dir: dir, from_name, to_dir: dir, to_name, how }).await.unwrap();
+        last += 1;
+        // Behind the daemon's back, so that only who asks it sees that.
+        let set = SetAttr { uid: Some(last), ..SetAttr::default() };
+        daemon.model.setattr(&ctx(), SetAttrOf { file, open: None, set, if_ctime: None }).await.unwrap();
+        assert_eq!(find(last - 1).await, None);
+        if find(last).await.unwrap().uid != last {
+            break;
+        }
+    }
+    two.unlink(&ctx_of(2), Unlink { dir, name: named(last) }).await.unwrap();
+    assert_eq!(find(last).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mount_remembers_what_nobody_changes_and_hears_of_what_somebody_does() {
     let daemon = Daemon::start();
     let (one, two) = (daemon.mount(1).await, daemon.mount(2).await);
