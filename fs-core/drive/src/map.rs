@@ -7,6 +7,8 @@ mod cell;
 mod cells;
 mod dead;
 mod fence;
+#[cfg(test)]
+mod large_tables;
 mod open;
 mod recent;
 mod shard;

@@ -15,7 +15,7 @@ fn open(dir: &Path) -> (DriveMap, ShardMap) {
     (drive, shard)
 }
 
-fn copy_of(drive: &DriveMap, shard: ShardId) -> ShardMap {
+pub(super) fn copy_of(drive: &DriveMap, shard: ShardId) -> ShardMap {
     drive.newest(shard).unwrap().unwrap_or_else(|| drive.create(shard, 1).unwrap())
 }
 
@@ -27,7 +27,7 @@ fn set(changes: &[(&[u8], Option<&'static [u8]>)]) -> WriteSet {
     set
 }
 
-fn listed(map: &dyn OrderedMap, from: &[u8], to: &[u8], back: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub(super) fn listed(map: &dyn OrderedMap, from: &[u8], to: &[u8], back: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut all = Vec::new();
     let mut visit = |k: &[u8], v: &[u8]| {
         all.push((k.to_vec(), v.to_vec()));

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use env::durable;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::{
-    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, RestartIntervalPolicy,
+    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy,
+    RestartIntervalPolicy,
 };
 use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{
@@ -88,6 +89,10 @@ impl Tree {
                 CompressionType::None,
                 CompressionType::Lz4,
             ]))
+            // Whole, they would be megabytes: kept for good, or too large for the cache and read again for each key. Tables change
+            // their level without being written again, so it is the same for all.
+            .index_block_partitioning_policy(PartitioningPolicy::all(true))
+            .filter_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_policy(FilterPolicy::new([
                 FilterPolicyEntry::Bloom(BloomConstructionPolicy::FalsePositiveRate(0.0001)),
                 FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(10.0)),
