@@ -269,12 +269,14 @@ fn look(headroom: &Headroom, all: impl FnOnce(u64) -> u64, given: &mut Option<In
             _ => *given = Some(now),
         }
     }
-    if wanted != held
-        && let Err(error) = headroom.hold(wanted)
-    {
-        tracing::debug!(?headroom, %error, "the headroom of log and map is not as it should be");
-    }
-    let (free, held) = (headroom.left()?.bytes, headroom.held()?);
+    let (free, held) = if wanted == held {
+        (left.bytes, held)
+    } else {
+        if let Err(error) = headroom.hold(wanted) {
+            tracing::debug!(?headroom, %error, "the headroom of log and map is not as it should be");
+        }
+        (headroom.left()?.bytes, headroom.held()?)
+    };
     let room = room(share(free), held, whole, spare);
     let left = if room == Room::Ample { free.saturating_sub(all / SPARE) } else { 0 };
     Ok(Seen { room, left })
