@@ -71,7 +71,8 @@ pub(crate) struct Asked {
 /// A change that is under way.
 pub(crate) struct Changing<'a> {
     known: &'a Known,
-    asked: Asked,
+    /// `None` where nothing changes.
+    asked: Option<Asked>,
     groups: Vec<usize>,
 }
 
@@ -221,8 +222,11 @@ impl Known {
 
     /// To be called before a request is sent that changes these; what comes back is to be dropped when its outcome is known.
     pub(crate) fn change(&self, places: &[Place]) -> Changing<'_> {
+        if places.is_empty() {
+            return Changing { known: self, asked: None, groups: Vec::new() };
+        }
         let mut state = self.state.lock();
-        let asked = Asked { at: Instant::now(), turn: state.turn };
+        let asked = Some(Asked { at: Instant::now(), turn: state.turn });
         let mut groups = Vec::with_capacity(places.len());
         for place in places {
             let file = match place {
@@ -265,11 +269,12 @@ impl Known {
 impl Changing<'_> {
     /// The change is done, and this was found after it and lasts: noted, unless something else has changed file or folder meanwhile.
     pub(crate) fn end_with(mut self, cred: &Cred, place: (FileId, Name), attr: Attr) {
+        let Some(asked) = self.asked else { return };
         let (mut state, own) = (self.known.state.lock(), std::mem::take(&mut self.groups));
-        let holds = [place.0, attr.file].into_iter().all(|file| state.holds_beside(self.asked, file, &own));
+        let holds = [place.0, attr.file].into_iter().all(|file| state.holds_beside(asked, file, &own));
         state.end(&own);
         if holds {
-            let (file, until) = (attr.file, self.asked.at + LASTING);
+            let (file, until) = (attr.file, asked.at + LASTING);
             let entry = Entry { attr, place: Some((place, cred.clone())), until, turn: state.turn };
             let forgotten = state.note(file, entry);
             drop(state);

@@ -16,6 +16,7 @@ const DOUBT: Duration = Duration::from_secs(30);
 
 impl<V> Changing<'_, V> {
     /// Makes the change. Where its outcome is not heard it may come later: so nobody is let trust for a while what it touches.
+    /// `work` is begun here, as a future that is handed in would be kept twice.
     pub(super) async fn make<T, F>(&mut self, work: impl FnOnce() -> F) -> FsResult<T>
     where
         F: Future<Output = FsResult<T>>,
