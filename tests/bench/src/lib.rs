@@ -11,7 +11,7 @@ pub mod client;
 pub mod counts;
 pub mod disk;
 mod error;
-mod large_file;
+mod layout;
 mod many;
 pub mod names;
 pub mod network;
@@ -27,5 +27,5 @@ pub mod tree;
 
 pub use client::Client;
 pub use error::BenchError;
-pub use large_file::{drive_flags, scattered};
+pub use layout::{drive_flags, scattered};
 pub use many::many;

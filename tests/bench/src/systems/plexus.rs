@@ -39,19 +39,13 @@ impl Plexus {
     pub(super) fn start(ground: &Ground<'_>, kind: Kind) -> Result<Plexus, BenchError> {
         let drives = kind.disks();
         let size = ground.disk_bytes * DRIVE_PERCENT / 100;
-        let protection = if drives == 6 { "4+2" } else { "none" };
-        let flags = [
-            ("--drives", drives.to_string()),
-            ("--drive-size", format!("{}M", size >> 20)),
-            ("--protection", protection.to_owned()),
-        ];
         let nfs = kind.is_nfs();
         let mut plexus = Plexus {
             mount: None,
             daemon: None,
             folder: ground.folder.to_owned(),
             programs: ground.programs.plexus.clone(),
-            flags: flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect(),
+            flags: crate::drive_flags(drives == 6, (size >> 20) * drives),
             nfs,
             port: free_port(if nfs { HERE } else { "127.0.0.1" })?,
             starts: 0,

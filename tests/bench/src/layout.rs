@@ -1,4 +1,4 @@
-//! What the programs share that overwrite one large file of a daemon of their own.
+//! What benchmarks run on: the drives of a daemon, and the pages of a large file.
 
 /// The flags of a daemon with one drive, or with `six` and 4+2, of so many MiB together.
 #[must_use]
