@@ -1,3 +1,17 @@
-//! Authentication mechanisms as token machines; no sockets.
+//! Authentication mechanisms as token machines; no sockets, clock or randomness.
+//!
+//! [`Acceptor`] is the server side of one logon: NTLMv2 (MS-NLMP), raw or wrapped in SPNEGO (RFC 4178, MS-SPNG).
+//! LM, NTLMv1 and anonymous logons are refused.
 
 #![forbid(unsafe_code)]
+
+mod acceptor;
+mod der;
+mod error;
+mod ntlm;
+mod ntlm_keys;
+pub mod spnego;
+
+pub use acceptor::{Acceptor, Step};
+pub use error::AuthError;
+pub use ntlm_keys::nt_hash;

@@ -66,7 +66,8 @@ pub const PLACES: &[Place] = &[
 pub const TESTS: &[&str] = &["model", "suites", "sim", "tidy", "e2e", "bench", "fuzz"];
 
 /// What a pure crate may take from the registry.
-const PURE_PACKAGES: &[&str] = &["bytes", "serde", "thiserror", "postcard", "siphasher", "crc-fast"];
+const PURE_PACKAGES: &[&str] =
+    &["bytes", "serde", "thiserror", "postcard", "siphasher", "crc-fast", "hmac", "md-5", "md4", "rc4"];
 
 /// Complaints about the dependencies in `cargo metadata --no-deps`.
 #[must_use]

@@ -1,0 +1,240 @@
+//! The server side of the three NTLM messages (MS-NLMP 2.2.1, 3.2.5.1).
+
+use crate::AuthError;
+use crate::ntlm_keys::{hmac_md5, rc4, response_key, utf16, verify_hmac_md5};
+
+/// Begins every NTLM message.
+pub(crate) const SIGNATURE: &[u8] = b"NTLMSSP\0";
+
+/// Negotiate flags (MS-NLMP 2.2.2.5).
+pub(crate) mod flag {
+    pub(crate) const UNICODE: u32 = 0x1;
+    pub(crate) const REQUEST_TARGET: u32 = 0x4;
+    pub(crate) const SIGN: u32 = 0x10;
+    pub(crate) const SEAL: u32 = 0x20;
+    pub(crate) const NTLM: u32 = 0x200;
+    pub(crate) const ALWAYS_SIGN: u32 = 0x8000;
+    pub(crate) const TARGET_TYPE_SERVER: u32 = 0x2_0000;
+    pub(crate) const EXTENDED_SESSION_SECURITY: u32 = 0x8_0000;
+    pub(crate) const TARGET_INFO: u32 = 0x80_0000;
+    pub(crate) const VERSION: u32 = 0x200_0000;
+    pub(crate) const KEY_128: u32 = 0x2000_0000;
+    pub(crate) const KEY_EXCHANGE: u32 = 0x4000_0000;
+    pub(crate) const KEY_56: u32 = 0x8000_0000;
+
+    /// Set in every challenge.
+    pub(super) const ALWAYS: u32 = UNICODE | REQUEST_TARGET | NTLM | TARGET_TYPE_SERVER | TARGET_INFO;
+    /// Set if the client asks.
+    pub(super) const ECHOED: u32 =
+        SIGN | SEAL | ALWAYS_SIGN | EXTENDED_SESSION_SECURITY | VERSION | KEY_128 | KEY_EXCHANGE | KEY_56;
+}
+
+/// Attribute ids in target information (MS-NLMP 2.2.2.1).
+mod av {
+    pub(super) const END: u16 = 0;
+    pub(super) const NETBIOS_COMPUTER: u16 = 1;
+    pub(super) const NETBIOS_DOMAIN: u16 = 2;
+    pub(super) const DNS_COMPUTER: u16 = 3;
+    pub(super) const DNS_DOMAIN: u16 = 4;
+    pub(super) const FLAGS: u16 = 6;
+    pub(super) const TIMESTAMP: u16 = 7;
+    /// In the value of `FLAGS`.
+    pub(super) const MIC_PRESENT: u32 = 2;
+}
+
+/// Bounds what an unauthenticated client makes the server keep.
+const NEGOTIATE_BYTES_MAX: usize = 1024;
+/// Of user, domain and server names, in characters.
+const NAME_CHARS_MAX: usize = 256;
+const NETBIOS_CHARS_MAX: usize = 15;
+const CHALLENGE_HEADER_BYTES: usize = 56;
+const V1_RESPONSE_BYTES: usize = 24;
+/// The fixed part of NTLMv2_CLIENT_CHALLENGE.
+const BLOB_HEADER_BYTES: usize = 28;
+const MIC: std::ops::Range<usize> = 72..88;
+/// Product version 6.1, NTLM revision 15; informational.
+const VERSION: [u8; 8] = [6, 1, 0, 0, 0, 0, 0, 15];
+
+/// The inputs of a CHALLENGE_MESSAGE.
+pub(crate) struct Server {
+    pub(crate) name: String,
+    pub(crate) nonce: [u8; 8],
+    pub(crate) now_filetime: u64,
+}
+
+/// An exchange that awaits the AUTHENTICATE_MESSAGE.
+pub(crate) struct Challenged {
+    negotiate: Vec<u8>,
+    /// The CHALLENGE_MESSAGE.
+    pub(crate) challenge: Vec<u8>,
+    nonce: [u8; 8],
+    flags: u32,
+}
+
+/// A verified logon.
+pub(crate) struct Logon {
+    pub(crate) user: String,
+    pub(crate) session_key: [u8; 16],
+    pub(crate) flags: u32,
+}
+
+impl Server {
+    /// Answers a NEGOTIATE_MESSAGE.
+    pub(crate) fn challenge(&self, negotiate: &[u8]) -> Result<Challenged, AuthError> {
+        let asked = u32_at(negotiate, 12)
+            .filter(|_| has_type(negotiate, 1) && negotiate.len() <= NEGOTIATE_BYTES_MAX)
+            .ok_or(AuthError::Malformed("NTLM NEGOTIATE message"))?;
+        if asked & flag::UNICODE == 0 {
+            return Err(AuthError::Unsupported("with Unicode"));
+        }
+        let flags = flag::ALWAYS | asked & flag::ECHOED;
+        let host = self.name.chars().take_while(|c| *c != '.').take(NETBIOS_CHARS_MAX);
+        let netbios = utf16(&host.collect::<String>().to_uppercase());
+        let dns = utf16(&self.name.chars().take(NAME_CHARS_MAX).collect::<String>().to_lowercase());
+        // A standalone server is its own domain. The timestamp makes clients send a MIC.
+        let pairs: [(u16, &[u8]); 6] = [
+            (av::NETBIOS_DOMAIN, &netbios),
+            (av::NETBIOS_COMPUTER, &netbios),
+            (av::DNS_DOMAIN, &dns),
+            (av::DNS_COMPUTER, &dns),
+            (av::TIMESTAMP, &self.now_filetime.to_le_bytes()),
+            (av::END, &[]),
+        ];
+        let pair = |(id, value): (u16, &[u8])| {
+            [&id.to_le_bytes(), &(value.len() as u16).to_le_bytes(), value].concat()
+        };
+        let info = pairs.map(pair).concat();
+        let challenge = [
+            SIGNATURE,
+            &2u32.to_le_bytes(),
+            &descriptor(netbios.len(), CHALLENGE_HEADER_BYTES),
+            &flags.to_le_bytes(),
+            &self.nonce,
+            &[0; 8],
+            &descriptor(info.len(), CHALLENGE_HEADER_BYTES + netbios.len()),
+            &if flags & flag::VERSION == 0 { [0; 8] } else { VERSION },
+            &netbios,
+            &info,
+        ]
+        .concat();
+        Ok(Challenged { negotiate: negotiate.to_vec(), challenge, nonce: self.nonce, flags })
+    }
+}
+
+/// The fields of an AUTHENTICATE_MESSAGE that the server uses.
+struct Authenticate<'a> {
+    nt_response: &'a [u8],
+    domain: String,
+    user: String,
+    encrypted_key: &'a [u8],
+    flags: u32,
+}
+
+impl Authenticate<'_> {
+    fn decode(message: &[u8]) -> Option<Authenticate<'_>> {
+        has_type(message, 3).then_some(Authenticate {
+            nt_response: payload(message, 20)?,
+            domain: name(payload(message, 28)?)?,
+            user: name(payload(message, 36)?)?,
+            encrypted_key: payload(message, 52)?,
+            flags: u32_at(message, 60)?,
+        })
+    }
+}
+
+impl Challenged {
+    /// Verifies an AUTHENTICATE_MESSAGE. The domain is not checked: all users are local.
+    pub(crate) fn authenticate(
+        &self,
+        message: &[u8],
+        nt_hash_of: impl Fn(&str) -> Option<[u8; 16]>,
+    ) -> Result<Logon, AuthError> {
+        let Authenticate { nt_response, domain, user, encrypted_key, flags } =
+            Authenticate::decode(message).ok_or(AuthError::Malformed("NTLM AUTHENTICATE message"))?;
+        if user.is_empty() {
+            return Err(AuthError::Anonymous);
+        }
+        if nt_response.len() <= V1_RESPONSE_BYTES {
+            return Err(AuthError::NtlmV1(user));
+        }
+        let (proof, blob) = nt_response.split_at(16);
+        let pairs = blob.get(BLOB_HEADER_BYTES..).ok_or(AuthError::Malformed("NTLMv2 response"))?;
+
+        // An unknown user costs the same work as a wrong password. Clients differ in the domain they hash.
+        let nt_hash = nt_hash_of(&user);
+        let key = [domain.as_str(), &domain.to_uppercase(), ""]
+            .map(|domain| response_key(&nt_hash.unwrap_or_default(), &user, domain))
+            .into_iter()
+            .find(|key| verify_hmac_md5(key, &[&self.nonce, blob], proof));
+        let key = match (nt_hash, key) {
+            (None, _) => return Err(AuthError::UnknownUser(user)),
+            (Some(_), None) => return Err(AuthError::WrongPassword(user)),
+            (Some(_), Some(key)) => key,
+        };
+
+        let flags = flags & self.flags;
+        let base_key = hmac_md5(&key, &[proof]);
+        let session_key = match <[u8; 16]>::try_from(encrypted_key) {
+            _ if flags & flag::KEY_EXCHANGE == 0 => base_key,
+            Ok(encrypted) => rc4(&base_key, encrypted),
+            // A client that neither signs nor seals need not send a key (MS-NLMP 3.1.5.1.2).
+            Err(_) if encrypted_key.is_empty() && flags & (flag::SIGN | flag::SEAL) == 0 => base_key,
+            Err(_) => return Err(AuthError::Malformed("NTLM session key")),
+        };
+        // The proof covers the flag that announces the MIC, so the MIC cannot be stripped.
+        if av_flags(pairs) & av::MIC_PRESENT != 0 && !self.mic_matches(message, &session_key) {
+            return Err(AuthError::WrongMic(user));
+        }
+        Ok(Logon { user, session_key, flags })
+    }
+
+    fn mic_matches(&self, message: &[u8], session_key: &[u8; 16]) -> bool {
+        let Some(mic) = message.get(MIC) else { return false };
+        let (before, after) = (&message[..MIC.start], &message[MIC.end..]);
+        verify_hmac_md5(session_key, &[&self.negotiate, &self.challenge, before, &[0; 16], after], mic)
+    }
+}
+
+/// The value of MsvAvFlags in a list of attribute-value pairs; 0 if absent.
+fn av_flags(mut pairs: &[u8]) -> u32 {
+    while let (Some(id), Some(length)) = (u16_at(pairs, 0), u16_at(pairs, 2)) {
+        match id {
+            av::END => break,
+            av::FLAGS => return u32_at(pairs, 4).unwrap_or(0),
+            _ => pairs = pairs.get(4 + usize::from(length)..).unwrap_or_default(),
+        }
+    }
+    0
+}
+
+fn has_type(message: &[u8], message_type: u32) -> bool {
+    message.starts_with(SIGNATURE) && u32_at(message, 8) == Some(message_type)
+}
+
+/// Length, maximum length and offset of a payload field.
+pub(crate) fn descriptor(length: usize, offset: usize) -> Vec<u8> {
+    let length = (length as u16).to_le_bytes();
+    [&length[..], &length, &(offset as u32).to_le_bytes()].concat()
+}
+
+/// The payload field whose descriptor is at `at`.
+fn payload(message: &[u8], at: usize) -> Option<&[u8]> {
+    match (u16_at(message, at)?, u32_at(message, at + 4)?) {
+        (0, _) => Some(&[]),
+        (length, offset) => message.get(offset as usize..)?.get(..usize::from(length)),
+    }
+}
+
+fn name(bytes: &[u8]) -> Option<String> {
+    let (units, []) = bytes.as_chunks() else { return None };
+    let units: Vec<u16> = units.iter().copied().map(u16::from_le_bytes).collect();
+    String::from_utf16(&units).ok().filter(|_| units.len() <= NAME_CHARS_MAX)
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    bytes.get(at..)?.first_chunk().copied().map(u16::from_le_bytes)
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    bytes.get(at..)?.first_chunk().copied().map(u32::from_le_bytes)
+}
