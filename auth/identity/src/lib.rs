@@ -1,9 +1,11 @@
-//! Users and groups, from wherever they are kept; today the files of this machine.
+//! Users and groups: those in this machine's files, and the local users of Plexus itself.
 
 #![forbid(unsafe_code)]
 
 mod accounts;
 mod files;
+mod local_users;
 
 pub use accounts::Accounts;
 pub use files::{IdentityError, LocalFiles};
+pub use local_users::{LocalUser, LocalUsers};

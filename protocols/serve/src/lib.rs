@@ -4,8 +4,10 @@
 
 mod export;
 mod listener;
+mod share;
 mod shutdown;
 
 pub use export::{Anonymous, ClientPorts, ClientRule, Export, ExportAccess, Squash};
 pub use listener::{Limits, run};
+pub use share::{Share, Shares};
 pub use shutdown::{Shutdown, Trigger, shutdown};

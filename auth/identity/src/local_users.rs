@@ -1,0 +1,81 @@
+//! Users that the administrator has created in Plexus itself, with the secret that NTLM needs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{PoisonError, RwLock};
+
+/// One user.
+#[derive(Clone, PartialEq, Eq)]
+pub struct LocalUser {
+    /// The logon name, in the case it was created with.
+    pub name: String,
+    /// The user id for file access.
+    pub uid: u32,
+    /// The primary group id.
+    pub gid: u32,
+    /// Supplementary group ids.
+    pub groups: Vec<u32>,
+    /// MD4 of the UTF-16 password. It is enough to log on, so it is as secret as the password.
+    pub nt_hash: [u8; 16],
+}
+
+impl fmt::Debug for LocalUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalUser")
+            .field("name", &self.name)
+            .field("uid", &self.uid)
+            .field("gid", &self.gid)
+            .field("groups", &self.groups)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The current users, shared between the protocol servers and updated in place.
+#[derive(Debug, Default)]
+pub struct LocalUsers {
+    by_lower_name: RwLock<BTreeMap<String, LocalUser>>,
+}
+
+impl LocalUsers {
+    /// A table of these users.
+    #[must_use]
+    pub fn new(users: impl IntoIterator<Item = LocalUser>) -> LocalUsers {
+        let table = LocalUsers::default();
+        table.replace(users);
+        table
+    }
+
+    /// The user of this name, ignoring case. User names are ASCII.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<LocalUser> {
+        let users = self.by_lower_name.read().unwrap_or_else(PoisonError::into_inner);
+        users.get(&name.to_ascii_lowercase()).cloned()
+    }
+
+    /// All users, sorted by name.
+    #[must_use]
+    pub fn list(&self) -> Vec<LocalUser> {
+        self.by_lower_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Replaces all users in one step.
+    pub fn replace(&self, users: impl IntoIterator<Item = LocalUser>) {
+        let users = users.into_iter().map(|user| (user.name.to_ascii_lowercase(), user)).collect();
+        *self.by_lower_name.write().unwrap_or_else(PoisonError::into_inner) = users;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_ignores_case_and_debug_omits_the_hash() {
+        let ann = LocalUser { name: "Ann".into(), uid: 1, gid: 2, groups: vec![3], nt_hash: [171; 16] };
+        let users = LocalUsers::new([ann.clone()]);
+        assert_eq!(users.get("aNN"), Some(ann));
+        assert!(!format!("{users:?}").contains("171"));
+        users.replace([]);
+        assert_eq!(users.get("Ann"), None);
+    }
+}
