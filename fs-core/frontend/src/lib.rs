@@ -386,4 +386,5 @@ implement! {
     may_end_early kept_clients(KeptClients) -> vfs::KeptClientsReply;
     unremembered_whole reclaimed(Reclaimed) -> ();
     unremembered_whole forget_requests(ForgetRequests) -> ();
+    may_end_early lookup_folded(LookupFolded) -> vfs::LookupFoldedReply;
 }

@@ -150,6 +150,7 @@ impl RemoteVfs {
 fn tells_of(reply: &Reply, file: FileId) -> bool {
     match reply {
         Reply::Lookup(found) | Reply::Find(FindReply::Entry(found)) => found.attr.file == file,
+        Reply::LookupFolded(found) => found.attr.file == file,
         Reply::ReadDir(list) => list.entries.iter().any(|entry| entry.file == file),
         Reply::List(list) => list.entries.iter().any(|entry| entry.attr.file == file),
         _ => false,

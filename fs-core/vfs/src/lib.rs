@@ -268,4 +268,6 @@ contract! {
     reclaimed(Reclaimed) -> ();
     /// Forgets the replies to changes that will not be sent again.
     forget_requests(ForgetRequests) -> ();
+    /// Finds an entry of a directory, ignoring case.
+    lookup_folded(LookupFolded) -> LookupFoldedReply;
 }

@@ -213,6 +213,10 @@ impl Vfs for Model {
         self.state().lookup(ctx, &request)
     }
 
+    async fn lookup_folded(&self, ctx: &Ctx, request: LookupFolded) -> FsResult<LookupFoldedReply> {
+        self.state().lookup_folded(ctx, request)
+    }
+
     async fn find(&self, ctx: &Ctx, Find { dir, name }: Find) -> FsResult<FindReply> {
         FindReply::of(self.state().lookup(ctx, &Lookup { dir, name }))
     }

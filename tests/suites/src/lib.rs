@@ -9,6 +9,7 @@ pub mod again;
 pub mod compare;
 mod data;
 mod desk;
+mod folded;
 pub mod grace;
 mod listing;
 mod locks;
@@ -45,6 +46,7 @@ pub async fn run_for_heads<V: Vfs>(vfs: &V, root: FileId) {
 /// At the first thing that is not as POSIX or the contract has it.
 pub async fn run<V: Vfs>(vfs: &V, root: FileId) {
     names::run(&Desk::below(vfs, root, "names").await).await;
+    folded::run(&Desk::below(vfs, root, "folded").await).await;
     renames::run(&Desk::below(vfs, root, "renames").await).await;
     rights::run(&Desk::below(vfs, root, "rights").await).await;
     times::run(&Desk::below(vfs, root, "times").await).await;

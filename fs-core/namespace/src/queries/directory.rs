@@ -2,9 +2,11 @@
 
 use super::{Answer, reader};
 use crate::commands::system;
+use crate::cookie::{natural, neighbours};
+use crate::fold::fold;
 use crate::inodes::{Reader, allow, attr};
 use crate::keys;
-use crate::records::{Entry, Inode, Record};
+use crate::records::{Directory, Entry, Inode, Record};
 use crate::split::{part_at, parts_from};
 use map::{MapError, OrderedMap};
 use types::{AccessMask, Attr, Cookie, Cred, FileId, FileKind, FsError, InodeId, Name};
@@ -21,6 +23,48 @@ pub fn lookup(map: &dyn OrderedMap, cred: &Cred, dir: FileId, name: &Name) -> An
     let found = read.entry(holder, inode.as_directory()?, name)?;
     let (_, entry) = found.ok_or(FsError::NotFound)?;
     Ok((entry.ino, read.whole(entry.ino)?))
+}
+
+/// Like [`lookup`], but falls back to an entry whose name differs only in case. Also returns the stored name.
+///
+/// # Errors
+/// [`FsError::NotFound`], [`FsError::NotDirectory`], [`FsError::AccessDenied`].
+pub fn lookup_folded(
+    map: &dyn OrderedMap,
+    cred: &Cred,
+    dir: FileId,
+    name: &Name,
+) -> Answer<(Name, InodeId, Inode)> {
+    let read = reader(map, dir.fs);
+    let inode = read.directory(dir.ino)?;
+    allow(cred, &inode, AccessMask::EXECUTE)?;
+    // In a split directory, all case variants of a name have the same holder.
+    let (holder, inode) = read.holder(dir.ino, inode, name)?;
+    let body = inode.as_directory()?;
+    let entry = match read.entry(holder, body, name)? {
+        Some((_, exact)) => exact,
+        None => case_variant(&read, holder, body, name)?.ok_or(FsError::NotFound)?,
+    };
+    Ok((entry.name, entry.ino, read.whole(entry.ino)?))
+}
+
+/// The first entry of `holder`, in cookie order, that equals `name` after case folding.
+fn case_variant(read: &Reader<'_>, holder: InodeId, body: &Directory, name: &Name) -> Answer<Option<Entry>> {
+    let range = neighbours(natural(&body.hash_key, name));
+    // A cookie collision can displace an entry past the end of its range.
+    let overflow = if body.displaced == 0 { 0 } else { u64::from(u16::MAX) };
+    let dir = read.file(holder);
+    let (from, to) = (keys::entry(dir, range.start), keys::entry(dir, Cookie(range.end.0 + overflow)));
+    let folded = fold(name.as_bytes());
+    let mut found = None;
+    read.map.scan(&from, &to, &mut |_, value| match Entry::decode(value) {
+        Ok(entry) if fold(entry.name.as_bytes()) != folded || system::is_hidden(holder, &entry.name) => true,
+        entry => {
+            found = Some(entry);
+            false
+        }
+    })?;
+    Ok(found.transpose()?)
 }
 
 /// The inode that `name` names in `dir`, whoever asks.

@@ -35,6 +35,7 @@ impl Vfs for RemoteVfs {
         change rmdir(Rmdir) -> RemoveReply;
         change rename(Rename) -> RenameReply;
         ask_of_any lookup(Lookup) -> LookupReply;
+        ask_of_any lookup_folded(LookupFolded) -> LookupFoldedReply;
         ask_of_any readdir(ReadDir) -> ReadDirReply;
         ask read(Read) -> ReadReply [after file];
         ask seek(Seek) -> SeekReply [after file];

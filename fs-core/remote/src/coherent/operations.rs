@@ -181,6 +181,14 @@ operations! {
         Ok(reply)
     }
 
+    async fn lookup_folded(&self, ctx: &Ctx, request: LookupFolded) -> FsResult<LookupFoldedReply> {
+        self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
+        let mut reply = self.inner.lookup_folded(ctx, request).await?;
+        self.newest(ctx, since, &mut reply.attr).await?;
+        Ok(reply)
+    }
+
     async fn find(&self, ctx: &Ctx, Find { dir, name }: Find) -> FsResult<FindReply> {
         FindReply::of(self.lookup(ctx, Lookup { dir, name }).await)
     }

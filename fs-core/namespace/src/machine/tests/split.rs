@@ -55,3 +55,22 @@ fn entries_that_collide_are_found_in_a_part_and_keep_a_directory_from_being_spli
         assert_eq!(place_of(&map, &names[0]) != Place::Whole, is_split);
     }
 }
+
+#[test]
+fn folded_lookup_finds_entries_in_the_base_and_in_parts() {
+    let mut map = filesystem();
+    let stored = |map: &MemoryMap, text: &str| {
+        let found = queries::directory::lookup_folded(map, &Cred::root(), FileId::root(FS), &name(text));
+        found.ok().map(|(name, ..)| name)
+    };
+    made(create_at(&mut map, Place::Whole, &name("Before")));
+    apply(&mut map, SPLIT).unwrap();
+    for n in 0..100 {
+        let new = name(&format!("After{n}"));
+        let place = place_of(&map, &new);
+        made(create_at(&mut map, place, &new));
+        assert_eq!(stored(&map, &format!("aFTER{n}")), Some(new));
+    }
+    assert_eq!(stored(&map, "BEFORE"), Some(name("Before")));
+    assert_eq!(stored(&map, "after100"), None);
+}

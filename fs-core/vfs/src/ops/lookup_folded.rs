@@ -1,0 +1,24 @@
+//! Finding an entry by name, ignoring case.
+
+use serde::{Deserialize, Serialize};
+use types::{Attr, FileId, Name};
+
+/// Finds the entry with exactly this name, else one that differs from it only in case (Unicode simple upper-casing;
+/// ASCII for names that are not UTF-8). Among several such entries the choice is arbitrary, but stable while the
+/// directory does not change. Needs the right to search `dir`. Symbolic links are not followed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LookupFolded {
+    /// The directory.
+    pub dir: FileId,
+    /// The name, in any case.
+    pub name: Name,
+}
+
+/// The entry that was found.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LookupFoldedReply {
+    /// The name as it is stored.
+    pub name: Name,
+    /// The inode, with its identity in [`Attr::file`].
+    pub attr: Attr,
+}
