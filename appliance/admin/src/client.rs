@@ -5,7 +5,9 @@ use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
     Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
 };
+use crate::shares::{SetShare, ShareReport, Shares};
 use crate::socket::{short_path, socket_path};
+use crate::users::{CreateUser, SetPassword, UserReport, Users};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::handshake;
@@ -175,6 +177,62 @@ impl Client {
     /// See [`ClientError`].
     pub async fn s3_key_delete(&self, access_key: &str) -> Result<(), ClientError> {
         self.ask(Method::DELETE, &format!("/v1/s3/keys/{}", escaped(access_key)), &()).await
+    }
+
+    /// Lists the local users.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn users(&self) -> Result<Users, ClientError> {
+        self.ask(Method::GET, "/v1/users", &()).await
+    }
+
+    /// Creates a local user.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn user_create(&self, request: &CreateUser) -> Result<UserReport, ClientError> {
+        self.ask(Method::POST, "/v1/users", request).await
+    }
+
+    /// Changes a local user's password.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn user_set_password(&self, name: &str, request: &SetPassword) -> Result<(), ClientError> {
+        self.ask(Method::PUT, &format!("/v1/users/{}/password", escaped(name)), request).await
+    }
+
+    /// Deletes a local user.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn user_delete(&self, name: &str) -> Result<(), ClientError> {
+        self.ask(Method::DELETE, &format!("/v1/users/{}", escaped(name)), &()).await
+    }
+
+    /// Lists the SMB shares.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn shares(&self) -> Result<Shares, ClientError> {
+        self.ask(Method::GET, "/v1/shares", &()).await
+    }
+
+    /// Adds or changes an SMB share.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn share_set(&self, request: &SetShare) -> Result<ShareReport, ClientError> {
+        self.ask(Method::PUT, "/v1/shares", request).await
+    }
+
+    /// Removes an SMB share.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn share_remove(&self, name: &str) -> Result<(), ClientError> {
+        self.ask(Method::DELETE, &format!("/v1/shares/{}", escaped(name)), &()).await
     }
 
     async fn ask<T: DeserializeOwned>(

@@ -4,6 +4,8 @@ use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
     Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
 };
+use crate::shares::{SetShare, ShareReport, Shares};
+use crate::users::{CreateUser, SetPassword, UserReport, Users};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 
@@ -95,4 +97,18 @@ control! {
     s3_key_create(request: CreateS3Key) -> S3KeyReport, "s3 key create";
     /// Takes an S3 access key back.
     s3_key_delete(access_key: String) -> (), "s3 key delete";
+    /// All local users.
+    users() -> Users, "user list";
+    /// Creates a local user.
+    user_create(request: CreateUser) -> UserReport, "user create";
+    /// Changes a local user's password.
+    user_set_password(name: String, request: SetPassword) -> (), "user set-password";
+    /// Deletes a local user.
+    user_delete(name: String) -> (), "user delete";
+    /// All SMB shares.
+    shares() -> Shares, "share list";
+    /// Adds an SMB share, or changes the one of the same name.
+    share_set(request: SetShare) -> ShareReport, "share set";
+    /// Removes an SMB share.
+    share_remove(name: String) -> (), "share remove";
 }

@@ -13,8 +13,10 @@ mod control;
 mod report;
 mod routes;
 mod server;
+mod shares;
 mod socket;
 mod token;
+mod users;
 
 pub use client::{Client, ClientError};
 pub use control::{Control, ControlError, ErrorKind};
@@ -25,4 +27,6 @@ pub use report::{
     S3Keys, Scrubbed, SetExport, Status, Webhook,
 };
 pub use server::{AdminDoors, AdminError};
+pub use shares::{SetShare, ShareReport, Shares};
 pub use socket::socket_path;
+pub use users::{CreateUser, Password, SetPassword, UserReport, Users};

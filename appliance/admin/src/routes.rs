@@ -5,7 +5,7 @@ use crate::report::{CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -115,6 +115,41 @@ pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
         .route(
             "/v1/s3/keys/{access_key}",
             delete(async |State(c): Shared<C>, Path(key): Path<String>| reply(c.s3_key_delete(key).await)),
+        )
+        .route(
+            "/v1/users",
+            get(async |State(c): Shared<C>| reply(c.users().await)).post(
+                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                    Ok(request) => reply(c.user_create(request).await),
+                    Err(err) => err.into_response(),
+                },
+            ),
+        )
+        .route(
+            "/v1/users/{name}",
+            delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.user_delete(name).await)),
+        )
+        .route(
+            "/v1/users/{name}/password",
+            put(async |State(c): Shared<C>, Path(name): Path<String>, bytes: axum::body::Bytes| {
+                match body(&bytes) {
+                    Ok(request) => reply(c.user_set_password(name, request).await),
+                    Err(err) => err.into_response(),
+                }
+            }),
+        )
+        .route(
+            "/v1/shares",
+            get(async |State(c): Shared<C>| reply(c.shares().await)).put(
+                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                    Ok(request) => reply(c.share_set(request).await),
+                    Err(err) => err.into_response(),
+                },
+            ),
+        )
+        .route(
+            "/v1/shares/{name}",
+            delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.share_remove(name).await)),
         )
         .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))

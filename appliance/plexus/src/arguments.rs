@@ -79,6 +79,12 @@ pub(crate) enum Command {
     /// Access keys of S3 clients
     #[command(subcommand)]
     S3(S3Command),
+    /// Local users, who log on over SMB
+    #[command(subcommand)]
+    User(crate::user::UserCommand),
+    /// SMB shares
+    #[command(subcommand)]
+    Share(crate::share::ShareCommand),
     /// Mount a filesystem here through FUSE; stays in the foreground until unmounted
     Mount {
         /// The filesystem

@@ -9,7 +9,9 @@ mod fsck;
 mod mount;
 mod mount_options;
 mod run;
+mod share;
 mod text;
+mod user;
 
 use clap::Parser;
 use std::process::ExitCode;

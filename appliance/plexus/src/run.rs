@@ -5,7 +5,7 @@ use crate::arguments::{
     S3KeyCommand,
 };
 use crate::mount_options::Options;
-use crate::{delete, fsck, mount, text};
+use crate::{delete, fsck, mount, share, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use fuse::{FuseError, Watched};
 use remote::RemoteError;
@@ -119,6 +119,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             client.s3_key_delete(&access_key).await?;
             out.done(&format!("{access_key} is taken back"))?;
         }
+        Command::User(command) => user::run(command, &client, &out).await?,
+        Command::Share(command) => share::run(command, &client, &out).await?,
         Command::Mount { filesystem, folder, background, log, options } => {
             let options: Options = options.parse().map_err(Failure::Mount)?;
             let (data, log) = (options.data.clone().unwrap_or(data), log.or_else(|| options.log.clone()));
@@ -138,19 +140,19 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-struct Output {
+pub(crate) struct Output {
     json: bool,
 }
 
 impl Output {
     /// A report, for people or for programs.
-    fn say<T: Serialize>(&self, report: &T, text: impl Fn(&T) -> String) -> io::Result<()> {
+    pub(crate) fn say<T: Serialize>(&self, report: &T, text: impl Fn(&T) -> String) -> io::Result<()> {
         let text = if self.json { serde_json::to_string_pretty(report)? + "\n" } else { text(report) };
         io::stdout().write_all(text.as_bytes())
     }
 
     /// That something without a report is done; programs get an empty object.
-    fn done(&self, sentence: &str) -> io::Result<()> {
+    pub(crate) fn done(&self, sentence: &str) -> io::Result<()> {
         let text = if self.json { "{}\n".to_owned() } else { format!("{sentence}\n") };
         io::stdout().write_all(text.as_bytes())
     }

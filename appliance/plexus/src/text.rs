@@ -31,7 +31,7 @@ fn maybe_bytes(value: Option<u64>) -> String {
 }
 
 /// Rows under a heading, each column as wide as its widest cell.
-fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
+pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
     let mut widths = heading.map(|cell| cell.chars().count());
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {

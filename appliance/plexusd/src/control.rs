@@ -9,6 +9,8 @@ use crate::fsck::Checker;
 use crate::headrooms::Headrooms;
 use crate::rebuild;
 use crate::s3_keys::S3Keys;
+use crate::shares::ShareStore;
+use crate::users::UserStore;
 use admin::{
     Background, Capacity, ChunkPlace, ChunkPlaces, Control, ControlError, CreateFilesystem, CreateS3Key,
     DataCache, DeleteFilesystem, DriveState, ErrorKind, FailuresLeft, FilesystemReport, Filesystems, Health,
@@ -44,6 +46,10 @@ pub(crate) struct Doors {
     pub(crate) shared: Arc<Shared>,
     /// Who may use S3.
     pub(crate) keys: Arc<S3Keys>,
+    /// Local users.
+    pub(crate) users: Arc<UserStore>,
+    /// SMB shares.
+    pub(crate) shares: Arc<ShareStore>,
     /// Where the NFS head listens.
     pub(crate) nfs: String,
     /// Where the S3 head listens.
@@ -331,6 +337,11 @@ impl Control for Daemon {
                     exported.join(" and ")
                 ));
             }
+            if let Some(share) = self.doors.shares.of(&name).first() {
+                return conflict(format!(
+                    "{name} is shared as {share}: remove the share first, or use --force"
+                ));
+            }
             if self.doors.shared.mounts_of(fs) > 0 {
                 return conflict(format!("{name} is mounted here: unmount it first, or say --force"));
             }
@@ -352,6 +363,7 @@ impl Control for Daemon {
         self.doors.shared.gone(fs).await;
         // What was set for it must not let anybody into another one of that name.
         self.doors.exports.remove_of(&name).await?;
+        self.doors.shares.remove_of(name.clone()).await?;
         let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
         Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
     }
@@ -378,5 +390,33 @@ impl Control for Daemon {
 
     async fn s3_key_delete(&self, access_key: String) -> Result<(), ControlError> {
         self.doors.keys.delete(&access_key).await
+    }
+
+    async fn users(&self) -> Result<admin::Users, ControlError> {
+        Ok(admin::Users { users: self.doors.users.list() })
+    }
+
+    async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        self.doors.users.create(request).await
+    }
+
+    async fn user_set_password(&self, name: String, request: admin::SetPassword) -> Result<(), ControlError> {
+        self.doors.users.set_password(name, &request.password).await
+    }
+
+    async fn user_delete(&self, name: String) -> Result<(), ControlError> {
+        self.doors.users.delete(name).await
+    }
+
+    async fn shares(&self) -> Result<admin::Shares, ControlError> {
+        Ok(admin::Shares { shares: self.doors.shares.list() })
+    }
+
+    async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
+        self.doors.shares.set(&*self.doors.shared, request).await
+    }
+
+    async fn share_remove(&self, name: String) -> Result<(), ControlError> {
+        self.doors.shares.remove(&name).await
     }
 }

@@ -9,6 +9,8 @@ use crate::exports::{Exports, Loaded};
 use crate::folder::Folder;
 use crate::s3_certificate::S3Certificate;
 use crate::s3_keys::S3Keys;
+use crate::shares::ShareStore;
+use crate::users::UserStore;
 use crate::webhooks::webhooks;
 use crate::wires::Wires;
 use admin::AdminDoors;
@@ -57,6 +59,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let certificate = s3_tls.as_ref().map(|(_, certificate)| certificate.clone());
     let webhooks = webhooks(&config)?;
     let keys = Arc::new(S3Keys::read(&config.data, folder.cluster(), random.clone())?);
+    let users = Arc::new(UserStore::open(&config.data)?);
+    let shares = Arc::new(ShareStore::open(&config.data)?);
     let exports = Loaded::read(&config.data, config.exports.clone())?;
     let wires = Wires::new(config.fabric_transport, &*random);
     let core = Core::open(&mut folder, &config, &wires, random.clone()).await?;
@@ -92,6 +96,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         exports: exports.clone(),
         shared: shared.clone(),
         keys: keys.clone(),
+        users: users.clone(),
+        shares: shares.clone(),
         nfs: address.to_string(),
         s3: s3_address.map(|address| address.to_string()),
         s3_server: s3_server.clone(),

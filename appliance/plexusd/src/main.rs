@@ -24,6 +24,9 @@ mod rebuild;
 mod s3_certificate;
 mod s3_keys;
 mod shards;
+mod shares;
+mod table_file;
+mod users;
 mod webhooks;
 mod wires;
 

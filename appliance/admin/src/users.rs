@@ -1,0 +1,60 @@
+//! Requests and reports about local users.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A password in clear text. `Debug` does not print it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Password(pub String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password(..)")
+    }
+}
+
+/// A user to create.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreateUser {
+    /// The logon name.
+    pub name: String,
+    /// The user id for file access.
+    pub uid: u32,
+    /// The primary group id.
+    pub gid: u32,
+    /// Supplementary group ids.
+    #[serde(default)]
+    pub groups: Vec<u32>,
+    /// The password; only its hash is stored.
+    pub password: Password,
+}
+
+/// A new password for a user.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetPassword {
+    /// The password; only its hash is stored.
+    pub password: Password,
+}
+
+/// One user, without secrets.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UserReport {
+    /// The logon name.
+    pub name: String,
+    /// The user id for file access.
+    pub uid: u32,
+    /// The primary group id.
+    pub gid: u32,
+    /// Supplementary group ids.
+    pub groups: Vec<u32>,
+}
+
+/// `plexus user list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Users {
+    /// All users, sorted by name.
+    pub users: Vec<UserReport>,
+}

@@ -1,0 +1,95 @@
+//! `plexus user`: local users, who log on over SMB.
+
+use crate::run::{Failure, Output};
+use crate::text::table;
+use admin::{Client, CreateUser, Password, SetPassword, Users};
+use clap::Subcommand;
+use std::io::{self, BufRead};
+
+/// More than the longest password that the daemon accepts.
+const LINE_BYTES_MAX: u64 = 4096;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum UserCommand {
+    /// Create a user
+    Create {
+        /// The logon name: letters, digits, ".", "_" and "-"; case is ignored at logon
+        name: String,
+        /// The user id for file access
+        #[arg(long, value_name = "N")]
+        uid: u32,
+        /// The primary group id
+        #[arg(long, value_name = "N")]
+        gid: u32,
+        /// A supplementary group id; may be repeated
+        #[arg(long = "group", value_name = "N")]
+        groups: Vec<u32>,
+        /// Read the password from the first line of standard input
+        #[arg(long, required = true)]
+        password_stdin: bool,
+    },
+    /// List the users
+    List,
+    /// Change a user's password
+    SetPassword {
+        /// The logon name
+        name: String,
+        /// Read the password from the first line of standard input
+        #[arg(long, required = true)]
+        password_stdin: bool,
+    },
+    /// Delete a user; the user's files stay
+    Delete {
+        /// The logon name
+        name: String,
+    },
+}
+
+pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        UserCommand::Create { name, uid, gid, groups, password_stdin: _ } => {
+            let password = read_password(io::stdin().lock())?;
+            let user = client.user_create(&CreateUser { name, uid, gid, groups, password }).await?;
+            out.say(&user, |user| format!("created user {}\n", user.name))?;
+        }
+        UserCommand::List => out.say(&client.users().await?, list)?,
+        UserCommand::SetPassword { name, password_stdin: _ } => {
+            let password = read_password(io::stdin().lock())?;
+            client.user_set_password(&name, &SetPassword { password }).await?;
+            out.done(&format!("changed the password of {name}"))?;
+        }
+        UserCommand::Delete { name } => {
+            client.user_delete(&name).await?;
+            out.done(&format!("deleted user {name}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// The first line, without its line ending.
+fn read_password(input: impl BufRead) -> io::Result<Password> {
+    let line = input.take(LINE_BYTES_MAX).lines().next().transpose();
+    let line = line.map_err(|error| io::Error::other(format!("cannot read the password: {error}")))?;
+    Ok(Password(line.unwrap_or_default()))
+}
+
+fn list(users: &Users) -> String {
+    let row = |user: &admin::UserReport| {
+        let groups: Vec<_> = user.groups.iter().map(u32::to_string).collect();
+        [user.name.clone(), user.uid.to_string(), user.gid.to_string(), groups.join(",")]
+    };
+    table(["NAME", "UID", "GID", "GROUPS"], &users.users.iter().map(row).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_line_ending_is_stripped_from_a_password() {
+        for input in [" pä ss ", " pä ss \n", " pä ss \r\nsecond line\n"] {
+            assert_eq!(read_password(input.as_bytes()).unwrap().0, " pä ss ");
+        }
+        assert!(read_password(&b"\xff\n"[..]).is_err());
+    }
+}

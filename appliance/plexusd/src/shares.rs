@@ -1,0 +1,204 @@
+//! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
+
+use crate::core::DEFAULT_FILESYSTEM;
+use crate::table_file::{TableError, TableFile};
+use admin::{ControlError, ErrorKind, SetShare, ShareReport};
+use serde::{Deserialize, Serialize};
+use serve::{Share, Shares};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use types::{Cred, FileKind, FsError, Name};
+use vfs::{Ctx, Lookup, Vfs};
+
+const SHARES_MAX: usize = 4096;
+/// In UTF-16 code units (MS-FSCC 2.1.6).
+const NAME_UNITS_MAX: usize = 80;
+const NAME_FORBIDDEN: &str = "\"\\/[]:|<>+=;,*?";
+const PATH_BYTES_MAX: usize = 4096;
+
+/// A share as stored. Format: docs/formats/users-and-shares.md.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Row {
+    name: String,
+    filesystem: String,
+    path: String,
+    read_only: bool,
+}
+
+impl Row {
+    fn share(&self) -> Share {
+        let Row { name, filesystem, path, read_only } = self.clone();
+        Share { name, filesystem, path, read_only }
+    }
+}
+
+/// The stored shares.
+pub(crate) struct ShareStore {
+    file: Arc<TableFile<Row>>,
+    /// Held from reading a share until its change is stored.
+    changing: Mutex<()>,
+    /// The current shares, for the SMB server.
+    pub(crate) table: Arc<Shares>,
+}
+
+impl ShareStore {
+    pub(crate) fn open(data: &Path) -> Result<ShareStore, TableError> {
+        let table = Arc::new(Shares::default());
+        let published = table.clone();
+        let publish = move |rows: &[Row]| published.replace(rows.iter().map(Row::share));
+        let name = DEFAULT_FILESYSTEM.to_owned();
+        let default = Row { filesystem: name.clone(), name, path: "/".into(), read_only: false };
+        let file = TableFile::open(data, "shares", vec![default], publish)?;
+        Ok(ShareStore { file, changing: Mutex::default(), table })
+    }
+
+    pub(crate) fn list(&self) -> Vec<ShareReport> {
+        self.table.list().into_iter().map(ShareReport::from).collect()
+    }
+
+    /// The names of the shares of a filesystem.
+    pub(crate) fn of(&self, filesystem: &str) -> Vec<String> {
+        let shares = self.table.list().into_iter();
+        shares.filter(|share| share.filesystem == filesystem).map(|share| share.name).collect()
+    }
+
+    /// Adds or changes a share. Its root must be a directory in `files`.
+    pub(crate) async fn set(&self, files: &impl Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
+        let SetShare { name, filesystem, path, read_only } = request;
+        check_name(&name)?;
+        let _changing = self.changing.lock().await;
+        let old = self.table.get(&name);
+        let old = old.as_ref();
+        let Some(filesystem) = filesystem.or(old.map(|old| old.filesystem.clone())) else {
+            return Err(invalid(format!("share {name} does not exist yet: give --filesystem")));
+        };
+        let path = path.as_deref().or(old.map(|old| old.path.as_str())).unwrap_or("/");
+        let row = Row {
+            name: old.map_or(name, |old| old.name.clone()),
+            path: resolve(files, &filesystem, path).await?,
+            filesystem,
+            read_only: read_only.unwrap_or(old.is_some_and(|old| old.read_only)),
+        };
+        let store = move |rows: &mut Vec<Row>| {
+            rows.retain(|other| other.name != row.name);
+            if rows.len() >= SHARES_MAX {
+                let message = format!("the limit of {SHARES_MAX} shares is reached");
+                return Err(ControlError::new(ErrorKind::Conflict, message));
+            }
+            let report = row.share().into();
+            rows.push(row);
+            Ok(report)
+        };
+        self.file.update(store).await
+    }
+
+    pub(crate) async fn remove(&self, name: &str) -> Result<(), ControlError> {
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no share {name:?}"));
+        let share = self.table.get(name).ok_or_else(missing)?;
+        self.remove_if(move |row| row.name == share.name).await
+    }
+
+    /// Removes the shares of a deleted filesystem, so that they do not expose a later one of the same name.
+    pub(crate) async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
+        self.remove_if(move |row| row.filesystem == filesystem).await
+    }
+
+    async fn remove_if(&self, matches: impl Fn(&Row) -> bool + Send + 'static) -> Result<(), ControlError> {
+        let _changing = self.changing.lock().await;
+        let remove = move |rows: &mut Vec<Row>| {
+            rows.retain(|row| !matches(row));
+            Ok(())
+        };
+        self.file.update(remove).await
+    }
+}
+
+fn invalid(message: String) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, message)
+}
+
+fn check_name(name: &str) -> Result<(), ControlError> {
+    if name.to_uppercase() == "IPC$" {
+        return Err(invalid("the share name IPC$ is reserved".into()));
+    }
+    if !(1..=NAME_UNITS_MAX).contains(&name.encode_utf16().count())
+        || name.contains(|c: char| c.is_control() || NAME_FORBIDDEN.contains(c))
+        || name.starts_with(' ')
+        || name.ends_with([' ', '.'])
+    {
+        return Err(invalid(format!(
+            "a share name has 1 to {NAME_UNITS_MAX} characters, no control characters and none of \
+             {NAME_FORBIDDEN}, and neither begins with a space nor ends with a space or a dot"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form.
+async fn resolve(files: &impl Vfs, filesystem: &str, path: &str) -> Result<String, ControlError> {
+    let failed = |what: String, error| match error {
+        FsError::NotFound => ControlError::new(ErrorKind::NotFound, format!("there is no {what}")),
+        error => ControlError::new(ErrorKind::Failed, format!("cannot look up {what}: {error}")),
+    };
+    let components: Vec<&str> = path.split('/').filter(|component| !component.is_empty()).collect();
+    let names: Result<Vec<Name>, _> =
+        components.iter().map(|text| Name::new(text.as_bytes().to_vec())).collect();
+    let Some(names) = names.ok().filter(|_| (1..=PATH_BYTES_MAX).contains(&path.len())) else {
+        let rule = "and no component that is \".\", \"..\" or not a file name";
+        return Err(invalid(format!("a share's path has 1 to {PATH_BYTES_MAX} bytes {rule}")));
+    };
+    let ctx = Ctx::new(Cred::root());
+    let found = files.filesystem(&ctx, vfs::Filesystem { name: filesystem.to_owned() }).await;
+    let mut dir = found.map_err(|error| failed(format!("filesystem {filesystem:?}"), error))?.root;
+    for name in names {
+        let found = files.lookup(&ctx, Lookup { dir, name }).await;
+        let found =
+            found.map_err(|error| failed(format!("directory {path:?} in filesystem {filesystem}"), error))?;
+        if found.attr.kind != FileKind::Directory {
+            return Err(invalid(format!("{path:?} in filesystem {filesystem} is not a directory")));
+        }
+        dir = found.attr.file;
+    }
+    Ok(format!("/{}", components.join("/")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_clients_cannot_use_are_refused() {
+        for bad in ["", "ipc$", "a/b", "a\\b", "a:b", "a\n", " a", "a ", "..", &"x".repeat(81)] {
+            assert!(check_name(bad).is_err(), "{bad:?}");
+        }
+        for good in ["a", "Büro 2", "hidden$", &"x".repeat(80)] {
+            assert_eq!(check_name(good), Ok(()));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_default_share_exists_until_it_is_removed() {
+        let data = tempfile::tempdir().unwrap();
+        let store = ShareStore::open(data.path()).unwrap();
+        assert_eq!(store.of("default"), ["default"]);
+        store.remove("DEFAULT").await.unwrap();
+        assert_eq!(store.remove("default").await.unwrap_err().kind, ErrorKind::NotFound);
+        assert_eq!(ShareStore::open(data.path()).unwrap().list(), []);
+    }
+
+    #[test]
+    fn version_1_stays_readable() {
+        let data = tempfile::tempdir().unwrap();
+        let file = concat!(
+            "plexus-shares 1 e2ddf22b\n",
+            r#"[{"name":"Docs","filesystem":"f","path":"/a/b","read_only":true}]"#,
+            "\n"
+        );
+        std::fs::write(data.path().join("shares"), file).unwrap();
+        let docs =
+            Share { name: "Docs".into(), filesystem: "f".into(), path: "/a/b".into(), read_only: true };
+        assert_eq!(ShareStore::open(data.path()).unwrap().table.list(), [docs]);
+    }
+}

@@ -1,0 +1,179 @@
+//! Local users: validation, storage in the data directory, and the table that the SMB server reads.
+
+use crate::table_file::{TableError, TableFile};
+use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
+use identity::{LocalUser, LocalUsers};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::Arc;
+
+const USERS_MAX: usize = 10_000;
+const NAME_BYTES_MAX: usize = 64;
+const GROUPS_MAX: usize = 256;
+const PASSWORD_CHARS_MAX: usize = 256;
+
+/// A user as stored. Format: docs/formats/users-and-shares.md.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Row {
+    name: String,
+    uid: u32,
+    gid: u32,
+    groups: Vec<u32>,
+    nt_hash: [u8; 16],
+}
+
+impl Row {
+    fn user(&self) -> LocalUser {
+        let Row { name, uid, gid, groups, nt_hash } = self.clone();
+        LocalUser { name, uid, gid, groups, nt_hash }
+    }
+}
+
+/// The stored users.
+pub(crate) struct UserStore {
+    file: Arc<TableFile<Row>>,
+    /// The current users, for protocol servers.
+    pub(crate) table: Arc<LocalUsers>,
+}
+
+impl UserStore {
+    pub(crate) fn open(data: &Path) -> Result<UserStore, TableError> {
+        let table = Arc::new(LocalUsers::default());
+        let published = table.clone();
+        let publish = move |rows: &[Row]| published.replace(rows.iter().map(Row::user));
+        Ok(UserStore { file: TableFile::open(data, "users", Vec::new(), publish)?, table })
+    }
+
+    pub(crate) fn list(&self) -> Vec<UserReport> {
+        self.table.list().into_iter().map(report).collect()
+    }
+
+    pub(crate) async fn create(&self, request: CreateUser) -> Result<UserReport, ControlError> {
+        let CreateUser { name, uid, gid, groups, password } = request;
+        check_name(&name)?;
+        if groups.len() > GROUPS_MAX {
+            return Err(invalid(format!("a user has at most {GROUPS_MAX} supplementary groups")));
+        }
+        if [uid, gid].iter().chain(&groups).any(|id| *id == u32::MAX) {
+            return Err(invalid(format!("{} is not a valid user or group id", u32::MAX)));
+        }
+        let row = Row { name, uid, gid, groups, nt_hash: hash(&password)? };
+        let add = move |rows: &mut Vec<Row>| {
+            let conflict = |message| Err(ControlError::new(ErrorKind::Conflict, message));
+            if let Ok(at) = position(rows, &row.name) {
+                return conflict(format!("user {} already exists", rows[at].name));
+            }
+            if rows.len() >= USERS_MAX {
+                return conflict(format!("the limit of {USERS_MAX} users is reached"));
+            }
+            let created = report(row.user());
+            rows.push(row);
+            Ok(created)
+        };
+        self.file.update(add).await
+    }
+
+    pub(crate) async fn set_password(&self, name: String, password: &Password) -> Result<(), ControlError> {
+        let nt_hash = hash(password)?;
+        self.file.update(move |rows| position(rows, &name).map(|at| rows[at].nt_hash = nt_hash)).await
+    }
+
+    pub(crate) async fn delete(&self, name: String) -> Result<(), ControlError> {
+        self.file.update(move |rows| position(rows, &name).map(|at| drop(rows.remove(at)))).await
+    }
+}
+
+fn position(rows: &[Row], name: &str) -> Result<usize, ControlError> {
+    let found = rows.iter().position(|row| row.name.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no user {name:?}")))
+}
+
+fn report(LocalUser { name, uid, gid, groups, .. }: LocalUser) -> UserReport {
+    UserReport { name, uid, gid, groups }
+}
+
+fn invalid(message: String) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, message)
+}
+
+fn check_name(name: &str) -> Result<(), ControlError> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.chars().all(allowed)
+        && !name.starts_with(['.', '-'])
+    {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "a user name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, \".\", \"_\" or \"-\", \
+         and does not begin with \".\" or \"-\""
+    )))
+}
+
+fn hash(Password(password): &Password) -> Result<[u8; 16], ControlError> {
+    if !(1..=PASSWORD_CHARS_MAX).contains(&password.chars().count()) || password.contains(char::is_control) {
+        return Err(invalid(format!(
+            "a password has 1 to {PASSWORD_CHARS_MAX} characters and no control characters"
+        )));
+    }
+    Ok(mechs::nt_hash(password))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(name: &str, password: &str) -> CreateUser {
+        CreateUser {
+            name: name.into(),
+            uid: 1000,
+            gid: 100,
+            groups: vec![7],
+            password: Password(password.into()),
+        }
+    }
+
+    #[tokio::test]
+    async fn changes_are_published_and_survive_a_restart() {
+        let data = tempfile::tempdir().unwrap();
+        let store = UserStore::open(data.path()).unwrap();
+        store.create(request("Ann", "first")).await.unwrap();
+        store.create(request("bob", "first")).await.unwrap();
+        assert_eq!(store.create(request("ANN", "x")).await.unwrap_err().kind, ErrorKind::Conflict);
+        store.set_password("ann".into(), &Password("second".into())).await.unwrap();
+        store.delete("BOB".into()).await.unwrap();
+        assert_eq!(store.delete("bob".into()).await.unwrap_err().kind, ErrorKind::NotFound);
+        let nt_hash = mechs::nt_hash("second");
+        let ann = LocalUser { name: "Ann".into(), uid: 1000, gid: 100, groups: vec![7], nt_hash };
+        assert_eq!(store.table.list(), [ann]);
+        assert_eq!(UserStore::open(data.path()).unwrap().table.list(), store.table.list());
+    }
+
+    #[tokio::test]
+    async fn invalid_users_are_refused() {
+        let data = tempfile::tempdir().unwrap();
+        let store = UserStore::open(data.path()).unwrap();
+        let long = "x".repeat(257);
+        let names = ["", "a b", "a\\b", "a@b", "-a", "..", "ä", &long[..65]].map(|name| request(name, "x"));
+        let passwords = ["", "a\0b", &long].map(|password| request("a", password));
+        let ids = [CreateUser { uid: u32::MAX, ..request("a", "x") }];
+        for bad in names.into_iter().chain(passwords).chain(ids) {
+            assert_eq!(store.create(bad.clone()).await.unwrap_err().kind, ErrorKind::Invalid, "{bad:?}");
+        }
+        assert_eq!(store.list(), []);
+    }
+
+    #[test]
+    fn version_1_stays_readable() {
+        let data = tempfile::tempdir().unwrap();
+        let file = concat!(
+            "plexus-users 1 47eaa9de\n",
+            r#"[{"name":"Ann","uid":1,"gid":2,"groups":[3],"nt_hash":[9,9,9,9,9,9,9,9,9,9,9,9,9,9,9,9]}]"#,
+            "\n"
+        );
+        std::fs::write(data.path().join("users"), file).unwrap();
+        let ann = LocalUser { name: "Ann".into(), uid: 1, gid: 2, groups: vec![3], nt_hash: [9; 16] };
+        assert_eq!(UserStore::open(data.path()).unwrap().table.list(), [ann]);
+    }
+}
