@@ -37,6 +37,7 @@ pub const PLACES: &[Place] = &[
     pure("locking", 1, &[]),
     pure("access", 1, &[]),
     pure("xdr", 1, &[]),
+    pure("dcerpc", 1, &[]),
     pure("namespace", 1, &["locking", "access", "map"]),
     place("env", 1, &[]),
     place("telemetry", 1, &[]),

@@ -1,0 +1,169 @@
+//! One open named pipe: splits written bytes into PDUs, reassembles requests and queues the replies.
+
+use crate::bind::{Association, NAK_AUTHENTICATION};
+use crate::ndr::Reader;
+use crate::pdu::{self, Fault, HEADER_BYTES, Header, flag, kind};
+use crate::{PipeError, srvsvc};
+use std::collections::VecDeque;
+
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// No PDU is taken while more than this is unread. One reply may be larger: it grows with the number of shares.
+const BACKLOG_BYTES_MAX: usize = 64 << 10;
+const WHOLE: u8 = flag::FIRST | flag::LAST;
+
+/// A request whose fragments are arriving.
+#[derive(Debug)]
+struct Call {
+    id: u32,
+    context: u16,
+    operation: u16,
+    stub: Vec<u8>,
+}
+
+/// The server end of a pipe in message mode. Each reply fragment is one message.
+#[derive(Debug)]
+pub struct Pipe {
+    server_name: String,
+    association: Option<Association>,
+    /// The beginning of the next PDU.
+    input: Vec<u8>,
+    call: Option<Call>,
+    messages: VecDeque<Vec<u8>>,
+    unread_bytes: usize,
+    is_broken: bool,
+}
+
+impl Pipe {
+    /// Opens the pipe of this name on `IPC$`, if there is one. Case and a leading `\` or `\PIPE\` are ignored.
+    #[must_use]
+    pub fn open(name: &str, server_name: &str) -> Option<Pipe> {
+        let name = name.trim_start_matches('\\').to_ascii_lowercase();
+        matches!(name.as_str(), "srvsvc" | "pipe\\srvsvc").then(|| Pipe {
+            server_name: server_name.to_owned(),
+            association: None,
+            input: Vec::new(),
+            call: None,
+            messages: VecDeque::new(),
+            unread_bytes: 0,
+            is_broken: false,
+        })
+    }
+
+    /// Takes bytes from the client: any number of PDUs, or a part of one. `shares` are the names of the disk
+    /// shares; `IPC$` is added.
+    ///
+    /// # Errors
+    /// [`PipeError`]. A call that merely fails is answered with a fault or a status instead.
+    pub fn write(&mut self, bytes: &[u8], shares: &[String]) -> Result<(), PipeError> {
+        if self.is_broken {
+            return Err(PipeError::Broken);
+        }
+        self.consume(bytes, shares).inspect_err(|_| self.is_broken = true)
+    }
+
+    /// Up to `max` bytes of the next message, and whether more of that message follows. `None` if nothing is queued.
+    pub fn read(&mut self, max: usize) -> Option<(Vec<u8>, bool)> {
+        let mut message = self.messages.pop_front()?;
+        let has_more = message.len() > max;
+        if has_more {
+            self.messages.push_front(message.split_off(max));
+        }
+        self.unread_bytes -= message.len();
+        Some((message, has_more))
+    }
+
+    fn consume(&mut self, mut bytes: &[u8], shares: &[String]) -> Result<(), PipeError> {
+        loop {
+            let header = self.input.first_chunk().map(Header::decode).transpose()?;
+            let missing = header.as_ref().map_or(HEADER_BYTES, |header| header.length) - self.input.len();
+            match header {
+                Some(header) if missing == 0 => {
+                    let pdu = std::mem::take(&mut self.input);
+                    self.receive(&header, &pdu[HEADER_BYTES..], shares)?;
+                }
+                _ if bytes.is_empty() => return Ok(()),
+                _ => {
+                    let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
+                    self.input.extend_from_slice(taken);
+                    bytes = rest;
+                }
+            }
+        }
+    }
+
+    fn receive(&mut self, header: &Header, body: &[u8], shares: &[String]) -> Result<(), PipeError> {
+        if self.unread_bytes > BACKLOG_BYTES_MAX {
+            return Err(PipeError::Backlog);
+        }
+        match (header.kind, &mut self.association) {
+            (kind::BIND, None) if header.has_auth => {
+                self.send(pdu::encode(kind::BIND_NAK, WHOLE, header.call_id, NAK_AUTHENTICATION));
+            }
+            _ if header.has_auth => return Err(PipeError::Protocol("authentication was not negotiated")),
+            (kind::BIND, None) => {
+                let (association, reply) =
+                    Association::bind(body).ok_or(PipeError::Protocol("invalid bind"))?;
+                self.association = Some(association);
+                self.send(pdu::encode(kind::BIND_ACK, WHOLE, header.call_id, &reply));
+            }
+            (kind::ALTER_CONTEXT, Some(association)) => {
+                let reply = association.alter(body).ok_or(PipeError::Protocol("invalid alter_context"))?;
+                self.send(pdu::encode(kind::ALTER_CONTEXT_RESPONSE, WHOLE, header.call_id, &reply));
+            }
+            (kind::REQUEST, _) => {
+                if let Some(call) = self.reassemble(header, body)? {
+                    self.execute(&call, shares);
+                }
+            }
+            // A call completes as soon as it has arrived, so there is nothing to cancel.
+            (kind::CANCEL, _) => {}
+            (kind::ORPHANED, _) => drop(self.call.take_if(|call| call.id == header.call_id)),
+            _ => return Err(PipeError::Protocol("unexpected PDU type")),
+        }
+        Ok(())
+    }
+
+    /// Adds a request fragment; returns the call once it is complete.
+    fn reassemble(&mut self, header: &Header, body: &[u8]) -> Result<Option<Call>, PipeError> {
+        let (context, operation, stub) =
+            decode_request(header, body).ok_or(PipeError::Protocol("short request"))?;
+        let mut call = match (self.call.take(), header.flags & flag::FIRST != 0) {
+            (None, true) => Call { id: header.call_id, context, operation, stub: Vec::new() },
+            (Some(call), false) if call.id == header.call_id => call,
+            _ => return Err(PipeError::Protocol("request fragment out of order")),
+        };
+        if call.stub.len() + stub.len() > REQUEST_BYTES_MAX {
+            return Err(PipeError::RequestTooLarge);
+        }
+        call.stub.extend_from_slice(stub);
+        self.call = Some(call);
+        Ok(self.call.take_if(|_| header.flags & flag::LAST != 0))
+    }
+
+    fn execute(&mut self, call: &Call, shares: &[String]) {
+        let bound =
+            self.association.as_ref().filter(|association| association.contexts.contains(&call.context));
+        let fragments = bound.ok_or(Fault::UnknownInterface).and_then(|association| {
+            let stub = srvsvc::call(call.operation, &call.stub, &self.server_name, shares)?;
+            Ok(pdu::response(call.id, call.context, &stub, association.fragment_bytes))
+        });
+        for fragment in fragments.unwrap_or_else(|fault| vec![pdu::fault(call.id, call.context, fault)]) {
+            self.send(fragment);
+        }
+    }
+
+    fn send(&mut self, message: Vec<u8>) {
+        self.unread_bytes += message.len();
+        self.messages.push_back(message);
+    }
+}
+
+/// The context id, operation number and stub data of a request fragment.
+fn decode_request<'a>(header: &Header, body: &'a [u8]) -> Option<(u16, u16, &'a [u8])> {
+    let mut request = Reader::new(body);
+    let (_allocation_hint, context, operation) = (request.u32()?, request.u16()?, request.u16()?);
+    if header.flags & flag::OBJECT_UUID != 0 {
+        request.bytes(16)?;
+    }
+    Some((context, operation, request.rest()))
+}
