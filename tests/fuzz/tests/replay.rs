@@ -61,4 +61,6 @@ replays! {
     keys "keys" 10
     config "config" 20
     accounts "accounts" 100
+    logon "logon" 2000
+    dcerpc "dcerpc" 2000
 }
