@@ -30,7 +30,7 @@ impl<'a> Reader<'a> {
         let Some(rest) = self.0.strip_prefix(&[tag]) else { return Ok(None) };
         let (&first, rest) = rest.split_first().ok_or(MALFORMED)?;
         let (length, rest) = match first {
-            0..0x80 => (usize::from(first), rest),
+            0..=0x7f => (usize::from(first), rest),
             0x81..=0x84 => {
                 let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f)).ok_or(MALFORMED)?;
                 (digits.iter().fold(0, |length, &digit| length << 8 | usize::from(digit)), rest)
