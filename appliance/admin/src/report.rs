@@ -155,6 +155,9 @@ pub struct Status {
     /// Where the S3 head listens; absent without one.
     #[serde(default)]
     pub s3: Option<String>,
+    /// Where the SMB server listens; absent without one.
+    #[serde(default)]
+    pub smb: Option<String>,
     /// Where events of buckets are sent to.
     #[serde(default)]
     pub webhooks: Vec<Webhook>,

@@ -34,6 +34,7 @@ impl Control for Small {
             version: "test".to_owned(),
             nfs: None,
             s3: None,
+            smb: None,
             webhooks: Vec::new(),
             uptime_seconds: 1,
         })

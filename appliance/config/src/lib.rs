@@ -15,6 +15,7 @@ mod option;
 mod protection;
 mod reference;
 mod size;
+mod smb;
 mod transport;
 mod value;
 mod webhooks;
@@ -27,6 +28,7 @@ pub use option::{OPTIONS, OptionSpec, Reload};
 pub use protection::Protection;
 pub use reference::{describe, reference_page};
 pub use size::Size;
+pub use smb::SmbListen;
 pub use transport::Transport;
 pub use webhooks::{WEBHOOK_OPTIONS, Webhook};
 
@@ -54,6 +56,12 @@ pub struct Config {
     pub nfs_grace: Duration,
     /// Who says in which groups a user of an NFS client is.
     pub nfs_groups: GroupSource,
+    /// Where the SMB server listens.
+    pub smb_listen: SmbListen,
+    /// Whether SMB requests must be signed or encrypted.
+    pub smb_require_signing: bool,
+    /// Whether SMB requests must be encrypted.
+    pub smb_require_encryption: bool,
     /// Where the S3 head listens; `None`: nowhere.
     pub s3_listen: Option<SocketAddr>,
     /// The directory of the filesystem `default` that buckets are in.

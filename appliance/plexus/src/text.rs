@@ -110,6 +110,7 @@ pub(crate) fn status(status: &Status) -> String {
     let integrity = &status.integrity;
     let _ = writeln!(text, "damage     {} blocks found, {} repaired", integrity.found, integrity.repaired);
     let _ = writeln!(text, "nfs        {}", status.nfs.as_deref().unwrap_or("not served"));
+    let _ = writeln!(text, "smb        {}", status.smb.as_deref().unwrap_or("not served"));
     for Webhook { name, waiting, delivered, failed, dropped } in &status.webhooks {
         let _ = writeln!(
             text,

@@ -57,6 +57,7 @@ impl Control for Damaged {
             version: "v".to_owned(),
             nfs: None,
             s3: None,
+            smb: None,
             webhooks: Vec::new(),
             uptime_seconds: 0,
         })

@@ -54,6 +54,8 @@ pub(crate) struct Doors {
     pub(crate) nfs: String,
     /// Where the S3 head listens.
     pub(crate) s3: Option<String>,
+    /// Where SMB is served.
+    pub(crate) smb: Option<String>,
     /// The S3 head.
     pub(crate) s3_server: s3::Server<Shared>,
 }
@@ -223,6 +225,7 @@ impl Control for Daemon {
             checking: self.checker.reading(),
             nfs: Some(self.doors.nfs.clone()),
             s3: self.doors.s3.clone(),
+            smb: self.doors.smb.clone(),
             webhooks: self.webhooks(),
             uptime_seconds: self.started.elapsed().as_secs(),
         })

@@ -10,6 +10,7 @@ use crate::folder::Folder;
 use crate::s3_certificate::S3Certificate;
 use crate::s3_keys::S3Keys;
 use crate::shares::ShareStore;
+use crate::smb::SmbListener;
 use crate::users::UserStore;
 use crate::webhooks::webhooks;
 use crate::wires::Wires;
@@ -56,6 +57,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         Some(address) => Some((listen_s3(address).await?, S3Certificate::read(&config)?)),
         None => None,
     };
+    let smb = SmbListener::bind(config.smb_listen).await?;
+    let smb_address = smb.address();
     let certificate = s3_tls.as_ref().map(|(_, certificate)| certificate.clone());
     let webhooks = webhooks(&config)?;
     let keys = Arc::new(S3Keys::read(&config.data, folder.cluster(), random.clone())?);
@@ -100,6 +103,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         shares: shares.clone(),
         nfs: address.to_string(),
         s3: s3_address.map(|address| address.to_string()),
+        smb: smb_address.map(|address| address.to_string()),
         s3_server: s3_server.clone(),
     };
     let control = Arc::new(Daemon::new(&core, doors_of, random.clone()));
@@ -114,8 +118,9 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
 
     let (stop_s3, s3_stopped) = serve::shutdown();
     let s3 = tokio::spawn(serve_s3((s3_listener, s3_tls), s3_server, s3_stopped));
+    let smb = smb.start(&config, folder.cluster(), shared.clone(), &users, &shares);
 
-    announce(&config, &paths, address, (s3_address, s3_tls_address));
+    announce(&config, &paths, address, (s3_address, s3_tls_address), smb_address);
     let needed = another_life::needed(core.drives.clone());
     tokio::pin!(needed);
     loop {
@@ -143,6 +148,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     stop_admin.fire();
     stop_mounts.fire();
     stop_s3.fire();
+    smb.stop().await?;
     serving.await;
     admin.await??;
     mounts.await?;
@@ -244,6 +250,7 @@ fn announce(
     paths: &[String],
     address: std::net::SocketAddr,
     (s3, s3_tls): (Option<std::net::SocketAddr>, Option<std::net::SocketAddr>),
+    smb: Option<std::net::SocketAddr>,
 ) {
     println!("plexus is ready");
     for path in paths {
@@ -259,6 +266,7 @@ fn announce(
     for url in urls.into_iter().chain(s3_tls.map(|address| format!("https://{address}"))) {
         println!("  S3    {url}, with a key of: plexus --data {} s3 key create NAME", config.data.display());
     }
+    smb.into_iter().for_each(|address| crate::smb::announce(&config.data, address));
     // Without a service manager there is nobody to tell.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }

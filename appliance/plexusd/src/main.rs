@@ -25,6 +25,7 @@ mod s3_certificate;
 mod s3_keys;
 mod shards;
 mod shares;
+mod smb;
 mod table_file;
 mod users;
 mod webhooks;

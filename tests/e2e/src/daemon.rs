@@ -103,6 +103,10 @@ impl Daemon {
             "nfs.listen = \"{nfs}\"\nadmin.listen = \"{admin}\"\ns3.listen = \"{s3}\"\n{}\n",
             options.configuration
         );
+        // Another program may be a release that has no SMB.
+        if options.program.is_none() && !text.contains("smb.listen") {
+            text.insert_str(0, "smb.listen = \"none\"\n");
+        }
         if let Ok(more) = std::env::var(CONFIGURATION) {
             text += &more;
         }

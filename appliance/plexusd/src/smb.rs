@@ -1,0 +1,98 @@
+//! Starts and stops the SMB server.
+
+use crate::descriptors;
+use crate::shares::ShareStore;
+use crate::users::UserStore;
+use config::{Config, SmbListen};
+use env::{SystemClock, SystemRandom};
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::{JoinError, JoinHandle};
+
+const SERVER_NAME: &str = "PLEXUS";
+const CONNECTIONS: usize = 1024;
+
+/// The SMB port, unless SMB is off.
+pub(crate) struct SmbListener(Option<TcpListener>);
+
+/// The running server, unless SMB is off.
+pub(crate) struct SmbService {
+    stop: serve::Trigger,
+    task: Option<JoinHandle<()>>,
+}
+
+impl SmbListener {
+    /// A taken default port is no error: configurations from before SMB must still start.
+    pub(crate) async fn bind(listen: SmbListen) -> Result<SmbListener, Box<dyn Error>> {
+        let address = match listen {
+            SmbListen::Off => return Ok(SmbListener(None)),
+            SmbListen::Default => SmbListen::DEFAULT_ADDRESS,
+            SmbListen::At(address) => address,
+        };
+        match TcpListener::bind(address).await {
+            Ok(listener) => Ok(SmbListener(Some(listener))),
+            Err(error) if listen == SmbListen::Default => {
+                tracing::warn!("SMB is not served: {address}: {error}; set smb.listen to another address");
+                Ok(SmbListener(None))
+            }
+            Err(error) => {
+                Err(format!("smb.listen = {address}: {error}; another program may have the port").into())
+            }
+        }
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.0.as_ref()?.local_addr().ok()
+    }
+
+    pub(crate) fn start<V: vfs::Vfs>(
+        self,
+        config: &Config,
+        cluster: [u8; 16],
+        files: Arc<V>,
+        users: &UserStore,
+        shares: &ShareStore,
+    ) -> SmbService {
+        let (stop, stopped) = serve::shutdown();
+        let task = self.0.map(|listener| {
+            let config = smb::SmbConfig {
+                name: SERVER_NAME.to_owned(),
+                guid: cluster,
+                users: users.table.clone(),
+                shares: shares.table.clone(),
+                require_signing: config.smb_require_signing,
+                require_encryption: config.smb_require_encryption,
+                connections: descriptors::connections(CONNECTIONS, descriptors::raise()),
+            };
+            let server =
+                smb::Server::new(files, config, Arc::new(SystemClock::new()), Arc::new(SystemRandom));
+            tokio::spawn(server.serve(listener, stopped))
+        });
+        SmbService { stop, task }
+    }
+}
+
+impl SmbService {
+    /// Returns when all opens are closed.
+    pub(crate) async fn stop(self) -> Result<(), JoinError> {
+        self.stop.fire();
+        match self.task {
+            Some(task) => task.await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The SMB line of the ready message.
+pub(crate) fn announce(data: &Path, address: SocketAddr) {
+    println!(
+        "  SMB   smbclient //{}/{} -p {} -U NAME, after: plexus --data {} user create NAME --uid N --gid N --password-stdin",
+        address.ip(),
+        crate::core::DEFAULT_FILESYSTEM,
+        address.port(),
+        data.display()
+    );
+}

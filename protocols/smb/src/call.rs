@@ -1,0 +1,85 @@
+//! What a command runs with, and what it returns.
+
+use crate::connection::Connection;
+use crate::server::Server;
+use crate::tree::Tree;
+use smb_wire::request::HandleId;
+use smb_wire::{SmbResult, Status};
+use std::future::Future;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use vfs::Ctx;
+
+/// A request on a tree.
+pub(crate) struct Call<'a, V> {
+    pub(crate) server: &'a Server<V>,
+    pub(crate) vfs: &'a V,
+    pub(crate) connection: &'a Connection,
+    pub(crate) tree: &'a Tree,
+    /// The user. The client is always 0, which the core does not record: SMB clients cannot reclaim after a
+    /// restart, so no grace period must wait for them.
+    pub(crate) ctx: &'a Ctx,
+    pub(crate) waiter: &'a Waiter,
+    /// The credits that the request's compound holds while it runs.
+    pub(crate) weight: usize,
+}
+
+pub(crate) struct Reply {
+    pub(crate) status: Status,
+    pub(crate) body: Vec<u8>,
+    /// What the request created, for the header and for related requests.
+    pub(crate) created: Option<Created>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Created {
+    Session(u64),
+    Tree(u32),
+    Handle(HandleId),
+}
+
+impl Reply {
+    pub(crate) fn ok(body: Vec<u8>) -> Reply {
+        Reply::with_status(Status::SUCCESS, body)
+    }
+
+    pub(crate) fn with_status(status: Status, body: Vec<u8>) -> Reply {
+        Reply { status, body, created: None }
+    }
+
+    pub(crate) fn creating(self, created: Created) -> Reply {
+        Reply { created: Some(created), ..self }
+    }
+}
+
+/// Lets a request wait in a way that CANCEL and the end of the connection interrupt.
+pub(crate) struct Waiter {
+    cancelled: watch::Sender<bool>,
+    blocked: Notify,
+}
+
+impl Waiter {
+    pub(crate) fn new() -> Waiter {
+        Waiter { cancelled: watch::Sender::new(false), blocked: Notify::new() }
+    }
+
+    pub(crate) fn cancel(&self) {
+        self.cancelled.send_replace(true);
+    }
+
+    /// Waits for `event`, at most for `limit`. The client gets an interim reply.
+    pub(crate) async fn wait(&self, event: impl Future<Output = ()>, limit: Duration) -> SmbResult<()> {
+        self.blocked.notify_one();
+        let mut cancelled = self.cancelled.subscribe();
+        tokio::select! {
+            biased;
+            _ = cancelled.wait_for(|cancelled| *cancelled) => Err(Status::CANCELLED),
+            _ = tokio::time::timeout(limit, event) => Ok(()),
+        }
+    }
+
+    /// Returns once the request has begun to wait.
+    pub(crate) async fn blocked(&self) {
+        self.blocked.notified().await;
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs the requests of one frame in order, and signs, encrypts and sends their replies (MS-SMB2 3.3.5.2).
+
+use crate::call::{Created, Reply, Waiter};
+use crate::config::{CREDIT_BYTES, FRAME_BYTES_MAX, IO_BYTES_MAX};
+use crate::connection::Connection;
+use crate::ops;
+use crate::server::Server;
+use crate::session::Session;
+use aws_lc_rs::error::Unspecified;
+use bytes::Bytes;
+use smb_wire::flags::{command, header};
+use smb_wire::header::HEADER_BYTES;
+use smb_wire::negotiate::Dialect;
+use smb_wire::request::HandleId;
+use smb_wire::{Header, Request, SmbResult, Status, reply};
+use std::sync::Arc;
+use std::time::Duration;
+use vfs::Vfs;
+
+/// A request that takes longer gets an interim reply, so that the client does not time out.
+const INTERIM_AFTER: Duration = Duration::from_secs(5);
+
+pub(crate) struct Member {
+    pub(crate) header: Header,
+    pub(crate) message: Bytes,
+    pub(crate) waiter: Arc<Waiter>,
+}
+
+pub(crate) struct Compound {
+    pub(crate) members: Vec<Member>,
+    /// The session whose key decrypted the frame.
+    pub(crate) encrypted_by: Option<Arc<Session>>,
+    /// Its cost in credits.
+    pub(crate) weight: usize,
+}
+
+/// What a related request inherits from the request before it.
+#[derive(Clone, Copy)]
+struct Inherited {
+    session_id: u64,
+    tree_id: u32,
+    /// An error if the request that was to provide the handle failed.
+    handle: SmbResult<Option<HandleId>>,
+}
+
+struct Outgoing {
+    header: Header,
+    body: Vec<u8>,
+    signer: Option<Arc<Session>>,
+}
+
+impl Compound {
+    pub(crate) async fn run<V: Vfs>(self, server: &Server<V>, connection: &Connection) {
+        let mut replies = Vec::new();
+        let mut before: Option<Inherited> = None;
+        for member in &self.members {
+            let mut head = member.header;
+            let inherited = before.filter(|_| head.has(header::RELATED));
+            if let Some(inherited) = inherited {
+                (head.session_id, head.tree_id) = (inherited.session_id, inherited.tree_id);
+            }
+            let session = connection.session(head.session_id);
+            let mut handle = inherited.map_or(Ok(None), |inherited| inherited.handle);
+            let mut out =
+                Header { flags: header::REPLY | head.flags & header::RELATED, next_command: 0, ..head };
+
+            let result = {
+                let work = async {
+                    self.verify(connection, &head, &member.message, session.as_deref())?;
+                    if head.has(header::RELATED) && (inherited.is_none() || session.is_none()) {
+                        return Err(Status::INVALID_PARAMETER);
+                    }
+                    let request = decode(&head, &member.message, &mut handle)?;
+                    let scope = ops::Scope {
+                        server,
+                        connection,
+                        session: session.as_ref(),
+                        member,
+                        weight: self.weight,
+                    };
+                    ops::run(&scope, &head, request).await
+                };
+                let mut work = std::pin::pin!(work);
+                let slow = tokio::time::timeout(INTERIM_AFTER, member.waiter.blocked());
+                tokio::select! {
+                    biased;
+                    result = &mut work => result,
+                    _ = slow, if head.command != command::SESSION_SETUP => {
+                        out.flags |= header::ASYNC;
+                        out.async_id = head.message_id;
+                        let interim = Header { status: Status::PENDING.0, ..out };
+                        replies.push(Outgoing { header: interim, body: reply::error(), signer: None });
+                        tokio::join!(self.send(connection, std::mem::take(&mut replies)), work).1
+                    }
+                }
+            };
+            connection.requests.lock().remove(&head.message_id);
+
+            let reply = result.unwrap_or_else(|status| Reply::with_status(status, reply::error()));
+            tracing::debug!(peer = %connection.peer, command = head.command, status = ?reply.status, "SMB request");
+            let mut signer = session.filter(|session| {
+                head.has(header::SIGNED) || session.signing_required || head.command == command::SESSION_SETUP
+            });
+            match reply.created {
+                Some(Created::Session(id)) => (out.session_id, signer) = (id, connection.session(id)),
+                Some(Created::Tree(id)) => out.tree_id = id,
+                Some(Created::Handle(id)) => handle = Ok(Some(id)),
+                None if head.command == command::CREATE => handle = Err(reply.status),
+                None => {}
+            }
+            before = Some(Inherited { session_id: out.session_id, tree_id: out.tree_id, handle });
+            out.status = reply.status.0;
+            replies.push(Outgoing { header: out, body: reply.body, signer });
+            if replies.iter().map(|reply| reply.body.len()).sum::<usize>() > FRAME_BYTES_MAX {
+                self.send(connection, std::mem::take(&mut replies)).await;
+            }
+        }
+        self.send(connection, replies).await;
+    }
+
+    /// Checks that a request of a session has the protection that the session requires.
+    fn verify(
+        &self,
+        connection: &Connection,
+        head: &Header,
+        message: &[u8],
+        session: Option<&Session>,
+    ) -> SmbResult<()> {
+        let Some(session) = session else { return Ok(()) };
+        let is_311 = connection.negotiated.get().is_some_and(|it| it.suite.dialect == Dialect::Smb311);
+        let problem = match &self.encrypted_by {
+            Some(key_owner) if key_owner.id == session.id => return Ok(()),
+            Some(_) => "it is encrypted with the key of another session",
+            None if session.encryption_required && head.command != command::SESSION_SETUP => {
+                "it is not encrypted"
+            }
+            None if head.has(header::SIGNED) && session.keys.verify(head, message) => return Ok(()),
+            None if head.has(header::SIGNED) => "its signature is wrong",
+            None if session.signing_required || (is_311 && head.command == command::TREE_CONNECT) => {
+                "it is not signed"
+            }
+            None => return Ok(()),
+        };
+        if session.first_refusal() {
+            tracing::warn!(peer = %connection.peer, user = session.user, "SMB request refused: {problem}");
+        }
+        Err(Status::ACCESS_DENIED)
+    }
+
+    async fn send(&self, connection: &Connection, replies: Vec<Outgoing>) {
+        if replies.is_empty() {
+            return;
+        }
+        match self.encode(connection, replies) {
+            Ok((transform, messages)) => connection.send(&transform, &messages).await,
+            Err(Unspecified) => connection.disconnect("a reply could not be signed or encrypted"),
+        }
+    }
+
+    /// Grants credits, and returns the transform header, if any, and the messages.
+    fn encode(
+        &self,
+        connection: &Connection,
+        replies: Vec<Outgoing>,
+    ) -> Result<(Vec<u8>, Vec<u8>), Unspecified> {
+        let mut frame =
+            Vec::with_capacity(replies.iter().map(|reply| HEADER_BYTES + reply.body.len() + 8).sum());
+        let count = replies.len();
+        for (index, Outgoing { header: mut head, body, signer }) in replies.into_iter().enumerate() {
+            let signer = signer.filter(|_| self.encrypted_by.is_none());
+            let length = (HEADER_BYTES + body.len()).next_multiple_of(if count > 1 { 8 } else { 1 });
+            head.next_command = if index + 1 < count { length as u32 } else { 0 };
+            // The interim reply has granted the credits of an asynchronous request.
+            let granted_before = head.has(header::ASYNC) && head.status != Status::PENDING.0;
+            head.credits = if granted_before { 0 } else { connection.credits.lock().grant(head.credits) };
+            if signer.is_some() {
+                head.flags |= header::SIGNED;
+            }
+            let start = frame.len();
+            head.encode(&mut frame);
+            frame.extend_from_slice(&body);
+            frame.resize(start + length, 0);
+            if let Some(session) = signer {
+                session.keys.sign(&head, &mut frame[start..])?;
+            }
+            add_to_preauth_hash(connection, &head, &frame[start..]);
+        }
+        let transform =
+            self.encrypted_by.as_ref().map(|session| session.keys.encrypt(session.id, &mut frame));
+        Ok((transform.transpose()?.unwrap_or_default(), frame))
+    }
+}
+
+/// Decodes a request and checks its size. `handle` replaces a missing handle, and becomes the request's.
+fn decode(head: &Header, message: &Bytes, handle: &mut SmbResult<Option<HandleId>>) -> SmbResult<Request> {
+    let mut request = Request::decode(head.command, message)?;
+    if head.has(header::ASYNC)
+        || request.payload_bytes() > IO_BYTES_MAX.min(usize::from(head.charge()) * CREDIT_BYTES)
+    {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    if let Request::OnHandle(own, _) | Request::Ioctl(own, _) = &mut request {
+        *own = (*handle)?.unwrap_or(*own);
+        *handle = Ok(Some(*own));
+    }
+    Ok(request)
+}
+
+fn add_to_preauth_hash(connection: &Connection, head: &Header, message: &[u8]) {
+    match (head.command, Status(head.status)) {
+        (command::NEGOTIATE, Status::SUCCESS) => connection.preauth.lock().add(message),
+        (command::SESSION_SETUP, Status::MORE_PROCESSING_REQUIRED) => {
+            if let Some(logon) = connection.logons.lock().get_mut(&head.session_id) {
+                logon.preauth.add(message);
+            }
+        }
+        _ => {}
+    }
+}

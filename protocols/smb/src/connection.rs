@@ -1,0 +1,235 @@
+//! One TCP connection: its state, and the loop that reads its frames.
+
+use crate::call::Waiter;
+use crate::compound::{Compound, Member};
+use crate::config::{
+    BLOCKED_LOCKS_MAX, CREDIT_BYTES, CREDITS_MAX, FRAME_BYTES_MAX, LOGON_FRAME_BYTES_MAX, LOGON_TIMEOUT,
+    OPENS_MAX, PIPES_MAX,
+};
+use crate::credits::Credits;
+use crate::crypto::{PreauthHash, Suite};
+use crate::server::Server;
+use crate::session::{PendingLogon, Session};
+use crate::{ops, transport};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serve::Shutdown;
+use smb_wire::Header;
+use smb_wire::flags::{command, header};
+use smb_wire::header::{Transform, split_compound};
+use smb_wire::negotiate::{Offer, SMB1_MAGIC, Terms, smb1_offers_smb2};
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+use vfs::Vfs;
+
+/// The requests in progress on a connection, in credits. Interim replies grant credits before a request has
+/// ended, so the window alone does not bound them. Blocked locks take at most the part above one window.
+const IN_FLIGHT_MAX: usize = 2 * CREDITS_MAX as usize;
+
+/// The outcome of NEGOTIATE.
+pub(crate) struct Negotiated {
+    pub(crate) suite: Suite,
+    pub(crate) offer: Offer,
+    pub(crate) terms: Terms,
+}
+
+pub(crate) struct Connection {
+    pub(crate) peer: SocketAddr,
+    pub(crate) negotiated: OnceLock<Negotiated>,
+    pub(crate) preauth: Mutex<PreauthHash>,
+    pub(crate) credits: Mutex<Credits>,
+    pub(crate) logons: Mutex<HashMap<u64, PendingLogon>>,
+    pub(crate) sessions: Mutex<HashMap<u64, Arc<Session>>>,
+    /// The requests in progress, by message id, which is also their async id.
+    pub(crate) requests: Mutex<HashMap<u64, Arc<Waiter>>>,
+    pub(crate) opens: Arc<Semaphore>,
+    pub(crate) pipes: Arc<Semaphore>,
+    pub(crate) blocked_locks: Semaphore,
+    writer: tokio::sync::Mutex<OwnedWriteHalf>,
+    close: serve::Trigger,
+    closed: Shutdown,
+}
+
+impl Connection {
+    pub(crate) fn session(&self, id: u64) -> Option<Arc<Session>> {
+        self.sessions.lock().get(&id).cloned()
+    }
+
+    /// Drops the connection; nothing more is sent.
+    pub(crate) fn disconnect(&self, reason: impl std::fmt::Display) {
+        if !self.closed.is_fired() {
+            tracing::info!(peer = %self.peer, %reason, "SMB connection dropped");
+        }
+        self.close.fire();
+    }
+
+    pub(crate) async fn send(&self, transform: &[u8], messages: &[u8]) {
+        let mut closed = self.closed.clone();
+        let mut writer = self.writer.lock().await;
+        tokio::select! {
+            biased;
+            () = closed.fired() => {}
+            sent = transport::write_frame(&mut *writer, transform, messages) => {
+                sent.unwrap_or_else(|error| self.disconnect(error));
+            }
+        }
+    }
+
+    /// Whether any session is logged on. Forgets those that another connection has ended.
+    fn has_session(&self) -> bool {
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|_, session| !session.is_ended());
+        !sessions.is_empty()
+    }
+}
+
+pub(crate) async fn serve<V: Vfs>(
+    server: Arc<Server<V>>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    mut shutdown: Shutdown,
+) {
+    if let Err(error) = transport::keep_alive(&stream) {
+        tracing::debug!(%peer, %error, "no TCP keep-alive");
+    }
+    let (reader, writer) = stream.into_split();
+    let (close, mut closed) = serve::shutdown();
+    let connection = Arc::new(Connection {
+        peer,
+        negotiated: OnceLock::new(),
+        preauth: Mutex::new(PreauthHash::START),
+        credits: Mutex::new(Credits::new()),
+        logons: Mutex::default(),
+        sessions: Mutex::default(),
+        requests: Mutex::default(),
+        opens: Arc::new(Semaphore::new(OPENS_MAX)),
+        pipes: Arc::new(Semaphore::new(PIPES_MAX)),
+        blocked_locks: Semaphore::new(BLOCKED_LOCKS_MAX),
+        writer: writer.into(),
+        close,
+        closed: closed.clone(),
+    });
+    let mut tasks = JoinSet::new();
+    tokio::select! {
+        () = shutdown.fired() => {}
+        () = closed.fired() => {}
+        Err(error) = read_requests(&server, &connection, reader, &mut tasks) => {
+            if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+                connection.disconnect(error);
+            }
+        }
+    }
+    connection.close.fire();
+    // Requests run to their end: one that was dropped half-way could leave an open or a lock in the core.
+    connection.requests.lock().values().for_each(|waiter| waiter.cancel());
+    while tasks.join_next().await.is_some() {}
+    let sessions = std::mem::take(&mut *connection.sessions.lock());
+    for session in sessions.values() {
+        session.end(&server).await;
+    }
+}
+
+async fn read_requests<V: Vfs>(
+    server: &Arc<Server<V>>,
+    connection: &Arc<Connection>,
+    reader: OwnedReadHalf,
+    tasks: &mut JoinSet<()>,
+) -> io::Result<()> {
+    let mut reader = BufReader::new(reader);
+    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let mut logon_deadline = Instant::now() + LOGON_TIMEOUT;
+    loop {
+        let logged_on = connection.has_session();
+        let frame = if logged_on {
+            let frame = transport::read_frame(&mut reader, FRAME_BYTES_MAX).await?;
+            logon_deadline = Instant::now() + LOGON_TIMEOUT;
+            frame
+        } else {
+            let frame = timeout_at(logon_deadline, transport::read_frame(&mut reader, LOGON_FRAME_BYTES_MAX));
+            frame.await.map_err(|_| io::Error::other("no logon in time"))??
+        };
+        if frame.starts_with(&SMB1_MAGIC) {
+            answer_smb1(server, connection, &frame).await?;
+            continue;
+        }
+        let Some(compound) = admit(connection, frame)? else { continue };
+        let permit = in_flight.clone().acquire_many_owned(compound.weight as u32).await;
+        let (server, connection) = (server.clone(), connection.clone());
+        tasks.spawn(async move {
+            compound.run(&server, &connection).await;
+            drop(permit);
+        });
+        // Until the first logon requests run one by one: their outcome decides how the next frame is read.
+        while let Some(ended) = if logged_on { tasks.try_join_next() } else { tasks.join_next().await } {
+            ended.map_err(io::Error::other)?;
+        }
+    }
+}
+
+fn is_setup(head: &Header) -> bool {
+    matches!(head.command, command::NEGOTIATE | command::SESSION_SETUP)
+}
+
+/// Answers the SMB1 NEGOTIATE that clients may open with. It is no part of the pre-authentication hash.
+async fn answer_smb1<V: Vfs>(server: &Server<V>, connection: &Connection, frame: &[u8]) -> io::Result<()> {
+    if !smb1_offers_smb2(frame) || !connection.credits.lock().consume(0, 1) {
+        return Err(io::Error::other("the client speaks only SMB1 or SMB 2.0.2, which are not supported"));
+    }
+    let credits = connection.credits.lock().grant(1);
+    let mut message = Vec::new();
+    Header { credits, flags: header::REPLY, ..Header::default() }.encode(&mut message);
+    message.extend(ops::negotiate::wildcard_reply(server));
+    connection.send(&[], &message).await;
+    Ok(())
+}
+
+/// Decrypts and splits a frame and uses up its credits. A CANCEL takes effect here, and yields no compound.
+fn admit(connection: &Connection, mut frame: Vec<u8>) -> io::Result<Option<Compound>> {
+    let malformed = |_| io::Error::other("malformed message header");
+    let (mut encrypted_by, mut start) = (None, 0);
+    if frame.starts_with(&Transform::MAGIC) {
+        let transform = Transform::decode(&frame).map_err(malformed)?;
+        let session = connection.session(transform.session_id);
+        let session = session.ok_or_else(|| io::Error::other("encrypted frame of an unknown session"))?;
+        session.keys.decrypt(&transform, &mut frame).map_err(|_| io::Error::other("decryption failed"))?;
+        (encrypted_by, start) = (Some(session), Transform::BYTES);
+    }
+    let size_weight = frame.len() / CREDIT_BYTES;
+    let messages = split_compound(Bytes::from(frame).slice(start..)).map_err(malformed)?;
+    let alone = messages.len() == 1;
+    let (mut members, mut charge) = (Vec::new(), 0);
+    for (head, message) in messages {
+        let negotiates = head.command == command::NEGOTIATE;
+        if head.has(header::REPLY)
+            || negotiates == connection.negotiated.get().is_some()
+            || (is_setup(&head) && !alone)
+        {
+            return Err(io::Error::other(format!("command {} is out of sequence", head.command)));
+        }
+        if head.command == command::CANCEL {
+            ops::cancel::cancel(connection, &head, &message, encrypted_by.as_deref());
+            continue;
+        }
+        let count = if negotiates { 1 } else { head.charge() };
+        if !connection.credits.lock().consume(head.message_id, count) {
+            return Err(io::Error::other(format!(
+                "message id {} is outside the credit window",
+                head.message_id
+            )));
+        }
+        charge += usize::from(count);
+        let waiter = Arc::new(Waiter::new());
+        connection.requests.lock().insert(head.message_id, waiter.clone());
+        members.push(Member { header: head, message, waiter });
+    }
+    let weight = charge.max(size_weight).min(CREDITS_MAX as usize);
+    Ok((!members.is_empty()).then_some(Compound { members, encrypted_by, weight }))
+}

@@ -1,0 +1,184 @@
+//! An open file or directory, and its end.
+
+use crate::attrs::file_info;
+use crate::files::File;
+use crate::ops::query_directory::Scan;
+use crate::path::Entry;
+use crate::status::status;
+use parking_lot::Mutex;
+use smb_wire::file_info::FileInfo;
+use smb_wire::flags::option;
+use smb_wire::{SmbResult, Status};
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+use types::{Attr, ByteRange, FileKind, FsError, SetAttr, SetTime, Time};
+use vfs::{
+    Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, Rmdir, SetAttrOf, Unlink,
+    Verifier, Vfs,
+};
+
+pub(crate) struct Open {
+    pub(crate) id: u64,
+    pub(crate) file: Arc<File>,
+    pub(crate) kind: FileKind,
+    /// The open in the core. Directories, special files and opens for attributes only have none.
+    pub(crate) core: Option<OpenId>,
+    pub(crate) access: u32,
+    /// The user that opened it.
+    pub(crate) ctx: Ctx,
+    pub(crate) state: Mutex<OpenState>,
+    pub(crate) scan: tokio::sync::Mutex<Option<Scan>>,
+    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
+#[derive(Default)]
+pub(crate) struct OpenState {
+    pub(crate) closed: bool,
+    /// Create options, as FileModeInformation has them.
+    pub(crate) mode: u32,
+    pub(crate) position: u64,
+    /// The verifier of the first write.
+    pub(crate) verifier: Option<Verifier>,
+    pub(crate) has_locked: bool,
+    /// A modification time that the client set, which writes through this open must not change.
+    pub(crate) pinned_mtime: Option<Time>,
+}
+
+impl Open {
+    /// Fails unless the open has one of `rights`.
+    pub(crate) fn require(&self, rights: u32) -> SmbResult<()> {
+        if self.access & rights == 0 { Err(Status::ACCESS_DENIED) } else { Ok(()) }
+    }
+
+    /// The open in the core, for an operation on data that needs one of `rights`.
+    pub(crate) fn for_data(&self, rights: u32) -> SmbResult<OpenId> {
+        if self.kind == FileKind::Directory {
+            return Err(Status::INVALID_DEVICE_REQUEST);
+        }
+        self.require(rights)?;
+        self.core.ok_or(Status::ACCESS_DENIED)
+    }
+
+    /// Fails if the range ends beyond the largest offset or a byte-range lock forbids the I/O.
+    pub(crate) fn check_io(&self, offset: u64, length: u64, write: bool) -> SmbResult<()> {
+        if offset.saturating_add(length) > i64::MAX as u64 {
+            return Err(Status::INVALID_PARAMETER);
+        }
+        let blocked = self.file.state.lock().ranges.blocks_io(self.id, offset, length, write);
+        if blocked { Err(Status::FILE_LOCK_CONFLICT) } else { Ok(()) }
+    }
+
+    pub(crate) fn lock_owner(&self) -> LockOwner {
+        LockOwner { client: self.ctx.client, owner: self.id }
+    }
+
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        self.file.state.lock().opens.get(&self.id)?.entry.clone()
+    }
+
+    pub(crate) fn info(&self, attr: &Attr) -> FileInfo {
+        file_info(attr, self.entry().as_ref().map(|entry| &entry.name))
+    }
+
+    /// Makes the file's data durable; fails if writes through this open were lost.
+    pub(crate) async fn flush<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+        let written = self.state.lock().verifier;
+        let commit = Commit { file: self.file.id, range: ByteRange::new(0, u64::MAX) };
+        let committed = vfs.commit(&self.ctx, commit).await.map_err(status)?.verifier;
+        if written.is_some_and(|written| written != committed) {
+            Err(Status::UNEXPECTED_IO_ERROR)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Restores a pinned modification time after a change of the content.
+    pub(crate) async fn restore_mtime<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+        let Some(mtime) = self.state.lock().pinned_mtime else { return Ok(()) };
+        let set = SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() };
+        match vfs.setattr(&self.ctx, SetAttrOf { file: self.file.id, open: None, set, if_ctime: None }).await
+        {
+            // A user that is not the owner can ask to freeze the time, but cannot set it.
+            Ok(_) | Err(FsError::NotPermitted) => Ok(()),
+            Err(error) => Err(status(error)),
+        }
+    }
+
+    /// Ends the blocked locks of this open, and refuses new ones.
+    pub(crate) fn mark_closed(&self) {
+        self.state.lock().closed = true;
+        self.file.released.notify_waiters();
+    }
+
+    /// Flushes what was written, releases locks and share modes, and carries out a pending delete. The open is
+    /// closed even if an error is returned.
+    pub(crate) async fn close<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+        self.mark_closed();
+        let mut result = Ok(());
+        if self.state.lock().verifier.is_some() {
+            result = self.restore_mtime(vfs).await.and(self.flush(vfs).await);
+        }
+        let _gate = self.file.gate.lock().await;
+        let (mode, has_locked) = {
+            let state = self.state.lock();
+            (state.mode, state.has_locked)
+        };
+        if has_locked {
+            let release = ReleaseOwner { file: self.file.id, owner: self.lock_owner() };
+            result = result.and(vfs.release_owner(&self.ctx, release).await.map_err(status));
+        }
+        if let Some(open) = self.core {
+            result = result.and(vfs.close(&self.ctx, Close { open }).await.map_err(status));
+        }
+        let deletions = {
+            let mut state = self.file.state.lock();
+            state.ranges.remove_open(self.id);
+            let entry = state.opens.remove(&self.id).and_then(|opener| opener.entry);
+            if let Some(entry) = entry.filter(|_| mode & option::DELETE_ON_CLOSE != 0) {
+                state.set_delete_pending(&entry, Some(&self.ctx));
+            }
+            if state.opens.is_empty() { std::mem::take(&mut state.deletions) } else { Vec::new() }
+        };
+        self.file.released.notify_waiters();
+        for (entry, user) in deletions {
+            result = result.and(self.delete(vfs, &user, entry).await.map_err(status));
+        }
+        // A close cannot be repeated.
+        result.map_err(|status| if status == Status::RETRY { Status::IO_TIMEOUT } else { status })
+    }
+
+    /// Whether `entry` still names this file; a client of another protocol may have renamed or replaced it.
+    pub(crate) async fn is_at<V: Vfs>(&self, vfs: &V, user: &Ctx, entry: &Entry) -> FsResult<bool> {
+        match vfs.lookup(user, Lookup { dir: entry.dir, name: entry.name.clone() }).await {
+            Ok(found) => Ok(found.attr.file == self.file.id),
+            Err(FsError::NotFound | FsError::Stale) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn delete<V: Vfs>(&self, vfs: &V, user: &Ctx, entry: Entry) -> FsResult<()> {
+        if !self.is_at(vfs, user, &entry).await? {
+            return Ok(());
+        }
+        let Entry { dir, name, .. } = entry;
+        match self.kind {
+            FileKind::Directory => vfs.rmdir(user, Rmdir { dir, name }).await.map(drop),
+            _ => vfs.unlink(user, Unlink { dir, name }).await.map(drop),
+        }
+    }
+}
+
+/// Fails for a read-only file and for a directory with entries.
+pub(crate) async fn check_deletable<V: Vfs>(vfs: &V, attr: &Attr) -> SmbResult<()> {
+    if crate::attrs::is_read_only(attr) {
+        return Err(Status::CANNOT_DELETE);
+    }
+    if attr.kind == FileKind::Directory {
+        // Removing a directory needs no right to list it.
+        let first = ReadDir { dir: attr.file, after: types::Cookie::START, limit: 1, attrs: false };
+        if !vfs.readdir(&Ctx::new(types::Cred::root()), first).await.map_err(status)?.entries.is_empty() {
+            return Err(Status::DIRECTORY_NOT_EMPTY);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,18 @@
+//! FLUSH (MS-SMB2 3.3.5.11).
+
+use crate::call::{Call, Reply};
+use crate::open::Open;
+use smb_wire::flags::access;
+use smb_wire::{SmbResult, reply};
+use types::FileKind;
+use vfs::Vfs;
+
+pub(super) async fn flush<V: Vfs>(call: &Call<'_, V>, open: &Open) -> SmbResult<Reply> {
+    open.require(access::ANY_WRITE)?;
+    // Directory entries are durable when they are acknowledged.
+    if open.kind == FileKind::File {
+        open.restore_mtime(call.vfs).await?;
+        open.flush(call.vfs).await?;
+    }
+    Ok(Reply::ok(reply::empty()))
+}

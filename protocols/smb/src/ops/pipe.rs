@@ -1,0 +1,99 @@
+//! Named pipes on IPC$, through which clients ask for the list of shares.
+
+use crate::call::{Call, Created, Reply};
+use crate::tree::Handle;
+use parking_lot::Mutex;
+use smb_wire::file_info::{self, FileInfo, OpenInfo};
+use smb_wire::flags::{access, attribute, info_type};
+use smb_wire::reply::{self, CreateAction};
+use smb_wire::request::{Create, HandleId, HandleRequest, Ioctl};
+use smb_wire::{SmbResult, Status};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use vfs::Vfs;
+
+/// How long a read waits for the write whose answer it is to get.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct OpenPipe {
+    pipe: Mutex<dcerpc::Pipe>,
+    written: Notify,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl OpenPipe {
+    fn write<V>(&self, call: &Call<'_, V>, bytes: &[u8]) -> SmbResult<()> {
+        let shares: Vec<String> =
+            call.server.config.shares.list().into_iter().map(|share| share.name).collect();
+        self.pipe.lock().write(bytes, &shares).map_err(|error| {
+            tracing::debug!(peer = %call.connection.peer, %error, "RPC request refused");
+            Status::PIPE_DISCONNECTED
+        })
+    }
+
+    fn read(&self, bytes_max: usize) -> Option<(Status, Vec<u8>)> {
+        let (data, more) = self.pipe.lock().read(bytes_max)?;
+        Some((if more { Status::BUFFER_OVERFLOW } else { Status::SUCCESS }, data))
+    }
+}
+
+fn info() -> FileInfo {
+    FileInfo { attributes: attribute::NORMAL, links: 1, ..FileInfo::default() }
+}
+
+pub(super) fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+    let pipe =
+        dcerpc::Pipe::open(&request.path, &call.server.config.name).ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
+    let permit =
+        call.connection.pipes.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
+    let pipe = OpenPipe { pipe: Mutex::new(pipe), written: Notify::new(), _permit: permit };
+    let handle = call.tree.add(call.server.next_id(), Handle::Pipe(Arc::new(pipe)))?;
+    Ok(Reply::ok(reply::create(CreateAction::Opened, &info(), handle, &[])).creating(Created::Handle(handle)))
+}
+
+pub(super) fn transceive<V>(
+    call: &Call<'_, V>,
+    pipe: &OpenPipe,
+    request: &Ioctl,
+) -> SmbResult<(Status, Vec<u8>)> {
+    pipe.write(call, &request.input)?;
+    Ok(pipe.read(request.output_max).unwrap_or((Status::SUCCESS, Vec::new())))
+}
+
+pub(super) async fn run<V: Vfs>(
+    call: &Call<'_, V>,
+    id: HandleId,
+    pipe: &OpenPipe,
+    request: &HandleRequest,
+) -> SmbResult<Reply> {
+    match request {
+        HandleRequest::Close { .. } => {
+            call.tree.remove(id)?;
+            pipe.written.notify_waiters();
+            Ok(Reply::ok(reply::close(None)))
+        }
+        HandleRequest::Write(write) => {
+            pipe.write(call, &write.data)?;
+            pipe.written.notify_waiters();
+            Ok(Reply::ok(reply::write(write.data.len())))
+        }
+        HandleRequest::Read(read) => {
+            let written = pipe.written.notified();
+            let mut answer = pipe.read(read.length as usize);
+            if answer.is_none() {
+                call.waiter.wait(written, READ_TIMEOUT).await?;
+                call.tree.handle(id)?;
+                answer = pipe.read(read.length as usize);
+            }
+            let (status, data) = answer.ok_or(Status::IO_TIMEOUT)?;
+            Ok(Reply::with_status(status, reply::read(&data)))
+        }
+        HandleRequest::QueryInfo(query) if query.info_type == info_type::FILE => {
+            let open = OpenInfo { access: access::FILE_ALL, ..OpenInfo::default() };
+            let (status, output) = file_info::encode(query.class, &info(), &open)?.fit(query.output_max)?;
+            Ok(Reply::with_status(status, reply::query(&output)))
+        }
+        _ => Err(Status::NOT_SUPPORTED),
+    }
+}

@@ -1,0 +1,142 @@
+//! QUERY_DIRECTORY (MS-SMB2 3.3.5.18, MS-FSA 2.1.5.6.3).
+
+use crate::attrs::{file_info, getattr};
+use crate::call::{Call, Reply};
+use crate::open::Open;
+use crate::status::status;
+use crate::{names, wildcard};
+use smb_wire::directory::Listing;
+use smb_wire::flags::access;
+use smb_wire::request::QueryDirectory;
+use smb_wire::{SmbResult, Status, reply};
+use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
+use types::{Attr, Cookie, FileKind, FsError, Name};
+use vfs::{LookupFolded, ReadDir, Vfs};
+
+/// About the size of an encoded entry; it decides how many are fetched at a time.
+const ENTRY_BYTES: usize = 100;
+
+/// How far a listing has come.
+#[derive(Clone)]
+pub(crate) struct Scan {
+    pattern: String,
+    next: Position,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Dot,
+    DotDot,
+    After(Cookie),
+    End,
+}
+
+/// One reply in the making.
+struct Page {
+    listing: Listing,
+    single_entry: bool,
+}
+
+impl Page {
+    /// False if the entry matches and has to wait for the next reply.
+    fn offer(&mut self, pattern: &str, spelled: &str, attr: &Attr, name: Option<&Name>) -> bool {
+        let is_full = self.single_entry && !self.listing.bytes().is_empty();
+        !is_full
+            && (!wildcard::matches(pattern, spelled) || self.listing.push(spelled, &file_info(attr, name)))
+    }
+}
+
+pub(super) async fn query_directory<V: Vfs>(
+    call: &Call<'_, V>,
+    open: &Open,
+    request: &QueryDirectory,
+) -> SmbResult<Reply> {
+    if open.kind != FileKind::Directory {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    open.require(access::READ_DATA)?;
+    if request.pattern.chars().count() > NAME_BYTES_MAX || request.pattern.contains(['\\', '/']) {
+        return Err(Status::OBJECT_NAME_INVALID);
+    }
+    let mut page = Page {
+        listing: Listing::new(request.class, request.output_max)?,
+        single_entry: request.single_entry,
+    };
+    let mut saved = open.scan.lock().await;
+    let is_first = saved.is_none() || request.restart;
+    let mut scan = saved.clone().unwrap_or(Scan { pattern: "*".to_owned(), next: Position::Dot });
+    if is_first {
+        scan.next = Position::Dot;
+        if !request.pattern.is_empty() {
+            scan.pattern.clone_from(&request.pattern);
+        }
+    }
+    let batch = if request.single_entry { 2 } else { request.output_max / ENTRY_BYTES + 1 };
+    fill(call, open, &mut scan, &mut page, batch.min(READDIR_ENTRIES_MAX) as u32).await?;
+    let at_end = scan.next == Position::End;
+    *saved = Some(scan);
+    match page.listing.bytes() {
+        [] if !at_end => Err(Status::INFO_LENGTH_MISMATCH),
+        [] if is_first => Err(Status::NO_SUCH_FILE),
+        [] => Err(Status::NO_MORE_FILES),
+        entries => Ok(Reply::ok(reply::query(entries))),
+    }
+}
+
+async fn fill<V: Vfs>(
+    call: &Call<'_, V>,
+    open: &Open,
+    scan: &mut Scan,
+    page: &mut Page,
+    limit: u32,
+) -> SmbResult<()> {
+    let (dir, pattern) = (open.file.id, scan.pattern.as_str());
+    loop {
+        scan.next = match scan.next {
+            Position::End => return Ok(()),
+            Position::Dot => {
+                if !page.offer(pattern, ".", &getattr(call, dir).await?, None) {
+                    return Ok(());
+                }
+                Position::DotDot
+            }
+            Position::DotDot => {
+                // The root of the share is its own parent.
+                let parent = open.entry().map_or(dir, |entry| entry.dir);
+                if !page.offer(pattern, "..", &getattr(call, parent).await?, None) {
+                    return Ok(());
+                }
+                Position::After(Cookie::START)
+            }
+            Position::After(_) if !pattern.contains(wildcard::WILDCARDS) => {
+                let Ok(name) = names::stored(pattern) else { break };
+                match call.vfs.lookup_folded(call.ctx, LookupFolded { dir, name }).await {
+                    Ok(found) => {
+                        let spelled = names::spelled(&found.name).unwrap_or_default();
+                        if !page.offer("*", &spelled, &found.attr, Some(&found.name)) {
+                            return Ok(());
+                        }
+                    }
+                    Err(FsError::NotFound) => {}
+                    Err(error) => return Err(status(error)),
+                }
+                Position::End
+            }
+            Position::After(after) => {
+                let read = call.vfs.readdir(call.ctx, ReadDir { dir, after, limit, attrs: true });
+                let read = read.await.map_err(status)?;
+                for entry in &read.entries {
+                    if let (Some(spelled), Some(attr)) = (names::spelled(&entry.name), &entry.attr)
+                        && !page.offer(pattern, &spelled, attr, Some(&entry.name))
+                    {
+                        return Ok(());
+                    }
+                    scan.next = Position::After(entry.cookie);
+                }
+                if read.end { Position::End } else { scan.next }
+            }
+        };
+    }
+    scan.next = Position::End;
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! QUERY_INFO (MS-SMB2 3.3.5.20).
+
+use crate::attrs::getattr;
+use crate::call::{Call, Reply};
+use crate::open::Open;
+use crate::path::Entry;
+use crate::status::status;
+use smb_wire::file_info::{self, OpenInfo};
+use smb_wire::flags::info_type;
+use smb_wire::fs_info::{self, Volume};
+use smb_wire::request::QueryInfo;
+use smb_wire::{SmbResult, Status, reply};
+use vfs::{StatFs, StatFsReply, Vfs};
+
+pub(super) async fn query_info<V: Vfs>(
+    call: &Call<'_, V>,
+    open: &Open,
+    request: &QueryInfo,
+) -> SmbResult<Reply> {
+    let fs = open.file.id.fs;
+    // With the file id, the serial number identifies a file among all servers.
+    let [a, b, c, d, ..] = call.server.config.guid;
+    let serial = u32::from_le_bytes([a, b, c, d]) ^ fs.0;
+    let output = match request.info_type {
+        info_type::FILE => {
+            let info = open.info(&getattr(call, open.file.id).await?);
+            let entry = open.entry();
+            let delete_pending = open.file.state.lock().is_delete_pending(entry.as_ref());
+            let path = &entry.as_ref().map(Entry::path).unwrap_or_default();
+            let state = open.state.lock();
+            let (access, position, mode) = (open.access, state.position, state.mode);
+            let open = OpenInfo { access, position, mode, delete_pending, volume: serial.into(), path };
+            file_info::encode(request.class, &info, &open)?
+        }
+        info_type::FILESYSTEM => {
+            let share = &call.tree.disk()?.share;
+            let StatFsReply { total, free, available, .. } =
+                call.vfs.statfs(call.ctx, StatFs { fs }).await.map_err(status)?;
+            let volume =
+                Volume { label: &share.name, serial, read_only: share.read_only, total, free, available };
+            fs_info::encode(request.class, &volume)?
+        }
+        info_type::SECURITY | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        _ => return Err(Status::INVALID_PARAMETER),
+    };
+    let (status, output) = output.fit(request.output_max)?;
+    Ok(Reply::with_status(status, reply::query(&output)))
+}

@@ -1,0 +1,22 @@
+//! READ (MS-SMB2 3.3.5.12).
+
+use crate::call::{Call, Reply};
+use crate::open::Open;
+use crate::status::status;
+use smb_wire::flags::access;
+use smb_wire::request::Read;
+use smb_wire::{SmbResult, Status, reply};
+use vfs::Vfs;
+
+pub(super) async fn read<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Read) -> SmbResult<Reply> {
+    let Read { offset, length, minimum } = *request;
+    let core = open.for_data(access::ANY_READ)?;
+    open.check_io(offset, length.into(), false)?;
+    let read = vfs::Read { file: open.file.id, open: Some(core), offset, length };
+    let data = call.vfs.read(call.ctx, read).await.map_err(status)?.data;
+    if data.len() < minimum as usize || (data.is_empty() && length > 0) {
+        return Err(Status::END_OF_FILE);
+    }
+    open.state.lock().position = offset + data.len() as u64;
+    Ok(Reply::ok(reply::read(&data)))
+}

@@ -1,0 +1,122 @@
+//! SESSION_SETUP (MS-SMB2 3.3.5.5): logon, and re-authentication of a session.
+
+use super::Scope;
+use crate::call::{Created, Reply};
+use crate::config::{PENDING_LOGONS_MAX, SESSIONS_MAX};
+use crate::crypto::Keys;
+use crate::session::{PendingLogon, Session};
+use mechs::{Acceptor, Step};
+use parking_lot::Mutex;
+use smb_wire::flags::security_mode;
+use smb_wire::request::SessionSetup;
+use smb_wire::{FileTime, SmbResult, Status, reply};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use vfs::Vfs;
+
+/// NTLM tokens are a few hundred bytes; the acceptor keeps a copy between the steps.
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
+
+pub(super) async fn session_setup<V: Vfs>(
+    scope: &Scope<'_, V>,
+    id: u64,
+    request: &SessionSetup,
+) -> SmbResult<Reply> {
+    let Scope { server, connection, session, .. } = *scope;
+    let (config, peer) = (&server.config, connection.peer);
+    let suite = connection.negotiated.get().ok_or(Status::INVALID_PARAMETER)?.suite;
+    if request.binding {
+        return Err(Status::REQUEST_NOT_ACCEPTED);
+    }
+    if request.token.len() > TOKEN_BYTES_MAX {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    if config.require_encryption && suite.cipher.is_none() {
+        tracing::warn!(%peer, "SMB logon refused: encryption is required and the client offers none");
+        return Err(Status::ACCESS_DENIED);
+    }
+    let (id, mut logon) = pending_logon(scope, id)?;
+    logon.preauth.add(&scope.member.message);
+
+    let (step, user) = {
+        let user = RefCell::new(None);
+        let step = logon.acceptor.step(&request.token, |name| {
+            user.replace(config.users.get(name));
+            user.borrow().as_ref().map(|user| user.nt_hash)
+        });
+        (step, user.into_inner())
+    };
+    let outcome = match (step, user) {
+        (Ok(Step::Continue(token)), _) => {
+            connection.logons.lock().insert(id, logon);
+            let body = reply::session_setup(false, &token);
+            return Ok(
+                Reply::with_status(Status::MORE_PROCESSING_REQUIRED, body).creating(Created::Session(id))
+            );
+        }
+        (Ok(Step::Done { token, session_key, .. }), Some(user))
+            if session.is_none_or(|own| own.user == user.name) =>
+        {
+            Ok((token, session_key, user))
+        }
+        (Ok(Step::Done { .. }), _) => Err("a session cannot change its user".to_owned()),
+        (Err(error), _) => Err(error.to_string()),
+    };
+    let (token, session_key, user) = match outcome {
+        Ok(done) => done,
+        Err(reason) => {
+            tracing::warn!(%peer, reason, "SMB logon refused");
+            if let Some(session) = session {
+                session.end(server).await;
+            }
+            return Err(Status::LOGON_FAILURE);
+        }
+    };
+
+    // Re-authentication keeps the session's keys.
+    if session.is_none() {
+        let previous = server.sessions.lock().get(&request.previous_session_id).and_then(Weak::upgrade);
+        if let Some(previous) = previous.filter(|previous| previous.user == user.name) {
+            previous.end(server).await;
+        }
+        let session = Arc::new(Session {
+            id,
+            user: user.name,
+            nt_hash: user.nt_hash,
+            keys: Keys::derive(suite, &session_key, &logon.preauth).map_err(|_| Status::INTERNAL_ERROR)?,
+            signing_required: config.require_signing
+                || request.security_mode & security_mode::SIGNING_REQUIRED != 0,
+            encryption_required: config.require_encryption,
+            trees: Mutex::new(Some(HashMap::new())),
+            refused: false.into(),
+        });
+        tracing::debug!(%peer, user = session.user, ?suite, "SMB logon");
+        server.sessions.lock().insert(id, Arc::downgrade(&session));
+        connection.sessions.lock().insert(id, session);
+    }
+    Ok(Reply::ok(reply::session_setup(config.require_encryption, &token)).creating(Created::Session(id)))
+}
+
+/// Takes the logon that the request continues, or starts one.
+fn pending_logon<V: Vfs>(scope: &Scope<'_, V>, id: u64) -> SmbResult<(u64, PendingLogon)> {
+    let Scope { server, connection, session, .. } = *scope;
+    let mut logons = connection.logons.lock();
+    if let Some(logon) = logons.remove(&id) {
+        return Ok((id, logon));
+    }
+    if id != 0 && session.is_none_or(|session| session.is_ended()) {
+        return Err(Status::USER_SESSION_DELETED);
+    }
+    if id == 0 && connection.sessions.lock().len() + logons.len() >= SESSIONS_MAX {
+        return Err(Status::INSUFFICIENT_RESOURCES);
+    }
+    // Clients abandon logons, for example to ask for a password; the oldest gives way.
+    if let Some(oldest) = logons.keys().min().copied().filter(|_| logons.len() >= PENDING_LOGONS_MAX) {
+        logons.remove(&oldest);
+    }
+    let now = FileTime::from(server.clock.now());
+    let acceptor = Acceptor::new(&server.config.name, server.random.next().to_le_bytes(), now.0);
+    let id = if id == 0 { server.next_id() } else { id };
+    Ok((id, PendingLogon { acceptor, preauth: *connection.preauth.lock() }))
+}

@@ -1,0 +1,100 @@
+//! SET_INFO (MS-SMB2 3.3.5.21, MS-FSA 2.1.5.15).
+
+use super::rename;
+use crate::attrs::{getattr, is_read_only, with_read_only};
+use crate::call::{Call, Reply};
+use crate::open::{Open, check_deletable};
+use crate::status::status;
+use smb_wire::flags::{access, attribute, info_type, option};
+use smb_wire::request::SetInfo;
+use smb_wire::set_info::{Basic, FileChange, TimeChange};
+use smb_wire::{SmbResult, Status, reply};
+use types::{FileKind, SetAttr, SetTime, Time};
+use vfs::{SetAttrOf, Vfs};
+
+pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
+    match request.info_type {
+        info_type::FILE => {}
+        info_type::FILESYSTEM | info_type::SECURITY | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        _ => return Err(Status::INVALID_PARAMETER),
+    }
+    match FileChange::decode(request.class, &request.input)? {
+        FileChange::Basic(basic) => set_basic(call, open, basic).await?,
+        FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
+        FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
+        FileChange::Disposition { delete } => set_disposition(call, open, delete).await?,
+        FileChange::Position(position) => open.state.lock().position = position,
+        FileChange::Mode(mode) => {
+            let settable = option::MODE & !option::DELETE_ON_CLOSE;
+            if mode & !settable != 0 {
+                return Err(Status::INVALID_PARAMETER);
+            }
+            let mut state = open.state.lock();
+            state.mode = state.mode & !settable | mode;
+        }
+        FileChange::EndOfFile(size) => resize(call, open, size).await?,
+        // An allocation below the size truncates; a larger one reserves nothing.
+        FileChange::Allocation(size) => {
+            open.require(access::WRITE_DATA)?;
+            if size < getattr(call, open.file.id).await?.size {
+                resize(call, open, size).await?;
+            }
+        }
+    }
+    Ok(Reply::ok(reply::set_info()))
+}
+
+async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult<()> {
+    if open.kind == FileKind::Directory {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    let core = open.for_data(access::WRITE_DATA)?;
+    let set = SetAttr { size: Some(size), ..SetAttr::default() };
+    let change = SetAttrOf { file: open.file.id, open: Some(core), set, if_ctime: None };
+    call.vfs.setattr(call.ctx, change).await.map_err(status)?;
+    open.restore_mtime(call.vfs).await
+}
+
+/// The change time cannot be set, and of the attributes only read-only is stored.
+async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> SmbResult<()> {
+    open.require(access::WRITE_ATTRIBUTES)?;
+    let misfit = if open.kind == FileKind::Directory { attribute::TEMPORARY } else { attribute::DIRECTORY };
+    if basic.attributes & misfit != 0 {
+        return Err(Status::INVALID_PARAMETER);
+    }
+    let attr = getattr(call, open.file.id).await?;
+    let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
+    let read_only = basic.attributes & attribute::READONLY != 0;
+    let changes_mode =
+        basic.attributes != 0 && attr.kind == FileKind::File && read_only != is_read_only(&attr);
+    let set = SetAttr {
+        btime: time(basic.creation),
+        atime: time(basic.last_access).map(SetTime::At),
+        mtime: time(basic.last_write).map(SetTime::At),
+        mode: changes_mode.then(|| with_read_only(attr.mode, read_only)),
+        ..SetAttr::default()
+    };
+    if set != SetAttr::default() {
+        let change = SetAttrOf { file: attr.file, open: None, set, if_ctime: None };
+        call.vfs.setattr(call.ctx, change).await.map_err(status)?;
+    }
+    let pinned = &mut open.state.lock().pinned_mtime;
+    match basic.last_write {
+        TimeChange::Keep => {}
+        TimeChange::Freeze => *pinned = pinned.or(Some(attr.mtime)),
+        TimeChange::Thaw => *pinned = None,
+        TimeChange::Set(time) => *pinned = Some(time.into()),
+    }
+    Ok(())
+}
+
+async fn set_disposition<V: Vfs>(call: &Call<'_, V>, open: &Open, delete: bool) -> SmbResult<()> {
+    open.require(access::DELETE)?;
+    let _gate = open.file.gate.lock().await;
+    let entry = open.entry().ok_or(Status::CANNOT_DELETE)?;
+    if delete {
+        check_deletable(call.vfs, &getattr(call, open.file.id).await?).await?;
+    }
+    open.file.state.lock().set_delete_pending(&entry, delete.then_some(call.ctx));
+    Ok(())
+}

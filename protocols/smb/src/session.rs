@@ -1,0 +1,86 @@
+//! A logged-on user of one connection.
+
+use crate::config::TREES_MAX;
+use crate::crypto::{Keys, PreauthHash};
+use crate::server::Server;
+use crate::tree::Tree;
+use identity::LocalUsers;
+use parking_lot::Mutex;
+use smb_wire::{SmbResult, Status};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use types::Cred;
+use vfs::Vfs;
+
+/// A logon between two SESSION_SETUP requests.
+pub(crate) struct PendingLogon {
+    pub(crate) acceptor: mechs::Acceptor,
+    pub(crate) preauth: PreauthHash,
+}
+
+pub(crate) struct Session {
+    pub(crate) id: u64,
+    pub(crate) user: String,
+    /// The user's password hash at logon.
+    pub(crate) nt_hash: [u8; 16],
+    pub(crate) keys: Keys,
+    pub(crate) signing_required: bool,
+    pub(crate) encryption_required: bool,
+    /// `None` once the session has ended.
+    pub(crate) trees: Mutex<Option<HashMap<u32, Arc<Tree>>>>,
+    pub(crate) refused: AtomicBool,
+}
+
+impl Session {
+    /// The user's current ids; `None` once the user is deleted or has another password.
+    pub(crate) fn cred(&self, users: &LocalUsers) -> Option<Cred> {
+        let user = users.get(&self.user).filter(|user| user.nt_hash == self.nt_hash)?;
+        Some(Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
+    }
+
+    /// True once: only the first refused request of a session is logged.
+    pub(crate) fn first_refusal(&self) -> bool {
+        !self.refused.swap(true, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_ended(&self) -> bool {
+        self.trees.lock().is_none()
+    }
+
+    pub(crate) fn tree(&self, id: u32) -> SmbResult<Arc<Tree>> {
+        let trees = self.trees.lock();
+        trees
+            .as_ref()
+            .ok_or(Status::USER_SESSION_DELETED)?
+            .get(&id)
+            .cloned()
+            .ok_or(Status::NETWORK_NAME_DELETED)
+    }
+
+    pub(crate) fn add_tree(&self, id: u32, tree: Tree) -> SmbResult<()> {
+        let mut trees = self.trees.lock();
+        let trees = trees.as_mut().ok_or(Status::USER_SESSION_DELETED)?;
+        if trees.len() >= TREES_MAX || trees.contains_key(&id) {
+            return Err(Status::INSUFFICIENT_RESOURCES);
+        }
+        trees.insert(id, Arc::new(tree));
+        Ok(())
+    }
+
+    pub(crate) async fn end_tree<V: Vfs>(&self, server: &Server<V>, id: u32) {
+        let tree = self.trees.lock().as_mut().and_then(|trees| trees.remove(&id));
+        if let Some(tree) = tree {
+            tree.close(server).await;
+        }
+    }
+
+    /// Closes all trees and their opens.
+    pub(crate) async fn end<V: Vfs>(&self, server: &Server<V>) {
+        server.sessions.lock().remove(&self.id);
+        let trees = self.trees.lock().take();
+        for tree in trees.unwrap_or_default().values() {
+            tree.close(server).await;
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Patterns of directory queries (MS-FSA 2.1.4.4).
+
+use crate::names::upper;
+
+pub(crate) const WILDCARDS: [char; 5] = ['*', '?', '<', '>', '"'];
+
+/// Whether `name` matches, ignoring case. Takes time in proportion to the product of the two lengths.
+pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    if matches!(pattern, "*" | "*.*") {
+        return true;
+    }
+    let name: Vec<char> = name.chars().map(upper).collect();
+    let last_dot = name.iter().rposition(|c| *c == '.');
+    // The positions in the name that the pattern so far can lead to.
+    let mut reached = vec![false; name.len() + 1];
+    reached[0] = true;
+    for symbol in pattern.chars().map(upper) {
+        let mut next = vec![false; reached.len()];
+        for at in (0..reached.len()).filter(|at| reached[*at]) {
+            match (symbol, name.get(at)) {
+                ('*', _) => {
+                    next[at..].fill(true);
+                    break;
+                }
+                ('<', _) => next[at..=last_dot.filter(|dot| *dot >= at).unwrap_or(name.len())].fill(true),
+                ('>', None | Some('.')) | ('"', None) => next[at] = true,
+                ('?' | '>', Some(_)) | ('"', Some('.')) => next[at + 1] = true,
+                (_, Some(c)) if *c == symbol => next[at + 1] = true,
+                _ => {}
+            }
+        }
+        reached = next;
+    }
+    reached[name.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::matches;
+
+    #[test]
+    fn wildcards_match_as_on_windows() {
+        for (pattern, name, expected) in [
+            ("*.TXT", "a.b.txt", true),
+            ("*.txt", "a.txt2", false),
+            ("a?c", "ABC", true),
+            ("a?c", "ac", false),
+            ("*.*", "plain", true),
+            ("<.txt", "a.b.txt", true),
+            ("<\"", "plain", true),
+            ("<\"", "a.txt", false),
+            ("a>>.c", "ab.c", true),
+            ("a>>.c", "abcd.c", false),
+            ("É*", "école", true),
+        ] {
+            assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+}

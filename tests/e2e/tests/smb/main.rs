@@ -1,0 +1,8 @@
+//! The SMB server against real clients: smbclient, smbprotocol and smbtorture.
+
+#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
+
+mod fixture;
+mod listen;
+mod smbclient;
+mod smbprotocol;
