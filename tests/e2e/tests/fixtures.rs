@@ -1,0 +1,38 @@
+//! Data directories written by earlier releases open whole, take more writes, and survive a restart.
+#![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
+
+use e2e::{program, repository};
+use std::process::Command;
+
+fn check(name: &str) {
+    let fixtures = repository().join("tests/fixtures");
+    let output = Command::new("python3")
+        .arg(fixtures.join("fixture.py"))
+        .arg("check")
+        .arg(program("plexusd").unwrap().parent().unwrap())
+        .arg(fixtures.join(format!("{name}.tar.xz")))
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && text.contains("items match"), "{text}");
+}
+
+#[test]
+fn format_1_one_drive_stopped() {
+    check("format-1/one-drive-stopped");
+}
+
+#[test]
+fn format_1_one_drive_killed() {
+    check("format-1/one-drive-killed");
+}
+
+#[test]
+fn format_1_protected_stopped() {
+    check("format-1/4+2-stopped");
+}
+
+#[test]
+fn format_1_protected_killed() {
+    check("format-1/4+2-killed");
+}
