@@ -102,6 +102,7 @@ impl HostPart {
                 self.executors.insert(executor, decode(value)?);
             }
             Some(b'e') if key.len() == 2 => drop(decode::<Elder>(value)?),
+            Some(b'v') if key.len() == 2 => drop(decode::<std::num::NonZeroU32>(value)?),
             Some(_) => return None,
         }
         Some(())

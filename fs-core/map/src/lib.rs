@@ -74,4 +74,17 @@ pub trait Machine: Send + Sync + 'static {
     /// The map's own, handed on at once. After [`MapError::Broken`] the host stops; after the others it
     /// takes the command for one that it cannot run now, or not alone.
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError>;
+
+    /// The lowest cluster version at which `command` may be logged.
+    ///
+    /// # Errors
+    /// Why the command does not decode. [`Machine::apply`] must then fail too, and not reply.
+    fn required_version(&self, _command: &Bytes) -> Result<u32, String> {
+        Ok(1)
+    }
+
+    /// The highest cluster version that this machine implements.
+    fn newest_version(&self) -> u32 {
+        1
+    }
 }

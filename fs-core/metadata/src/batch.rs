@@ -31,7 +31,8 @@ impl Batch {
         self.0.iter().map(|c| c.len() as u64).sum()
     }
 
-    /// `count u16, (kind u8, length u32, bytes)*`, big endian; kind 0 is the machine's, 1 a transaction's.
+    /// `count u16, (kind u8, length u32, bytes)*`, big endian; kind 0 is the machine's, 1 a transaction's,
+    /// 2 a cluster version.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(2 + self.bytes() as usize + 5 * self.0.len());
         // At most COMMANDS_MAX commands of at most COMMAND_BYTES_MAX are ever put into a batch.
@@ -40,6 +41,7 @@ impl Batch {
             out.put_u8(match command.kind {
                 Kind::Machine => 0,
                 Kind::Record => 1,
+                Kind::Version => 2,
             });
             out.put_u32(command.len() as u32);
             out.put_slice(&command.bytes);
@@ -57,6 +59,7 @@ impl Batch {
             let kind = match bytes.try_get_u8() {
                 Ok(0) => Kind::Machine,
                 Ok(1) => Kind::Record,
+                Ok(2) => Kind::Version,
                 _ => return Err(damaged("a command of an unknown kind")),
             };
             let length = bytes.try_get_u32().map_err(|_| damaged("no length"))? as usize;

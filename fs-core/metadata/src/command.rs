@@ -11,6 +11,8 @@ pub(crate) enum Kind {
     Machine,
     /// A transaction's.
     Record,
+    /// Raises the cluster version.
+    Version,
 }
 
 /// An entry of a shard's log asks for this.

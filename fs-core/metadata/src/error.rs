@@ -21,9 +21,12 @@ pub enum Refused {
     /// It needs what a transaction holds.
     #[error("the command needs what transaction {0} holds")]
     Locked(TxId),
-    /// A transaction's record that cannot be read, or makes no sense.
+    /// It does not decode, and was not logged; or it is a transaction record that contradicts itself.
     #[error("the command cannot be read")]
     Unreadable,
+    /// It needs this cluster version, which the shard has not reached. It was not logged.
+    #[error("the command needs cluster version {0}")]
+    NeedsVersion(u32),
 }
 
 /// A shard did not do what it was asked.
@@ -55,6 +58,9 @@ pub enum MetadataError {
     /// Log and map do not belong together, or a record cannot be trusted. Nothing was changed.
     #[error("the shard is damaged: {0}")]
     Damaged(String),
+    /// The log or the metadata store holds something that this release cannot interpret. Nothing was skipped.
+    #[error("{0}; run the release that wrote this data, or a later one")]
+    Incompatible(String),
     /// Too few homes of the log can be read.
     #[error("{found} of the log's homes can be read, {needed} are needed")]
     TooFewHomes {

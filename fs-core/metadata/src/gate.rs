@@ -3,18 +3,33 @@
 
 use crate::MetadataError;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use types::ShardId;
 
 pub(crate) struct Gate {
     shard: ShardId,
     open: AtomicBool,
+    cluster_version: AtomicU32,
     stopped: OnceLock<MetadataError>,
 }
 
 impl Gate {
     pub(crate) fn new(shard: ShardId) -> Gate {
-        Gate { shard, open: AtomicBool::new(false), stopped: OnceLock::new() }
+        Gate {
+            shard,
+            open: AtomicBool::new(false),
+            cluster_version: AtomicU32::new(crate::host::version::FIRST),
+            stopped: OnceLock::new(),
+        }
+    }
+
+    /// The cluster version that the shard has applied.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        self.cluster_version.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_cluster_version(&self, version: u32) {
+        self.cluster_version.store(version, Ordering::Release);
     }
 
     /// From here on the map has every acknowledged command.

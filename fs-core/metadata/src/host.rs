@@ -12,6 +12,7 @@ mod pending;
 mod stored;
 #[cfg(test)]
 mod tests;
+pub(crate) mod version;
 
 pub(crate) use pending::Unlocked;
 #[cfg(test)]
@@ -67,6 +68,7 @@ pub struct Host {
     pending: Arc<Pending>,
     executors: Executors,
     elder: Option<Elder>,
+    cluster_version: u32,
 }
 
 /// What a host is made of, over any copy of its map.
@@ -100,9 +102,10 @@ impl Host {
         machine: Arc<dyn Machine>,
         stored: &dyn OrderedMap,
     ) -> Result<Host, MetadataError> {
+        let cluster_version = version::load(&*machine, stored)?;
         let pending = Pending { prepared: participant::load(stored)?, decided: coordinator::load(stored)? };
         let (executors, elder) = (Executors::load(stored)?, Elder::load(stored)?);
-        Ok(Host { shard, slots, machine, pending: Arc::new(pending), executors, elder })
+        Ok(Host { shard, slots, machine, pending: Arc::new(pending), executors, elder, cluster_version })
     }
 
     /// The transactions that have not ended.
@@ -114,8 +117,8 @@ impl Host {
     /// Applies a command: its reply, or why it changed nothing.
     ///
     /// # Errors
-    /// [`MapError::Broken`] when the map cannot be read: the host is as it was, and what was written to `stored`
-    /// does not count.
+    /// [`MapError::Broken`] when the map cannot be read or the command does not decode: the host is as it was,
+    /// and what was written to `stored` does not count.
     pub fn apply(
         &mut self,
         stored: &mut dyn OrderedMapMut,
@@ -123,8 +126,9 @@ impl Host {
     ) -> Result<Result<Bytes, Refused>, MapError> {
         match command.kind {
             Kind::Machine => self.machine_command(stored, &command.bytes),
+            Kind::Version => self.raise_version(stored, &command.bytes).map(Ok),
             Kind::Record => {
-                let Ok(record) = Record::decode(&command.bytes) else { return Ok(Err(Refused::Unreadable)) };
+                let record = Record::decode(&command.bytes).map_err(|e| MapError::Broken(e.to_string()))?;
                 let answer = match record {
                     Record::Prepare(prepare) => self.prepare(stored, prepare)?,
                     Record::Commit(commit) => self.commit(stored, commit)?,

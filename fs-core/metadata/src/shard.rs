@@ -5,13 +5,15 @@ mod worker;
 
 use crate::board::Board;
 use crate::gate::Gate;
+use crate::host::version;
 use crate::maps::Shared;
 use crate::roll::Roll;
 use crate::transaction::{Answer, Record};
 use crate::view::Locking;
-use crate::{Command, MetadataError, Pending, ShardConfig, Standing, View};
+use crate::{Command, MetadataError, Pending, Refused, ShardConfig, Standing, View};
 use bytes::Bytes;
 use env::Running;
+use map::Machine;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use types::ShardId;
@@ -25,6 +27,7 @@ const QUEUE: usize = 1024;
 /// it finishes what is queued and closes itself.
 pub struct Shard {
     id: ShardId,
+    machine: Arc<dyn Machine>,
     queue: mpsc::Sender<Request>,
     budget: Arc<Semaphore>,
     maps: Arc<Shared>,
@@ -48,7 +51,7 @@ impl Shard {
     /// [`Shard::open`], where so many homes make an entry durable. That they are too few is a bug which tests plant.
     pub(crate) async fn open_counting(config: ShardConfig, needed: usize) -> Result<Shard, MetadataError> {
         config.check()?;
-        let id = config.id;
+        let (id, machine) = (config.id, config.machine.clone());
         let gate = Arc::new(Gate::new(id));
         let budget = Arc::new(Semaphore::new(config.options.queue_bytes as usize));
         let roll = Arc::new(Roll::new(id));
@@ -61,7 +64,7 @@ impl Shard {
         let running = workers.start(&format!("shard-{}", id.0), work);
         let running = running.map_err(|e| MetadataError::Stopped(format!("no thread for it: {e}")))?;
         match opening.await.unwrap_or_else(|_| Err(gate.reason())) {
-            Ok(maps) => Ok(Shard { id, queue, budget, maps, gate, roll, board, running }),
+            Ok(maps) => Ok(Shard { id, machine, queue, budget, maps, gate, roll, board, running }),
             Err(e) => {
                 running.ended().await;
                 Err(e)
@@ -105,10 +108,38 @@ impl Shard {
         Answer::decode(&self.request(command, false).await?)
     }
 
+    /// The cluster version: 1 until it is raised.
+    #[must_use]
+    pub fn cluster_version(&self) -> u32 {
+        self.gate.cluster_version()
+    }
+
+    /// Raises the cluster version to at least `version`, durably. Releases that do not implement that version
+    /// cannot open the shard afterwards.
+    ///
+    /// # Errors
+    /// Those of [`Shard::submit`]. A version that the machine does not implement is refused.
+    pub async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
+        self.request(version::raise(version), false).await.map(|_| ())
+    }
+
+    /// Keeps out of the log what would stop the shard at every start, or is not switched on yet.
+    fn admit(&self, command: &Command) -> Result<(), Refused> {
+        match version::required(&*self.machine, command) {
+            Ok(required) if required <= self.cluster_version() => Ok(()),
+            Ok(required) => Err(Refused::NeedsVersion(required)),
+            Err(why) => {
+                tracing::warn!(shard = self.id.0, %why, "command refused before it was logged");
+                Err(Refused::Unreadable)
+            }
+        }
+    }
+
     async fn request(&self, command: Command, aside: bool) -> Result<Bytes, MetadataError> {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(MetadataError::TooLarge(command.len()));
         }
+        self.admit(&command)?;
         // COMMAND_BYTES_MAX fits; an empty command costs something too.
         let cost = command.len().max(64) as u32;
         let budget = self.budget.clone().acquire_many_owned(cost).await;

@@ -20,6 +20,7 @@ mod outcome;
 pub mod queries;
 pub mod records;
 mod split;
+mod stored;
 
 pub use command::{
     APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Channels, Claim, Command, Create, Exists, Extent,

@@ -12,16 +12,12 @@ use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
 use crate::records::{Record, Replay};
 use crate::split::Place;
+use crate::stored::{self, encode_outcome, with_accounts};
 use bytes::Bytes;
 use map::{Machine, MapError, OrderedMap, OrderedMapMut, Overlay, WriteSet};
 use std::cmp::Ordering;
 use types::limits::COMMAND_BYTES_MAX;
 use types::{FileId, FsError, InodeId, RequestId, Slot};
-
-/// Version of encoded commands.
-const VERSION: u8 = 3;
-/// Version of encoded outcomes.
-const OUTCOME_VERSION: u8 = 1;
 
 /// The file system as a deterministic machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,30 +29,14 @@ impl Command {
     /// # Errors
     /// [`FsError::Invalid`] when it is over 256 KiB.
     pub fn encode(&self) -> Result<Bytes, FsError> {
-        let mut encoded = postcard::to_extend(self, vec![VERSION]);
-        if self.places != [Place::Whole; 2] {
-            encoded = encoded.and_then(|bytes| postcard::to_extend(&(&self.appends, self.places), bytes));
-        } else if !self.appends.is_empty() {
-            encoded = encoded.and_then(|bytes| postcard::to_extend(&self.appends, bytes));
-        }
-        match encoded {
-            Ok(bytes) if bytes.len() <= COMMAND_BYTES_MAX => Ok(bytes.into()),
-            _ => Err(FsError::Invalid),
-        }
+        let bytes = stored::encode_command(self);
+        if bytes.len() <= COMMAND_BYTES_MAX { Ok(bytes.into()) } else { Err(FsError::Invalid) }
     }
 
     /// What [`Command::encode`] gave; `None` for anything else, and for another version.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Command> {
-        let Some((&VERSION, rest)) = bytes.split_first() else { return None };
-        let (mut command, mut rest): (Command, _) = postcard::take_from_bytes(rest).ok()?;
-        if !rest.is_empty() {
-            (command.appends, rest) = postcard::take_from_bytes(rest).ok()?;
-        }
-        if !rest.is_empty() {
-            command.places = postcard::from_bytes(rest).ok()?;
-        }
-        Some(command)
+        stored::decode_command(bytes).ok()
     }
 
     /// The slot whose shard runs the command, and where its replay is kept.
@@ -141,12 +121,7 @@ pub struct Applied {
 /// # Errors
 /// [`MapError`] when it is no answer: the machine that made it is of another version.
 pub fn applied(encoded: &[u8]) -> Result<Applied, MapError> {
-    let wrong = |error: postcard::Error| MapError::Broken(format!("outcome: {error}"));
-    let Some((&OUTCOME_VERSION, rest)) = encoded.split_first() else {
-        return Err(MapError::Broken("outcome of an unknown version".into()));
-    };
-    let (outcome, rest) = postcard::take_from_bytes(rest).map_err(wrong)?;
-    let accounts = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(wrong)? };
+    let (outcome, accounts) = stored::decode_outcome(encoded).map_err(MapError::Broken)?;
     Ok(Applied { outcome, accounts })
 }
 
@@ -158,33 +133,21 @@ pub fn reply_of(encoded: &[u8]) -> Result<Outcome, MapError> {
     applied(encoded).map(|applied| applied.outcome)
 }
 
-fn encode_outcome(outcome: &Outcome) -> Bytes {
-    #[expect(
-        clippy::expect_used,
-        reason = "postcard fails only on types without a length; outcomes have none"
-    )]
-    postcard::to_extend(outcome, vec![OUTCOME_VERSION]).map(Bytes::from).expect("an outcome encodes")
-}
-
-/// An encoded outcome with the slots whose accounts have changed behind it.
-fn with_accounts(outcome: &Bytes, accounts: &[Slot]) -> Bytes {
-    if accounts.is_empty() {
-        return outcome.clone();
-    }
-    #[expect(clippy::expect_used, reason = "a list of numbers encodes")]
-    postcard::to_extend(accounts, outcome.to_vec()).map(Bytes::from).expect("a list encodes")
-}
-
 impl Machine for Namespace {
+    fn required_version(&self, command: &Bytes) -> Result<u32, String> {
+        // Every command so far belongs to format 1.
+        stored::decode_command(command).map(|_| 1)
+    }
+
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
-        let Some(command) = Command::decode(command) else {
-            return Ok(encode_outcome(&Err(FsError::Invalid.into())));
-        };
+        let command = stored::decode_command(command).map_err(MapError::Broken)?;
         let replay =
             command.request.map(|request| (keys::replay(command.fs, command.home(), &request), request));
         if let Some((key, request)) = &replay
             && let Some(answer) = remembered(map, key, request)?
         {
+            // A stored reply that does not decode stops the shard, as any other record does.
+            reply_of(&answer)?;
             return Ok(answer);
         }
         let mut changes = WriteSet::default();

@@ -15,6 +15,9 @@ const DECIDED: u8 = b'd';
 const EXECUTOR: u8 = b'x';
 const ELDER: u8 = b'e';
 
+/// The key of the cluster version; absent at version 1.
+pub(crate) const CLUSTER_VERSION: [u8; 2] = [HOST, b'v'];
+
 /// Longest key of a machine.
 pub(crate) const MACHINE_KEY_MAX: usize = u16::MAX as usize - 1;
 

@@ -246,7 +246,7 @@ fn what_makes_no_sense_or_is_too_much_is_refused() {
     let many = Prepare { gets: many, ..prepare(1, HIGH, 1) };
     assert_eq!(site.record(Record::Prepare(many)), Answer::Refused(Refused::TooManyKeys));
     let unreadable = Command { kind: Kind::Record, bytes: Bytes::from_static(&[9, 9]) };
-    assert_eq!(site.host.apply(&mut site.map, &unreadable).unwrap(), Err(Refused::Unreadable));
+    assert!(site.host.apply(&mut site.map, &unreadable).is_err(), "a logged record is never skipped");
     assert!(site.map.is_empty());
 
     for number in 0..=PREPARED_MAX as u64 {

@@ -146,6 +146,21 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_entries_are_frozen() {
+        let body = |payload| record(&Entry { log_id: log_id(3, 9), payload }).unwrap().body.to_vec();
+        let resolve = crate::Record::Resolve { tx: crate::TxId { executor: 1, epoch: 2, number: 3 } };
+        let commands = [Command::of_machine("a".into()), Command::of_transaction(&resolve).unwrap()];
+        assert_eq!(body(EntryPayload::Blank), [0]);
+        assert_eq!(body(EntryPayload::Membership(membership())), [2, 1, 1, 7, 1, 7]);
+        assert_eq!(
+            body(EntryPayload::Normal(Batch(commands.into()))),
+            [3, 0, 2, 0, 0, 0, 0, 1, b'a', 1, 0, 0, 0, 5, 1, 2, 1, 2, 3]
+        );
+        let raise = Batch([crate::host::version::raise(7)].into());
+        assert_eq!(body(EntryPayload::Normal(raise)), [3, 0, 1, 2, 0, 0, 0, 2, 1, 7]);
+    }
+
+    #[test]
     fn votes_and_ids_come_back() {
         for v in [Vote::new(3, 7), Vote::new_committed(4, 8)] {
             assert_eq!(read_vote(vote(&v)).unwrap(), v);

@@ -108,6 +108,7 @@ impl Applier {
             return Err(MetadataError::Config(format!("voter {voter} is none of {voters:?}")));
         }
         board.show(host.pending());
+        gate.set_cluster_version(host.cluster_version());
         let meta = purged.map(|id| SnapshotMeta { last_log_id: Some(id), ..progress.meta() });
         let persisted = Persisted(Arc::new(Mutex::new(meta)));
         Ok(Applier { host, board, maps, gate, progress, since: Arc::new(since), persisted, ahead: None })
@@ -162,7 +163,14 @@ impl Applier {
             let primary = self.maps.primary();
             match execute::command(&mut self.host, &primary.map, changes, command) {
                 Ok(reply) => return Ok(reply),
-                Err(e) => self.maps.promote(e.into()).await?,
+                Err(e) => match self.host.incompatibility(command) {
+                    // The map is not at fault, and no copy of it is given up.
+                    Some(why) => {
+                        let index = self.progress.applied.map_or(0, |id| id.index + 1);
+                        return Err(MetadataError::Incompatible(format!("log entry {index}: {why}")));
+                    }
+                    None => self.maps.promote(e.into()).await?,
+                },
             }
         }
     }
@@ -174,6 +182,7 @@ impl Applier {
             self.maps.promote(e).await?;
         }
         self.board.show(self.host.pending());
+        self.gate.set_cluster_version(self.host.cluster_version());
         for (responder, replies) in answers.drain(..) {
             responder.send(replies);
         }

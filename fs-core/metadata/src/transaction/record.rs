@@ -233,6 +233,53 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_the_other_records_are_frozen() {
+        let frozen = |record: Record, parts: &[&[u8]]| {
+            assert_eq!(record.encode().unwrap(), parts.concat());
+            assert_eq!(Record::decode(&parts.concat()).unwrap(), record);
+        };
+        let digest: Digest = postcard::from_bytes(&[8; 16]).unwrap();
+        let Prepare { tx, age, digest_key, .. } = prepare();
+        frozen(Record::Resolve { tx }, &[&[1, 2, 1, 2, 3]]);
+        frozen(Record::Forget { tx, floor: 7 }, &[&[1, 4, 1, 2, 3, 7]]);
+        let (gets, ranges) = (vec![("k".into(), digest)], vec![("a".into(), "b".into(), digest)]);
+        frozen(
+            Record::Prepare(Prepare { gets, ranges, ..prepare() }),
+            &[
+                &[1, 0, 1, 2, 3, 4, 1, 3, 1, 5],
+                &[9; 16],
+                b"\x01\x01k",
+                &[8; 16],
+                b"\x01\x01a\x01b",
+                &[8; 16],
+                b"\x01\x01k\x01\x01v",
+            ],
+        );
+        let commit = Commit {
+            tx,
+            age,
+            participants: vec![ShardId(5)],
+            command: "c".into(),
+            gets: vec![("k".into(), None)],
+            ranges: vec![("a".into(), "b".into(), vec![("r".into(), "v".into())])],
+            guards: vec![("g".into(), digest)],
+            digest_key,
+            foreign_writes: digest,
+        };
+        frozen(
+            Record::Commit(commit),
+            &[
+                &[1, 1, 1, 2, 3, 4, 1, 3, 1, 5],
+                b"\x01c\x01\x01k\0",
+                b"\x01\x01a\x01b\x01\x01r\x01v\x01\x01g",
+                &[8; 16],
+                &[9; 16],
+                &[8; 16],
+            ],
+        );
+    }
+
+    #[test]
     fn what_is_larger_than_a_command_is_not_encoded() {
         let mut large = prepare();
         large.writes = vec![(Bytes::from_static(b"k"), Some(vec![0; COMMAND_BYTES_MAX].into()))];

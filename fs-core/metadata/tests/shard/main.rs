@@ -10,6 +10,7 @@ mod homes;
 mod kills;
 mod lives;
 mod maps;
+mod versions;
 
 use bytes::Bytes;
 use counter::{Counter, Drive, add, total};

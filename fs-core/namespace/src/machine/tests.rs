@@ -268,7 +268,7 @@ proptest! {
     fn any_bytes_are_some_command_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200), version: bool) {
         let mut bytes = bytes;
         if version {
-            bytes.insert(0, VERSION);
+            bytes.insert(0, stored::COMMAND_VERSION);
         }
         let mut map = filesystem();
         let _ = Namespace.apply(&mut map, &bytes.clone().into());
