@@ -126,6 +126,17 @@ pub struct Integrity {
     pub repaired: u64,
 }
 
+/// A damaged metadata replica on a drive, or the reason why a drive is not in use.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DriveFault {
+    /// The drive's number.
+    pub drive: u32,
+    /// What is wrong, and in which file.
+    pub reason: String,
+    /// Whether the replica has been refilled from other drives.
+    pub repaired: bool,
+}
+
 /// `plexus status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Status {
@@ -137,6 +148,9 @@ pub struct Status {
     pub capacity: Capacity,
     /// Damage.
     pub integrity: Integrity,
+    /// Faults of drives since the daemon started.
+    #[serde(default)]
+    pub drive_faults: Vec<DriveFault>,
     /// What goes on beside.
     pub background: Background,
     /// Data that were read, for who reads them again.

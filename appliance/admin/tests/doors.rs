@@ -27,6 +27,7 @@ impl Control for Small {
             failures_left: FailuresLeft { data: 2, metadata: 2 },
             capacity: Capacity { total: 10, used: 3, live: Some(3), ..Capacity::default() },
             integrity: Integrity::default(),
+            drive_faults: Vec::new(),
             background: Background::default(),
             data_cache: admin::DataCache::default(),
             removing: Vec::new(),

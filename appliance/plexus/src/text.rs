@@ -109,6 +109,10 @@ pub(crate) fn status(status: &Status) -> String {
     let _ = writeln!(text, "scrubbed   {}, {} left{lost}", bytes(scrubbed.bytes), bytes(scrubbed.left));
     let integrity = &status.integrity;
     let _ = writeln!(text, "damage     {} blocks found, {} repaired", integrity.found, integrity.repaired);
+    for fault in &status.drive_faults {
+        let outcome = if fault.repaired { " (repaired)" } else { "" };
+        let _ = writeln!(text, "drive {:<4} {}{outcome}", fault.drive, fault.reason);
+    }
     let _ = writeln!(text, "nfs        {}", status.nfs.as_deref().unwrap_or("not served"));
     let _ = writeln!(text, "smb        {}", status.smb.as_deref().unwrap_or("not served"));
     for Webhook { name, waiting, delivered, failed, dropped } in &status.webhooks {

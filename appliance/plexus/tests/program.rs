@@ -50,6 +50,7 @@ impl Control for Damaged {
             failures_left: FailuresLeft { data: 1, metadata: 2 },
             capacity: Capacity { total: 100, used: 7, ..Capacity::default() },
             integrity: Integrity { found: 2, repaired: 1 },
+            drive_faults: Vec::new(),
             background: Background::default(),
             data_cache: admin::DataCache::default(),
             removing: self.removing(),

@@ -3,12 +3,14 @@
 //! A drive's id is never used again, while folder and number of its bay stay: the id is the bay's number
 //! and, in steps of [`LIVES`], which life of the bay it is. A bay is a failure domain.
 
+mod stores;
+
 use crate::wires::{Served, Wires};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
-use drive::log::{DriveLog, LogOptions};
-use drive::map::{DriveMap, MapOptions};
+use drive::log::DriveLog;
+use drive::map::DriveMap;
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError};
 use env::{Engine, Random, durable};
 use metadata::{Home, MapSeat};
@@ -18,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use stores::Stores;
 use types::{DriveId, ShardId};
 
 /// Distance of the ids of one bay's lives; above the number of bays that a map can have.
@@ -26,9 +29,6 @@ const LIVES: u32 = 100_000;
 /// they may need then.
 const APPLIED_BYTES: u64 = 32 << 20;
 const APPLIED_PART: u64 = 4;
-/// Bytes of a drive's log, from which on files are freed: at least, and at most. What shards still need of files that are in the way is written again,
-/// and who wants something durable waits meanwhile. All shards together need up to 64 MiB, the newest.
-const LOG_BYTES: (u64, u64) = (64 << 20, 256 << 20);
 /// How often, and after which pauses, a folder is tried whose last user is just going.
 const TRIES: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -42,6 +42,31 @@ pub(crate) struct Bay {
     pub(crate) size: u64,
     /// Or why the drive is not in use.
     pub(crate) open: Result<Arc<OpenDrive>, String>,
+    /// Damage that was found in its log or metadata store at this start.
+    pub(crate) damage: Vec<String>,
+}
+
+/// A bay whose drive has been verified, and is not yet repaired or in service.
+pub(crate) struct Inspected {
+    pub(crate) drive: DriveId,
+    number: u16,
+    size: u64,
+    parts: Result<(Stores, ChunkStore), String>,
+}
+
+impl Inspected {
+    pub(crate) fn has_log(&self) -> bool {
+        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_log())
+    }
+
+    pub(crate) fn has_map(&self) -> bool {
+        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_map())
+    }
+
+    /// Damage in its log or metadata store.
+    pub(crate) fn damage(&self) -> Vec<String> {
+        self.parts.as_ref().map(|(stores, _)| stores.damage()).unwrap_or_default()
+    }
 }
 
 impl Bay {
@@ -142,6 +167,8 @@ pub(crate) enum BayError {
     Occupied { path: PathBuf, why: String },
     #[error("{path}: {why}")]
     Parts { path: PathBuf, why: String },
+    #[error("{0}; too few intact replicas are left to repair it, and the damaged files are unchanged")]
+    Unrepairable(String),
 }
 
 /// The newest drive of a bay.
@@ -171,9 +198,19 @@ impl DriveSettings {
         self.folder.join(format!("drive-{bay}"))
     }
 
-    /// Opens the drive that should be in the folder, or makes it when `fresh`. A drive that is missing or
+    /// Makes a drive in an empty bay and puts it in service.
+    pub(crate) async fn create(&self, number: u16, drive: DriveId) -> Result<Bay, BayError> {
+        self.activate(self.inspect(number, drive, true).await?, true).await
+    }
+
+    /// Opens the drive that should be in the bay, or makes it when `fresh`. A drive that is missing or
     /// broken is no error: parity is for that.
-    pub(crate) async fn open(&self, number: u16, drive: DriveId, fresh: bool) -> Result<Bay, BayError> {
+    pub(crate) async fn inspect(
+        &self,
+        number: u16,
+        drive: DriveId,
+        fresh: bool,
+    ) -> Result<Inspected, BayError> {
         let path = self.path(number);
         let (engine, random) = (Engine::Auto, &*self.random);
         let opened = if fresh {
@@ -188,36 +225,38 @@ impl DriveSettings {
                 return Err(error.into());
             }
             Err(error) if fresh => return Err(error.into()),
-            Err(error) => {
-                tracing::error!(bay = number, drive = drive.0, %error, "drive not opened");
-                return Ok(Bay { number, drive, path, size: 0, open: Err(error.to_string()) });
-            }
+            Err(error) => return Ok(Inspected { drive, number, size: 0, parts: Err(error.to_string()) }),
         };
-        let size = directory.identity().size;
-        let open = self.parts(directory, chunks).await;
+        let (size, cache_bytes) = (directory.identity().size, self.cache_bytes);
+        let stores = tokio::task::spawn_blocking(move || Stores::open(directory, path, cache_bytes)).await;
+        let parts = stores.map(|stores| (stores, chunks)).map_err(|error| error.to_string());
+        Ok(Inspected { drive, number, size, parts })
+    }
+
+    /// Puts a drive in service. A damaged log or store is replaced by an empty one, so the caller must know
+    /// that other drives can refill it.
+    pub(crate) async fn activate(&self, inspected: Inspected, fresh: bool) -> Result<Bay, BayError> {
+        let damage = inspected.damage();
+        let Inspected { drive, number, size, parts } = inspected;
+        let path = self.path(number);
+        for error in &damage {
+            tracing::error!(bay = number, drive = drive.0, %error, "refilling a damaged replica from other drives");
+        }
+        let open = match parts {
+            Ok((stores, chunks)) => self.serve(stores, chunks).await,
+            Err(error) => Err(error),
+        };
         if let Err(error) = &open {
             tracing::error!(bay = number, drive = drive.0, %error, "drive not opened");
             if fresh {
                 return Err(BayError::Parts { path, why: error.clone() });
             }
         }
-        Ok(Bay { number, drive, path, size, open: open.map(Arc::new) })
+        Ok(Bay { number, drive, path, size, open: open.map(Arc::new), damage })
     }
 
-    async fn parts(&self, directory: DriveDirectory, chunks: ChunkStore) -> Result<OpenDrive, String> {
-        let map_options = MapOptions {
-            cache_bytes: self.cache_bytes,
-            memtable_bytes: applied_bytes(&Headroom::of(&self.folder, directory.identity().size)),
-            ..MapOptions::default()
-        };
-        let purge_bytes = (directory.identity().size / 64).clamp(LOG_BYTES.0, LOG_BYTES.1);
-        let log_options = LogOptions { purge_bytes, ..LogOptions::default() };
-        let opening = move || {
-            let log = directory.open_log(log_options).map_err(|e| e.to_string())?;
-            let map = directory.open_map(&map_options).map_err(|e| e.to_string())?;
-            Ok::<_, String>((log, map))
-        };
-        let opened = tokio::task::spawn_blocking(opening).await;
+    async fn serve(&self, stores: Stores, chunks: ChunkStore) -> Result<OpenDrive, String> {
+        let opened = tokio::task::spawn_blocking(move || stores.repaired()).await;
         let (log, map) = opened.unwrap_or_else(|error| Err(error.to_string()))?;
         let chunks = Arc::new(chunks);
         let (peer, served) = self.wires.drive(&chunks, &self.cluster).await.map_err(|e| e.to_string())?;
@@ -274,7 +313,7 @@ fn wipe(path: &Path) -> io::Result<()> {
     durable::sync_parent(&identity)?;
     absent_is_fine(std::fs::remove_file(path.join("chunks")))?;
     absent_is_fine(std::fs::remove_file(path.join(headroom::FILE)))?;
-    for part in ["log", "map"] {
+    for part in ["log", "map", "log.damaged", "map.damaged"] {
         absent_is_fine(std::fs::remove_dir_all(path.join(part)))?;
     }
     Ok(())
@@ -313,7 +352,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ours = settings(dir.path(), 1);
         ours.clear(0, |_| true).await.unwrap();
-        let open = ours.open(0, DriveId(0), true).await.unwrap().open.unwrap();
+        let open = ours.create(0, DriveId(0)).await.unwrap().open.unwrap();
         open.close().await;
         drop(open);
         let identity = dir.path().join("drive-0/identity");
@@ -323,7 +362,7 @@ mod tests {
         assert!(identity.exists());
         ours.clear(0, |drive| drive == DriveId(0)).await.unwrap();
         assert!(!identity.exists());
-        let fresh = ours.open(0, DriveId(100_000), true).await.unwrap();
+        let fresh = ours.create(0, DriveId(100_000)).await.unwrap();
         assert_eq!(fresh.drive, DriveId(100_000));
         fresh.open.unwrap().close().await;
     }

@@ -209,6 +209,10 @@ impl Control for Daemon {
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
         let capacity = self.capacity(&now, damage > 0).await?;
         let counters = self.drives.store().counters();
+        let drive_faults = self.drives.faults();
+        let found = counters.found + now.bays.iter().map(|bay| bay.damage.len() as u64).sum::<u64>();
+        let repaired = counters.repaired + drive_faults.iter().filter(|fault| fault.repaired).count() as u64;
+        let integrity = Integrity { found, repaired };
         let frontend::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
         Ok(Status {
             health,
@@ -217,7 +221,8 @@ impl Control for Daemon {
                 metadata: small(metadata.unwrap_or(0)),
             },
             capacity,
-            integrity: Integrity { found: counters.found, repaired: counters.repaired },
+            integrity,
+            drive_faults,
             background,
             data_cache: DataCache { budget, used, found, missed },
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -6,7 +6,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, bay_of, newest, next_life};
+use crate::bays::{
+    Bay, BayError, DriveSettings, Inspected, OpenDrive, applied_bytes, bay_of, newest, next_life,
+};
 use crate::cluster_map::{self, Recorded, weight};
 use crate::folder::FolderError;
 use crate::shards::{self, Shards};
@@ -14,7 +16,7 @@ use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt, join_all};
 use metadata::{Home, MapSeat, MapState, PersistBudget, ShardConfig, ShardOptions, Standing};
 use namespace::Namespace;
 use parking_lot::RwLock;
@@ -95,14 +97,17 @@ impl Now {
         complete: bool,
     ) -> Result<Now, BayError> {
         let found = (0..bays).filter_map(|number| Some((number, newest(&recorded.map, number)?)));
-        let opening = found.map(|(number, info)| async move {
-            if info.state == DriveState::Failed {
-                return Ok(out_of_service(settings, number, info.id));
-            }
+        let (failed, up): (Vec<_>, Vec<_>) = found.partition(|(_, info)| info.state == DriveState::Failed);
+        let inspecting = up.into_iter().map(|(number, info)| {
             let fresh = !complete && !settings.path(number).join("identity").exists();
-            settings.open(number, info.id, fresh).await
+            settings.inspect(number, info.id, fresh).map_ok(move |inspected| (inspected, fresh))
         });
-        let opened = join_all(opening).await.into_iter().collect::<Result<Vec<Bay>, _>>()?;
+        let inspected = join_all(inspecting).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        check_repairable(&recorded, &inspected.iter().map(|(bay, _)| bay).collect::<Vec<_>>())?;
+        let opening = inspected.into_iter().map(|(bay, fresh)| settings.activate(bay, fresh));
+        let mut opened = join_all(opening).await.into_iter().collect::<Result<Vec<Bay>, _>>()?;
+        opened.extend(failed.into_iter().map(|(number, info)| out_of_service(settings, number, info.id)));
+        opened.sort_by_key(|bay| bay.number);
         let in_use = opened.iter().filter(|bay| bay.open.is_ok());
         let bytes = in_use.map(|bay| applied_bytes(&bay.headroom())).min().unwrap_or_default();
         let together = Arc::new(PersistBudget::new(TOGETHER, bytes));
@@ -261,9 +266,23 @@ impl Now {
     }
 }
 
+/// Refuses damage unless a majority of the log replicas and one metadata store are intact.
+fn check_repairable(recorded: &Recorded, bays: &[&Inspected]) -> Result<(), BayError> {
+    let intact = |seats: &[cluster_map::Seat], has: fn(&Inspected) -> bool| {
+        bays.iter().filter(|bay| has(bay) && seats.iter().any(|seat| seat.drive == bay.drive)).count()
+    };
+    let mut damage = Vec::new();
+    for bay in bays {
+        damage.extend(bay.damage().iter().map(|reason| format!("drive {}: {reason}", bay_of(bay.drive))));
+    }
+    let has_sources = intact(&recorded.homes, Inspected::has_log) > recorded.homes.len() / 2
+        && intact(&recorded.maps, Inspected::has_map) > 0;
+    if damage.is_empty() || has_sources { Ok(()) } else { Err(BayError::Unrepairable(damage.join("; "))) }
+}
+
 fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
     let open = Err("out of service".to_owned());
-    Bay { number, drive, path: settings.path(number), size: 0, open }
+    Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new() }
 }
 
 impl Drives {
@@ -315,6 +334,21 @@ impl Drives {
         left?.into_iter().min()
     }
 
+    /// Damaged replicas that were found at this start, and drives that are not in use, with the reason.
+    pub(crate) fn faults(&self) -> Vec<admin::DriveFault> {
+        let now = self.now();
+        let is_redundant = self.metadata_left().is_some_and(|left| left >= now.recorded.map.scheme.parity());
+        let mut faults = Vec::new();
+        for bay in &now.bays {
+            let drive = u32::from(bay.number);
+            let fault =
+                |reason: &String, repaired| admin::DriveFault { drive, reason: reason.clone(), repaired };
+            faults.extend(bay.damage.iter().map(|reason| fault(reason, is_redundant && bay.is_whole())));
+            faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));
+        }
+        faults
+    }
+
     /// Takes a drive out of service for ever; its chunks move to the other drives where these are enough.
     pub(crate) async fn fail(&self, number: u32) -> Result<(), DriveChangeError> {
         let _one = self.changing.lock().await;
@@ -339,7 +373,7 @@ impl Drives {
         let info = now.recorded.map.drive(bay.drive).ok_or(DriveChangeError::NoSuchDrive(number))?;
         let id = next_life(info.id).ok_or(DriveChangeError::WornOut(number))?;
         self.settings.clear(bay.number, failed).await?;
-        let fresh = self.settings.open(bay.number, id, true).await?;
+        let fresh = self.settings.create(bay.number, id).await?;
         if let Ok(open) = &fresh.open {
             open.peer.call(DriveRequest::Fence { writer: self.writer }).await?;
         }

@@ -19,6 +19,7 @@ mod shard;
 pub mod sim;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod watched;
 
 pub use open::DriveLog;

@@ -17,6 +17,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod verify;
 mod workers;
 
 pub use open::DriveMap;
@@ -56,6 +57,14 @@ pub enum MapOpenError {
         path: std::path::PathBuf,
         /// What the system says.
         source: std::io::Error,
+    },
+    /// A file is not as it was written.
+    #[error("the metadata store is damaged: {path}: {reason}")]
+    Damaged {
+        /// The file, or the directory of its tree.
+        path: std::path::PathBuf,
+        /// What is wrong with it.
+        reason: String,
     },
     /// The engine refused.
     #[error("the map's engine: {0}")]

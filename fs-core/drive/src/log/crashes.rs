@@ -245,7 +245,7 @@ async fn a_flipped_bit_is_an_error_or_a_shorter_log_but_never_a_wrong_entry() {
                 match read(&drive.shard(shard)) {
                     Err(_) => told += 1,
                     Ok(found) => {
-                        // An older state is the worst: the engine takes damage in the last file for a torn tail.
+                        // An older state is the worst: damage in the last record looks like a torn tail.
                         for entry in &found.entries {
                             let known = life().iter().any(|(s, w)| {
                                 *s == shard

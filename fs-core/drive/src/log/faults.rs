@@ -2,7 +2,7 @@
 
 use super::sim::{Fate, SimFiles};
 use super::tests::{SMALL, record};
-use super::{DriveLog, LogBounds, LogOptions, LogWrite};
+use super::{DriveLog, LogBounds, LogError, LogOptions, LogWrite};
 use std::sync::Arc;
 use types::ShardId;
 
@@ -55,4 +55,23 @@ async fn nothing_is_removed_whose_copy_could_not_be_synced() {
     let files = files.after_crash(dir.path(), Fate::Kept).unwrap();
     let drive = DriveLog::open_on(dir.path(), SMALL, Arc::new(files)).unwrap();
     assert_eq!(drive.shard(ShardId(1)).bounds(), ALL);
+}
+
+#[tokio::test]
+async fn damage_before_the_last_record_is_refused_and_left_in_place() {
+    let (dir, written) = (tempfile::tempdir().unwrap(), SimFiles::default());
+    let options = LogOptions { file_bytes: 1 << 20, ..SMALL };
+    let drive = DriveLog::open_on(dir.path(), options, Arc::new(written.clone())).unwrap();
+    fill(&drive, 20).await;
+    drive.close().await;
+    // The file header and every part of the first records.
+    for byte in 0..250 {
+        let dir = super::crashes::folder();
+        let files = written.after_crash(dir.path(), Fate::Kept).unwrap();
+        let (name, sizes) = ("0000000000000001.raftlog", files.list());
+        files.flip(name, byte);
+        let error = DriveLog::open_on(dir.path(), options, Arc::new(files.clone())).err();
+        assert!(matches!(&error, Some(LogError::Damaged(at)) if at.contains(name)), "byte {byte}: {error:?}");
+        assert_eq!(files.list(), sizes, "byte {byte}");
+    }
 }

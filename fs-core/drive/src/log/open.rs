@@ -5,7 +5,7 @@ use super::engine::{Files, Store};
 use super::giving_way::GivingWay;
 use super::shard::ShardLog;
 use super::watched::{Failed, Watched};
-use super::{LogError, LogOptions};
+use super::{LogError, LogOptions, verify};
 use crate::headroom::Headroom;
 use env::Workers;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
@@ -30,7 +30,7 @@ impl DriveLog {
     /// off. Blocks on the disk.
     ///
     /// # Errors
-    /// [`LogError::Open`] says why not; another process may have it.
+    /// [`LogError::Open`] says why not; another process may have it. After [`LogError::Damaged`] no file was changed.
     pub fn open(dir: &Path, options: LogOptions) -> Result<DriveLog, LogError> {
         DriveLog::open_on(dir, options, Arc::new(DefaultFileSystem))
     }
@@ -70,6 +70,9 @@ impl DriveLog {
         // What is written behind a record that is only in the system's memory would be lost with it.
         for last in listed.iter().filter_map(|queue| queue.iter().max()) {
             env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
+        }
+        for queue in &listed {
+            verify::queue(&*files, queue)?;
         }
         let failed = Failed::default();
         let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));

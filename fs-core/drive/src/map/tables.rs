@@ -4,7 +4,7 @@ use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
 use super::tree::{self, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
-use super::{MapOpenError, MapOptions};
+use super::{MapOpenError, MapOptions, verify};
 use crate::directory::Keeper;
 use bytes::Bytes;
 use env::durable::{self, FileLock};
@@ -118,6 +118,7 @@ impl Tables {
     fn open_all(&self) -> Result<(), MapOpenError> {
         let folder = self.dir.join(COPIES);
         fs::create_dir_all(&folder).map_err(io(&folder))?;
+        let mut trees = Vec::new();
         for entry in fs::read_dir(&folder).map_err(io(&folder))? {
             let path = entry.map_err(io(&folder))?.path();
             if !tree::is_whole(&path).map_err(io(&path))? {
@@ -127,7 +128,11 @@ impl Tables {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let (shard, generation) =
                 parse(&name).ok_or_else(|| MapOpenError::UnknownFormat(name.to_string()))?;
-            let tree = self.tree(shard, generation)?;
+            verify::tree(&path)?;
+            trees.push(self.tree(shard, generation)?);
+        }
+        // No compaction starts in a store that turns out to be damaged.
+        for tree in trees {
             self.workers.order(Order { tree, memory: None });
         }
         Ok(())
@@ -141,9 +146,9 @@ impl Tables {
         }
         let path = self.dir.join(COPIES).join(format!("{}.{generation}", shard.0));
         // The engine panics where it meets what it holds for impossible.
-        let opened = catch_unwind(AssertUnwindSafe(|| Tree::open(path, self.common.clone())));
-        let opened = opened.map_err(|_| MapOpenError::Engine("it panicked".to_owned()))?;
-        let tree = Arc::new(opened.map_err(|error| MapOpenError::Engine(error.to_string()))?);
+        let opened = catch_unwind(AssertUnwindSafe(|| Tree::open(path.clone(), self.common.clone())));
+        let opened = opened.map_err(|_| verify::damaged(&path, "the engine panicked"))?;
+        let tree = Arc::new(opened.map_err(|error| verify::classify(&path, &error))?);
         copies.insert((shard, generation), tree.clone());
         Ok(tree)
     }

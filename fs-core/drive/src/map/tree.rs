@@ -253,8 +253,13 @@ impl Tree {
         self.stored(MARK_KEY, at)
     }
 
+    /// A failed read, with the path that names the drive.
+    fn unreadable(&self, error: &lsm_tree::Error) -> MapError {
+        MapError::Broken(format!("{}: {error}", self.path.display()))
+    }
+
     fn stored(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
-        let Some(cell) = self.engine.get(key, at).map_err(engine)? else { return Ok(None) };
+        let Some(cell) = self.engine.get(key, at).map_err(|e| self.unreadable(&e))? else { return Ok(None) };
         let value = cell::open(key, &cell)?;
         if value.len() < SHARED_BYTES_MIN {
             return Ok(Some(Bytes::copy_from_slice(value)));
@@ -276,7 +281,7 @@ impl Tree {
         let (begun, mut found) = (Instant::now(), 0);
         while let Some(guard) = if is_back { cells.next_back() } else { cells.next() } {
             found += 1;
-            let (key, stored) = guard.into_inner().map_err(engine)?;
+            let (key, stored) = guard.into_inner().map_err(|e| self.unreadable(&e))?;
             if *key != *MARK_KEY && !visit(&key, cell::open(&key, &stored)?) {
                 break;
             }

@@ -1,0 +1,168 @@
+//! Verifies the log's files before the engine opens them.
+//!
+//! raft-engine truncates the newest file at the first record it cannot decode, and any file whose last record has
+//! bad entries. That is right only for a torn tail, so this read-only pass tells torn tails from damage first.
+//! The layout and the rules are in docs/formats/log.md.
+
+use super::LogError;
+use raft_engine::env::{FileSystem, Handle, Permission};
+use std::io::{self, Read, Seek};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The engine's magic, format 2, no alignment.
+const FILE_HEADER: &[u8] =
+    b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0";
+const RECORD_HEADER_BYTES: usize = 16;
+/// The engine refuses to write larger records.
+const RECORD_BYTES_MAX: u64 = 1 << 32;
+/// The unit that a disk writes atomically.
+const SECTOR_BYTES: usize = 512;
+
+/// Verifies the files of one of the engine's queues, and logs a torn tail.
+pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf]) -> Result<(), LogError> {
+    let number = |path: &PathBuf| Some((path.file_stem()?.to_str()?.parse().ok()?, path.clone()));
+    let mut numbered: Vec<(u64, PathBuf)> = paths.iter().filter_map(number).collect();
+    numbered.sort();
+    // Files before a gap were freed, and the engine does not read them.
+    let first = numbered.windows(2).rposition(|pair| pair[1].0 - pair[0].0 != 1).map_or(0, |gap| gap + 1);
+    for (n, (sequence, path)) in numbered.iter().enumerate().skip(first) {
+        let name = path.display();
+        let bytes = read(files, path).map_err(|error| LogError::Open {
+            dir: path.parent().unwrap_or(path).display().to_string(),
+            reason: format!("{name}: {error}"),
+        })?;
+        let file = LogFile {
+            bytes: &bytes,
+            signature: *sequence as u32,
+            is_newest: n + 1 == numbered.len(),
+            is_rewrite: path.extension().is_some_and(|it| it == "rewrite"),
+        };
+        let end = file.valid_end().map_err(|at| {
+            let part = if at == 0 { "file header" } else { "record" };
+            LogError::Damaged(format!("{name}: bad {part} at byte {at}"))
+        })?;
+        if !is_zero(&bytes[end..]) {
+            tracing::warn!(file = %name, offset = end, "discarding a torn log tail, or old content of a reused file");
+        }
+    }
+    Ok(())
+}
+
+fn read<F: FileSystem>(files: &F, path: &Path) -> io::Result<Vec<u8>> {
+    let handle = Arc::new(files.open(path, Permission::ReadOnly)?);
+    let mut bytes = vec![0; handle.file_size()?];
+    let mut reader = files.new_reader(handle)?;
+    reader.rewind()?;
+    reader.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+struct LogFile<'a> {
+    bytes: &'a [u8],
+    /// Mixed into the checksum of every footer, so that old records of a reused file are invalid.
+    signature: u32,
+    is_newest: bool,
+    /// Only in these files are several records written between two syncs.
+    is_rewrite: bool,
+}
+
+/// Offsets of a record's parts in its file, according to its header.
+#[derive(Clone, Copy)]
+struct Record {
+    entries: usize,
+    footer: usize,
+    end: usize,
+}
+
+impl LogFile<'_> {
+    /// The offset where valid content ends, or as the error the offset of damage.
+    fn valid_end(&self) -> Result<usize, usize> {
+        if !self.bytes.starts_with(FILE_HEADER) {
+            return if self.is_newest && self.header_is_torn() { Ok(0) } else { Err(0) };
+        }
+        let mut at = FILE_HEADER.len();
+        while at < self.bytes.len() {
+            let record = self.record(at);
+            if let Some(record) = record.filter(|record| self.has_footer(*record)) {
+                // The engine keeps a torn copy that is not the last record; the original takes precedence.
+                let is_kept =
+                    || self.is_rewrite && record.end < self.bytes.len() && self.has_hole(at, record.end);
+                if self.has_entries(record) || is_kept() {
+                    at = record.end;
+                    continue;
+                }
+            }
+            return if self.is_newest && self.is_torn(at, record) { Ok(at) } else { Err(at) };
+        }
+        Ok(at)
+    }
+
+    /// The header of a queue's first file is synced together with the first records.
+    fn header_is_torn(&self) -> bool {
+        let Some(first) = self.next_valid(FILE_HEADER.len()) else { return true };
+        let is_alone = || self.record(first).is_some_and(|record| self.next_valid(record.end).is_none());
+        is_zero(&self.bytes[..FILE_HEADER.len()])
+            && (self.is_rewrite || first == FILE_HEADER.len() && is_alone())
+    }
+
+    /// Whether a power loss explains the bad record at `at`.
+    fn is_torn(&self, at: usize, record: Option<Record>) -> bool {
+        // Entries hold users' data, which may look like records.
+        let from = record.map_or(at + 1, |it| if self.has_entries(it) { it.footer } else { it.end });
+        let Some(next) = self.next_valid(from) else { return true };
+        let end = record.map_or(next, |record| record.end.min(next));
+        self.is_rewrite && (self.has_hole(at, at + RECORD_HEADER_BYTES) || self.has_hole(at, end))
+    }
+
+    /// Whether the part of `from..to` in some sector is all zeros, as if it had never been written.
+    fn has_hole(&self, from: usize, to: usize) -> bool {
+        let Some(bytes) = self.bytes.get(from..to) else { return true };
+        let (head, rest) = bytes.split_at((SECTOR_BYTES - from % SECTOR_BYTES).min(bytes.len()));
+        is_zero(head) || rest.chunks(SECTOR_BYTES).any(is_zero)
+    }
+
+    fn next_valid(&self, from: usize) -> Option<usize> {
+        if self.bytes.get(from..).is_none_or(is_zero) {
+            return None;
+        }
+        let is_valid = |record: Record| self.has_footer(record) && self.has_entries(record);
+        (from..self.bytes.len()).find(|at| self.record(*at).is_some_and(is_valid))
+    }
+
+    /// The record at `at`, if its header is plausible; it may end beyond the file.
+    fn record(&self, at: usize) -> Option<Record> {
+        let (first, rest) = self.bytes.get(at..)?.split_first_chunk::<8>()?;
+        let (first, footer) = (u64::from_be_bytes(*first), u64::from_be_bytes(*rest.first_chunk::<8>()?));
+        let (length, compression) = (first >> 8, first & 0xff);
+        let is_plausible = compression == 0
+            && length < RECORD_BYTES_MAX
+            && (RECORD_HEADER_BYTES as u64..length).contains(&footer);
+        is_plausible.then(|| Record {
+            entries: at + RECORD_HEADER_BYTES,
+            footer: at + footer as usize,
+            end: at + length as usize,
+        })
+    }
+
+    fn has_entries(&self, record: Record) -> bool {
+        record.entries == record.footer || self.checksum_fits(record.entries, record.footer, 0)
+    }
+
+    fn has_footer(&self, record: Record) -> bool {
+        self.checksum_fits(record.footer, record.end, self.signature)
+    }
+
+    fn checksum_fits(&self, from: usize, to: usize, signature: u32) -> bool {
+        let parts = self.bytes.get(from..to).and_then(|bytes| bytes.split_last_chunk::<4>());
+        parts.is_some_and(|(content, stored)| {
+            !content.is_empty()
+                && crc_fast::crc32_iso_hdlc(content) ^ signature == u32::from_le_bytes(*stored)
+        })
+    }
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
+}

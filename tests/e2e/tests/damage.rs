@@ -1,0 +1,123 @@
+//! One flipped bit in each kind of file in turn, under the real daemon.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
+
+use admin::Health;
+use e2e::{Daemon, DaemonOptions, TABLES, attach, make, run};
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use types::{Cred, Name};
+use vfs::*;
+
+const FILES: usize = 5;
+const METADATA_TARGETS: usize = 6;
+
+/// A file, an offset in it, and the path that a message about it must contain.
+type Target = (PathBuf, u64, PathBuf);
+
+/// A stopped daemon with some files.
+fn populated(dir: &Path, drives: &str, protection: &str) -> Daemon {
+    let flags = ["--drives", drives, "--protection", protection, "--drive-size", "64M"];
+    let options = DaemonOptions { flags: flags.map(str::to_owned).to_vec(), ..DaemonOptions::default() };
+    let mut daemon = Daemon::start(dir, &options).unwrap();
+    run(async {
+        let (vfs, dir) = attach(&daemon.data()).await.unwrap();
+        for n in 0..FILES {
+            make(&vfs, dir, &format!("file-{n}")).await.unwrap();
+        }
+    });
+    assert!(daemon.stop().unwrap().success());
+    daemon
+}
+
+fn must_have_files(daemon: &Daemon) {
+    run(async {
+        let (vfs, dir) = attach(&daemon.data()).await.unwrap();
+        for n in 0..FILES {
+            let name = Name::new(format!("file-{n}")).unwrap();
+            vfs.lookup(&Ctx::new(Cred::root()), Lookup { dir, name }).await.unwrap();
+        }
+    });
+}
+
+fn flip(file: &Path, at: u64) {
+    let (file, mut byte) = (File::options().read(true).write(true).open(file).unwrap(), [0]);
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 0x40], at).unwrap();
+}
+
+fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
+}
+
+/// Places in the log and the store of drive 0.
+fn metadata_targets(data: &Path) -> Vec<Target> {
+    let is_log = |path: &PathBuf| path.extension().is_some_and(|it| it == "raftlog");
+    let log = children(&data.join("drive-0/log")).filter(is_log).max().unwrap();
+    let has_table = |tree: &PathBuf| children(&tree.join("tables")).next().is_some();
+    let tree = children(&data.join("drive-0/map").join(TABLES)).find(has_table).unwrap();
+    let current = tree.join("current");
+    let version = u64::from_le_bytes(*fs::read(&current).unwrap().first_chunk().unwrap());
+    let table = children(&tree.join("tables")).max().unwrap();
+    let bytes = fs::read(&table).unwrap();
+    let sections = u64::from_le_bytes(*bytes[bytes.len() - 16..].first_chunk().unwrap());
+    let middle = fs::metadata(&log).unwrap().len() / 2;
+    let list = tree.join(format!("v{version}"));
+    let named = [(log.clone(), 3), (log, middle), (current, 10), (list, 5), (table.clone(), sections + 7)];
+    named
+        .into_iter()
+        .map(|(file, at)| (file.clone(), at, file))
+        .chain([(table, sections + 9, tree)])
+        .collect()
+}
+
+#[test]
+fn one_drive_refuses_to_start_names_the_file_and_leaves_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "1", "none");
+    let data = daemon.data();
+    // Found one by one: a start that is refused for its log may compact the intact store.
+    let targets = (0..METADATA_TARGETS)
+        .map(|kind| metadata_targets(&data).swap_remove(kind))
+        .chain([(data.join("drive-0/identity"), 40, data.join("drive-0"))])
+        .chain(["cluster", "cluster-map"].map(|name| (data.join(name), 1, data.join(name))));
+    for (file, at, named) in targets {
+        flip(&file, at);
+        let evidence = fs::read(&file).unwrap();
+        fs::write(daemon.log_file(), b"").unwrap();
+        let refusal = daemon.revive().expect_err("started in spite of damage").to_string();
+        assert!(refusal.contains(named.to_str().unwrap()), "{file:?} at {at}: {refusal}");
+        assert!(fs::read(&file).unwrap() == evidence, "{file:?} was changed");
+        flip(&file, at);
+    }
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
+}
+
+#[test]
+fn with_parity_the_replica_is_refilled_and_its_drive_is_named() {
+    for kind in 0..METADATA_TARGETS {
+        let dir = tempfile::tempdir().unwrap();
+        let mut daemon = populated(dir.path(), "3", "2+1");
+        let (file, at, named) = metadata_targets(&daemon.data()).swap_remove(kind);
+        flip(&file, at);
+        daemon.revive().unwrap();
+        must_have_files(&daemon);
+        let begun = Instant::now();
+        while daemon.status().unwrap().health != Health::Healthy {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{file:?}: {}", daemon.log());
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        let status = daemon.status().unwrap();
+        assert_eq!((status.integrity.found, status.integrity.repaired), (1, 1), "{file:?}");
+        let [fault] = &status.drive_faults[..] else { panic!("{status:?}") };
+        assert!(fault.drive == 0 && fault.reason.contains(named.to_str().unwrap()), "{fault:?}");
+        // The repaired drive has to stand in for another.
+        daemon.kill().unwrap();
+        fs::remove_dir_all(daemon.data().join("drive-1")).unwrap();
+        daemon.revive().unwrap();
+        must_have_files(&daemon);
+    }
+}
