@@ -2,7 +2,7 @@
 //!
 //! Commands and records travel as they stand in the log. A view cannot wait in the middle of a question: it keeps what
 //! it has of the shard's map, says [`map::MapError::Absent`] of what it has not, and fetches that when it is told to;
-//! the server keeps the snapshot, so that all of it is of one moment. Why so: docs/decisions/0007.
+//! the server keeps the snapshot, so that all of it is of one moment. See docs/internals/metadata.md.
 
 mod anywhere;
 mod entries;

@@ -30,7 +30,7 @@ const fn only(name: &'static str, ring: u8, only: &'static [&'static str]) -> Pl
     Place { name, ring, beside: &[], only: Some(only), pure: false }
 }
 
-/// The table (docs/architecture.md, Layers).
+/// The table (docs/internals/architecture.md, Layers).
 pub const PLACES: &[Place] = &[
     pure("types", 0, &[]),
     pure("map", 1, &[]),
