@@ -1,4 +1,4 @@
-# Doors to the project for people: everything else is cargo.
+# Entry points for people; everything else is cargo.
 
 .PHONY: help run build test test-full bench
 
@@ -23,6 +23,6 @@ test-full:
 	@packaging/prepare build test guest
 	@packaging/test-full "$(PART)"
 
-bench: build
-	@packaging/prepare bench $(if $(shell command -v apt-get),guest)
+bench:
+	@packaging/prepare build bench $(if $(shell command -v apt-get),guest)
 	@packaging/bench $(BENCH)

@@ -147,7 +147,7 @@ impl Machine for Namespace {
             && let Some(answer) = remembered(map, key, request)?
         {
             // A stored reply that does not decode stops the shard, as any other record does.
-            reply_of(&answer)?;
+            let _outcome = reply_of(&answer)?;
             return Ok(answer);
         }
         let mut changes = WriteSet::default();

@@ -327,7 +327,13 @@ async fn random_histories(seeds: std::ops::Range<u64>) {
 
 #[tokio::test]
 async fn every_point_of_random_longer_histories() {
-    random_histories(0..60).await;
+    random_histories(0..12).await;
+}
+
+#[tokio::test]
+#[ignore = "run by the nineteenth part of make test-full"]
+async fn further_seeds() {
+    random_histories(12..60).await;
 }
 
 /// What does not fit into every run.

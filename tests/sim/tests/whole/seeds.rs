@@ -176,26 +176,24 @@ fn all_of(seeds: Range<u64>, threads: usize) -> Outcome {
     all
 }
 
-/// A part of the thousand seeds of every run; together they meet everything.
-fn a_part(part: u64) {
-    let all = all_of(part * 125..(part + 1) * 125, 1);
+/// Runs enough seeds to meet every kind of event.
+fn cover(seeds: Range<u64>) {
+    let all = all_of(seeds, 1);
     let met = [all.again, all.lost, all.folded, all.freed, all.reconstructed, all.repaired, all.removed];
     assert!(met.iter().all(|number| *number > 0) && all.steps > 10_000, "{all:?}");
 }
 
-macro_rules! parts {
-    ($($test:ident: $part:literal,)*) => { $(#[test] fn $test() { a_part($part); })* };
+#[test]
+fn the_first_200_seeds() {
+    cover(0..200);
 }
 
-parts! {
-    seeds_of_part_0: 0,
-    seeds_of_part_1: 1,
-    seeds_of_part_2: 2,
-    seeds_of_part_3: 3,
-    seeds_of_part_4: 4,
-    seeds_of_part_5: 5,
-    seeds_of_part_6: 6,
-    seeds_of_part_7: 7,
+#[test]
+#[ignore = "run by the nineteenth part of make test-full"]
+fn further_seeds_up_to_1000() {
+    for first in (200..1000).step_by(200) {
+        cover(first..first + 200);
+    }
 }
 
 /// `PLEXUS_SEED` is the first, `PLEXUS_SEEDS` their number; `RUST_LOG` tells the story.

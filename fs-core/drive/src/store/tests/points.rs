@@ -447,7 +447,13 @@ async fn random_histories(seeds: std::ops::Range<u64>) {
 
 #[tokio::test(start_paused = true)]
 async fn every_point_of_random_longer_histories() {
-    random_histories(0..100).await;
+    random_histories(0..20).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "run by the nineteenth part of make test-full"]
+async fn further_seeds() {
+    random_histories(20..100).await;
 }
 
 /// What does not fit into every run.
