@@ -36,8 +36,9 @@ impl std::error::Error for LogError {}
 /// When `PLEXUS_LOG` is not understood, or logging is set up already.
 pub fn init() -> Result<(), LogError> {
     let wanted = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
-    let filter =
-        EnvFilter::builder().parse(wanted.as_deref().unwrap_or(DEFAULT)).map_err(LogError::Filter)?;
+    // s3s logs every mistake of a client as an error; the S3 server logs its own failures.
+    let directives = format!("s3s=off,{}", wanted.as_deref().unwrap_or(DEFAULT));
+    let filter = EnvFilter::builder().parse(directives).map_err(LogError::Filter)?;
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

@@ -123,11 +123,7 @@ pub(crate) async fn receive<V: Vfs>(
         digest: Digest::Here(Md5::default()),
     };
     if let Some(mut body) = body {
-        loop {
-            let next = tokio::time::timeout(expected.patience, body.next()).await;
-            let next = next.map_err(|_| s3_error!(RequestTimeout, "The client sends nothing."))?;
-            let Some(data) = next else { break };
-            let data = data.map_err(|error| of_body(&error))?;
+        while let Some(data) = next_chunk(&mut body, expected.patience).await? {
             summing.update(&data);
             intake.take(data).await?;
         }
@@ -161,6 +157,16 @@ pub(crate) async fn receive<V: Vfs>(
     Ok(Received { content, size, md5: computed, sums })
 }
 
+/// The next bytes of a request's body, unless the client sends none for `timeout`.
+pub(crate) async fn next_chunk(
+    body: &mut (impl futures_util::Stream<Item = Result<Bytes, StdError>> + Unpin),
+    timeout: Duration,
+) -> S3Result<Option<Bytes>> {
+    let next = tokio::time::timeout(timeout, body.next()).await;
+    let next = next.map_err(|_| s3_error!(RequestTimeout, "The client sends nothing."))?;
+    next.transpose().map_err(|error| of_body(&error))
+}
+
 fn bad_digest(message: &'static str) -> S3Error {
     s3_error!(BadDigest, "{}", message)
 }
@@ -178,6 +184,10 @@ fn of_body(error: &StdError) -> S3Error {
     } else if text.contains("Sha256Mismatch") {
         let message = "The provided 'x-amz-content-sha256' header does not match what was computed.";
         custom("XAmzContentSHA256Mismatch", http::StatusCode::BAD_REQUEST, message)
+    } else if text.contains("EntityTooLarge") {
+        too_large()
+    } else if text.contains("EntityTooSmall") {
+        s3_error!(EntityTooSmall, "Your proposed upload is smaller than the minimum allowed size")
     } else if text.contains("FormatError") || text.contains("TooLarge") || text.contains("TooMany") {
         s3_error!(InvalidRequest, "The chunks of the body are not well formed.")
     } else {

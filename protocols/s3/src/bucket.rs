@@ -22,6 +22,7 @@ pub(crate) struct Bucket {
     pub(crate) attr: Attr,
     pub(crate) record: BucketRecord,
     values: Vec<(Name, SystemValue)>,
+    warnings: std::sync::Arc<crate::warnings::Warnings>,
 }
 
 impl Bucket {
@@ -31,6 +32,11 @@ impl Bucket {
 
     pub(crate) fn is_owned_by(&self, caller: Option<&Account>) -> bool {
         caller.is_some_and(|caller| caller.canonical_id == self.record.owner)
+    }
+
+    /// Logs a problem of the bucket's configuration, once.
+    pub(crate) fn warn(&self, problem: &str, consequence: &'static str) {
+        self.warnings.log_once(&self.name, problem, consequence);
     }
 
     /// One of the attributes of [`of_bucket`].
@@ -131,6 +137,7 @@ impl<V: Vfs> Head<V> {
             attr: kept.attr,
             record,
             values: kept.values,
+            warnings: self.0.warnings.clone(),
         }))
     }
 
@@ -163,6 +170,9 @@ impl<V: Vfs> Head<V> {
         name: &'static str,
         value: Option<Bytes>,
     ) -> S3Result<()> {
+        if value.as_ref().is_some_and(|value| value.len() > types::limits::XATTR_VALUE_BYTES_MAX) {
+            return Err(s3_error!(MaxMessageLengthExceeded, "The configuration is larger than 64 KiB."));
+        }
         self.files(Cred::root()).keep(bucket.dir, records::name(name), value).await.map_err(from_fs)?;
         Ok(())
     }

@@ -4,7 +4,7 @@ use crate::error::custom;
 use crate::head::Head;
 use crate::ops::cors::rules;
 use crate::policy::matches;
-use crate::server::bucket_in;
+use crate::request::bucket_in;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,

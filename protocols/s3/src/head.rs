@@ -65,6 +65,7 @@ pub(crate) struct Inner<V: Vfs> {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
     pub(crate) events: Events,
+    pub(crate) warnings: Arc<crate::warnings::Warnings>,
     /// For bodies on their way.
     pub(crate) budget: Budget,
     pub(crate) hasher: Hasher,
@@ -88,17 +89,6 @@ impl<V: Vfs> Clone for Head<V> {
     fn clone(&self) -> Head<V> {
         Head(self.0.clone())
     }
-}
-
-/// From where a request came, and with what; in its extensions.
-#[derive(Clone, Debug)]
-pub(crate) struct Origin {
-    pub(crate) address: std::net::SocketAddr,
-    pub(crate) uri: http::Uri,
-    /// The request's id.
-    pub(crate) id: String,
-    /// Through HTTPS.
-    pub(crate) secure: bool,
 }
 
 /// Who asks: nobody in particular without a key.

@@ -13,7 +13,6 @@ use crate::tags::{self, Tags};
 use bytes::Bytes;
 use s3s::dto::{
     GrantFullControl, Metadata, ObjectCannedACL, ObjectLockLegalHoldStatus, ObjectLockMode, Timestamp,
-    TimestampFormat,
 };
 use s3s::{S3Result, s3_error};
 use types::Name;
@@ -35,13 +34,6 @@ pub(crate) fn metadata(metadata: Option<Metadata>) -> S3Result<Vec<(String, Stri
     Ok(found)
 }
 
-/// A time as a header has it.
-pub(crate) fn http_date(time: &Timestamp) -> Option<String> {
-    let mut text = Vec::new();
-    time.format(TimestampFormat::HttpDate, &mut text).ok()?;
-    String::from_utf8(text).ok()
-}
-
 /// Classes of storage that are accepted; all are the same here.
 pub(crate) fn storage_class(class: Option<&str>) -> S3Result<Option<String>> {
     match class {
@@ -57,37 +49,10 @@ pub(crate) fn storage_class(class: Option<&str>) -> S3Result<Option<String>> {
     }
 }
 
-/// The content headers of a request: the same fields in several kinds of requests.
-macro_rules! headers_of {
-    ($input:expr) => {
-        $crate::incoming::headers(
-            $crate::records::Headers {
-                content_type: $input.content_type.take(),
-                content_encoding: $input.content_encoding.take().and_then($crate::incoming::without_chunks),
-                content_language: $input.content_language.take(),
-                content_disposition: $input.content_disposition.take(),
-                cache_control: $input.cache_control.take(),
-                expires: $input.expires.take().as_ref().and_then($crate::incoming::http_date),
-                redirect: $input.website_redirect_location.take(),
-                storage_class: None,
-                metadata: Vec::new(),
-            },
-            $input.metadata.take(),
-            $input.storage_class.as_ref().map(|class| class.as_str()),
-        )
-    };
-}
-pub(crate) use headers_of;
-
-pub(crate) fn headers(base: Headers, meta: Option<Metadata>, class: Option<&str>) -> S3Result<Headers> {
-    Ok(Headers { metadata: metadata(meta)?, storage_class: storage_class(class)?, ..base })
-}
-
-/// How the body came is not how it is kept.
-pub(crate) fn without_chunks(encoding: String) -> Option<String> {
-    let rest: Vec<&str> =
-        encoding.split(',').map(str::trim).filter(|part| !part.eq_ignore_ascii_case("aws-chunked")).collect();
-    (!rest.is_empty() && !encoding.is_empty()).then(|| rest.join(", "))
+/// The headers that a request gives a new object.
+pub(crate) fn headers(parts: &Parts, meta: Option<Metadata>) -> S3Result<Headers> {
+    let storage_class = storage_class(parts.header("x-amz-storage-class"))?;
+    Ok(Headers { metadata: metadata(meta)?, storage_class, ..parts.context.content.clone() })
 }
 
 /// The `x-amz-grant-` headers.
@@ -194,10 +159,13 @@ pub(crate) struct Wishes<'a> {
 
 /// The wishes of a request: the same fields in several kinds of requests.
 macro_rules! wishes_of {
-    ($input:expr, $write:expr) => {
+    ($input:expr, $parts:expr) => {
         $crate::incoming::Wishes {
             canned: $input.acl.as_ref(),
-            grants: $crate::incoming::grants_of!($input, $write),
+            grants: $crate::incoming::grants_of!(
+                $input,
+                $parts.header("x-amz-grant-write").map(str::to_owned)
+            ),
             lock_mode: $input.object_lock_mode.as_ref(),
             lock_until: $input.object_lock_retain_until_date.as_ref(),
             legal_hold: $input.object_lock_legal_hold_status.as_ref(),
@@ -241,18 +209,52 @@ impl<V: Vfs> Head<V> {
         let caller = self.caller(parts.credentials.as_ref())?;
         let bucket = self.bucket(bucket).await?;
         let tags = tagging.map(tags::from_header).transpose()?.unwrap_or_default();
-        let mut act = Act::bucket("s3:PutObject", Some(Permission::Write));
-        act.key = Some(key);
+        let replaced = match bucket.policy_reads_object_tags() {
+            true => self.acting(&bucket)?.object(bucket.dir, key).await?,
+            false => None,
+        };
+        let act = Act {
+            key: Some(key),
+            object: replaced.as_ref(),
+            ..Act::bucket("s3:PutObject", Some(Permission::Write))
+        };
         bucket.permit(&caller, &parts.facts(&tags), &act)?;
         Ok((caller, bucket, tags))
     }
 
-    /// What comes of the wishes of a request that makes an object.
-    pub(crate) fn given(&self, bucket: &Bucket, caller: &Caller, wishes: &Wishes<'_>) -> S3Result<Given> {
+    /// The owner, ACL and lock of a new object. Its ACL, tags and lock each need the permission to set them separately.
+    pub(crate) fn given(
+        &self,
+        parts: &Parts,
+        (caller, bucket, key): (&Caller, &Bucket, &str),
+        tags: &Tags,
+        wishes: &Wishes<'_>,
+    ) -> S3Result<Given> {
         let canned = wishes.canned.map(ObjectCannedACL::as_str);
         let (owner, owner_name) = self.owner_of_new(bucket, caller, canned);
         let acl = self.acl_of(bucket, Of { id: &owner, name: &owner_name }, canned, &wishes.grants)?;
         let lock = lock_of(bucket, self.now().seconds, wishes)?;
+        let facts = parts.facts(tags);
+        let act = |action, permission| Act { key: Some(key), ..Act::bucket(action, permission) };
+        if canned.is_some() || !wishes.grants.is_empty() {
+            let is_owner = |grant: &acl::Grant| matches!(&grant.who, acl::Who::Account(id, _) if *id == owner || *id == bucket.record.owner);
+            let act = act("s3:PutObjectAcl", Some(Permission::Write));
+            // Many clients send `private` or `bucket-owner-full-control` unasked; these let no third party in.
+            if acl.iter().flat_map(|acl| &acl.grants).all(is_owner) {
+                bucket.permit_unless_denied(caller, &facts, &act)?;
+            } else {
+                bucket.permit(caller, &facts, &act)?;
+            }
+        }
+        if !tags.is_empty() {
+            bucket.permit(caller, &facts, &act("s3:PutObjectTagging", Some(Permission::Write)))?;
+        }
+        if wishes.lock_mode.is_some() {
+            bucket.permit(caller, &facts, &act("s3:PutObjectRetention", None))?;
+        }
+        if wishes.legal_hold.is_some() {
+            bucket.permit(caller, &facts, &act("s3:PutObjectLegalHold", None))?;
+        }
         Ok(Given { owner, acl, lock })
     }
 }

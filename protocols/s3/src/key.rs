@@ -60,6 +60,7 @@ pub(crate) fn bytes_of(key: &str) -> Option<Vec<u8>> {
     if !key.chars().any(|c| ESCAPES.contains(&u32::from(c))) {
         return Some(key.as_bytes().to_vec());
     }
+    let key = &without_aliases(key);
     let mut bytes = Vec::with_capacity(key.len());
     for c in key.chars() {
         match u8::try_from(u32::from(c).wrapping_sub(ESCAPE_BASE)) {
@@ -67,7 +68,34 @@ pub(crate) fn bytes_of(key: &str) -> Option<Vec<u8>> {
             _ => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    (text_of(&bytes) == key).then_some(bytes)
+    (text_of(&bytes) == *key).then_some(bytes)
+}
+
+/// The characters that XML 1.0 cannot hold, not even as references.
+fn is_forbidden_in_xml(c: char) -> bool {
+    matches!(c, '\u{1}'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// A second spelling of such a character: the escaped bytes of its control picture (U+2401 for U+0001), or of itself.
+/// These bytes are valid UTF-8 and need no escape, so no other name has this spelling.
+fn alias_of(c: char) -> String {
+    let picture = char::from_u32(0x2400 + u32::from(c)).filter(|_| c.is_ascii()).unwrap_or(c);
+    let escape = |byte: u8| char::from_u32(ESCAPE_BASE + u32::from(byte));
+    picture.encode_utf8(&mut [0; 4]).bytes().filter_map(escape).collect()
+}
+
+/// A key as a listing without URL encoding shows it. One such name must not make the whole listing unparsable.
+pub(crate) fn for_xml(key: &str) -> String {
+    let mut text = String::with_capacity(key.len());
+    for c in key.chars() {
+        if is_forbidden_in_xml(c) { text.push_str(&alias_of(c)) } else { text.push(c) }
+    }
+    text
+}
+
+fn without_aliases(key: &str) -> String {
+    let forbidden = ('\u{1}'..' ').chain(['\u{fffe}', '\u{ffff}']).filter(|c| is_forbidden_in_xml(*c));
+    forbidden.fold(key.to_owned(), |key, c| key.replace(&alias_of(c), c.encode_utf8(&mut [0; 4])))
 }
 
 /// Bytes of a path as a key shows them.

@@ -78,7 +78,7 @@ async fn step(work: Option<JoinHandle<Answer>>, id: String) -> Option<(Bytes, Op
         Ok(Err(_)) => answers::said(s3_error!(InternalError)),
         Err(error) => failed(&error),
     };
-    answers::complete(&mut response, &Method::POST, &id, false).await;
+    answers::complete_error(&mut response, &id).await;
     let whole = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
     let whole = whole.map(|whole| whole.to_bytes()).unwrap_or_default();
     let document =

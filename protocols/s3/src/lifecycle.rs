@@ -1,37 +1,40 @@
-//! Doing what lifecycle rules say: objects expire, old versions and markers go, uploads are given up.
+//! The periodic pass that applies lifecycle rules: it expires objects, noncurrent versions, delete markers and uploads.
 //!
-//! Buckets are looked through in steps, one after the other; what has changed since it was looked at stays.
+//! A walk finds candidates without any lock. The decision to delete is then made again under the key's lock, from the
+//! bucket's configuration and the object as they are at that moment. Age counts from the file's ctime: any user can
+//! set the mtime, and `cp -p` does.
+
+mod rule;
+mod store;
+
+pub(crate) use rule::Rule;
 
 use crate::bucket::Bucket;
+use crate::files::Files;
 use crate::head::Head;
 use crate::key::{ObjectPath, text_of};
-use crate::object::{Object, seconds};
 use crate::ops::delete_object::mark;
-use crate::ops::lifecycle::rules;
-use crate::records::{ObjectRecord, UploadRecord, Versioning, decode, name, of_bucket, of_object};
-use crate::tags::Tags;
-use crate::versions::{MARK, version_of};
-use crate::walk::Walk;
-use s3s::S3Result;
-use s3s::dto::{ExpirationStatus, LifecycleRule};
+use crate::records::{UploadRecord, Versioning, decode, name, of_bucket, of_object};
+use crate::versions::{key_and_order, time_of};
+use crate::walk::{Found, Walk};
+use s3s::{S3Error, S3ErrorCode, S3Result};
 use serve::Shutdown;
-use std::collections::BTreeSet;
-use types::{Attr, Cred};
+use types::Cred;
 use vfs::Vfs;
 
-/// For so long an upload that was completed is remembered.
-const DAY: i64 = 86_400;
+/// How long a completed upload is remembered, for clients that repeat the request.
+const COMPLETED_UPLOAD_SECONDS: i64 = 86_400;
 
-/// Passes over all buckets, and what removed ones have left, until `shutdown`.
+/// Runs passes, and cleans up after removed buckets, until `shutdown`.
 pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
     let passes = async {
         loop {
             tokio::time::sleep(head.0.config.lifecycle_period).await;
-            if let Err(error) = pass(&head).await {
-                tracing::warn!(%error, "lifecycle rules are tried again later");
+            if let Err(error) = all_buckets(&head).await {
+                tracing::warn!(%error, "lifecycle pass failed; the next one tries again");
             }
             if let Err(error) = crate::leavings::sweep(&head).await {
-                tracing::warn!(%error, "what removed buckets have left goes later");
+                tracing::warn!(%error, "cleanup after removed buckets failed; the next pass tries again");
             }
         }
     };
@@ -41,225 +44,230 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
     }
 }
 
-/// One pass over all buckets, as of the present.
-pub(crate) async fn pass<V: Vfs>(head: &Head<V>) -> S3Result<()> {
-    let root = head.files(Cred::root());
-    let mut buckets = Walk::new(root, head.buckets().await?, Some(name(of_bucket::LIFECYCLE)), b"", 100);
+async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
+    let mut buckets = Walk::new(head.files(Cred::root()), head.buckets().await?, None, b"", 100);
     while let Some(found) = buckets.next().await? {
         buckets.skip();
-        let own = text_of(found.path.strip_suffix(b"/").unwrap_or(&found.path));
-        let Some(bucket) = head.bucket_at(&own, found.entry.attr.file).await? else { continue };
-        let rules: Vec<LifecycleRule> = rules(&bucket).unwrap_or_default();
-        let rules: Vec<Rule> =
-            rules.iter().filter_map(|rule| Rule::of(rule, head.0.config.lifecycle_day)).collect();
-        if let Err(error) = one(head, &bucket, &rules).await {
-            tracing::warn!(bucket = own, %error, "the lifecycle of a bucket is gone on with later");
+        let Some(name) = found.path.strip_suffix(b"/").map(text_of) else { continue };
+        let Some(bucket) = head.bucket_at(&name, found.entry.attr.file).await? else { continue };
+        let rules = valid_rules(head, &bucket).await;
+        let pass = Pass { head, bucket, rules, now: head.now().seconds };
+        for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await]
+        {
+            if let Err(error) = result {
+                tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
+            }
         }
     }
     Ok(())
 }
 
-/// A rule in force, in plain words.
-struct Rule {
-    /// Seconds of a day.
-    day: i64,
-    prefix: Vec<u8>,
-    tags: Tags,
-    larger: Option<u64>,
-    smaller: Option<u64>,
-    /// Objects that are so old go: days, or a date.
-    days: Option<i64>,
-    date: Option<i64>,
-    /// Markers behind which there is nothing.
-    markers: bool,
-    old_days: Option<i64>,
-    /// So many old versions stay however old they are.
-    old_stay: usize,
-    upload_days: Option<i64>,
+/// The enabled rules of a bucket. Earlier releases stored rules that are refused now; those are left out.
+async fn valid_rules<V: Vfs>(head: &Head<V>, bucket: &Bucket) -> Vec<Rule> {
+    let warn = |id: &str, error: &S3Error| {
+        let problem = format!("rule {id:?}: {}", error.message().unwrap_or(error.code().as_str()));
+        bucket.warn(&problem, "invalid lifecycle rule deletes nothing; put a corrected configuration");
+    };
+    let stored = head.lifecycle_rules(bucket).await.inspect_err(|error| warn("*", error));
+    let parse = |rule: &s3s::dto::LifecycleRule| {
+        Rule::parse(rule).inspect_err(|error| warn(rule.id.as_deref().unwrap_or_default(), error)).ok()
+    };
+    stored.iter().flatten().flatten().filter_map(parse).filter(|rule| rule.is_enabled).collect()
 }
 
-impl Rule {
-    fn of(rule: &LifecycleRule, day: i64) -> Option<Rule> {
-        if rule.status.as_str() != ExpirationStatus::ENABLED {
-            return None;
+/// When a directory on the way to a key may last have been moved there with old files in it. A move sets the ctime
+/// but not the mtime; the next change of the directory's entries sets both, and so hides it.
+async fn last_move<V: Vfs>(files: &Files<V>, bucket: &Bucket, path: &ObjectPath) -> S3Result<i64> {
+    let (mut dir, mut latest) = (bucket.dir, i64::MIN);
+    for name in &path.dirs {
+        let Some(attr) = files.find(dir, name).await? else { break };
+        if attr.ctime != attr.mtime {
+            latest = latest.max(attr.ctime.seconds);
         }
-        let filter = rule.filter.clone().unwrap_or_default();
-        let and = filter.and.unwrap_or_default();
-        let prefix = and.prefix.or(filter.prefix).or(rule.prefix.clone()).unwrap_or_default();
-        let tags = and.tags.unwrap_or_default().into_iter().chain(filter.tag);
-        let size = |size: Option<i64>| size.and_then(|size| u64::try_from(size).ok());
-        let expiration = rule.expiration.as_ref();
-        let old = rule.noncurrent_version_expiration.as_ref();
-        let days = |days: Option<i32>| days.map(i64::from);
-        Some(Rule {
-            day,
-            prefix: crate::key::bytes_of(&prefix)?,
-            tags: tags.map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())).collect(),
-            larger: size(and.object_size_greater_than.or(filter.object_size_greater_than)),
-            smaller: size(and.object_size_less_than.or(filter.object_size_less_than)),
-            days: days(expiration.and_then(|expiration| expiration.days)),
-            date: expiration.and_then(|expiration| expiration.date.as_ref()).map(seconds),
-            markers: expiration
-                .and_then(|expiration| expiration.expired_object_delete_marker)
-                .unwrap_or(false),
-            old_days: days(old.and_then(|old| old.noncurrent_days)),
-            old_stay: old
-                .and_then(|old| old.newer_noncurrent_versions)
-                .and_then(|stay| usize::try_from(stay).ok())
-                .unwrap_or(0),
-            upload_days: days(
-                rule.abort_incomplete_multipart_upload.as_ref().and_then(|abort| abort.days_after_initiation),
-            ),
+        dir = attr.file;
+    }
+    Ok(latest)
+}
+
+/// One pass over one bucket.
+struct Pass<'a, V: Vfs> {
+    head: &'a Head<V>,
+    bucket: Bucket,
+    rules: Vec<Rule>,
+    /// Seconds since 1970.
+    now: i64,
+}
+
+impl<V: Vfs> Pass<'_, V> {
+    /// Whether `days` have passed since a time. As on AWS, the end is rounded up to midnight.
+    fn is_due(&self, since: i64, days: Option<i64>) -> bool {
+        let day = self.head.0.config.lifecycle_day;
+        days.is_some_and(|days| {
+            since.div_euclid(day).saturating_add(days + 1).saturating_mul(day) <= self.now
         })
     }
 
-    /// Days count from the midnight after.
-    fn due(&self, since: i64, days: i64) -> i64 {
-        let whole = since.saturating_add(days.saturating_mul(self.day)).div_euclid(self.day);
-        whole.saturating_add(1).saturating_mul(self.day)
+    fn has_expired(&self, rule: &Rule, since: i64) -> bool {
+        self.is_due(since, rule.days) || rule.date.is_some_and(|date| date <= self.now)
     }
 
-    fn is_of(&self, key: &[u8], size: u64, tags: &Tags) -> bool {
-        key.starts_with(&self.prefix)
-            && self.larger.is_none_or(|least| size > least)
-            && self.smaller.is_none_or(|most| size < most)
-            && self.tags.iter().all(|tag| tags.contains(tag))
+    /// Whether the rules and the versioning state are still those that the pass started with.
+    async fn is_unchanged(&self) -> S3Result<bool> {
+        let bucket = self.head.bucket_at(&self.bucket.name, self.bucket.dir).await?;
+        Ok(bucket.is_some_and(|now| {
+            now.record.versioning == self.bucket.record.versioning
+                && now.value(of_bucket::LIFECYCLE) == self.bucket.value(of_bucket::LIFECYCLE)
+        }))
     }
 
-    fn expires(&self, since: i64, now: i64) -> bool {
-        self.days.is_some_and(|days| self.due(since, days) <= now)
-            || self.date.is_some_and(|date| date <= now)
-    }
-}
-
-async fn one<V: Vfs>(head: &Head<V>, bucket: &Bucket, rules: &[Rule]) -> S3Result<()> {
-    let now = head.now().seconds;
-    if rules.iter().any(|rule| rule.days.is_some() || rule.date.is_some()) {
-        current(head, bucket, rules, now).await?;
-    }
-    if rules.iter().any(|rule| rule.old_days.is_some() || rule.markers || rule.days.is_some()) {
-        old(head, bucket, rules, now).await?;
-    }
-    uploads(head, bucket, rules, now).await
-}
-
-async fn current<V: Vfs>(head: &Head<V>, bucket: &Bucket, rules: &[Rule], now: i64) -> S3Result<()> {
-    let files = head.acting(bucket)?;
-    let mut walk = Walk::new(files.clone(), bucket.dir, Some(name(of_object::RECORD)), b"", 1000);
-    while let Some(found) = walk.next().await? {
-        let attr = &found.entry.attr;
-        if found.is_directory() || !rules.iter().any(|rule| rule.expires(attr.mtime.seconds, now)) {
-            continue;
-        }
-        let Some(object) = files.object_of(attr.file).await? else { continue };
-        let applies = |rule: &&Rule| {
-            rule.expires(object.attr.mtime.seconds, now)
-                && rule.is_of(&found.path, object.size(), &object.tags())
-        };
-        if rules.iter().find(applies).is_none() || !is_same(&object, attr) {
-            continue;
-        }
-        let Ok(path) = ObjectPath::of(&text_of(&found.path)) else { continue };
-        if bucket.record.versioning == Versioning::Never {
-            if !object.lock().holds(now, false) {
-                let _one = head.lock_key(&bucket.dir, &path).await;
-                head.remove_at(&files, bucket, &path).await?;
-            }
+    /// Logs the failure to expire one key, which must not keep the pass from the others.
+    fn report(&self, key: &[u8], result: S3Result<()>) {
+        let Err(error) = result else { return };
+        if *error.code() == S3ErrorCode::AccessDenied {
+            self.bucket.warn(
+                "permission denied",
+                "lifecycle rules skip files that the bucket's owner may not remove",
+            );
         } else {
-            let _one = head.lock_key(&bucket.dir, &path).await;
-            mark(head, bucket, &path, Some(object)).await?;
+            tracing::warn!(bucket = self.bucket.name, key = text_of(key), %error, "lifecycle rule not applied to a key");
         }
     }
-    Ok(())
-}
 
-fn is_same(object: &Object, attr: &Attr) -> bool {
-    (object.attr.file, object.attr.content) == (attr.file, attr.content)
-}
-
-/// Old versions that have been so for long, and markers that nothing is behind.
-async fn old<V: Vfs>(head: &Head<V>, bucket: &Bucket, rules: &[Rule], now: i64) -> S3Result<()> {
-    let Some(versions) = head.kept_dir(bucket, b"versions", false).await? else { return Ok(()) };
-    let root = head.files(Cred::root());
-    let mut walk = Walk::new(root.clone(), versions, Some(name(of_object::RECORD)), b"", 1000);
-    // The key whose versions are being gone through, how many there were, and when the last was replaced.
-    let mut of: (Vec<u8>, usize, i64) = (Vec::new(), 0, 0);
-    while let Some(found) = walk.next().await? {
-        let mark = found.path.iter().rposition(|byte| *byte == MARK);
-        let Some(mark) = mark.filter(|_| !found.is_directory()) else { continue };
-        let (key, order) =
-            (&found.path[..mark], String::from_utf8_lossy(&found.path[mark + 1..]).into_owned());
-        let key_text = text_of(key);
-        let Ok(path) = ObjectPath::of(&key_text) else { continue };
-        if of.0 != key {
-            let live = head.acting(bucket)?.object(bucket.dir, &key_text).await?;
-            let replaced =
-                live.as_ref().map_or(found.entry.attr.mtime.seconds, |live| live.attr.mtime.seconds);
-            of = (key.to_vec(), usize::from(live.is_some()), replaced);
+    async fn current_versions(&self) -> S3Result<()> {
+        if !self.rules.iter().any(|rule| rule.days.is_some() || rule.date.is_some()) {
+            return Ok(());
         }
-        let newest = of.1 == 0;
-        let older = if newest { 0 } else { of.1 - 1 };
-        let replaced = of.2;
-        of.1 += 1;
-        of.2 = found.entry.attr.mtime.seconds;
-        let Some(object) = root.object_of(found.entry.attr.file).await? else { continue };
-        let record: Option<ObjectRecord> = found.entry.value.as_ref().and_then(|value| decode(&value.value));
-        let is_marker = record.is_some_and(|record| record.marker);
-        let applies = |rule: &&Rule| {
-            let fits = rule.is_of(key, object.size(), &object.tags());
-            if newest {
-                return fits && is_marker && (rule.markers || rule.expires(object.attr.mtime.seconds, now));
+        let mut walk = Walk::new(self.head.acting(&self.bucket)?, self.bucket.dir, None, b"", 1000);
+        while let Some(found) = walk.next().await? {
+            let since = found.entry.attr.ctime.seconds;
+            let may_apply =
+                |rule: &Rule| found.path.starts_with(&rule.prefix) && self.has_expired(rule, since);
+            if !found.is_directory() && self.rules.iter().any(may_apply) {
+                self.report(&found.path, self.expire_current(&found.path).await);
             }
-            fits && rule.old_days.is_some_and(|days| rule.due(replaced, days) <= now)
-                && older >= rule.old_stay
-        };
-        if rules.iter().find(applies).is_none() || object.lock().holds(now, false) {
-            continue;
         }
-        let Some((old, _)) = head.old_version(bucket, &path, version_of(&order)).await? else { continue };
-        if newest && !is_alone(head, bucket, &path).await? {
-            continue;
-        }
-        let _one = head.lock_key(&bucket.dir, &path).await;
-        head.forget_old(bucket, &path, &old).await?;
+        Ok(())
     }
-    Ok(())
-}
 
-/// Whether a key has nothing but one old version, the marker.
-async fn is_alone<V: Vfs>(head: &Head<V>, bucket: &Bucket, path: &ObjectPath) -> S3Result<bool> {
-    let Some(dir) = head.versions_dir(bucket, path, false).await? else { return Ok(false) };
-    let Some(last) = crate::versions::last_of(path) else { return Ok(false) };
-    Ok(head.old_versions(dir, last, "", 2).await?.len() == 1)
-}
+    async fn expire_current(&self, key: &[u8]) -> S3Result<()> {
+        let (head, bucket, text) = (self.head, &self.bucket, text_of(key));
+        let (files, path) = (head.acting(bucket)?, ObjectPath::of(&text)?);
+        let _lock = head.lock_key(&bucket.dir, &path).await;
+        if !self.is_unchanged().await? {
+            return Ok(());
+        }
+        let Some(object) = files.object(bucket.dir, &text).await? else { return Ok(()) };
+        let since = object.attr.ctime.seconds.max(last_move(&files, bucket, &path).await?);
+        let applies = |rule: &Rule| self.has_expired(rule, since) && rule.selects(key, &object);
+        if !self.rules.iter().any(applies) {
+            return Ok(());
+        }
+        if bucket.record.versioning != Versioning::Never {
+            files.check_removal(bucket.dir, &path, Some(&object)).await?;
+            mark(head, bucket, &path, Some(object)).await?;
+        } else if !object.lock().holds(self.now, false) {
+            head.remove_at(&files, bucket, &path).await?;
+        }
+        Ok(())
+    }
 
-async fn uploads<V: Vfs>(head: &Head<V>, bucket: &Bucket, rules: &[Rule], now: i64) -> S3Result<()> {
-    let Some(dir) = head.kept_dir(bucket, b"uploads", false).await? else { return Ok(()) };
-    let mut walk = Walk::new(head.files(Cred::root()), dir, Some(name(of_object::UPLOAD)), b"", 1000);
-    let mut given_up: BTreeSet<String> = BTreeSet::new();
-    while let Some(found) = walk.next().await? {
-        walk.skip();
-        let record: Option<UploadRecord> = found.entry.value.as_ref().and_then(|value| decode(&value.value));
-        let Some(record) = record else { continue };
-        if record.done.is_some() && found.entry.attr.size > 0 {
-            // A crash has come between what the upload became and the end of its parts.
-            head.empty_upload(found.entry.attr.file).await?;
+    /// Expires noncurrent versions, and delete markers with nothing behind them.
+    async fn noncurrent_versions(&self) -> S3Result<()> {
+        let is_relevant =
+            |rule: &Rule| rule.noncurrent_days.is_some() || rule.expired_markers || rule.days.is_some();
+        if !self.rules.iter().any(is_relevant) {
+            return Ok(());
         }
-        let begun = record.begun / 1_000_000_000;
-        let remembered = record.done.as_ref().is_some_and(|done| done.at + DAY <= now);
-        let applies = |rule: &Rule| {
-            record.key.as_bytes().starts_with(&rule.prefix)
-                && rule.upload_days.is_some_and(|days| rule.due(begun, days) <= now)
+        let Some(versions) = self.head.kept_dir(&self.bucket, b"versions", false).await? else {
+            return Ok(());
         };
-        if remembered || record.done.is_none() && rules.iter().any(applies) {
-            given_up.insert(text_of(found.path.strip_suffix(b"/").unwrap_or(&found.path)));
+        let mut walk = Walk::new(self.head.files(Cred::root()), versions, None, b"", 1000);
+        while let Some(found) = walk.next().await? {
+            let Some((key, order)) = key_and_order(&found) else { continue };
+            let since = found.entry.attr.ctime.seconds;
+            let may_apply = |rule: &Rule| {
+                let of_marker =
+                    found.entry.attr.size == 0 && (rule.expired_markers || self.has_expired(rule, since));
+                key.starts_with(&rule.prefix) && (of_marker || self.is_due(since, rule.noncurrent_days))
+            };
+            if self.rules.iter().any(may_apply) {
+                self.report(&key, self.expire_noncurrent(&key, &order, &found).await);
+            }
         }
-        if given_up.len() >= 1000 {
-            break;
+        Ok(())
+    }
+
+    async fn expire_noncurrent(&self, key: &[u8], order: &str, found: &Found) -> S3Result<()> {
+        let (head, bucket, text) = (self.head, &self.bucket, text_of(key));
+        let (files, path) = (head.acting(bucket)?, ObjectPath::of(&text)?);
+        let _lock = head.lock_key(&bucket.dir, &path).await;
+        if !self.is_unchanged().await? {
+            return Ok(());
         }
+        let Some((_, old, object)) = head.old_versions(bucket, &path, order, 1).await?.pop() else {
+            return Ok(());
+        };
+        if object.attr.file != found.entry.attr.file || object.lock().holds(self.now, false) {
+            return Ok(());
+        }
+        let current = files.object(bucket.dir, &text).await?;
+        let retained_max = self.rules.iter().map(|rule| rule.retained_versions).max().unwrap_or(0);
+        let newest = head.old_versions(bucket, &path, "", retained_max + 2).await?;
+        let newer: Vec<_> = newest.iter().take_while(|(other, ..)| other.as_str() < order).collect();
+        let since = object.attr.ctime.seconds;
+        let applies = |rule: &Rule| match (&current, newer.len()) {
+            // Without a file at the key, the newest entry is the current version.
+            (None, 0) => {
+                object.is_marker()
+                    && newest.len() == 1
+                    && (rule.expired_markers || self.has_expired(rule, since))
+            }
+            (_, count) => {
+                // Setting a version aside sets its ctime. A marker stays where it is, so its successor tells the time.
+                let successor = newer
+                    .last()
+                    .map(|(order, ..)| time_of(order))
+                    .or(current.as_ref().map(|current| current.attr.ctime.seconds));
+                let since = since.max(successor.filter(|_| object.is_marker()).unwrap_or(0));
+                count - usize::from(current.is_none()) >= rule.retained_versions
+                    && self.is_due(since, rule.noncurrent_days)
+            }
+        };
+        if self.rules.iter().any(|rule| rule.selects(key, &object) && applies(rule)) {
+            files
+                .check_removal(bucket.dir, &path, Some(&object).filter(|object| !object.is_marker()))
+                .await?;
+            head.forget_old(bucket, &path, &old).await?;
+        }
+        Ok(())
     }
-    for id in given_up {
-        head.forget_upload(bucket, &id).await?;
+
+    /// Aborts old uploads, and forgets completed ones.
+    async fn uploads(&self) -> S3Result<()> {
+        let (head, bucket) = (self.head, &self.bucket);
+        let Some(dir) = head.kept_dir(bucket, b"uploads", false).await? else { return Ok(()) };
+        let mut walk = Walk::new(head.files(Cred::root()), dir, Some(name(of_object::UPLOAD)), b"", 1000);
+        while let Some(found) = walk.next().await? {
+            walk.skip();
+            let record = found.entry.value.as_ref().and_then(|value| decode::<UploadRecord>(&value.value));
+            let Some(record) = record else { continue };
+            if record.done.is_some() && found.entry.attr.size > 0 {
+                // The daemon stopped after completing the upload and before removing its parts.
+                head.empty_upload(found.entry.attr.file).await?;
+            }
+            let key = crate::key::bytes_of(&record.key).unwrap_or_default();
+            let applies = |rule: &Rule| {
+                key.starts_with(&rule.prefix) && self.is_due(record.begun / 1_000_000_000, rule.upload_days)
+            };
+            let is_over = match &record.done {
+                Some(done) => done.at + COMPLETED_UPLOAD_SECONDS <= self.now,
+                None => self.rules.iter().any(applies) && self.is_unchanged().await?,
+            };
+            if is_over {
+                let id = text_of(found.path.strip_suffix(b"/").unwrap_or(&found.path));
+                self.report(&key, head.forget_upload(bucket, &id).await);
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }

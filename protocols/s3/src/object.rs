@@ -9,7 +9,7 @@ use crate::md5::Md5;
 use crate::records::{LockRecord, ObjectRecord, decode, of_object};
 use crate::sums::{Sum, hex};
 use s3s::S3Result;
-use s3s::dto::{ETag, Timestamp};
+use s3s::dto::{ETag, ETagCondition, Timestamp};
 use std::time::{Duration, UNIX_EPOCH};
 use types::{Attr, FileId, FileKind, FsError, Name, Retention, Time};
 use vfs::{GetSystemReply, SystemValue, Vfs};
@@ -42,13 +42,52 @@ pub(crate) struct Object {
     values: Vec<(Name, SystemValue)>,
 }
 
+/// Words in the names of user metadata that describe the content: rclone's `mtime` and `md5chksum`, s3cmd's
+/// `s3cmd-attrs`, and the like.
+const CONTENT_METADATA: [&str; 16] = [
+    "checksum",
+    "content-length",
+    "crc32",
+    "crc64",
+    "ctime",
+    "digest",
+    "etag",
+    "hash",
+    "md5",
+    "modified",
+    "mtime",
+    "s3cmd-attrs",
+    "sha1",
+    "sha256",
+    "sha512",
+    "size",
+];
+
+impl ObjectRecord {
+    /// Decodes a file's record. If another protocol has changed the content since, the record loses the metadata that
+    /// described the old content, and the file gets another version id.
+    pub(crate) fn current(value: &SystemValue, attr: &Attr) -> Option<ObjectRecord> {
+        let mut record: ObjectRecord = decode(&value.value)?;
+        if value.fresh || attr.kind != FileKind::File {
+            return Some(record);
+        }
+        record.headers.metadata.retain(|(name, _)| !CONTENT_METADATA.iter().any(|word| name.contains(word)));
+        if let Some(time) = record.version.get(..crate::versions::TIME_DIGITS) {
+            let mut digest = Md5::default();
+            digest.update(format!("{} {}", record.version, attr.content).as_bytes());
+            record.version = format!("{time}{}", hex(&digest.finish()[..8]));
+        }
+        Some(record)
+    }
+}
+
 impl Object {
     /// From what is kept with a file; `None` for what is no object: symbolic links, devices, directories that only
     /// hold others.
     pub(crate) fn of(GetSystemReply { attr, values, retention, .. }: GetSystemReply) -> Option<Object> {
         let found = find(&values, of_object::RECORD);
         let fresh = found.is_some_and(|value| value.fresh);
-        let record: Option<ObjectRecord> = found.and_then(|value| decode(&value.value));
+        let record = found.and_then(|value| ObjectRecord::current(value, &attr));
         is_object(&attr, record.as_ref()).then_some(Object { attr, record, fresh, retention, values })
     }
 
@@ -67,6 +106,12 @@ impl Object {
 
     pub(crate) fn etag(&self) -> ETag {
         ETag::Strong(etag_of(&self.attr, self.record.as_ref().filter(|_| self.fresh)))
+    }
+
+    /// Whether an If-Match or If-None-Match names it. A list of tags arrives as one tag with commas.
+    pub(crate) fn matches(&self, condition: &ETagCondition) -> bool {
+        let etag = self.etag();
+        condition.as_etag().is_none_or(|list| list.value().split(',').any(|tag| tag == etag.value()))
     }
 
     /// What stands for a part with these bytes in ETags: the MD5 of a whole object where that is known; else a digest of
@@ -124,11 +169,6 @@ impl Object {
         }
         find(&self.values, of_object::LOCK).and_then(|value| decode(&value.value)).unwrap_or_default()
     }
-
-    /// What is kept with it beside its record, as it is, for a copy of it.
-    pub(crate) fn raw(&self, name: &'static str) -> Option<bytes::Bytes> {
-        find(&self.values, name).map(|value| value.value.clone())
-    }
 }
 
 /// Whether what has this record is an object: a file, a directory that a client has made as one, and an empty one that
@@ -155,8 +195,9 @@ pub(crate) fn etag_of(attr: &Attr, fresh: Option<&ObjectRecord>) -> String {
 
 /// A time of a file.
 pub(crate) fn timestamp(time: Time) -> Timestamp {
-    // Clients show whole seconds, and what is older than 1970 as 1970.
-    let seconds = u64::try_from(time.seconds).unwrap_or(0);
+    // A file can have any time; S3 clients parse those from 1970 to 9999, in any time zone.
+    const LATEST_SECONDS: u64 = 253_402_214_399;
+    let seconds = u64::try_from(time.seconds).unwrap_or(0).min(LATEST_SECONDS);
     Timestamp::from(UNIX_EPOCH + Duration::new(seconds, time.nanoseconds))
 }
 

@@ -5,22 +5,25 @@ use crate::account::{Account, Accounts};
 use crate::acl::{self, Of, Permission};
 use crate::bucket::Bucket;
 use crate::error::access_denied;
-use crate::head::{Caller, Origin};
+use crate::head::Caller;
 use crate::object::Object;
-use crate::policy::{Asked, Decision, Policy};
+use crate::policy::{Asked, Decision, Policy, keys};
 use crate::public_access::PublicAccess;
 use crate::records::of_bucket;
-use http::{Extensions, HeaderMap};
+use crate::request::Context;
+use http::HeaderMap;
 use s3s::S3Result;
 
 /// What a request says beside its action.
 pub(crate) struct Facts<'a> {
     pub(crate) headers: &'a HeaderMap,
-    pub(crate) extensions: &'a Extensions,
+    pub(crate) context: &'a Context,
     /// Tags that the object is to have.
     pub(crate) tags: &'a [(String, String)],
     /// What is listed, where the request does not say so itself.
     pub(crate) prefix: Option<&'a str>,
+    /// The version that the action is on.
+    pub(crate) version: Option<&'a str>,
 }
 
 /// An action and what it is done to.
@@ -82,6 +85,26 @@ impl Bucket {
         if owner { Ok(()) } else { Err(access_denied()) }
     }
 
+    /// Fails only if the policy denies the action explicitly.
+    pub(crate) fn permit_unless_denied(
+        &self,
+        caller: &Caller,
+        facts: &Facts<'_>,
+        act: &Act<'_>,
+    ) -> S3Result<()> {
+        match self.policy_says(caller.as_deref(), facts, act) {
+            Decision::Deny => Err(access_denied()),
+            Decision::Allow | Decision::Silent => Ok(()),
+        }
+    }
+
+    /// Whether a condition of the policy may look at the tags of the object that a write replaces or deletes.
+    pub(crate) fn policy_reads_object_tags(&self) -> bool {
+        self.text(of_bucket::POLICY).is_some_and(|text| {
+            text.to_ascii_lowercase().contains("existingobjecttag") || text.contains("\\u")
+        })
+    }
+
     fn object_grants(
         &self,
         caller: Option<&Account>,
@@ -102,16 +125,22 @@ impl Bucket {
 
     fn policy_says(&self, caller: Option<&Account>, facts: &Facts<'_>, act: &Act<'_>) -> Decision {
         let Some(text) = self.text(of_bucket::POLICY) else { return Decision::Silent };
-        let Ok(policy) = Policy::parse(text, &self.name) else {
-            tracing::error!(bucket = self.name, "the policy of a bucket cannot be read; nobody is let in");
+        let Ok(policy) = Policy::load(text, &self.name) else {
+            self.warn("unreadable policy", "bucket policy denies every request; put a corrected one");
             return Decision::Deny;
         };
+        for problem in &policy.problems {
+            self.warn(
+                problem,
+                "part of a bucket policy cannot be evaluated: it matches in a Deny, never in an Allow",
+            );
+        }
         let resource = match act.key {
             Some(key) => format!("arn:aws:s3:::{}/{key}", self.name),
             None => format!("arn:aws:s3:::{}", self.name),
         };
         let named = |principal: &str| caller.is_some_and(|caller| Accounts::is_named(caller, principal));
-        let fact = |key: &str| fact(key, caller, facts, act.object);
+        let fact = |key: &str| keys::values(key, self, caller, facts, act.object);
         let decision =
             policy.decide(&Asked { action: act.action, resource: &resource, named: &named, fact: &fact });
         let shut = PublicAccess::of(self).restrict && policy.is_public() && !self.is_owned_by(caller);
@@ -121,61 +150,4 @@ impl Bucket {
 
 fn is_of_policy(action: &str) -> bool {
     matches!(action, "s3:GetBucketPolicy" | "s3:PutBucketPolicy" | "s3:DeleteBucketPolicy")
-}
-
-/// The values of a condition key.
-fn fact(key: &str, caller: Option<&Account>, facts: &Facts<'_>, object: Option<&Object>) -> Vec<String> {
-    let tag = |tags: &[(String, String)], name: &str| {
-        let same = tags.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
-        same.map(|(_, value)| value.clone()).collect()
-    };
-    if let Some(name) = key.strip_prefix("s3:existingobjecttag/") {
-        return object.map_or_else(Vec::new, |object| tag(&object.tags(), name));
-    }
-    if let Some(name) = key.strip_prefix("s3:requestobjecttag/") {
-        return tag(facts.tags, name);
-    }
-    let header = |name: &str| {
-        let values = facts.headers.get_all(name).iter();
-        values.filter_map(|value| value.to_str().ok().map(str::to_owned)).collect::<Vec<_>>()
-    };
-    let origin = facts.extensions.get::<Origin>();
-    let query = |name: &str| origin.map_or_else(Vec::new, |origin| query_values(&origin.uri, name));
-    match key {
-        "s3:requestobjecttagkeys" => facts.tags.iter().map(|(key, _)| key.clone()).collect(),
-        "s3:prefix" if facts.prefix.is_some() => {
-            facts.prefix.iter().map(|prefix| (*prefix).to_owned()).collect()
-        }
-        "s3:prefix" | "s3:delimiter" | "s3:max-keys" => query(key.trim_start_matches("s3:")),
-        "s3:versionid" => query("versionId"),
-        "s3:signatureversion" => vec!["AWS4-HMAC-SHA256".to_owned()],
-        "s3:authtype" if facts.headers.contains_key("authorization") => vec!["REST-HEADER".to_owned()],
-        "s3:authtype" => vec!["REST-QUERY-STRING".to_owned()],
-        "s3:object-lock-mode" | "s3:object-lock-retain-until-date" | "s3:object-lock-legal-hold" => {
-            header(&format!("x-amz-{}", key.trim_start_matches("s3:")))
-        }
-        "aws:sourceip" => {
-            origin.map(|origin| origin.address.ip().to_canonical().to_string()).into_iter().collect()
-        }
-        "aws:securetransport" => vec![origin.is_some_and(|origin| origin.secure).to_string()],
-        "aws:useragent" => header("user-agent"),
-        "aws:referer" => header("referer"),
-        "aws:username" => caller.map(|caller| caller.name.clone()).into_iter().collect(),
-        "aws:userid" | "aws:principalaccount" => {
-            caller.map(|caller| caller.canonical_id.clone()).into_iter().collect()
-        }
-        _ => match key.strip_prefix("s3:x-amz-") {
-            Some(rest) => header(&format!("x-amz-{rest}")),
-            None => Vec::new(),
-        },
-    }
-}
-
-fn query_values(uri: &http::Uri, name: &str) -> Vec<String> {
-    let pairs = uri.query().unwrap_or_default().split('&');
-    pairs
-        .filter_map(|pair| pair.split_once('='))
-        .filter(|(key, _)| *key == name)
-        .map(|(_, value)| crate::text::unescape(value))
-        .collect()
 }

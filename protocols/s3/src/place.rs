@@ -1,13 +1,14 @@
 //! Putting objects in their places and taking them away, with the directories that keys make.
 
 use crate::bucket::Bucket;
+use crate::directories::{make_dirs, prune_made, remove_keyless};
 use crate::error::{access_denied, from_fs, name_conflict, no_such_key, precondition_failed};
-use crate::files::{DIR_MODE, Files};
+use crate::files::Files;
 use crate::head::Head;
 use crate::key::ObjectPath;
 use crate::object::Object;
 use crate::records::{LockRecord, ObjectRecord, Versioning, decode, encode, name, of_object};
-use crate::versions::{Old, dirs_of, last_of, name_of, new_version, order_when_replaced};
+use crate::versions::{Old, dirs_of, new_version};
 use bytes::Bytes;
 use s3s::dto::ETagCondition;
 use s3s::{S3Result, s3_error};
@@ -26,9 +27,7 @@ pub(crate) struct Conditions {
 
 impl Conditions {
     pub(crate) fn check(&self, there: Option<&Object>) -> S3Result<()> {
-        let fits = |condition: &ETagCondition, object: &Object| {
-            condition.as_etag().is_none_or(|etag| etag.value() == object.etag().value())
-        };
+        let fits = |condition: &ETagCondition, object: &Object| object.matches(condition);
         match (&self.if_match, there) {
             (Some(_), None) => return Err(no_such_key()),
             (Some(condition), Some(object)) if !fits(condition, object) => return Err(precondition_failed()),
@@ -40,7 +39,7 @@ impl Conditions {
         }
     }
 
-    fn is_any(&self) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 }
@@ -82,18 +81,33 @@ impl<V: Vfs> Head<V> {
             let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
             self.guard_way(bucket, &path.dirs, retention).await?;
             let there = match files.find(dir, file).await? {
-                Some(attr) if attr.kind == FileKind::Directory => return Err(name_conflict()),
+                Some(attr) if attr.kind == FileKind::Directory => {
+                    if !remove_keyless(files, dir, file, attr.file).await? {
+                        return Err(name_conflict());
+                    }
+                    continue;
+                }
                 Some(attr) => files.object_of(attr.file).await?,
                 None => None,
             };
             conditions.check(there.as_ref())?;
+            let Some(prepared) = self.prepare_file(files, dir, &source, there.as_ref()).await? else {
+                continue;
+            };
+            if prepared.needs_root {
+                files.check_removal(bucket.dir, path, there.as_ref()).await?;
+            }
             let mut record = new.record.clone();
             let mut put = Put {
                 dir,
                 name: file.clone(),
-                source: source.clone(),
+                source: prepared.source.clone(),
                 values: values.clone(),
-                only: if conditions.is_any() { PutIf::Any } else { seen(there.as_ref()) },
+                only: if conditions.is_any() && !prepared.needs_root {
+                    PutIf::Any
+                } else {
+                    seen(there.as_ref())
+                },
                 keep: None,
                 retention,
             };
@@ -110,13 +124,13 @@ impl<V: Vfs> Head<V> {
                 put.only = seen(there.as_ref());
             }
             if let Some(there) = there.as_ref().filter(|_| keeps) {
-                let versions = self.versions_dir(bucket, path, true).await?;
-                let versions = versions.ok_or_else(|| from_fs(FsError::Delay))?;
-                put.keep = Some((versions, name_of(file, &order_when_replaced(there, &newer))?));
+                let order = self.order_when_replaced(bucket, path, there, &newer).await?;
+                put.keep = Some(self.version_place(bucket, path, &order).await?);
             }
             let version = record.version.clone();
             put.values.insert(0, (name(of_object::RECORD), encode(&record)));
-            match files.put(put).await {
+            let root = self.files(types::Cred::root());
+            match (if prepared.needs_root { &root } else { files }).put(put).await {
                 Ok(attr) => {
                     if bucket.record.versioning == Versioning::Suspended {
                         self.forget_null(bucket, path).await?;
@@ -144,24 +158,36 @@ impl<V: Vfs> Head<V> {
         new: &New,
         conditions: &Conditions,
     ) -> S3Result<Done> {
-        let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
-        let there = files.object_of(dir).await?.filter(|there| there.record.is_some());
-        conditions.check(there.as_ref())?;
-        let locked = there.as_ref().map(Object::lock).unwrap_or_default();
-        if locked.holds(self.now().seconds, false) {
-            return Err(access_denied());
-        }
-        let mut values = new.values.clone();
-        values.push((name(of_object::RECORD), encode(&new.record)));
-        for (name, value) in values {
-            if name == self::name(of_object::LOCK) {
-                let lock = decode::<LockRecord>(&value).unwrap_or_default();
-                self.guard_directory(bucket, path, dir, &lock).await?;
+        let _one = self.lock_key(&bucket.dir, path).await;
+        'again: for _ in 0..TRIES {
+            let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
+            let there = files.object_of(dir).await?.filter(|there| there.record.is_some());
+            conditions.check(there.as_ref())?;
+            if there.as_ref().is_some_and(|there| there.lock().holds(self.now().seconds, false)) {
+                return Err(access_denied());
             }
-            files.keep(dir, name, Some(value)).await.map_err(from_fs)?;
+            let mut values = vec![(name(of_object::RECORD), Some(encode(&new.record)))];
+            for other in [of_object::ACL, of_object::TAGS, of_object::LOCK].map(name) {
+                let value = new.values.iter().find(|(own, _)| *own == other).map(|(_, value)| value.clone());
+                if value.is_some() || there.is_some() {
+                    values.insert(0, (other, value));
+                }
+            }
+            let mut attr = None;
+            for (name, value) in values {
+                if let Some(value) = value.as_ref().filter(|_| name == self::name(of_object::LOCK)) {
+                    self.guard_directory(bucket, path, dir, &decode(value).unwrap_or_default()).await?;
+                }
+                match files.keep(dir, name, value).await {
+                    Ok(changed) => attr = Some(changed),
+                    // The directory went with its last key.
+                    Err(FsError::Stale) => continue 'again,
+                    Err(error) => return Err(from_fs(error)),
+                }
+            }
+            return Ok(Done { attr: attr.ok_or_else(|| s3_error!(InternalError))?, version: None });
         }
-        let attr = files.vfs.getattr(&files.ctx, vfs::GetAttr { file: dir }).await.map_err(from_fs)?.attr;
-        Ok(Done { attr, version: None })
+        Err(s3_error!(OperationAborted, "Too many others change this key."))
     }
 
     /// A directory that is an object has no content of its own: what is locked is that it is there.
@@ -197,26 +223,29 @@ impl<V: Vfs> Head<V> {
         if place.is_directory != (attr.kind == FileKind::Directory) {
             return Ok(());
         }
-        if place.is_directory {
-            match files.rmdir(place.dir, &place.name).await {
-                Ok(()) | Err(FsError::NotFound) => {}
-                // What is in it stays; it is no object itself any more.
-                Err(FsError::NotEmpty) => {
-                    let made = Some(encode(&ObjectRecord::made()));
-                    files.keep(attr.file, name(of_object::RECORD), made).await.map_err(from_fs)?;
-                    for other in [of_object::ACL, of_object::TAGS, of_object::LOCK] {
-                        files.keep(attr.file, name(other), None).await.map_err(from_fs)?;
+        let mut emptied = dirs_of(path);
+        let removed = match place.is_directory {
+            true => files.rmdir(place.dir, &place.name).await,
+            false => files.unlink(place.dir, &place.name).await,
+        };
+        match removed {
+            Ok(()) | Err(FsError::NotFound | FsError::Stale) => {}
+            // The directory stops being an object. Its last key may be going right now, so it is pruned too.
+            Err(FsError::NotEmpty) => {
+                let made = (of_object::RECORD, Some(encode(&ObjectRecord::made())));
+                for (attribute, value) in
+                    [(of_object::ACL, None), (of_object::TAGS, None), (of_object::LOCK, None), made]
+                {
+                    match files.keep(attr.file, name(attribute), value).await {
+                        Ok(_) | Err(FsError::Stale) => {}
+                        Err(error) => return Err(from_fs(error)),
                     }
                 }
-                Err(error) => return Err(from_fs(error)),
+                emptied = &path.dirs;
             }
-        } else {
-            match files.unlink(place.dir, &place.name).await {
-                Ok(()) | Err(FsError::NotFound) => {}
-                Err(error) => return Err(from_fs(error)),
-            }
+            Err(error) => return Err(from_fs(error)),
         }
-        prune_made(files, bucket.dir, dirs_of(path)).await
+        prune_made(files, bucket.dir, emptied).await
     }
 
     /// The object that stood at a key goes to the old versions, behind a newer one.
@@ -229,9 +258,8 @@ impl<V: Vfs> Head<V> {
     ) -> S3Result<()> {
         let files = self.files(types::Cred::root());
         let Some(place) = files.place(bucket.dir, path).await? else { return Ok(()) };
-        let versions = self.versions_dir(bucket, path, true).await?;
-        let versions = versions.ok_or_else(|| from_fs(FsError::Delay))?;
-        let kept = name_of(&place.name, &order_when_replaced(there, newer))?;
+        let order = self.order_when_replaced(bucket, path, there, newer).await?;
+        let (versions, kept) = self.version_place(bucket, path, &order).await?;
         match files.restore((place.dir, &place.name), (versions, &kept)).await {
             Ok(()) | Err(FsError::NotFound) => {}
             Err(error) => return Err(from_fs(error)),
@@ -239,83 +267,58 @@ impl<V: Vfs> Head<V> {
         prune_made(&files, bucket.dir, dirs_of(path)).await
     }
 
+    /// Fails if a file or another key's directory is where an old version of `path` would have to come back to.
+    pub(crate) async fn check_free(
+        &self,
+        files: &Files<V>,
+        bucket: &Bucket,
+        path: &ObjectPath,
+    ) -> S3Result<()> {
+        let mut dir = bucket.dir;
+        for name in &path.dirs {
+            match files.find(dir, name).await? {
+                Some(attr) if attr.kind == FileKind::Directory => dir = attr.file,
+                Some(_) => return Err(name_conflict()),
+                None => return Ok(()),
+            }
+        }
+        let Some(name) = &path.file else { return Ok(()) };
+        let is_free = match files.find(dir, name).await? {
+            Some(attr) if attr.kind == FileKind::Directory => {
+                remove_keyless(files, dir, name, attr.file).await?
+            }
+            Some(_) => false,
+            None => true,
+        };
+        if is_free { Ok(()) } else { Err(name_conflict()) }
+    }
+
     /// The newest old version stands at the key again, unless it says that the key was deleted.
     pub(crate) async fn bring_back(&self, bucket: &Bucket, path: &ObjectPath) -> S3Result<()> {
-        let Some(last) = last_of(path) else { return Ok(()) };
-        let Some(versions) = self.versions_dir(bucket, path, false).await? else { return Ok(()) };
-        let newest = self.old_versions(versions, last, "", 1).await?.pop();
+        let Some(last) = &path.file else { return Ok(()) };
+        let newest = self.old_versions(bucket, path, "", 1).await?.pop();
         let Some((_, Old { dir: from, name, .. }, object)) = newest else { return Ok(()) };
         if object.is_marker() {
             return Ok(());
         }
         let acting = self.acting(bucket)?;
-        let dir = make_dirs(&acting, bucket.dir, &path.dirs).await?;
-        self.guard_way(bucket, &path.dirs, object.retention).await?;
-        match self.files(types::Cred::root()).restore((from, &name), (dir, last)).await {
-            Ok(()) | Err(FsError::Exists | FsError::NotFound) => {}
-            Err(error) => return Err(from_fs(error)),
+        for _ in 0..TRIES {
+            let dir = make_dirs(&acting, bucket.dir, &path.dirs).await?;
+            self.guard_way(bucket, &path.dirs, object.retention).await?;
+            match self.files(types::Cred::root()).restore((from, &name), (dir, last)).await {
+                Ok(()) | Err(FsError::Exists | FsError::NotFound) => {
+                    return self.prune_versions(bucket, path).await;
+                }
+                // The directory went with its last key.
+                Err(FsError::Stale) => {}
+                Err(error) => return Err(from_fs(error)),
+            }
         }
-        let Some(top) = self.kept_dir(bucket, b"versions", false).await? else { return Ok(()) };
-        crate::versions::prune(&self.files(types::Cred::root()), top, dirs_of(path)).await
+        Err(from_fs(FsError::Delay))
     }
 }
 
 /// What a put is to find.
 fn seen(there: Option<&Object>) -> PutIf {
     there.map_or(PutIf::Absent, |there| PutIf::Is { file: there.attr.file, content: there.attr.content })
-}
-
-/// The last directory of the way, whose missing parts are made and marked so.
-pub(crate) async fn make_dirs<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name]) -> S3Result<FileId> {
-    'again: for _ in 0..TRIES {
-        let mut dir = top;
-        for part in names {
-            let (attr, made) = match files.sub(dir, part, DIR_MODE).await {
-                Ok(found) => found,
-                // What was on the way was removed meanwhile.
-                Err(FsError::Stale) if dir != top => continue 'again,
-                Err(error) => return Err(from_fs(error)),
-            };
-            if attr.kind != FileKind::Directory {
-                return Err(name_conflict());
-            }
-            if made {
-                let mark = Some(encode(&ObjectRecord::made()));
-                match files.keep(attr.file, name(of_object::RECORD), mark).await {
-                    Ok(_) => {}
-                    Err(FsError::Stale) => continue 'again,
-                    Err(error) => return Err(from_fs(error)),
-                }
-            }
-            dir = attr.file;
-        }
-        return Ok(dir);
-    }
-    Err(from_fs(FsError::Delay))
-}
-
-/// Removes the directories of a way from its end on, as long as they were made for keys and are empty.
-async fn prune_made<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name]) -> S3Result<()> {
-    let mut way = vec![top];
-    for name in names {
-        let Some(dir) = way.last() else { break };
-        match files.find(*dir, name).await? {
-            Some(attr) if attr.kind == FileKind::Directory => way.push(attr.file),
-            _ => break,
-        }
-    }
-    for at in (1..way.len()).rev() {
-        let Ok(kept) = files.kept(way[at]).await else { break };
-        let record = crate::bucket::find(&kept.values, of_object::RECORD);
-        let record = record.and_then(|value| decode::<ObjectRecord>(&value.value));
-        let made = record.is_some_and(|record| record.marker);
-        if !made || kept.attr.size > 0 {
-            break;
-        }
-        // Somebody may put something into it just now; then it stays.
-        if files.rmdir(way[at - 1], &names[at - 1]).await.is_err() {
-            break;
-        }
-    }
-    Ok(())
 }

@@ -1,12 +1,24 @@
-//! Bucket policies: read, and decided on.
+//! Bucket policies: parsing and evaluation.
+//!
+//! A new policy is refused unless all of it can be evaluated. Earlier releases stored policies with parts that cannot.
+//! These still load, and fail closed: such a part matches every request in a Deny, and none in an Allow.
 
-use crate::policy_condition::Condition;
+mod actions;
+mod condition;
+mod json;
+pub(crate) mod keys;
+mod pattern;
+
+pub(crate) use pattern::matches;
+
+use condition::Condition;
+use pattern::Template;
 use s3s::{S3Result, s3_error};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-/// Bytes of a policy.
 const BYTES_MAX: usize = 20 * 1024;
 const STATEMENTS_MAX: usize = 1000;
+const ARN_PREFIX: &str = "arn:aws:s3:::";
 
 /// What a policy says of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,31 +28,40 @@ pub(crate) enum Decision {
     Silent,
 }
 
-/// A policy of a bucket.
 #[derive(Debug)]
 pub(crate) struct Policy {
     statements: Vec<Statement>,
+    /// Why parts of it cannot be evaluated.
+    pub(crate) problems: Vec<String>,
 }
 
+/// Here and in [`Element`], `None` stands for a part that cannot be evaluated.
 #[derive(Debug)]
 struct Statement {
     allow: bool,
-    principals: Matching,
-    actions: Matching,
-    resources: Matching,
-    conditions: Vec<Condition>,
+    principals: Element<String>,
+    actions: Element<String>,
+    resources: Element<Template>,
+    conditions: Vec<Option<Condition>>,
 }
 
-/// Patterns, and whether one of them or none of them is to match.
+/// Principal, Action or Resource, or its negation.
 #[derive(Debug)]
-struct Matching {
-    patterns: Vec<String>,
-    none: bool,
+struct Element<T> {
+    patterns: Vec<Option<T>>,
+    negated: bool,
 }
 
-impl Matching {
-    fn holds(&self, fits: impl Fn(&str) -> bool) -> bool {
-        self.patterns.iter().any(|pattern| fits(pattern)) != self.none
+impl<T> Element<T> {
+    /// `in_doubt` is the result where it depends on a pattern that cannot be evaluated.
+    fn holds(&self, in_doubt: bool, matches: impl Fn(&T) -> bool) -> bool {
+        if self.patterns.iter().flatten().any(matches) {
+            !self.negated
+        } else if self.patterns.iter().any(Option::is_none) {
+            in_doubt
+        } else {
+            self.negated
+        }
     }
 }
 
@@ -52,20 +73,35 @@ pub(crate) struct Asked<'a> {
     pub(crate) resource: &'a str,
     /// Whether a principal of a policy names the caller.
     pub(crate) named: &'a (dyn Fn(&str) -> bool + Sync),
-    /// The values of a condition key, by its name in lower case.
-    pub(crate) fact: &'a (dyn Fn(&str) -> Vec<String> + Sync),
+    pub(crate) fact: keys::Lookup<'a>,
 }
 
-fn malformed(why: &'static str) -> s3s::S3Error {
+fn malformed(why: &str) -> s3s::S3Error {
     s3_error!(MalformedPolicy, "{}", why)
 }
 
 impl Policy {
-    /// Reads a policy of `bucket`.
+    /// Reads a new policy of `bucket`.
     ///
     /// # Errors
-    /// `MalformedPolicy` where it is none, or says what would not be obeyed.
+    /// `MalformedPolicy` if any part of it would not be obeyed.
     pub(crate) fn parse(text: &str, bucket: &str) -> S3Result<Policy> {
+        let policy = Policy::read(text, bucket, true)?;
+        match policy.problems.first() {
+            Some(problem) => Err(malformed(problem)),
+            None if !json::has_unique_names(text) => {
+                Err(malformed("The policy repeats a name within one JSON object."))
+            }
+            None => Ok(policy),
+        }
+    }
+
+    /// Reads a stored policy, which may have [`Self::problems`].
+    pub(crate) fn load(text: &str, bucket: &str) -> S3Result<Policy> {
+        Policy::read(text, bucket, false)
+    }
+
+    fn read(text: &str, bucket: &str, is_new: bool) -> S3Result<Policy> {
         if text.len() > BYTES_MAX {
             return Err(malformed("The policy is over 20 KiB."));
         }
@@ -81,19 +117,17 @@ impl Policy {
         }
         let statements =
             root.get("Statement").ok_or_else(|| malformed("Missing required field Statement"))?;
-        let statements = match statements {
-            Value::Array(all) => all.iter().collect(),
-            one => vec![one],
-        };
+        let statements = statements.as_array().map_or(std::slice::from_ref(statements), Vec::as_slice);
         if statements.is_empty() || statements.len() > STATEMENTS_MAX {
             return Err(malformed("A policy has from 1 to 1000 statements."));
         }
-        let statements =
-            statements.into_iter().map(|s| Statement::parse(s, bucket)).collect::<S3Result<_>>()?;
-        Ok(Policy { statements })
+        let mut parser =
+            Parser { bucket, is_new, has_variables: version == Some("2012-10-17"), problems: Vec::new() };
+        let statements = statements.iter().map(|value| parser.statement(value)).collect::<S3Result<_>>()?;
+        Ok(Policy { statements, problems: parser.problems })
     }
 
-    /// What it says of a request: any refusal counts more than all that allow.
+    /// Any Deny that applies outweighs every Allow.
     pub(crate) fn decide(&self, asked: &Asked<'_>) -> Decision {
         let mut decision = Decision::Silent;
         for statement in self.statements.iter().filter(|statement| statement.applies(asked)) {
@@ -109,27 +143,44 @@ impl Policy {
     pub(crate) fn is_public(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.allow
-                && statement.principals.holds(|pattern| pattern == "*")
-                && !statement.conditions.iter().any(Condition::restricts)
+                && statement.principals.holds(false, |pattern| pattern == "*")
+                && !statement.conditions.iter().flatten().any(Condition::restricts)
         })
     }
 }
 
 impl Statement {
-    fn parse(value: &Value, bucket: &str) -> S3Result<Statement> {
+    fn applies(&self, asked: &Asked<'_>) -> bool {
+        let in_doubt = !self.allow;
+        let holds = |condition: &Option<Condition>| {
+            condition.as_ref().map_or(in_doubt, |known| known.holds(asked.fact))
+        };
+        self.actions.holds(in_doubt, |pattern| actions::names(pattern, asked.action))
+            && self.resources.holds(in_doubt, |template| template.matches(asked.resource, asked.fact))
+            && self.principals.holds(in_doubt, |pattern| pattern == "*" || (asked.named)(pattern))
+            && self.conditions.iter().all(holds)
+    }
+}
+
+struct Parser<'a> {
+    bucket: &'a str,
+    is_new: bool,
+    has_variables: bool,
+    problems: Vec<String>,
+}
+
+impl Parser<'_> {
+    fn note<T>(&mut self, parsed: Result<T, String>) -> Option<T> {
+        parsed.map_err(|problem| self.problems.push(problem)).ok()
+    }
+
+    fn statement(&mut self, value: &Value) -> S3Result<Statement> {
         let fields = value.as_object().ok_or_else(|| malformed("A statement is an object."))?;
-        let known = [
-            "Sid",
-            "Effect",
-            "Principal",
-            "NotPrincipal",
-            "Action",
-            "NotAction",
-            "Resource",
-            "NotResource",
-            "Condition",
-        ];
-        if fields.keys().any(|key| !known.contains(&key.as_str())) {
+        let is_known = |name: &String| {
+            matches!(name.as_str(), "Sid" | "Effect" | "Condition")
+                || matches!(name.strip_prefix("Not").unwrap_or(name), "Principal" | "Action" | "Resource")
+        };
+        if !fields.keys().all(is_known) {
             return Err(malformed("Unknown field in a statement."));
         }
         let allow = match fields.get("Effect").and_then(Value::as_str) {
@@ -137,52 +188,112 @@ impl Statement {
             Some("Deny") => false,
             _ => return Err(malformed("Missing required field Effect")),
         };
-        let either = |yes: &str, no: &str, read: fn(&Value) -> Option<Vec<String>>, what: &'static str| {
-            let (value, none) = match (fields.get(yes), fields.get(no)) {
-                (Some(value), None) => (value, false),
-                (None, Some(value)) => (value, true),
-                _ => return Err(malformed(what)),
-            };
-            let patterns = read(value).filter(|patterns| !patterns.is_empty());
-            Ok(Matching { patterns: patterns.ok_or_else(|| malformed(what))?, none })
-        };
-        let principals = either("Principal", "NotPrincipal", principals, "Invalid principal in policy")?;
-        if allow && principals.none {
+        let (principals, not_principal) = element(fields, "Principal", principals)?;
+        let (actions, not_action) = element(fields, "Action", texts)?;
+        let (resources, not_resource) = element(fields, "Resource", texts)?;
+        if allow && not_principal {
             return Err(malformed("Allow with NotPrincipal is not allowed."));
         }
-        let actions = either("Action", "NotAction", texts, "Policy has invalid action")?;
-        let resources = either("Resource", "NotResource", texts, "Policy has invalid resource")?;
-        let is_action = |text: &String| text == "*" || text.starts_with("s3:");
-        if !actions.patterns.iter().all(is_action) {
-            return Err(malformed("Policy has invalid action"));
-        }
-        let of_bucket = |text: &String| {
-            let name =
-                text.strip_prefix("arn:aws:s3:::").map(|rest| rest.split('/').next().unwrap_or_default());
-            text == "*" || name.is_some_and(|name| matches(name, bucket))
-        };
-        if !resources.patterns.iter().all(of_bucket) {
-            return Err(malformed("Policy has invalid resource"));
-        }
-        let conditions = match fields.get("Condition") {
-            Some(value) => {
-                Condition::parse(value).ok_or_else(|| malformed("Policy has an invalid condition"))?
+        // A stored statement with these mistakes can be evaluated: it matches no request.
+        if self.is_new {
+            check_actions(&actions)?;
+            if !allow && !not_action && !not_resource {
+                check_resource_kinds(&actions, &resources)?;
             }
-            None => Vec::new(),
-        };
-        Ok(Statement { allow, principals, actions, resources, conditions })
+        }
+        let principals = principals.into_iter().map(|text| self.note(principal(text))).collect();
+        let resources = resources.iter().map(|text| self.note(self.resource(text))).collect();
+        Ok(Statement {
+            allow,
+            principals: Element { patterns: principals, negated: not_principal },
+            actions: Element { patterns: actions.into_iter().map(Some).collect(), negated: not_action },
+            resources: Element { patterns: resources, negated: not_resource },
+            conditions: fields
+                .get("Condition")
+                .map_or(Ok(Vec::new()), |value| self.conditions(value, allow))?,
+        })
     }
 
-    fn applies(&self, asked: &Asked<'_>) -> bool {
-        self.actions.holds(|pattern| matches_ignoring_case(pattern, asked.action))
-            && self.resources.holds(|pattern| matches(pattern, asked.resource))
-            && self.principals.holds(|pattern| pattern == "*" || (asked.named)(pattern))
-            && self.conditions.iter().all(|condition| condition.holds(asked.fact))
+    fn resource(&self, text: &str) -> Result<Template, String> {
+        let bucket = text.strip_prefix(ARN_PREFIX).and_then(|rest| rest.split('/').next());
+        if text != "*" && !bucket.is_some_and(|pattern| matches(pattern, self.bucket)) {
+            return Err(format!("Policy has invalid resource: {text}"));
+        }
+        Template::parse(text, self.has_variables)
+    }
+
+    fn conditions(&mut self, value: &Value, allow: bool) -> S3Result<Vec<Option<Condition>>> {
+        let invalid = || malformed("Policy has an invalid condition");
+        let mut conditions = Vec::new();
+        for (operator, keys) in value.as_object().ok_or_else(invalid)? {
+            for (key, values) in keys.as_object().ok_or_else(invalid)? {
+                let parsed =
+                    Condition::parse(operator, key, values, self.has_variables).and_then(|condition| {
+                        if !allow && condition.never_holds() {
+                            return Err(format!(
+                                "Policy has a Deny that would never apply: no request here has {key}"
+                            ));
+                        }
+                        Ok(condition)
+                    });
+                conditions.push(self.note(parsed));
+            }
+        }
+        Ok(conditions)
     }
 }
 
+/// The patterns of the element `name` or of its negation, and whether it is the negation.
+fn element(
+    fields: &Map<String, Value>,
+    name: &str,
+    read: fn(&Value) -> Option<Vec<String>>,
+) -> S3Result<(Vec<String>, bool)> {
+    let found = match (fields.get(name), fields.get(&format!("Not{name}"))) {
+        (Some(value), None) => read(value).map(|patterns| (patterns, false)),
+        (None, Some(value)) => read(value).map(|patterns| (patterns, true)),
+        _ => None,
+    };
+    let found = found.filter(|(patterns, _)| !patterns.is_empty());
+    found.ok_or_else(|| malformed(&format!("Policy has a missing or invalid {name}")))
+}
+
+fn principal(text: String) -> Result<String, String> {
+    // The account id in a user's ARN is not compared, so a wildcard there is obeyed.
+    let name = text.split_once(":user/").map_or(text.as_str(), |(_, name)| name);
+    if text != "*" && !text.starts_with("Service:") && (name.contains(['*', '?']) || name.contains("${")) {
+        return Err(format!("Invalid principal in policy: {text} has a wildcard or variable"));
+    }
+    Ok(text)
+}
+
+fn check_actions(patterns: &[String]) -> S3Result<()> {
+    let is_action = |pattern: &&String| {
+        (*pattern == "*" || pattern.to_ascii_lowercase().starts_with("s3:"))
+            && (actions::names_object_action(pattern) || actions::names_bucket_action(pattern))
+    };
+    match patterns.iter().find(|pattern| !is_action(pattern)) {
+        Some(pattern) => Err(malformed(&format!("Policy has invalid action: {pattern}"))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses, for example, a Deny of `s3:GetObject` on the bucket rather than on its objects.
+fn check_resource_kinds(patterns: &[String], resources: &[String]) -> S3Result<()> {
+    let has_objects = resources.iter().any(|resource| resource.contains(['/', '*']));
+    let has_bucket = resources.iter().any(|resource| !resource.contains('/'));
+    let applies = |pattern: &String| {
+        has_objects && actions::names_object_action(pattern)
+            || has_bucket && actions::names_bucket_action(pattern)
+    };
+    if patterns.iter().all(applies) {
+        return Ok(());
+    }
+    Err(malformed("Action does not apply to any resource(s) in statement"))
+}
+
 /// One text or a list of them.
-pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
+fn texts(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(text) => Some(vec![text.clone()]),
         Value::Array(all) => all.iter().map(|value| value.as_str().map(str::to_owned)).collect(),
@@ -211,38 +322,12 @@ fn principals(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-/// Whether `text` fits a pattern in which `*` stands for any run of characters and `?` for one.
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) = (pattern.chars().collect(), text.chars().collect());
-    let (mut p, mut t) = (0, 0);
-    // Where the last `*` was, and what it stood for up to now.
-    let mut back: Option<(usize, usize)> = None;
-    while t < text.len() {
-        if p < pattern.len() && pattern[p] == '*' {
-            back = Some((p, t));
-            p += 1;
-        } else if p < pattern.len() && (pattern[p] == '?' || pattern[p] == text[t]) {
-            (p, t) = (p + 1, t + 1);
-        } else if let Some((star, upto)) = back {
-            back = Some((star, upto + 1));
-            (p, t) = (star + 1, upto + 1);
-        } else {
-            return false;
-        }
-    }
-    pattern[p..].iter().all(|c| *c == '*')
-}
-
-fn matches_ignoring_case(pattern: &str, text: &str) -> bool {
-    matches(&pattern.to_ascii_lowercase(), &text.to_ascii_lowercase())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn decide(policy: &str, action: &str, key: &str, who: &'static str, facts: &[(&str, &str)]) -> Decision {
-        let policy = Policy::parse(policy, "b").unwrap();
+        let policy = Policy::load(policy, "b").unwrap();
         let resource =
             if key.is_empty() { "arn:aws:s3:::b".to_owned() } else { format!("arn:aws:s3:::b/{key}") };
         let fact = |name: &str| {
@@ -310,6 +395,38 @@ mod tests {
         ] {
             assert!(Policy::parse(text, "b").is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_stored_part_that_cannot_be_evaluated_denies_and_never_allows() {
+        for part in [
+            r#""Resource":"*","Condition":{"StringEquals":{"aws:Unheard":"x"}}"#,
+            r#""Resource":"*","Condition":{"StringNotEquals":{"aws:Unheard":"x"}}"#,
+            r#""Resource":"*","Condition":{"DateLessThan":{"aws:CurrentTime":"soon"}}"#,
+            r#""Resource":"*","Condition":{"NotIpAddress":{"aws:SourceIp":"10.0.0.300"}}"#,
+            r#""Resource":"arn:aws:s3:::b/${aws:unheard}/*""#,
+            r#""NotResource":"arn:aws:s3:::b/${aws:unheard}/*""#,
+        ] {
+            for (effect, decision) in [("Deny", Decision::Deny), ("Allow", Decision::Silent)] {
+                let text = format!(
+                    r#"{{"Version":"2012-10-17","Statement":{{"Effect":"{effect}","Principal":"*","Action":"s3:GetObject",{part}}}}}"#
+                );
+                assert!(Policy::parse(&text, "b").is_err(), "{text}");
+                assert_eq!(Policy::load(&text, "b").unwrap().problems.len(), 1, "{text}");
+                assert_eq!(decide(&text, "s3:GetObject", "k", "ann", &[]), decision, "{text}");
+                assert_eq!(decide(&text, "s3:PutObject", "k", "ann", &[]), Decision::Silent, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_value_of_a_variable_is_no_wildcard() {
+        let policy = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*","Action":"s3:*",
+            "Resource":"arn:aws:s3:::b/${aws:UserAgent, 'guest'}/*"}}"#;
+        let read = |key, facts| decide(policy, "s3:GetObject", key, "ann", facts);
+        assert_eq!(read("ann/x", &[("aws:useragent", "ann")]), Decision::Allow);
+        assert_eq!(read("ann/x", &[("aws:useragent", "*")]), Decision::Silent);
+        assert_eq!(read("guest/x", &[]), Decision::Allow);
     }
 
     #[test]

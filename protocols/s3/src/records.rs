@@ -129,6 +129,11 @@ impl ObjectRecord {
     pub(crate) fn made() -> ObjectRecord {
         ObjectRecord { marker: true, ..ObjectRecord::default() }
     }
+
+    /// Of a directory that another protocol has made and whose last key was deleted. It is no object, but it stays.
+    pub(crate) fn emptied() -> ObjectRecord {
+        ObjectRecord { parts: 1, ..ObjectRecord::made() }
+    }
 }
 
 /// A part of an object, for who asks for parts.

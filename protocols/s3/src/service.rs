@@ -68,7 +68,6 @@ serve! {
     list_objects(ListObjectsInput) -> ListObjectsOutput = list_objects::list_objects;
     list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output = list_objects::list_objects_v2;
     list_parts(ListPartsInput) -> ListPartsOutput = upload_list::list_parts;
-    post_object(PostObjectInput) -> PostObjectOutput = post_object::post_object;
     put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput = acl::put_bucket_acl;
     put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput = cors::put_bucket_cors;
     put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput

@@ -166,7 +166,8 @@ impl<V: Vfs> Head<V> {
             root.vfs.system(&root.ctx, vfs::System { fs: bucket.dir.fs }).await.map_err(from_fs)?.dir;
         let names = ["s3".to_owned(), format!("{:016x}", bucket.dir.ino.0)];
         let names: Vec<Name> = names.into_iter().filter_map(|text| Name::new(text).ok()).collect();
-        for what in ["uploads", "versions"] {
+        self.remove_lifecycle_file(bucket).await?;
+        for what in ["config", "uploads", "versions"] {
             let Ok(what) = Name::new(what) else { continue };
             let way = [&names[..], &[what]].concat();
             crate::versions::prune(&root, system, &way).await?;

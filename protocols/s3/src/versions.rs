@@ -7,6 +7,8 @@ use crate::files::Files;
 use crate::head::Head;
 use crate::key::ObjectPath;
 use crate::object::Object;
+use crate::records::ObjectRecord;
+use crate::walk::Found;
 use bytes::Bytes;
 use s3s::{S3Result, s3_error};
 use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
@@ -17,6 +19,12 @@ use vfs::{List, Vfs};
 pub(crate) const MARK: u8 = 1;
 /// Hexadecimal digits of a version: a time that runs backwards, and something random.
 pub(crate) const VERSION_DIGITS: usize = 32;
+/// The digits of a version that are its time.
+pub(crate) const TIME_DIGITS: usize = 16;
+/// The longest name that leaves space for [`MARK`] and a version.
+const SHORT_NAME_BYTES_MAX: usize = NAME_BYTES_MAX - 1 - VERSION_DIGITS;
+/// Ends the name of the directory that stands for the start of a longer name.
+const CONTINUED: u8 = 2;
 /// Follows the time of what is the null version.
 const NULL: &str = "-null";
 /// What the head keeps is only the superuser's.
@@ -33,18 +41,60 @@ fn backwards(nanoseconds: u64) -> u64 {
     u64::MAX - nanoseconds
 }
 
-/// The name under which a version of the key that ends in `last` is kept.
-pub(crate) fn name_of(last: &Name, order: &str) -> S3Result<Name> {
-    let mut bytes = last.as_bytes().to_vec();
-    bytes.push(MARK);
-    bytes.extend_from_slice(order.as_bytes());
-    if bytes.len() > NAME_BYTES_MAX {
-        return Err(s3_error!(
-            KeyTooLongError,
-            "The last part of a key with versions is at most 217 bytes long."
-        ));
+/// Where the versions of a key are in the tree. A name that is too long for a version to follow it is split into a
+/// directory and a name.
+struct Stem {
+    dirs: Vec<Name>,
+    name: Vec<u8>,
+}
+
+impl Stem {
+    fn of(path: &ObjectPath) -> Stem {
+        let Stem { mut dirs, mut name } = Stem::unsplit(path);
+        if name.len() > SHORT_NAME_BYTES_MAX {
+            let rest = name.split_off(SHORT_NAME_BYTES_MAX);
+            name.push(CONTINUED);
+            dirs.extend(Name::new(std::mem::replace(&mut name, rest)));
+        }
+        Stem { dirs, name }
     }
-    Name::new(bytes).map_err(|_| s3_error!(InvalidArgument, "The key cannot have versions."))
+
+    /// Format 1 never split a name, and so may have a null version of a long name here.
+    fn unsplit(path: &ObjectPath) -> Stem {
+        let name = path.file.as_ref().map(|name| name.as_bytes().to_vec());
+        Stem { dirs: path.dirs.clone(), name: name.unwrap_or_default() }
+    }
+}
+
+/// A key, or the start of one, as a path in the tree of versions.
+pub(crate) fn tree_path(key: &[u8]) -> Vec<u8> {
+    let start = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
+    match key.split_at_checked(start + SHORT_NAME_BYTES_MAX) {
+        Some((before, rest)) if !rest.is_empty() => [before, &[CONTINUED, b'/'], rest].concat(),
+        _ => key.to_vec(),
+    }
+}
+
+/// The key and the order of a version that a walk of the tree has found.
+pub(crate) fn key_and_order(found: &Found) -> Option<(Vec<u8>, String)> {
+    let mark = found.path.iter().rposition(|byte| *byte == MARK).filter(|_| !found.is_directory())?;
+    let order = String::from_utf8(found.path[mark + 1..].to_vec()).ok()?;
+    let mut key = found.path[..mark].to_vec();
+    let mut names = key.rsplit(|byte| *byte == b'/');
+    if let (Some(rest), Some(start)) = (names.next(), names.next())
+        && start.len() == SHORT_NAME_BYTES_MAX + 1
+        && start.ends_with(&[CONTINUED])
+    {
+        let end = key.len() - rest.len();
+        key.drain(end - 2..end);
+    }
+    Some((key, order))
+}
+
+/// Seconds since 1970 of the time in an order.
+pub(crate) fn time_of(order: &str) -> i64 {
+    let digits = order.get(..TIME_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    i64::try_from(backwards(digits.unwrap_or(0)) / 1_000_000_000).unwrap_or(i64::MAX)
 }
 
 /// A new version, before (newer than) `current` whatever the clock says.
@@ -65,20 +115,13 @@ fn order_of(object: &Object) -> Option<u64> {
     u64::from_str_radix(version.get(..16)?, 16).ok()
 }
 
-/// What orders an object that a newer one takes the place of.
-pub(crate) fn order_when_replaced(object: &Object, newer: &str) -> String {
-    match object.record.as_ref().map(|record| record.version.as_str()).filter(|version| !version.is_empty()) {
-        Some(version) => version.to_owned(),
-        None => {
-            let newer = newer.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(0);
-            format!("{:016x}{NULL}", newer.saturating_add(1))
-        }
+/// The id of the version that is in the tree with this order and record.
+pub(crate) fn version_of<'a>(order: &'a str, record: Option<&'a ObjectRecord>) -> &'a str {
+    match record.map(|record| record.version.as_str()).filter(|version| !version.is_empty()) {
+        Some(version) => version,
+        None if order.ends_with(NULL) => "null",
+        None => order,
     }
-}
-
-/// The version that a name of the tree is of, as clients name it.
-pub(crate) fn version_of(order: &str) -> &str {
-    if order.ends_with(NULL) { "null" } else { order }
 }
 
 impl<V: Vfs> Head<V> {
@@ -108,103 +151,161 @@ impl<V: Vfs> Head<V> {
         Ok(Some(dir))
     }
 
-    /// Where versions of a path are kept.
-    pub(crate) async fn versions_dir(
+    /// The directory and name for a new entry in the tree. Makes the directory.
+    pub(crate) async fn version_place(
         &self,
         bucket: &Bucket,
         path: &ObjectPath,
-        make: bool,
-    ) -> S3Result<Option<FileId>> {
-        let root = self.files(Cred::root());
-        let Some(mut dir) = self.kept_dir(bucket, b"versions", make).await? else { return Ok(None) };
-        for name in dirs_of(path) {
-            if make {
-                dir = root.sub(dir, name, MODE).await.map_err(from_fs)?.0.file;
-            } else {
-                match root.find(dir, name).await? {
-                    Some(attr) => dir = attr.file,
-                    None => return Ok(None),
+        order: &str,
+    ) -> S3Result<(FileId, Name)> {
+        let (root, stem) = (self.files(Cred::root()), Stem::of(path));
+        let name = Name::new([&stem.name[..], &[MARK], order.as_bytes()].concat());
+        let name = name.map_err(|_| s3_error!(InvalidArgument, "The key cannot have versions."))?;
+        'again: for _ in 0..crate::object::LOOKS {
+            let Some(mut dir) = self.kept_dir(bucket, b"versions", true).await? else { break };
+            for part in &stem.dirs {
+                match root.sub(dir, part, MODE).await {
+                    Ok((attr, _)) => dir = attr.file,
+                    // An empty directory on the way went with its last version.
+                    Err(FsError::Stale) => continue 'again,
+                    Err(error) => return Err(from_fs(error)),
                 }
             }
+            return Ok((dir, name));
         }
-        Ok(Some(dir))
+        Err(from_fs(FsError::Delay))
     }
 
-    /// Old versions of a path from a place on, newest first: a page, and whether it was the last.
+    /// The order in the tree for a current object that the version `newer` replaces.
+    pub(crate) async fn order_when_replaced(
+        &self,
+        bucket: &Bucket,
+        path: &ObjectPath,
+        object: &Object,
+        newer: &str,
+    ) -> S3Result<String> {
+        if object.version() != "null" {
+            return Ok(object.version());
+        }
+        let newer = newer.get(..TIME_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        let time = newer.unwrap_or(0).saturating_add(1);
+        // A file that another protocol has created is a null version too, and a key has only one.
+        Ok(match self.old_version(bucket, path, "null").await? {
+            Some(_) => format!("{time:016x}{:016x}", self.random()),
+            None => format!("{time:016x}{NULL}"),
+        })
+    }
+
+    /// Up to `limit` versions of a key in the tree, newest first, from the order `from` on. Each with its order.
     pub(crate) async fn old_versions(
         &self,
-        dir: FileId,
-        last: &Name,
+        bucket: &Bucket,
+        path: &ObjectPath,
         from: &str,
         limit: usize,
     ) -> S3Result<Vec<(String, Old, Object)>> {
-        let root = self.files(Cred::root());
-        let mut prefix = last.as_bytes().to_vec();
-        prefix.push(MARK);
-        let request = List {
-            dir,
-            from: [&prefix[..], from.as_bytes()].concat().into(),
-            past: false,
-            limit: u32::try_from(limit.min(READDIR_ENTRIES_MAX)).unwrap_or(1),
-            value: None,
-        };
-        let listed = match root.list(request).await {
-            Ok(listed) => listed,
-            Err(FsError::Stale) => return Ok(Vec::new()),
-            Err(error) => return Err(from_fs(error)),
-        };
-        let mut found = Vec::new();
-        for entry in listed.entries {
-            let Some(order) = entry.name.as_bytes().strip_prefix(&prefix[..]) else { break };
-            let Ok(order) = std::str::from_utf8(order) else { continue };
-            let Some(object) = root.object_of(entry.attr.file).await? else { continue };
-            let old = Old { dir, name: entry.name.clone() };
-            found.push((order.to_owned(), old, object));
+        // A directory object has no versions.
+        let Some(name) = &path.file else { return Ok(Vec::new()) };
+        let mut found = self.versions_at(bucket, &Stem::of(path), from, limit).await?;
+        if name.as_bytes().len() > SHORT_NAME_BYTES_MAX
+            && name.as_bytes().len() + 1 + TIME_DIGITS + NULL.len() <= NAME_BYTES_MAX
+        {
+            found.extend(self.versions_at(bucket, &Stem::unsplit(path), from, limit).await?);
+            found.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+            found.truncate(limit);
         }
         Ok(found)
     }
 
-    /// An old version of a path by its name.
+    async fn versions_at(
+        &self,
+        bucket: &Bucket,
+        stem: &Stem,
+        from: &str,
+        limit: usize,
+    ) -> S3Result<Vec<(String, Old, Object)>> {
+        let (root, mut found) = (self.files(Cred::root()), Vec::new());
+        let Some(mut dir) = self.kept_dir(bucket, b"versions", false).await? else { return Ok(found) };
+        for name in &stem.dirs {
+            let Some(attr) = root.find(dir, name).await? else { return Ok(found) };
+            dir = attr.file;
+        }
+        let prefix = [&stem.name[..], &[MARK]].concat();
+        let (mut from, mut past) = ([&prefix[..], from.as_bytes()].concat(), false);
+        while found.len() < limit {
+            let wanted = u32::try_from((limit - found.len()).min(READDIR_ENTRIES_MAX)).unwrap_or(1);
+            let page = match root
+                .list(List { dir, from: from.clone().into(), past, limit: wanted, value: None })
+                .await
+            {
+                Ok(page) => page,
+                Err(FsError::Stale) => break,
+                Err(error) => return Err(from_fs(error)),
+            };
+            for entry in page.entries {
+                let Some(order) = entry.name.as_bytes().strip_prefix(&prefix[..]) else { return Ok(found) };
+                let is_directory = entry.attr.kind == types::FileKind::Directory;
+                (from, past) =
+                    ([entry.name.as_bytes(), if is_directory { b"/" } else { b"" }].concat(), true);
+                // A key can contain the mark itself, and so start like the versions of another.
+                if is_directory || order.contains(&MARK) {
+                    continue;
+                }
+                let order = String::from_utf8_lossy(order).into_owned();
+                if let Some(object) = root.object_of(entry.attr.file).await? {
+                    found.push((order, Old { dir, name: entry.name }, object));
+                }
+            }
+            if page.end {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// The version of a key in the tree that has this id.
     pub(crate) async fn old_version(
         &self,
         bucket: &Bucket,
         path: &ObjectPath,
         version: &str,
     ) -> S3Result<Option<(Old, Object)>> {
-        let Some(dir) = self.versions_dir(bucket, path, false).await? else { return Ok(None) };
-        let Some(last) = last_of(path) else { return Ok(None) };
-        if version != "null" {
-            if version.len() != VERSION_DIGITS || !version.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                return Ok(None);
+        // An id starts with the time of its order, even if an edit has changed the rest.
+        let (time, page_size) = match version {
+            "null" => ("", 100),
+            _ if version.len() == VERSION_DIGITS && version.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+                (&version[..TIME_DIGITS], 1)
             }
-            let root = self.files(Cred::root());
-            let name = name_of(last, version)?;
-            let Some(attr) = root.find(dir, &name).await? else { return Ok(None) };
-            let object = root.object_of(attr.file).await?;
-            return Ok(object.map(|object| (Old { dir, name }, object)));
-        }
-        let mut from = String::new();
+            _ => return Ok(None),
+        };
+        let mut from = time.to_owned();
         loop {
-            let page = self.old_versions(dir, last, &from, 100).await?;
-            let Some((order, _, _)) = page.last() else { return Ok(None) };
-            from = format!("{order}\u{1}");
-            for (order, old, object) in page {
-                if version_of(&order) == "null" {
-                    return Ok(Some((old, object)));
-                }
+            let page = self.old_versions(bucket, path, &from, page_size).await?;
+            let Some((last, ..)) = page.last().filter(|(order, ..)| order.starts_with(time)) else {
+                return Ok(None);
+            };
+            from = format!("{last}\u{1}");
+            let mut page = page.into_iter();
+            if let Some((_, old, object)) =
+                page.find(|(order, _, object)| version_of(order, object.record.as_ref()) == version)
+            {
+                return Ok(Some((old, object)));
             }
         }
     }
 
     /// Removes an old version, and the directories that were only there for it.
     pub(crate) async fn forget_old(&self, bucket: &Bucket, path: &ObjectPath, old: &Old) -> S3Result<()> {
-        let root = self.files(Cred::root());
-        match root.unlink(old.dir, &old.name).await {
-            Ok(()) | Err(FsError::NotFound) => {}
-            Err(error) => return Err(from_fs(error)),
+        match self.files(Cred::root()).unlink(old.dir, &old.name).await {
+            Ok(()) | Err(FsError::NotFound) => self.prune_versions(bucket, path).await,
+            Err(error) => Err(from_fs(error)),
         }
+    }
+
+    /// Removes the empty directories of the tree on the way to a key's versions.
+    pub(crate) async fn prune_versions(&self, bucket: &Bucket, path: &ObjectPath) -> S3Result<()> {
         let Some(top) = self.kept_dir(bucket, b"versions", false).await? else { return Ok(()) };
-        prune(&root, top, dirs_of(path)).await
+        prune(&self.files(Cred::root()), top, &Stem::of(path).dirs).await
     }
 }
 
@@ -214,11 +315,6 @@ pub(crate) fn dirs_of(path: &ObjectPath) -> &[Name] {
         (None, Some((_, before))) => before,
         _ => &path.dirs,
     }
-}
-
-/// The last name of a path.
-pub(crate) fn last_of(path: &ObjectPath) -> Option<&Name> {
-    path.file.as_ref().or(path.dirs.last())
 }
 
 /// Removes the directories of a way below `top` from its end on, as long as they are empty.
@@ -236,7 +332,7 @@ pub(crate) async fn prune<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name])
     way.pop();
     for (dir, name) in way.iter().zip(names).rev() {
         match files.rmdir(*dir, name).await {
-            Ok(()) | Err(FsError::NotFound) => {}
+            Ok(()) | Err(FsError::NotFound | FsError::Stale) => {}
             Err(FsError::NotEmpty) => break,
             Err(error) => return Err(from_fs(error)),
         }

@@ -162,6 +162,8 @@ async fn fill<V: Vfs>(files: &Files<V>, value: Option<&Name>, most: u32, frame: 
         }
         // It was removed meanwhile.
         Err(FsError::Stale | FsError::NotDirectory) => frame.end = true,
+        // Another user's private directory hides its keys, but not those after it.
+        Err(FsError::AccessDenied) if !frame.path.is_empty() => frame.end = true,
         Err(error) => return Err(from_fs(error)),
     }
     Ok(())

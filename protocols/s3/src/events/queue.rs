@@ -6,7 +6,7 @@ use super::{Rule, Webhook, WebhookState};
 use crate::bucket::Bucket;
 use crate::error::from_fs;
 use crate::files::Files;
-use crate::head::{Head, Origin};
+use crate::head::Head;
 use crate::ops::Parts;
 use crate::records::{encode, name, of_bucket, of_event};
 use crate::versions::MODE;
@@ -100,7 +100,6 @@ impl<V: Vfs> Head<V> {
     }
 
     fn event(&self, bucket: &Bucket, parts: &Parts, rule: &Rule, told: &Told<'_>) -> EventRecord {
-        let origin = parts.extensions.get::<Origin>();
         let caller = self.caller(parts.credentials.as_ref()).ok().flatten();
         EventRecord {
             kind: told.kind,
@@ -114,8 +113,8 @@ impl<V: Vfs> Head<V> {
             seconds: told.at.seconds,
             nanoseconds: told.at.nanoseconds,
             principal: caller.map(|caller| caller.canonical_id.clone()).unwrap_or_default(),
-            address: origin.map(|origin| origin.address.ip().to_canonical().to_string()).unwrap_or_default(),
-            request: origin.map(|origin| origin.id.clone()).unwrap_or_default(),
+            address: parts.context.peer.address.ip().to_canonical().to_string(),
+            request: parts.context.id.clone(),
         }
     }
 

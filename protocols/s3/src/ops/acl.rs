@@ -64,6 +64,9 @@ fn given<V: Vfs>(
 ) -> S3Result<Option<Acl>> {
     let by_headers = head.acl_of(bucket, owner, canned, grants)?;
     if canned.is_some() || !grants.is_empty() {
+        if policy.and_then(|policy| policy.grants.as_ref()).is_some_and(|grants| !grants.is_empty()) {
+            return Err(s3_error!(UnexpectedContent, "An ACL is given either in headers or in the body."));
+        }
         return Ok(by_headers);
     }
     let policy = policy
@@ -109,7 +112,8 @@ pub(crate) async fn put_object_acl<V: Vfs>(
     let bucket = head.bucket(&input.bucket).await?;
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:PutObjectAcl", "s3:PutObjectVersionAcl");
-    let (_, object) = find(head, &parts, &caller, at, actions, Permission::WriteAcp).await?;
+    let (files, object) = find(head, &parts, &caller, at, actions, Permission::WriteAcp).await?;
+    files.check_modification(&object).await?;
     let grants = grants_of!(input);
     let canned = input.acl.as_ref().map(ObjectCannedACL::as_str);
     let shown = head.owner(&bucket, object.owner_id(&bucket));

@@ -8,7 +8,7 @@ use crate::incoming::{Grants, grants_of};
 use crate::object::timestamp;
 use crate::ops::{Request, parts, reply};
 use crate::permit::Act;
-use crate::records::{BucketRecord, ObjectRecord, Ownership, Versioning, decode, encode, name, of_bucket};
+use crate::records::{BucketRecord, Ownership, Versioning, decode, encode, name, of_bucket};
 use crate::walk::Walk;
 use s3s::dto::{
     Bucket as BucketDto, BucketCannedACL, BucketLocationConstraint, CreateBucketInput, CreateBucketOutput,
@@ -33,6 +33,13 @@ pub(crate) async fn create_bucket<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?.ok_or_else(access_denied)?;
     if input.bucket.contains(".-") || input.bucket.contains("-.") {
         return Err(s3_error!(InvalidBucketName, "The specified bucket is not valid."));
+    }
+    if input
+        .create_bucket_configuration
+        .as_ref()
+        .is_some_and(|config| config.bucket.is_some() || config.location.is_some())
+    {
+        return Err(s3_error!(NotImplemented, "Directory buckets are not implemented."));
     }
     let cred = caller.cred.clone().ok_or_else(access_denied)?;
     let location =
@@ -122,11 +129,18 @@ fn acl_of<V: Vfs>(
     grants: &Grants,
 ) -> S3Result<Option<Acl>> {
     let granted = grants.acl(&head.0.accounts)?;
+    if canned.is_some() && granted.is_some() {
+        return Err(s3_error!(
+            InvalidRequest,
+            "Specifying both Canned ACLs and Header Grants is not allowed"
+        ));
+    }
     let acl = match canned {
         Some(canned) => Some(Acl::canned(canned, of, of)?),
         None => granted,
     };
-    if record.ownership == Ownership::BucketOwnerEnforced && canned.is_some_and(|canned| canned != "private")
+    if record.ownership == Ownership::BucketOwnerEnforced
+        && acl.as_ref().is_some_and(|acl| *acl != Acl::private(of))
     {
         return Err(s3_error!(
             InvalidBucketAclWithObjectOwnership,
@@ -200,7 +214,10 @@ pub(crate) async fn list_buckets<V: Vfs>(
     while let Some(found) = walk.next().await? {
         walk.skip();
         let Some(own) = found.path.strip_suffix(b"/") else { continue };
-        if !own.starts_with(prefix.as_bytes()) {
+        let region = &head.0.config.region;
+        if !own.starts_with(prefix.as_bytes())
+            || input.bucket_region.as_ref().is_some_and(|asked| asked != region)
+        {
             break;
         }
         let record = found.entry.value.and_then(|value| decode::<BucketRecord>(&value.value));
@@ -244,7 +261,9 @@ pub(crate) async fn delete_bucket<V: Vfs>(
             }
         }
     }
-    clear(head, &bucket).await?;
+    if !crate::directories::remove_keyless_below(&root, bucket.dir).await? {
+        return Err(not_empty());
+    }
     let guard = root.kept(bucket.dir).await.map_err(from_fs)?.guard;
     // Nothing of it is locked any more.
     head.set_guard(bucket.dir, None).await?;
@@ -258,29 +277,4 @@ pub(crate) async fn delete_bucket<V: Vfs>(
     }
     head.forget_kept(&bucket).await?;
     Ok(S3Response::with_status(DeleteBucketOutput {}, http::StatusCode::NO_CONTENT))
-}
-
-/// Removes directories that were made for keys and hold nothing; anything else is in the way.
-async fn clear<V: Vfs>(head: &Head<V>, bucket: &Bucket) -> S3Result<()> {
-    let root = head.files(Cred::root());
-    let record = name(crate::records::of_object::RECORD);
-    let mut walk = Walk::new(root.clone(), bucket.dir, Some(record), b"", 100);
-    let mut empty: Vec<Vec<u8>> = Vec::new();
-    while let Some(found) = walk.next().await? {
-        let record = found.entry.value.as_ref().and_then(|value| decode::<ObjectRecord>(&value.value));
-        if !found.is_directory() || record.is_none_or(|record| !record.marker) {
-            return Err(s3_error!(BucketNotEmpty, "The bucket you tried to delete is not empty"));
-        }
-        empty.push(found.path);
-        if empty.len() > 10_000 {
-            break;
-        }
-    }
-    for path in empty.iter().rev() {
-        let Ok(path) = crate::key::ObjectPath::of(&crate::key::text_of(path)) else { continue };
-        if let Some(place) = root.place(bucket.dir, &path).await? {
-            let _ = root.rmdir(place.dir, &place.name).await;
-        }
-    }
-    Ok(())
 }

@@ -7,16 +7,17 @@ use crate::error::precondition_failed;
 use crate::events::{Kind, Told};
 use crate::files::Files;
 use crate::head::{Caller, Head};
-use crate::incoming::{headers_of, wishes_of};
+use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::object::{Object, etag_of, timestamp};
 use crate::ops::get_object::{Conditions as Reading, find, version_shown};
 use crate::ops::{Parts, Request, parts};
-use crate::place::{Conditions, New};
-use crate::records::{ObjectRecord, name, of_object};
+use crate::permit::Act;
+use crate::place::New;
+use crate::records::ObjectRecord;
 use crate::sharing::{read, share};
 use crate::sums::{Algorithm, Hashing, Sum, dto, summed};
-use crate::tags;
+
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::FileId;
@@ -41,8 +42,10 @@ pub(crate) async fn open_source<V: Vfs>(
     let (name, key, version) = source_of(source)?;
     let bucket = head.bucket(name).await?;
     let actions = ("s3:GetObject", "s3:GetObjectVersion");
+    let mut of_source = parts.clone();
+    of_source.set_header("x-amz-expected-bucket-owner", parts.header("x-amz-source-expected-bucket-owner"));
     let (files, object) =
-        find(head, parts, caller, (&bucket, key, version), actions, Permission::Read).await?;
+        find(head, &of_source, caller, (&bucket, key, version), actions, Permission::Read).await?;
     reading.check(&object, |_| precondition_failed())?;
     Ok((bucket, files, object))
 }
@@ -70,7 +73,7 @@ pub(crate) async fn copy_object<V: Vfs>(
     };
     let (from_name, from_key, from_version) = source_of(&source)?;
     let onto_itself = from_name == input.bucket && from_key == input.key && from_version.is_none();
-    let changes = replaces || input.storage_class.is_some() || input.website_redirect_location.is_some();
+    let changes = replaces || input.storage_class.is_some() || parts.context.content.redirect.is_some();
     if onto_itself && !changes && input.checksum_algorithm.is_none() {
         return Err(s3_error!(
             InvalidRequest,
@@ -84,16 +87,23 @@ pub(crate) async fn copy_object<V: Vfs>(
         ));
     }
     let path = ObjectPath::of(&input.key)?;
-    let given = head.given(&bucket, &caller, &wishes_of!(input, None))?;
+
     let tags_replace = match input.tagging_directive.as_ref().map(TaggingDirective::as_str) {
         None | Some(TaggingDirective::COPY) => false,
         Some(TaggingDirective::REPLACE) => true,
         Some(_) => return Err(s3_error!(InvalidArgument, "Unknown tagging directive.")),
     };
-    let none = tags::Tags::new();
-    let mut values = given.values(if tags_replace { &tags } else { &none });
-    if !tags_replace && let Some(tags) = object.raw(of_object::TAGS) {
-        values.push((name(of_object::TAGS), tags));
+    let tags = if tags_replace { tags } else { object.tags() };
+    // The policy is asked again, about the tags that the copy really gets.
+    let act = Act { key: Some(&input.key), ..Act::bucket("s3:PutObject", None) };
+    bucket.permit_unless_denied(&caller, &parts.facts(&tags), &act)?;
+    let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;
+    let values = given.values(&tags);
+    let own = headers(&parts, input.metadata.take())?;
+    let files = head.acting(&bucket)?;
+    let conditions = parts.conditions()?;
+    if !conditions.is_any() {
+        conditions.check(files.object(bucket.dir, &input.key).await?.as_ref())?;
     }
 
     let asked = input.checksum_algorithm.as_ref().map(|name| Algorithm::of(name.as_str())).transpose()?;
@@ -105,10 +115,9 @@ pub(crate) async fn copy_object<V: Vfs>(
     };
     let known = known.filter(has_asked).map(|record| (record.md5, record.sums.clone()));
     let of_source = object.record.as_ref().and_then(|record| record.sums.first()).map(|sum| sum.algorithm);
-    let files = head.acting(&bucket)?;
     parts.found_good();
     let received = take(&from, &files, bucket.dir, &object, known, asked.or(of_source)).await?;
-    let own = headers_of!(input)?;
+
     let mut headers = match (&object.record, replaces) {
         (Some(record), false) => {
             crate::records::Headers { redirect: None, storage_class: None, ..record.headers.clone() }
@@ -137,7 +146,7 @@ pub(crate) async fn copy_object<V: Vfs>(
         ..ObjectRecord::default()
     };
     let new = New { record: record.clone(), values };
-    let done = head.put_at(&files, &bucket, &path, received.source(), new, &Conditions::default()).await?;
+    let done = head.put_at(&files, &bucket, &path, received.source(), new, &conditions).await?;
     let etag = etag_of(&done.attr, Some(&record));
     let told = Told {
         kind: Kind::Copy,

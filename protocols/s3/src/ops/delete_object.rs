@@ -8,10 +8,10 @@ use crate::head::{Caller, Head};
 use crate::key::ObjectPath;
 use crate::object::Object;
 use crate::ops::{Parts, Request, parts};
-use crate::permit::Act;
+use crate::permit::{Act, Facts};
 use crate::place::Conditions;
 use crate::records::{ObjectRecord, Versioning, encode, name, of_object};
-use crate::versions::{last_of, name_of, new_version};
+use crate::versions::new_version;
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -57,10 +57,9 @@ impl Only {
             self.conditions.check(Some(object))?;
         }
         let size = self.size.is_none_or(|size| u64::try_from(size) == Ok(object.size()));
-        let modified = self
-            .modified
-            .as_ref()
-            .is_none_or(|time| crate::object::seconds(time) == object.attr.mtime.seconds);
+        let modified = self.modified.as_ref().is_none_or(|time| {
+            crate::object::seconds(time) == crate::object::seconds(&object.last_modified())
+        });
         if size && modified { Ok(()) } else { Err(crate::error::precondition_failed()) }
     }
 }
@@ -103,11 +102,16 @@ pub(crate) async fn delete_objects<V: Vfs>(
     let quiet = input.delete.quiet.unwrap_or(false);
     let bypass = input.bypass_governance_retention.unwrap_or(false);
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for object in input.delete.objects {
+    let mut queue: std::collections::VecDeque<_> =
+        input.delete.objects.into_iter().map(|object| (object, true)).collect();
+    while let Some((object, is_first_try)) = queue.pop_front() {
         let only = Only {
-            conditions: Conditions { if_match: object.e_tag.map(ETagCondition::ETag), if_none_match: None },
+            conditions: Conditions {
+                if_match: object.e_tag.clone().map(ETagCondition::ETag),
+                if_none_match: None,
+            },
             size: object.size,
-            modified: object.last_modified_time,
+            modified: object.last_modified_time.clone(),
         };
         let at = (object.key.as_str(), object.version_id.as_deref());
         match remove(head, &parts, &caller, &bucket, at, &only, bypass).await {
@@ -118,10 +122,14 @@ pub(crate) async fn delete_objects<V: Vfs>(
                 version_id: object.version_id,
             }),
             Ok(_) => {}
+            // The key that is in the way may come later in the request.
+            Err(error) if is_first_try && error.code() == crate::error::name_conflict().code() => {
+                queue.push_back((object, false));
+            }
             Err(error) => errors.push(Error {
                 code: Some(error.code().as_str().to_owned()),
                 key: Some(object.key),
-                message: error.message().map(str::to_owned),
+                message: Some(error.message().unwrap_or(error.code().as_str()).to_owned()),
                 version_id: object.version_id,
             }),
         }
@@ -163,19 +171,28 @@ async fn remove_one<V: Vfs>(
     bypass: bool,
 ) -> S3Result<Removed> {
     let action = if version.is_some() { "s3:DeleteObjectVersion" } else { "s3:DeleteObject" };
-    let mut act = Act::bucket(action, Some(Permission::Write));
-    act.key = Some(key);
-    bucket.permit(caller, &parts.facts(&[]), &act)?;
+    let object = match bucket.policy_reads_object_tags() {
+        true => crate::ops::get_object::look(head, &head.acting(bucket)?, bucket, key, version).await?.0,
+        false => None,
+    };
+    let mut act =
+        Act { key: Some(key), object: object.as_ref(), ..Act::bucket(action, Some(Permission::Write)) };
+    let facts = Facts { version, ..parts.facts(&[]) };
+    bucket.permit(caller, &facts, &act)?;
     let bypass = bypass && {
         act.action = "s3:BypassGovernanceRetention";
         act.permission = None;
-        bucket.permit(caller, &parts.facts(&[]), &act).is_ok()
+        bucket.permit(caller, &facts, &act).is_ok()
     };
     // What no file can be called was never there.
     let Ok(path) = ObjectPath::of(key) else { return Ok(Removed::default()) };
     let files = head.acting(bucket)?;
     let _one = head.lock_key(&bucket.dir, &path).await;
     let there = files.object(bucket.dir, key).await?;
+    if bucket.record.versioning != Versioning::Never {
+        // Versions and markers are moved and removed as the superuser.
+        files.check_removal(bucket.dir, &path, there.as_ref()).await?;
+    }
     match version {
         None => {
             let (_, marker) = crate::ops::get_object::look(head, &files, bucket, key, None).await?;
@@ -189,7 +206,10 @@ async fn remove_one<V: Vfs>(
                     return Err(access_denied());
                 }
                 release(head, there.as_ref(), bypass).await?;
-                head.remove_at(&files, bucket, &path).await?;
+                // A directory that is only a prefix is not deleted by its key.
+                if there.is_some() || path.file.is_some() {
+                    head.remove_at(&files, bucket, &path).await?;
+                }
                 return Ok(Removed { changed: there.is_some(), ..Removed::default() });
             }
             mark(head, bucket, &path, there).await
@@ -214,7 +234,7 @@ pub(crate) async fn mark<V: Vfs>(
     there: Option<Object>,
 ) -> S3Result<Removed> {
     let root = head.files(types::Cred::root());
-    let Some(last) = last_of(path) else { return Ok(Removed::default()) };
+
     let newer = new_version(head, there.as_ref());
     let suspended = bucket.record.versioning == Versioning::Suspended;
     if suspended {
@@ -234,11 +254,11 @@ pub(crate) async fn mark<V: Vfs>(
     };
     let record =
         ObjectRecord { marker: true, version, owner: bucket.record.owner.clone(), ..ObjectRecord::default() };
-    for _ in 0..8 {
-        let dir = head.versions_dir(bucket, path, true).await?.ok_or_else(|| from_fs(FsError::Delay))?;
+    for attempt in 1.. {
+        let (dir, entry) = head.version_place(bucket, path, &order).await?;
         let put = Put {
             dir,
-            name: name_of(last, &order)?,
+            name: entry,
             source: PutSource::Content { data: Bytes::new(), mode: Mode(0o600) },
             values: vec![(name(of_object::RECORD), encode(&record))],
             only: PutIf::Any,
@@ -248,7 +268,7 @@ pub(crate) async fn mark<V: Vfs>(
         match root.put(put).await {
             Ok(_) => break,
             // The directory was empty, and went, in between.
-            Err(FsError::Stale | FsError::NotFound) => {}
+            Err(FsError::Stale | FsError::NotFound) if attempt < crate::object::LOOKS => {}
             Err(error) => return Err(from_fs(error)),
         }
     }
@@ -297,9 +317,18 @@ async fn remove_version<V: Vfs>(
     if object.lock().holds(now, bypass) {
         return Err(access_denied());
     }
+    let files = head.acting(bucket)?;
+    if !object.is_marker() {
+        files.check_removal(bucket.dir, path, Some(&object)).await?;
+    }
+    let newest = if there.is_none() { head.old_versions(bucket, path, "", 2).await? } else { Vec::new() };
+    let uncovers = matches!(&newest[..], [(.., first), (.., next)] if first.attr.file == object.attr.file && !next.is_marker());
+    if uncovers {
+        head.check_free(&files, bucket, path).await?;
+    }
     release(head, Some(&object), bypass).await?;
     head.forget_old(bucket, path, &old).await?;
-    if there.is_none() {
+    if uncovers {
         head.bring_back(bucket, path).await?;
     }
     Ok(gone(true, object.is_marker()))

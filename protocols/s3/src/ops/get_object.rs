@@ -8,7 +8,7 @@ use crate::files::Files;
 use crate::head::{Caller, Head};
 use crate::key::ObjectPath;
 use crate::object::{DEFAULT_TYPE, LOOKS, Object};
-use crate::ops::{Parts, Request, parts, reply};
+use crate::ops::{Parts, Request, parts};
 use crate::permit::Act;
 use crate::records::{Headers, Versioning};
 use crate::sums::{Sum, dto, summed};
@@ -39,7 +39,7 @@ pub(crate) async fn find<V: Vfs>(
         permission: Some(permission),
         of_object: true,
     };
-    bucket.permit(caller, &parts.facts(&[]), &act)?;
+    bucket.permit(caller, &crate::permit::Facts { version, ..parts.facts(&parts.tags) }, &act)?;
     if object.is_none() {
         // Only who may list hears what is not there.
         let facts = crate::permit::Facts { prefix: Some(key), ..parts.facts(&[]) };
@@ -70,9 +70,7 @@ pub(crate) async fn look<V: Vfs>(
         (Some(version), Some(current)) if current.version() == version => Ok((Some(current), None)),
         (None, None) if has_versions => {
             let Ok(path) = ObjectPath::of(key) else { return Ok((None, None)) };
-            let Some(dir) = head.versions_dir(bucket, &path, false).await? else { return Ok((None, None)) };
-            let Some(last) = crate::versions::last_of(&path) else { return Ok((None, None)) };
-            let newest = head.old_versions(dir, last, "", 1).await?.pop();
+            let newest = head.old_versions(bucket, &path, "", 1).await?.pop();
             Ok((None, newest.map(|(_, _, object)| object).filter(Object::is_marker)))
         }
         (Some(version), _) if has_versions => {
@@ -107,10 +105,9 @@ impl Conditions<'_> {
     /// # Errors
     /// 412, or `not_modified`.
     pub(crate) fn check(&self, object: &Object, not_modified: impl Fn(&Object) -> S3Error) -> S3Result<()> {
-        let etag = object.etag();
-        let fits =
-            |condition: &ETagCondition| condition.as_etag().is_none_or(|own| own.value() == etag.value());
-        let since = |time: &Timestamp| object.attr.mtime.seconds > crate::object::seconds(time);
+        let fits = |condition: &ETagCondition| object.matches(condition);
+        let since =
+            |time: &Timestamp| crate::object::seconds(&object.last_modified()) > crate::object::seconds(time);
         match (self.if_match, self.if_unmodified_since) {
             (Some(condition), _) if !fits(condition) => return Err(precondition_failed()),
             (None, Some(time)) if since(time) => return Err(precondition_failed()),
@@ -148,7 +145,12 @@ struct Slice {
 
 fn slice(object: &Object, range: Option<&Range>, part: Option<i32>) -> S3Result<Slice> {
     let size = object.size();
-    let unsatisfiable = || s3_error!(InvalidRange, "The requested range is not satisfiable");
+    let unsatisfiable = || {
+        let mut error = s3_error!(InvalidRange, "The requested range is not satisfiable");
+        let range = HeaderValue::try_from(format!("bytes */{size}")).ok();
+        error.set_headers(range.map(|range| (http::header::CONTENT_RANGE, range)).into_iter().collect());
+        error
+    };
     let part_of = |offset: u64, length: u64| Slice {
         offset,
         length,
@@ -210,7 +212,7 @@ macro_rules! described {
                 content_language: seen.content_language,
                 content_disposition: seen.content_disposition,
                 cache_control: seen.cache_control,
-                expires: seen.expires.as_deref().and_then(date),
+
                 website_redirect_location: seen.redirect,
                 storage_class: seen.storage_class.map(StorageClass::from),
                 metadata: Some(seen.metadata.into_iter().collect()),
@@ -243,13 +245,7 @@ pub(crate) async fn get_object<V: Vfs>(
     let (object, slice, body) = loop {
         let (files, object) = find(head, &parts, &caller, at, actions, Permission::Read).await?;
         conditions.check(&object, not_modified)?;
-        if caller.is_none() && has_overrides(&input) {
-            return Err(s3_error!(
-                InvalidRequest,
-                "Request specific response headers cannot be used for anonymous GET requests."
-            ));
-        }
-        let slice = slice(&object, input.range.as_ref(), input.part_number)?;
+        let slice = slice(&object, range_for(&parts, &object, input.range.as_ref()), input.part_number)?;
         looks += 1;
         match content(head, files, &object, &slice).await {
             Ok(body) => break (object, slice, Some(body)),
@@ -267,7 +263,9 @@ pub(crate) async fn get_object<V: Vfs>(
     };
     let tags = object.tags().len();
     let tag_count = (tags > 0).then(|| i32::try_from(tags).unwrap_or(i32::MAX));
-    reply(described!(sums, (&bucket, &object, slice), GetObjectOutput { body: body, tag_count: tag_count }))
+    let output =
+        described!(sums, (&bucket, &object, slice), GetObjectOutput { body: body, tag_count: tag_count });
+    Ok(S3Response::with_headers(output, expires_header(&object)))
 }
 
 /// The bytes that are asked for.
@@ -291,15 +289,6 @@ fn of_part(sum: &Sum) -> Checksum {
     Checksum { checksum_type: Some(sum.dto_type()), ..dto(&[own]) }
 }
 
-fn has_overrides(input: &GetObjectInput) -> bool {
-    input.response_cache_control.is_some()
-        || input.response_content_disposition.is_some()
-        || input.response_content_encoding.is_some()
-        || input.response_content_language.is_some()
-        || input.response_content_type.is_some()
-        || input.response_expires.is_some()
-}
-
 /// See the S3 reference.
 pub(crate) async fn head_object<V: Vfs>(
     head: &Head<V>,
@@ -318,7 +307,7 @@ pub(crate) async fn head_object<V: Vfs>(
         if_unmodified_since: input.if_unmodified_since.as_ref(),
     };
     conditions.check(&object, not_modified)?;
-    let slice = slice(&object, input.range.as_ref(), input.part_number)?;
+    let slice = slice(&object, range_for(&parts, &object, input.range.as_ref()), input.part_number)?;
     let wants_sums = input.checksum_mode.as_ref().is_some_and(|mode| mode.as_str() == ChecksumMode::ENABLED);
     let sums = match &slice.sum {
         Some(sum) if wants_sums => of_part(sum),
@@ -326,7 +315,7 @@ pub(crate) async fn head_object<V: Vfs>(
         _ => Checksum::default(),
     };
     let output = described!(sums, (&bucket, &object, slice), HeadObjectOutput {});
-    let mut headers = HeaderMap::new();
+    let mut headers = expires_header(&object);
     if !object.tags().is_empty() {
         headers
             .insert(HeaderName::from_static("x-amz-tagging-count"), HeaderValue::from(object.tags().len()));
@@ -339,8 +328,20 @@ fn seen_headers(object: &Object) -> Headers {
     object.record.as_ref().map(|record| record.headers.clone()).unwrap_or_default()
 }
 
-fn date(text: &str) -> Option<Timestamp> {
-    Timestamp::parse(TimestampFormat::HttpDate, text).ok()
+/// Expires is returned as it was given, date or not, which the outputs of `s3s` cannot hold.
+fn expires_header(object: &Object) -> HeaderMap {
+    let expires = object.record.as_ref().and_then(|record| record.headers.expires.as_deref());
+    let expires = expires.and_then(|text| HeaderValue::from_str(text).ok());
+    expires.map(|value| (http::header::EXPIRES, value)).into_iter().collect()
+}
+
+/// The range to send: none if If-Range names another state of the object (RFC 9110 13.1.5).
+fn range_for<'a>(parts: &Parts, object: &Object, range: Option<&'a Range>) -> Option<&'a Range> {
+    let is_current = |validator: &str| match crate::dates::parse(validator) {
+        Some(date) => date == crate::object::seconds(&object.last_modified()),
+        None => validator.trim_matches('"') == object.etag().value(),
+    };
+    range.filter(|_| parts.header("if-range").is_none_or(is_current))
 }
 
 pub(crate) fn version_shown(bucket: &Bucket, object: &Object) -> Option<String> {

@@ -1,25 +1,19 @@
 //! What is to become of objects as they age, and what else a bucket is asked about.
 
-use crate::bucket::Bucket;
 use crate::head::Head;
+use crate::lifecycle::Rule;
 use crate::ops::object_lock::xml;
 use crate::ops::{Request, parts, reply};
 use crate::permit::Act;
-use crate::records::of_bucket;
+
 use s3s::dto::*;
-use s3s::xml::{Deserialize, Deserializer};
+
 use s3s::{S3Response, S3Result, s3_error};
 use vfs::Vfs;
 
 /// Rules of one bucket.
 const RULES_MAX: usize = 1000;
 const ID_CHARS_MAX: usize = 255;
-
-/// What the bucket says.
-pub(crate) fn rules(bucket: &Bucket) -> Option<Vec<LifecycleRule>> {
-    let bytes = bucket.value(of_bucket::LIFECYCLE)?;
-    BucketLifecycleConfiguration::deserialize(&mut Deserializer::new(bytes)).ok().map(|own| own.rules)
-}
 
 /// See the S3 reference.
 pub(crate) async fn get_lifecycle<V: Vfs>(
@@ -30,7 +24,7 @@ pub(crate) async fn get_lifecycle<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:GetLifecycleConfiguration", None))?;
-    let rules = rules(&bucket).ok_or_else(|| {
+    let rules = head.lifecycle_rules(&bucket).await?.ok_or_else(|| {
         s3_error!(NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist")
     })?;
     reply(GetBucketLifecycleConfigurationOutput {
@@ -50,13 +44,13 @@ pub(crate) async fn put_lifecycle<V: Vfs>(
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:PutLifecycleConfiguration", None))?;
     let mut asked = input.lifecycle_configuration.ok_or_else(|| s3_error!(MalformedXML))?;
     check(head, &mut asked.rules)?;
-    head.keep_with(&bucket, of_bucket::LIFECYCLE, Some(xml(&asked)?)).await?;
+    head.store_lifecycle(&bucket, Some(xml(&asked)?)).await?;
     reply(PutBucketLifecycleConfigurationOutput::default())
 }
 
 fn check<V: Vfs>(head: &Head<V>, rules: &mut [LifecycleRule]) -> S3Result<()> {
     if rules.is_empty() || rules.len() > RULES_MAX {
-        return Err(s3_error!(MalformedXML));
+        return Err(s3_error!(MalformedXML, "A lifecycle configuration has from 1 to 1000 rules."));
     }
     let mut seen = std::collections::BTreeSet::new();
     for rule in rules {
@@ -70,34 +64,10 @@ fn check<V: Vfs>(head: &Head<V>, rules: &mut [LifecycleRule]) -> S3Result<()> {
                 "Rule ID must be unique. Found same ID for more than one rule"
             ));
         }
-        if !matches!(rule.status.as_str(), ExpirationStatus::ENABLED | ExpirationStatus::DISABLED) {
-            return Err(s3_error!(MalformedXML));
-        }
-        let mut dates = rule.transitions.iter().flatten().filter_map(|transition| transition.date.as_ref());
-        if dates.any(|date| crate::object::seconds(date) % 86_400 != 0) {
-            return Err(s3_error!(InvalidArgument, "'Date' must be at midnight GMT"));
-        }
-        if rule.transitions.as_ref().is_some_and(|all| !all.is_empty())
-            || rule.noncurrent_version_transitions.as_ref().is_some_and(|all| !all.is_empty())
-        {
-            return Err(s3_error!(NotImplemented, "There are no other storage classes to move objects to."));
-        }
-        if let Some(expiration) = &rule.expiration {
-            let days = expiration.days.is_some();
-            let ways = [days, expiration.date.is_some(), expiration.expired_object_delete_marker.is_some()];
-            if ways.iter().filter(|way| **way).count() != 1 {
-                return Err(s3_error!(MalformedXML));
-            }
-            if expiration.days.is_some_and(|days| days <= 0) {
-                return Err(s3_error!(
-                    InvalidArgument,
-                    "'Days' for Expiration action must be a positive integer"
-                ));
-            }
-            let midnight = |date: &Timestamp| crate::object::seconds(date) % 86_400 == 0;
-            if expiration.date.as_ref().is_some_and(|date| !midnight(date)) {
-                return Err(s3_error!(InvalidArgument, "'Date' must be at midnight GMT"));
-            }
+        Rule::parse(rule)?;
+        // `s3s` writes the local time of a date with an offset as if it were UTC.
+        if let Some(date) = rule.expiration.as_mut().and_then(|expiration| expiration.date.as_mut()) {
+            *date = crate::ops::get_object::at_second(crate::object::seconds(date));
         }
     }
     Ok(())
@@ -112,7 +82,7 @@ pub(crate) async fn delete_lifecycle<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:PutLifecycleConfiguration", None))?;
-    head.keep_with(&bucket, of_bucket::LIFECYCLE, None).await?;
+    head.store_lifecycle(&bucket, None).await?;
     Ok(S3Response::with_status(DeleteBucketLifecycleOutput {}, http::StatusCode::NO_CONTENT))
 }
 

@@ -73,7 +73,7 @@ async fn list<V: Vfs>(head: &Head<V>, bucket: &Bucket, page: &Page, after: &[u8]
     let mut listed = Listed::default();
     let Some(bound) = page.bound(after).filter(|_| page.most > 0) else { return Ok(listed) };
     let files = head.acting(bucket)?;
-    let mut walk = Walk::new(files, bucket.dir, Some(name(of_object::RECORD)), &bound, page.most + 1);
+    let mut walk = Walk::new(files.clone(), bucket.dir, Some(name(of_object::RECORD)), &bound, page.most + 1);
     let mut last: Vec<u8> = Vec::new();
     while let Some(found) = walk.next().await? {
         if !found.path.starts_with(&page.prefix) {
@@ -83,8 +83,12 @@ async fn list<V: Vfs>(head: &Head<V>, bucket: &Bucket, page: &Page, after: &[u8]
         let record = found.entry.value.as_ref().and_then(|value| decode::<ObjectRecord>(&value.value));
         // Directories on the way to others count for what is in them.
         let is_object = is_object(attr, record.as_ref());
-        let counts = is_object || (found.is_directory() && attr.size > 0 && page.delimiter == b"/");
-        if !counts {
+        let is_prefix = found.is_directory() && page.common(&found.path) == Some(&found.path);
+        if !is_object && !is_prefix {
+            continue;
+        }
+        if !is_object && !crate::directories::holds_key(&files, attr).await? {
+            walk.skip();
             continue;
         }
         if let Some(common) = page.common(&found.path).map(<[u8]>::to_vec) {
@@ -104,9 +108,7 @@ async fn list<V: Vfs>(head: &Head<V>, bucket: &Bucket, page: &Page, after: &[u8]
             listed.prefixes.push(common);
             continue;
         }
-        if !is_object {
-            continue;
-        }
+
         if listed.objects.len() + listed.prefixes.len() == page.most {
             listed.next = Some(last);
             return Ok(listed);
@@ -127,7 +129,7 @@ pub(crate) fn encoding(asked: Option<&EncodingType>) -> S3Result<bool> {
 }
 
 pub(crate) fn shown(text: &str, url: bool) -> String {
-    if url { escape(text) } else { text.to_owned() }
+    if url { escape(text) } else { crate::key::for_xml(text) }
 }
 
 fn objects(

@@ -8,8 +8,8 @@ use crate::object::{etag_of, is_object, timestamp};
 use crate::ops::list_objects::{Page, encoding, prefixes, shown};
 use crate::ops::{Request, parts, reply};
 use crate::permit::Act;
-use crate::records::{ObjectRecord, decode, name, of_object};
-use crate::versions::{MARK, version_of};
+use crate::records::{ObjectRecord, name, of_object};
+use crate::versions::{MARK, key_and_order, tree_path, version_of};
 use crate::walk::{Found, Walk, beyond};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -31,7 +31,6 @@ struct Both<V> {
     old: Option<Walk<V>>,
     next_live: Option<Shown>,
     next_old: Option<Shown>,
-    slash: bool,
 }
 
 impl<V: Vfs> Both<V> {
@@ -39,21 +38,19 @@ impl<V: Vfs> Both<V> {
     async fn fill(&mut self) -> S3Result<()> {
         while self.next_live.is_none() {
             let Some(found) = self.live.next().await? else { break };
-            let record = found.entry.value.as_ref().and_then(|value| decode::<ObjectRecord>(&value.value));
-            let on_the_way = found.is_directory() && found.entry.attr.size > 0 && self.slash;
-            if is_object(&found.entry.attr, record.as_ref()) || on_the_way {
+            let record =
+                found.entry.value.as_ref().and_then(|value| ObjectRecord::current(value, &found.entry.attr));
+            if is_object(&found.entry.attr, record.as_ref()) {
                 self.next_live = Some(Shown { key: found.path.clone(), order: None, found, record });
             }
         }
         let Some(old) = &mut self.old else { return Ok(()) };
         while self.next_old.is_none() {
             let Some(found) = old.next().await? else { break };
-            let mark = found.path.iter().rposition(|byte| *byte == MARK);
-            let Some(mark) = mark.filter(|_| !found.is_directory()) else { continue };
-            let Ok(order) = String::from_utf8(found.path[mark + 1..].to_vec()) else { continue };
-            let record = found.entry.value.as_ref().and_then(|value| decode::<ObjectRecord>(&value.value));
-            self.next_old =
-                Some(Shown { key: found.path[..mark].to_vec(), order: Some(order), found, record });
+            let Some((key, order)) = key_and_order(&found) else { continue };
+            let record =
+                found.entry.value.as_ref().and_then(|value| ObjectRecord::current(value, &found.entry.attr));
+            self.next_old = Some(Shown { key, order: Some(order), found, record });
         }
         Ok(())
     }
@@ -71,7 +68,7 @@ impl<V: Vfs> Both<V> {
         self.live.seek(bound);
         self.next_live = None;
         if let Some(old) = &mut self.old {
-            old.seek(bound);
+            old.seek(&tree_path(bound));
             self.next_old = None;
         }
     }
@@ -108,7 +105,7 @@ pub(crate) async fn list_object_versions<V: Vfs>(
         let owner = Some(head.owner(&bucket, owner.unwrap_or(&bucket.record.owner)));
         let own = record.as_ref().map(|record| record.version.as_str()).filter(|version| !version.is_empty());
         let version = match &order {
-            Some(order) => version_of(order),
+            Some(order) => version_of(order, record.as_ref()),
             None => own.unwrap_or("null"),
         };
         let key = Some(shown(&text_of(&key), url));
@@ -183,11 +180,11 @@ async fn list<V: Vfs>(
     let Some(live_bound) = page.bound(key_marker) else { return Ok(listed) };
     let old_bound = match version_marker {
         // After the versions of the key itself.
-        None if key_marker.is_empty() || live_bound == page.prefix => live_bound.clone(),
-        None if page.common(key_marker) == Some(key_marker) => live_bound.clone(),
-        None => [key_marker, &[MARK + 1]].concat(),
-        Some("null") => [key_marker, &[MARK]].concat(),
-        Some(order) => [key_marker, &[MARK], order.as_bytes(), &[0]].concat(),
+        None if key_marker.is_empty() || live_bound == page.prefix => tree_path(&live_bound),
+        None if page.common(key_marker) == Some(key_marker) => tree_path(&live_bound),
+        None => [&tree_path(key_marker)[..], &[MARK + 1]].concat(),
+        Some("null") => [&tree_path(key_marker)[..], &[MARK]].concat(),
+        Some(order) => [&tree_path(key_marker)[..], &[MARK], order.as_bytes(), &[0]].concat(),
     };
     let value = || Some(name(of_object::RECORD));
     let versions = head.kept_dir(bucket, b"versions", false).await?;
@@ -197,7 +194,6 @@ async fn list<V: Vfs>(
         old: versions.map(|dir| Walk::new(root, dir, value(), &old_bound, page.most + 1)),
         next_live: None,
         next_old: None,
-        slash: page.delimiter == b"/",
     };
     let mut last: (Vec<u8>, Option<String>) = (Vec::new(), None);
     // The key of which something newer was seen.
@@ -220,9 +216,6 @@ async fn list<V: Vfs>(
                 Some(bound) => both.seek(&bound),
                 None => return Ok(listed),
             }
-            continue;
-        }
-        if next.order.is_none() && !is_object(&next.found.entry.attr, next.record.as_ref()) {
             continue;
         }
         if listed.shown.len() + listed.prefixes.len() == page.most {

@@ -147,7 +147,12 @@ pub(crate) async fn put_object_retention<V: Vfs>(
     let bucket = head.bucket(&input.bucket).await?;
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:PutObjectRetention", "s3:PutObjectRetention");
-    let (_, mut object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    let (mut parts, asked) = (parts, input.retention.as_ref());
+    let until = asked.and_then(|asked| crate::dates::format_iso(seconds(asked.retain_until_date.as_ref()?)));
+    parts.set_header("x-amz-object-lock-retain-until-date", until.as_deref());
+    parts.set_header("x-amz-object-lock-mode", asked.and_then(|asked| Some(asked.mode.as_ref()?.as_str())));
+    let (files, mut object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    files.check_modification(&object).await?;
     needs_lock(&bucket)?;
     let asked = input.retention.ok_or_else(|| s3_error!(MalformedXML))?;
     let new = match (&asked.mode, &asked.retain_until_date) {
@@ -211,9 +216,12 @@ pub(crate) async fn put_object_legal_hold<V: Vfs>(
     let bucket = head.bucket(&input.bucket).await?;
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:PutObjectLegalHold", "s3:PutObjectLegalHold");
-    let (_, mut object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    let (mut parts, status) = (parts, input.legal_hold.and_then(|hold| hold.status));
+    parts.set_header("x-amz-object-lock-legal-hold", status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
+    let (files, mut object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    files.check_modification(&object).await?;
     needs_lock(&bucket)?;
-    let status = input.legal_hold.and_then(|hold| hold.status);
+
     let legal_hold = match status.as_ref().map(ObjectLockLegalHoldStatus::as_str) {
         Some("ON") => true,
         Some("OFF") => false,

@@ -68,7 +68,7 @@ pub(crate) async fn get_bucket_policy_status<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:GetBucketPolicyStatus", None))?;
-    let policy = bucket.text(of_bucket::POLICY).and_then(|text| Policy::parse(text, &bucket.name).ok());
+    let policy = bucket.text(of_bucket::POLICY).and_then(|text| Policy::load(text, &bucket.name).ok());
     let public = PublicAccess::of(&bucket);
     let by_policy = policy.is_some_and(|policy| policy.is_public()) && !public.restrict;
     let by_acl = crate::acl::counts(&bucket.record) && bucket.acl().is_public() && !public.ignore_acls;

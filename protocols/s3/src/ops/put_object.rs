@@ -3,7 +3,7 @@
 use crate::body::{Expected, receive};
 use crate::events::{Kind, Told};
 use crate::head::Head;
-use crate::incoming::{headers_of, wishes_of};
+use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::object::etag_of;
 use crate::ops::{Request, parts, reply};
@@ -19,15 +19,6 @@ pub(crate) async fn put_object<V: Vfs>(
     head: &Head<V>,
     request: Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
-    put(head, request, Kind::Put).await
-}
-
-/// Puts an object, in one of the ways that there are.
-pub(crate) async fn put<V: Vfs>(
-    head: &Head<V>,
-    request: Request<PutObjectInput>,
-    kind: Kind,
-) -> S3Result<S3Response<PutObjectOutput>> {
     let (parts, mut input) = parts!(request);
     let at = (input.bucket.as_str(), input.key.as_str());
     let (caller, bucket, tags) = head.may_put(&parts, at, input.tagging.as_deref()).await?;
@@ -35,9 +26,8 @@ pub(crate) async fn put<V: Vfs>(
         return Err(s3_error!(InvalidDigest, "The Content-MD5 you specified is not valid."));
     }
     let path = ObjectPath::of(&input.key)?;
-    let write =
-        parts.headers.get("x-amz-grant-write").and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let given = head.given(&bucket, &caller, &wishes_of!(input, write))?;
+    let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;
+    let headers = headers(&parts, input.metadata.take())?;
     let values = given.values(&tags);
     let conditions =
         Conditions { if_match: input.if_match.take(), if_none_match: input.if_none_match.take() };
@@ -58,7 +48,7 @@ pub(crate) async fn put<V: Vfs>(
             input.checksum_sha256.take(),
         ),
         algorithm: algorithm_of(input.checksum_algorithm.as_ref().map(|name| name.as_str()), &parts.headers)?,
-        trailers: parts.trailing_headers.clone(),
+        trailers: parts.context.trailers.clone(),
         patience: head.0.config.patience,
         budget: head.0.budget.clone(),
         hasher: head.0.hasher.clone(),
@@ -69,7 +59,7 @@ pub(crate) async fn put<V: Vfs>(
         md5: received.md5,
         content,
         sums: received.sums.clone(),
-        headers: headers_of!(input)?,
+        headers,
         owner: given.owner,
         ..ObjectRecord::default()
     };
@@ -77,6 +67,7 @@ pub(crate) async fn put<V: Vfs>(
     let done = head.put_at(&files, &bucket, &path, received.source(), new, &conditions).await?;
     let etag = etag_of(&done.attr, Some(&record));
     let (key, version, at) = (input.key.as_str(), done.version.as_deref(), done.attr.ctime);
+    let kind = if parts.context.is_form { Kind::Post } else { Kind::Put };
     let told = Told { kind, key, size: received.size, etag: &etag, version, at };
     head.tell(&bucket, &parts, told).await;
     reply(summed!(
@@ -88,6 +79,9 @@ pub(crate) async fn put<V: Vfs>(
 /// The algorithm that a client asks for, also by announcing its trailer.
 pub(crate) fn algorithm_of(asked: Option<&str>, headers: &http::HeaderMap) -> S3Result<Option<Algorithm>> {
     if let Some(name) = asked {
+        return Algorithm::of(name).map(Some);
+    }
+    if let Some(name) = headers.get("x-amz-sdk-checksum-algorithm").and_then(|value| value.to_str().ok()) {
         return Algorithm::of(name).map(Some);
     }
     let trailers = headers.get("x-amz-trailer").and_then(|value| value.to_str().ok()).unwrap_or_default();

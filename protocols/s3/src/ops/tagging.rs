@@ -37,9 +37,12 @@ pub(crate) async fn put_object_tagging<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     let own = tags::from_dto(&input.tagging, OBJECT_TAGS_MAX)?;
+    let mut parts = parts;
+    parts.tags.clone_from(&own);
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:PutObjectTagging", "s3:PutObjectVersionTagging");
-    let (_, object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    let (files, object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    files.check_modification(&object).await?;
     let value = Some(encode(&own)).filter(|_| !own.is_empty());
     let root = head.files(Cred::root());
     root.keep(object.attr.file, name(of_object::TAGS), value).await.map_err(from_fs)?;
@@ -56,7 +59,8 @@ pub(crate) async fn delete_object_tagging<V: Vfs>(
     let bucket = head.bucket(&input.bucket).await?;
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging");
-    let (_, object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    let (files, object) = find(head, &parts, &caller, at, actions, Permission::Write).await?;
+    files.check_modification(&object).await?;
     let root = head.files(Cred::root());
     root.keep(object.attr.file, name(of_object::TAGS), None).await.map_err(from_fs)?;
     let output = DeleteObjectTaggingOutput { version_id: version_shown(&bucket, &object) };

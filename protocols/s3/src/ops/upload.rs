@@ -5,7 +5,7 @@ use crate::body::{Expected, Received, receive};
 use crate::error::from_fs;
 use crate::files::Files;
 use crate::head::Head;
-use crate::incoming::{headers_of, wishes_of};
+use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::ops::put_object::algorithm_of;
 use crate::ops::{Request, parts, reply};
@@ -33,7 +33,11 @@ pub(crate) async fn create<V: Vfs>(
             "What a key with a slash at its end names has no content here."
         ));
     }
-    let given = head.given(&bucket, &caller, &wishes_of!(input, None))?;
+    let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;
+    let conditions = parts.conditions()?;
+    if !conditions.is_any() {
+        conditions.check(head.acting(&bucket)?.object(bucket.dir, &input.key).await?.as_ref())?;
+    }
     let values = given.values(&tags);
     let now = head.now();
     let algorithm = input.checksum_algorithm.as_ref().map(|name| Algorithm::of(name.as_str())).transpose()?;
@@ -41,7 +45,11 @@ pub(crate) async fn create<V: Vfs>(
     let full_object = full_object(algorithm, asked.as_deref())?;
     let record = UploadRecord {
         key: input.key.clone(),
-        object: ObjectRecord { headers: headers_of!(input)?, owner: given.owner, ..ObjectRecord::default() },
+        object: ObjectRecord {
+            headers: headers(&parts, input.metadata.take())?,
+            owner: given.owner,
+            ..ObjectRecord::default()
+        },
         initiator: caller.as_ref().map(|caller| caller.canonical_id.clone()).unwrap_or_default(),
         initiator_name: caller.as_ref().map(|caller| caller.display_name.clone()).unwrap_or_default(),
         begun: now.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(now.nanoseconds)),
@@ -115,7 +123,7 @@ pub(crate) async fn upload_part<V: Vfs>(
             input.checksum_sha256.take(),
         ),
         algorithm: upload.record.algorithm.or(asked),
-        trailers: parts.trailing_headers.clone(),
+        trailers: parts.context.trailers.clone(),
         patience: head.0.config.patience,
         budget: head.0.budget.clone(),
         hasher: head.0.hasher.clone(),
@@ -172,6 +180,10 @@ pub(crate) async fn abort<V: Vfs>(
     act.key = Some(&input.key);
     bucket.permit(&caller, &parts.facts(&[]), &act)?;
     let upload = head.upload(&bucket, &input.key, &input.upload_id).await?;
+    let begun = upload.record.begun / 1_000_000_000;
+    if input.if_match_initiated_time.is_some_and(|time| crate::object::seconds(&time) != begun) {
+        return Err(crate::error::precondition_failed());
+    }
     head.forget_upload(&bucket, &upload.id).await?;
     Ok(S3Response::with_status(AbortMultipartUploadOutput::default(), http::StatusCode::NO_CONTENT))
 }

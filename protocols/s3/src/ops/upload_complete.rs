@@ -30,7 +30,7 @@ pub(crate) async fn complete<V: Vfs>(
     let (_, bucket, _) = head.may_put(&parts, at, None).await?;
     let upload = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?;
     if let Some(done) = upload.record.done {
-        return reply(output(&input.bucket, &input.key, done));
+        return reply(output(&parts.context.url, &input.bucket, &input.key, done));
     }
     let asked = input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default();
     if asked.is_empty() {
@@ -52,10 +52,26 @@ pub(crate) async fn complete<V: Vfs>(
         input.checksum_sha256.take(),
     );
     let sums = sum_of(&upload, &chosen)?;
+    let own_type = crate::ops::upload::type_of(upload.record.full_object);
+    if upload.record.algorithm.is_some()
+        && input.checksum_type.as_ref().is_some_and(|asked| *asked != own_type)
+    {
+        return Err(s3_error!(BadDigest, "The upload was created with another x-amz-checksum-type."));
+    }
     for (algorithm, value) in &claimed.0 {
-        let own = sums.iter().find(|sum| sum.algorithm == *algorithm);
         let given = value.split('-').next().unwrap_or_default();
-        if own.is_some_and(|own| own.value != given) {
+        let candidates: Vec<Sum> = match upload.record.algorithm {
+            Some(own) if own == *algorithm => sums.clone(),
+            _ => [true, false].into_iter().filter_map(|full| combine(*algorithm, full, &chosen)).collect(),
+        };
+        if candidates.is_empty() {
+            return Err(s3_error!(
+                InvalidRequest,
+                "The parts have no {} checksums to verify that of the object with.",
+                algorithm.name()
+            ));
+        }
+        if !candidates.iter().any(|sum| sum.value == given) {
             return Err(s3_error!(
                 BadDigest,
                 "The checksum you specified did not match the calculated checksum."
@@ -74,7 +90,7 @@ pub(crate) async fn complete<V: Vfs>(
     let joined = head.0.joining.of(&upload);
     let mut joined = joined.whole.lock().await;
     if let Some(done) = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?.record.done {
-        return reply(output(&input.bucket, &input.key, done));
+        return reply(output(&parts.context.url, &input.bucket, &input.key, done));
     }
     let whole = head.join_all(&bucket, joined.take(), &chosen).await?;
     let record = ObjectRecord {
@@ -98,16 +114,16 @@ pub(crate) async fn complete<V: Vfs>(
     let done = DoneRecord { etag, version: done.version, sums, at: head.now().seconds };
     head.finish_upload(&upload, done.clone()).await?;
     head.0.joining.forget(upload.dir);
-    reply(output(&input.bucket, &input.key, done))
+    reply(output(&parts.context.url, &input.bucket, &input.key, done))
 }
 
-fn output(bucket: &str, key: &str, done: DoneRecord) -> CompleteMultipartUploadOutput {
+fn output(url: &str, bucket: &str, key: &str, done: DoneRecord) -> CompleteMultipartUploadOutput {
     summed!(
         dto(&done.sums),
         CompleteMultipartUploadOutput {
             bucket: Some(bucket.to_owned()),
             key: Some(key.to_owned()),
-            location: Some(format!("/{}/{}", bucket, crate::text::escape(key))),
+            location: Some(url.to_owned()),
             e_tag: Some(ETag::Strong(done.etag)),
             version_id: done.version,
         }
@@ -169,18 +185,21 @@ async fn choose<V: Vfs>(head: &Head<V>, upload: &Upload, asked: &[CompletedPart]
 /// The checksum of the object by those of its parts.
 fn sum_of(upload: &Upload, chosen: &[Part]) -> S3Result<Vec<Sum>> {
     let Some(algorithm) = upload.record.algorithm else { return Ok(Vec::new()) };
-    let none = || s3_error!(InvalidPart, "A part has no checksum of the upload's algorithm.");
-    let sums: Option<Vec<_>> =
-        chosen.iter().map(|part| Some((part.record.sum(algorithm)?, part.record.size))).collect();
-    let sums = sums.ok_or_else(none)?;
-    let sum = match upload.record.full_object {
-        true => joined(algorithm, sums),
-        false => {
-            let of_parts: Option<Vec<_>> = sums.iter().map(|(sum, _)| decode(sum)).collect();
-            of_parts.map(|parts| of_sums(algorithm, &parts))
-        }
-    };
-    sum.map(|sum| vec![sum]).ok_or_else(none)
+    let sum = combine(algorithm, upload.record.full_object, chosen);
+    Ok(vec![sum.ok_or_else(|| s3_error!(InvalidPart, "A part has no checksum of the upload's algorithm."))?])
+}
+
+/// The checksum of all bytes or of the parts' checksums; `None` if a part has none of this algorithm.
+fn combine(algorithm: Algorithm, full_object: bool, chosen: &[Part]) -> Option<Sum> {
+    let sums: Vec<_> = chosen
+        .iter()
+        .map(|part| Some((part.record.sum(algorithm)?, part.record.size)))
+        .collect::<Option<_>>()?;
+    if full_object {
+        return joined(algorithm, sums);
+    }
+    let of_parts: Vec<_> = sums.iter().map(|(sum, _)| decode(sum)).collect::<Option<_>>()?;
+    Some(of_sums(algorithm, &of_parts))
 }
 
 /// What is kept of the parts, if it is not too much.

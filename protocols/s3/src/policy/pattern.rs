@@ -1,0 +1,119 @@
+//! Wildcard patterns, and the policy variables in them.
+
+use super::keys::{self, Lookup};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Token {
+    Literal(char),
+    /// `?`
+    AnyChar,
+    /// `*`
+    AnyRun,
+}
+
+fn tokens(pattern: &str) -> impl Iterator<Item = Token> {
+    pattern.chars().map(|c| match c {
+        '*' => Token::AnyRun,
+        '?' => Token::AnyChar,
+        c => Token::Literal(c),
+    })
+}
+
+/// Whether `text` matches a pattern in which `*` stands for any run of characters and `?` for one.
+pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+    matches_tokens(&tokens(pattern).collect::<Vec<_>>(), text)
+}
+
+fn matches_tokens(pattern: &[Token], text: &str) -> bool {
+    let text: Vec<char> = text.chars().collect();
+    let (mut p, mut t) = (0, 0);
+    // The last `*`, and where the run that it matches ends so far.
+    let mut backtrack: Option<(usize, usize)> = None;
+    while t < text.len() {
+        match (pattern.get(p), backtrack) {
+            (Some(Token::AnyRun), _) => (backtrack, p) = (Some((p, t)), p + 1),
+            (Some(Token::AnyChar), _) => (p, t) = (p + 1, t + 1),
+            (Some(Token::Literal(c)), _) if *c == text[t] => (p, t) = (p + 1, t + 1),
+            (_, Some((star, end))) => (backtrack, p, t) = (Some((star, end + 1)), star + 1, end + 1),
+            (_, None) => return false,
+        }
+    }
+    pattern[p..].iter().all(|token| *token == Token::AnyRun)
+}
+
+/// A resource or condition value, which may contain `${key}` and `${key, 'default'}`.
+#[derive(Debug)]
+pub(super) struct Template(Vec<Piece>);
+
+#[derive(Debug)]
+enum Piece {
+    Pattern(String),
+    /// `${*}`, `${?}` or `${$}`.
+    Literal(String),
+    Variable {
+        key: String,
+        default: Option<String>,
+    },
+}
+
+impl Template {
+    /// `has_variables`: the policy's version is one that has them.
+    pub(super) fn parse(text: &str, has_variables: bool) -> Result<Template, String> {
+        let mut pieces = Vec::new();
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once("${") {
+            if !has_variables {
+                return Err("Policy variables need \"Version\": \"2012-10-17\"".to_owned());
+            }
+            let invalid = || format!("Policy has an invalid or unsupported variable in {text}");
+            let (variable, after) = after.split_once('}').ok_or_else(invalid)?;
+            let (key, default) = match variable.split_once(',') {
+                Some((key, quoted)) => {
+                    let default = quoted.trim().strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+                    (key, Some(default.ok_or_else(invalid)?.to_owned()))
+                }
+                None => (variable, None),
+            };
+            let key = keys::normalize(key.trim());
+            pieces.push(Piece::Pattern(before.to_owned()));
+            pieces.push(match key.as_str() {
+                "*" | "?" | "$" => Piece::Literal(key),
+                _ if keys::is_supplied(&key) => Piece::Variable { key, default },
+                _ => return Err(invalid()),
+            });
+            rest = after;
+        }
+        pieces.push(Piece::Pattern(rest.to_owned()));
+        Ok(Template(pieces))
+    }
+
+    /// `None` if a variable has no value in this request. A variable's value never acts as a wildcard.
+    fn expand(&self, lookup: Lookup<'_>) -> Option<Vec<Token>> {
+        let mut expanded = Vec::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Pattern(text) => expanded.extend(tokens(text)),
+                Piece::Literal(text) => expanded.extend(text.chars().map(Token::Literal)),
+                Piece::Variable { key, default } => {
+                    let value = lookup(key).into_iter().next().or_else(|| default.clone())?;
+                    expanded.extend(value.chars().map(Token::Literal));
+                }
+            }
+        }
+        Some(expanded)
+    }
+
+    pub(super) fn matches(&self, text: &str, lookup: Lookup<'_>) -> bool {
+        self.expand(lookup).is_some_and(|pattern| matches_tokens(&pattern, text))
+    }
+
+    /// The text with its variables replaced.
+    pub(super) fn text(&self, lookup: Lookup<'_>) -> Option<String> {
+        let char_of = |token| match token {
+            Token::Literal(c) => c,
+            Token::AnyChar => '?',
+            Token::AnyRun => '*',
+        };
+        Some(self.expand(lookup)?.into_iter().map(char_of).collect())
+    }
+}

@@ -1,0 +1,141 @@
+"""The forms of requests that AWS accepts and that clients send."""
+
+import base64
+import hashlib
+import hmac
+import json
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor
+from xml.etree import ElementTree
+
+from fixture import (
+    ENDPOINT,
+    bucket,
+    client,
+    code,
+    fetch,
+    form_with,
+    keys,
+    post,
+    prefixes,
+    read,
+    run,
+    s3,
+    same,
+)
+
+PUBLIC = bucket(ACL="public-read-write")
+ETAG = s3.put_object(Bucket=PUBLIC, Key="a b", Body=b"0123456789", ACL="public-read")["ETag"]
+
+
+def test_a_plus_in_the_copy_source_is_a_space():
+    client(headers={"x-amz-copy-source": f"{PUBLIC}/a+b"}).copy_object(Bucket=PUBLIC, Key="c+d", CopySource="x/y")
+    s3.copy_object(Bucket=PUBLIC, Key="e", CopySource=f"{PUBLIC}/c+d")
+    same(read(PUBLIC, "e"), b"0123456789")
+
+
+def test_a_client_that_signs_for_the_region_us_is_told_the_region():
+    response = fetch("GET", client(region="US").generate_presigned_url("list_objects", {"Bucket": PUBLIC}))
+    same((response.status, ElementTree.fromstring(response.data).findtext("Region")), (400, "us-east-1"))
+
+
+def test_version_2_urls_carry_metadata_and_list_buckets():
+    old = client(signature="s3")
+    at = {"Bucket": PUBLIC, "Key": "v2"}
+    url = old.generate_presigned_url("put_object", {**at, "ContentType": "a/b", "Metadata": {"m": "1 2"}})
+    same(fetch("PUT", url, b"x", {"Content-Type": "a/b"}).status, 200)
+    same(s3.head_object(**at)["Metadata"], {"m": "1 2"})
+    same(code(old.list_objects, Bucket=PUBLIC), "ok")
+
+
+def test_ranges_dates_and_lists_of_etags():
+    whole = b"0123456789"
+    for headers, status, body in [
+        ({"Range": "Bytes=2-3"}, 206, b"23"),
+        ({"Range": "bytes=8-99999999999999999999"}, 206, b"89"),
+        ({"Range": "bytes=0-1,4-5"}, 200, whole),
+        ({"Range": "bytes=5-2"}, 200, whole),
+        ({"Range": "bytes=2-3", "If-Range": '"other"'}, 200, whole),
+        ({"Range": "bytes=2-3", "If-Range": ETAG}, 206, b"23"),
+        ({"If-Modified-Since": "Friday, 01-Jan-66 00:00:00 GMT"}, 304, b""),
+        ({"If-Modified-Since": "Fri, 01 Jan 2100 00:00:00 +0000"}, 304, b""),
+        ({"If-Modified-Since": "never"}, 200, whole),
+        ({"If-None-Match": f'"other", W/{ETAG}'}, 304, b""),
+        ({"If-Match": f'"other", {ETAG}'}, 200, whole),
+    ]:
+        response = fetch("GET", f"{ENDPOINT}/{PUBLIC}/a%20b", headers=headers)
+        same((response.status, response.data), (status, body), headers)
+
+
+def test_content_headers_come_back_as_they_were_sent():
+    sent = {"Content-Disposition": 'attachment; filename="März"'.encode(), "Expires": b"0"}
+    many = {f"x-amz-meta-{n}": "v" for n in range(200)}
+    url = f"{ENDPOINT}/{PUBLIC}/headers"
+    same(fetch("PUT", url, b"", {**sent, "x-amz-acl": "public-read"}).status, 200)
+    same({name: fetch("GET", url).headers[name].encode("latin-1") for name in sent}, sent)
+    same(fetch("PUT", url, b"", many).status, 200)
+    same(s3.head_object(Bucket=PUBLIC, Key="a b", ResponseContentType="c/d")["ContentType"], "c/d")
+
+
+def test_forms_take_file_names_and_large_files():
+    name, large = bucket(), os.urandom(1 << 20) * 17
+    form = s3.generate_presigned_post(name, "in/${filename}", Conditions=[["content-length-range", 2, len(large)]])
+    same(post(form, large, "C:\\Users\\one.bin").headers["Location"], f"{ENDPOINT}/{name}/in/one.bin")
+    same(post(form, b"x", "small").status, 400)
+    same(keys(name), ["in/one.bin"])
+    assert read(name, "in/one.bin") == large
+    created = post(form_with(s3, name, "k", {"success_action_status": "201"}))
+    same((created.status, ElementTree.fromstring(created.data).findtext("Key")), (201, "k"))
+
+
+def test_a_form_is_valid_until_its_policy_expires():
+    key, secret = os.environ["ANN"].split()
+    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() - 86400))
+    scope = [date[:8], "us-east-1", "s3", "aws4_request"]
+    fields = {"key": "old", "x-amz-algorithm": "AWS4-HMAC-SHA256", "x-amz-date": date}
+    fields["x-amz-credential"] = "/".join([key, *scope])
+    for expiration, status in [("2100-01-01T00:00:00Z", 204), ("2020-01-01T00:00:00Z", 403)]:
+        conditions = [{name: value} for name, value in {**fields, "bucket": PUBLIC}.items()]
+        policy = base64.b64encode(json.dumps({"expiration": expiration, "conditions": conditions}).encode()).decode()
+        signature = f"AWS4{secret}".encode()
+        for part in [*scope, policy]:
+            signature = hmac.digest(signature, part.encode(), hashlib.sha256)
+        signed = {**fields, "policy": policy, "x-amz-signature": signature.hex()}
+        same(post({"url": f"{ENDPOINT}/{PUBLIC}", "fields": signed}).status, status)
+        same(post({"url": f"{ENDPOINT}/{PUBLIC}", "fields": {**signed, "x-amz-signature": "0" * 64}}).status, 403)
+
+
+def test_the_location_of_an_upload_is_its_url():
+    at = {"Bucket": PUBLIC, "Key": "in parts"}
+    at["UploadId"] = s3.create_multipart_upload(**at)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**at, PartNumber=1, Body=b"x")["ETag"]}
+    done = s3.complete_multipart_upload(**at, MultipartUpload={"Parts": [part]})
+    same(done["Location"], f"{ENDPOINT}/{PUBLIC}/in%20parts")
+
+
+def test_a_carriage_return_in_a_key_survives_xml():
+    s3.put_object(Bucket=PUBLIC, Key="Icon\r")
+    listing = ElementTree.fromstring(fetch("GET", f"{ENDPOINT}/{PUBLIC}?prefix=Icon&max-keys=9999999999").data)
+    same([element.text for element in listing.findall(".//{*}Key")], ["Icon\r"])
+
+
+def test_mistakes_get_a_message():
+    same(code(s3.create_bucket, Bucket="No_Bucket"), "InvalidBucketName")
+    same(code(s3.put_object, Bucket=PUBLIC, Key="k/" * 600), "KeyTooLongError")
+    rules = [{"AllowedMethods": ["GET"], "AllowedOrigins": ["x" * 70000]}]
+    same(code(s3.put_bucket_cors, Bucket=PUBLIC, CORSConfiguration={"CORSRules": rules}), "MaxMessageLengthExceeded")
+
+
+def test_directory_markers_can_be_deleted_in_parallel_with_their_keys():
+    name = bucket()
+    with ThreadPoolExecutor(4) as pool:
+        for _ in range(20):
+            tree = ["t/", "t/a", "t/u/", "t/u/b"]
+            for key in tree:
+                s3.put_object(Bucket=name, Key=key)
+            list(pool.map(lambda key: s3.delete_object(Bucket=name, Key=key), tree))
+            same((keys(name), prefixes(name)), ([], []))
+
+
+run(globals())
