@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
 
+mod administration;
+mod cifs;
 mod fixture;
 mod listen;
 mod smbclient;

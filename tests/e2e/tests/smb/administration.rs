@@ -1,0 +1,75 @@
+//! `plexus user` and `plexus share`, and what SMB clients see of them.
+
+use crate::fixture::{Fixture, USER, text};
+use e2e::program;
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::process::Command;
+
+/// Runs `plexus --json`, which must succeed.
+fn plexus(fixture: &Fixture, line: &str) -> Value {
+    let output = fixture.daemon.plexus(&line.split(' ').chain(["--json"]).collect::<Vec<_>>()).unwrap();
+    assert!(output.status.success(), "{line}: {}", text(&output));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn refusal(fixture: &Fixture, line: &str) -> String {
+    let output = fixture.daemon.plexus(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{line}: {}", text(&output));
+    text(&output)
+}
+
+fn smbclient(fixture: &Fixture, share: &str, more: &[&str]) -> String {
+    text(&fixture.samba("smbclient").arg(format!("//127.0.0.1/{share}")).args(more).output().unwrap())
+}
+
+#[test]
+fn password_changes_and_deletions_apply_to_the_next_logon() {
+    let fixture = Fixture::start("");
+    let password = fixture.scratch.path().join("password");
+    fs::write(&password, "neu ünd länger\n").unwrap();
+    let mut set = Command::new(program("plexus").unwrap());
+    set.args(["user", "set-password", USER, "--password-stdin"]).env("PLEXUS_DATA", fixture.daemon.data());
+    fixture.succeed(set.stdin(File::open(password).unwrap()));
+    let new = ["-c", "ls", "-U", &format!("{}%neu ünd länger", USER.to_uppercase())];
+    assert!(smbclient(&fixture, "default", &["-c", "ls"]).contains("NT_STATUS_LOGON_FAILURE"));
+    assert!(smbclient(&fixture, "default", &new).contains("blocks available"));
+
+    plexus(&fixture, &format!("user delete {USER}"));
+    assert!(smbclient(&fixture, "default", &new).contains("NT_STATUS_LOGON_FAILURE"));
+    let bob = json!({ "name": "bob", "uid": 54_321, "gid": 54_321, "groups": [] });
+    assert_eq!(plexus(&fixture, "user list"), json!({ "users": [bob] }));
+}
+
+#[test]
+fn a_share_serves_its_directory_and_keeps_its_settings_over_a_crash() {
+    let mut fixture = Fixture::start("");
+    smbclient(&fixture, "default", &["-c", "mkdir top; mkdir top/inside; put smb.conf file"]);
+    for (path, reason) in
+        [("/none", "there is no"), ("/file", "not a directory"), ("/top/..", "no component")]
+    {
+        let refused = refusal(&fixture, &format!("share set Docs --filesystem default --path {path}"));
+        assert!(refused.contains(reason), "{refused}");
+    }
+    plexus(&fixture, "share set Docs --filesystem default --path top/");
+    plexus(&fixture, "share set DOCS --read-only");
+    plexus(&fixture, "share remove default");
+    let seen = smbclient(&fixture, "docs", &["-c", "ls; mkdir new"]);
+    assert!(seen.contains("inside") && seen.contains("NT_STATUS_ACCESS_DENIED"), "{seen}");
+    assert!(smbclient(&fixture, "default", &["-c", "ls"]).contains("NT_STATUS_BAD_NETWORK_NAME"));
+
+    fixture.daemon.revive().unwrap();
+    let docs = json!({ "name": "Docs", "filesystem": "default", "path": "/top", "read_only": true });
+    assert_eq!(plexus(&fixture, "share list"), json!({ "shares": [docs] }));
+}
+
+#[test]
+fn a_shared_filesystem_is_deleted_only_by_force_and_takes_its_shares_along() {
+    let fixture = Fixture::start("");
+    let before = plexus(&fixture, "share list");
+    plexus(&fixture, "filesystem create other");
+    plexus(&fixture, "share set more --filesystem other");
+    assert!(refusal(&fixture, "filesystem delete other --yes").contains("shared as more"));
+    plexus(&fixture, "filesystem delete other --yes --force");
+    assert_eq!(plexus(&fixture, "share list"), before);
+}
