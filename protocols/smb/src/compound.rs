@@ -98,6 +98,10 @@ impl Compound {
 
             let reply = result.unwrap_or_else(|status| Reply::with_status(status, reply::error()));
             tracing::debug!(peer = %connection.peer, command = head.command, status = ?reply.status, "SMB request");
+            if session.is_none() && self.encrypted_by.is_none() {
+                // There is no key to sign with, but clients heed USER_SESSION_DELETED only with the flag.
+                out.flags |= head.flags & header::SIGNED;
+            }
             let mut signer = session.filter(|session| {
                 head.has(header::SIGNED) || session.signing_required || head.command == command::SESSION_SETUP
             });

@@ -26,6 +26,8 @@ pub(crate) const TREES_MAX: usize = 256;
 pub(crate) const LOCKS_MAX: usize = 4096;
 /// Bytes of a path, as UTF-8.
 pub(crate) const PATH_BYTES_MAX: usize = 4096;
+/// Components of a path.
+pub(crate) const PATH_DEPTH_MAX: usize = 256;
 /// How long a connection may be without a logged-on session.
 pub(crate) const LOGON_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one frame may take to arrive or to be sent.

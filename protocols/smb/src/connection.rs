@@ -22,17 +22,19 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use vfs::Vfs;
 
 /// The requests in progress on a connection, in credits. Interim replies grant credits before a request has
 /// ended, so the window alone does not bound them. Blocked locks take at most the part above one window.
 const IN_FLIGHT_MAX: usize = 2 * CREDITS_MAX as usize;
+const SUPERVISION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The outcome of NEGOTIATE.
 pub(crate) struct Negotiated {
@@ -118,22 +120,42 @@ pub(crate) async fn serve<V: Vfs>(
         closed: closed.clone(),
     });
     let mut tasks = JoinSet::new();
-    tokio::select! {
-        () = shutdown.fired() => {}
-        () = closed.fired() => {}
-        Err(error) = read_requests(&server, &connection, reader, &mut tasks) => {
-            if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
-                connection.disconnect(error);
+    let reading = async {
+        tokio::select! {
+            () = shutdown.fired() => {}
+            () = closed.fired() => {}
+            Err(error) = read_requests(&server, &connection, reader, &mut tasks) => {
+                if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+                    connection.disconnect(error);
+                }
             }
         }
-    }
-    connection.close.fire();
+        connection.close.fire();
+    };
+    tokio::join!(reading, supervise(&server, &connection));
     // Requests run to their end: one that was dropped half-way could leave an open or a lock in the core.
     connection.requests.lock().values().for_each(|waiter| waiter.cancel());
     while tasks.join_next().await.is_some() {}
     let sessions = std::mem::take(&mut *connection.sessions.lock());
     for session in sessions.values() {
         session.end(&server).await;
+    }
+}
+
+/// Ends what an idle client holds through a revoked user or share, and a connection that stays without a session.
+async fn supervise<V: Vfs>(server: &Server<V>, connection: &Connection) {
+    let mut closed = connection.closed.clone();
+    let mut logged_on_at = Instant::now();
+    while timeout(SUPERVISION_INTERVAL, closed.fired()).await.is_err() {
+        let sessions: Vec<Arc<Session>> = connection.sessions.lock().values().cloned().collect();
+        for session in sessions {
+            session.end_revoked(server).await;
+        }
+        if connection.has_session() {
+            logged_on_at = Instant::now();
+        } else if logged_on_at.elapsed() >= LOGON_TIMEOUT {
+            connection.disconnect("no logon in time");
+        }
     }
 }
 
@@ -145,17 +167,10 @@ async fn read_requests<V: Vfs>(
 ) -> io::Result<()> {
     let mut reader = BufReader::new(reader);
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let mut logon_deadline = Instant::now() + LOGON_TIMEOUT;
     loop {
         let logged_on = connection.has_session();
-        let frame = if logged_on {
-            let frame = transport::read_frame(&mut reader, FRAME_BYTES_MAX).await?;
-            logon_deadline = Instant::now() + LOGON_TIMEOUT;
-            frame
-        } else {
-            let frame = timeout_at(logon_deadline, transport::read_frame(&mut reader, LOGON_FRAME_BYTES_MAX));
-            frame.await.map_err(|_| io::Error::other("no logon in time"))??
-        };
+        let bytes_max = if logged_on { FRAME_BYTES_MAX } else { LOGON_FRAME_BYTES_MAX };
+        let frame = transport::read_frame(&mut reader, bytes_max).await?;
         if frame.starts_with(&SMB1_MAGIC) {
             answer_smb1(server, connection, &frame).await?;
             continue;

@@ -4,6 +4,7 @@ use crate::attrs::file_info;
 use crate::files::File;
 use crate::ops::query_directory::Scan;
 use crate::path::Entry;
+use crate::server::Server;
 use crate::status::status;
 use parking_lot::Mutex;
 use smb_wire::file_info::FileInfo;
@@ -11,10 +12,10 @@ use smb_wire::flags::option;
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
-use types::{Attr, ByteRange, FileKind, FsError, SetAttr, SetTime, Time};
+use types::{AccessMask, Attr, ByteRange, Cookie, Cred, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{
-    Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, Rmdir, SetAttrOf, Unlink,
-    Verifier, Vfs,
+    Access, Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, Rmdir, SetAttrOf,
+    Unlink, Verifier, Vfs,
 };
 
 pub(crate) struct Open {
@@ -92,16 +93,29 @@ impl Open {
         }
     }
 
+    /// Changes attributes. On Windows the right to write a file includes setting its times, which POSIX leaves
+    /// to the owner; so a user that may write sets times as the owner.
+    pub(crate) async fn set_attributes<V: Vfs>(&self, vfs: &V, user: &Ctx, set: SetAttr) -> FsResult<()> {
+        let only_times =
+            set == SetAttr { atime: set.atime, mtime: set.mtime, btime: set.btime, ..SetAttr::default() };
+        let change = SetAttrOf { file: self.file.id, open: None, set, if_ctime: None };
+        match vfs.setattr(user, change.clone()).await {
+            Err(FsError::NotPermitted) if only_times => {
+                let rights = vfs.access(user, Access { file: self.file.id, mask: AccessMask::WRITE }).await?;
+                if rights.granted.is_empty() {
+                    return Err(FsError::NotPermitted);
+                }
+                vfs.setattr(&Ctx::new(Cred::user(rights.attr.uid, rights.attr.gid)), change).await.map(drop)
+            }
+            result => result.map(drop),
+        }
+    }
+
     /// Restores a pinned modification time after a change of the content.
     pub(crate) async fn restore_mtime<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
         let Some(mtime) = self.state.lock().pinned_mtime else { return Ok(()) };
         let set = SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() };
-        match vfs.setattr(&self.ctx, SetAttrOf { file: self.file.id, open: None, set, if_ctime: None }).await
-        {
-            // A user that is not the owner can ask to freeze the time, but cannot set it.
-            Ok(_) | Err(FsError::NotPermitted) => Ok(()),
-            Err(error) => Err(status(error)),
-        }
+        self.set_attributes(vfs, &self.ctx, set).await.map_err(status)
     }
 
     /// Ends the blocked locks of this open, and refuses new ones.
@@ -110,41 +124,55 @@ impl Open {
         self.file.released.notify_waiters();
     }
 
-    /// Flushes what was written, releases locks and share modes, and carries out a pending delete. The open is
+    /// Releases locks and share modes, carries out a pending delete, and flushes what was written. The open is
     /// closed even if an error is returned.
-    pub(crate) async fn close<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+    pub(crate) async fn close<V: Vfs>(&self, server: &Server<V>) -> SmbResult<()> {
+        let vfs = &*server.vfs;
         self.mark_closed();
-        let mut result = Ok(());
-        if self.state.lock().verifier.is_some() {
-            result = self.restore_mtime(vfs).await.and(self.flush(vfs).await);
+        let has_written = self.state.lock().verifier.is_some();
+        let mut result = if has_written { self.restore_mtime(vfs).await } else { Ok(()) };
+        let (released, deletions) = self.release(vfs).await;
+        result = result.and(released.map_err(status));
+        for (entry, user) in deletions {
+            // No SMB client can put another file at the name between the check and the removal.
+            let _guard = server.files.guard_name(&entry).await;
+            result = result.and(self.delete(vfs, &user, entry.clone()).await.map_err(status));
+            self.file.state.lock().set_delete_pending(&entry, None);
         }
+        // Last, so that other clients do not wait for the drives and a deleted file is not written at all.
+        if has_written {
+            result = result.and(self.flush(vfs).await.or_else(|status| match status {
+                Status::FILE_DELETED => Ok(()),
+                status => Err(status),
+            }));
+        }
+        // A close cannot be repeated.
+        result.map_err(|status| if status == Status::RETRY { Status::IO_TIMEOUT } else { status })
+    }
+
+    /// Takes the open out of the core and of its file. The last open also returns the names to remove.
+    async fn release<V: Vfs>(&self, vfs: &V) -> (FsResult<()>, Vec<(Entry, Ctx)>) {
         let _gate = self.file.gate.lock().await;
         let (mode, has_locked) = {
             let state = self.state.lock();
             (state.mode, state.has_locked)
         };
+        let mut result = Ok(());
         if has_locked {
             let release = ReleaseOwner { file: self.file.id, owner: self.lock_owner() };
-            result = result.and(vfs.release_owner(&self.ctx, release).await.map_err(status));
+            result = vfs.release_owner(&self.ctx, release).await;
         }
         if let Some(open) = self.core {
-            result = result.and(vfs.close(&self.ctx, Close { open }).await.map_err(status));
+            result = result.and(vfs.close(&self.ctx, Close { open }).await);
         }
-        let deletions = {
-            let mut state = self.file.state.lock();
-            state.ranges.remove_open(self.id);
-            let entry = state.opens.remove(&self.id).and_then(|opener| opener.entry);
-            if let Some(entry) = entry.filter(|_| mode & option::DELETE_ON_CLOSE != 0) {
-                state.set_delete_pending(&entry, Some(&self.ctx));
-            }
-            if state.opens.is_empty() { std::mem::take(&mut state.deletions) } else { Vec::new() }
-        };
+        let mut state = self.file.state.lock();
+        state.ranges.remove_open(self.id);
         self.file.released.notify_waiters();
-        for (entry, user) in deletions {
-            result = result.and(self.delete(vfs, &user, entry).await.map_err(status));
+        let entry = state.opens.remove(&self.id).and_then(|opener| opener.entry);
+        if let Some(entry) = entry.filter(|_| mode & option::DELETE_ON_CLOSE != 0) {
+            state.set_delete_pending(&entry, Some(&self.ctx));
         }
-        // A close cannot be repeated.
-        result.map_err(|status| if status == Status::RETRY { Status::IO_TIMEOUT } else { status })
+        (result, if state.opens.is_empty() { state.deletions.clone() } else { Vec::new() })
     }
 
     /// Whether `entry` still names this file; a client of another protocol may have renamed or replaced it.
@@ -175,8 +203,8 @@ pub(crate) async fn check_deletable<V: Vfs>(vfs: &V, attr: &Attr) -> SmbResult<(
     }
     if attr.kind == FileKind::Directory {
         // Removing a directory needs no right to list it.
-        let first = ReadDir { dir: attr.file, after: types::Cookie::START, limit: 1, attrs: false };
-        if !vfs.readdir(&Ctx::new(types::Cred::root()), first).await.map_err(status)?.entries.is_empty() {
+        let first = ReadDir { dir: attr.file, after: Cookie::START, limit: 1, attrs: false };
+        if !vfs.readdir(&Ctx::new(Cred::root()), first).await.map_err(status)?.entries.is_empty() {
             return Err(Status::DIRECTORY_NOT_EMPTY);
         }
     }

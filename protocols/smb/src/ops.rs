@@ -80,11 +80,7 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     }
 
     let tree = session.tree(head.tree_id)?;
-    if tree
-        .disk
-        .as_ref()
-        .is_some_and(|disk| server.config.shares.get(&disk.share.name).as_ref() != Some(&disk.share))
-    {
+    if tree.is_revoked(&server.config.shares) {
         session.end_tree(server, head.tree_id).await;
         return Err(Status::NETWORK_NAME_DELETED);
     }

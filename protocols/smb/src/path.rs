@@ -4,7 +4,7 @@
 //! no name, and symbolic links are never followed.
 
 use crate::call::Call;
-use crate::config::PATH_BYTES_MAX;
+use crate::config::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use crate::names;
 use crate::status::status;
 use smb_wire::{SmbResult, Status};
@@ -67,7 +67,7 @@ pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult
 }
 
 fn components(path: &str) -> SmbResult<Vec<Name>> {
-    if path.len() > PATH_BYTES_MAX {
+    if path.len() > PATH_BYTES_MAX || path.split('\\').count() > PATH_DEPTH_MAX {
         return Err(Status::OBJECT_NAME_INVALID);
     }
     if path.starts_with('\\') {

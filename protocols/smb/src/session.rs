@@ -75,6 +75,19 @@ impl Session {
         }
     }
 
+    /// Ends the session if its user was revoked, and else the trees whose share was.
+    pub(crate) async fn end_revoked<V: Vfs>(&self, server: &Server<V>) {
+        if self.cred(&server.config.users).is_none() {
+            return self.end(server).await;
+        }
+        let trees = self.trees.lock().clone().unwrap_or_default();
+        for (id, tree) in trees {
+            if tree.is_revoked(&server.config.shares) {
+                self.end_tree(server, id).await;
+            }
+        }
+    }
+
     /// Closes all trees and their opens.
     pub(crate) async fn end<V: Vfs>(&self, server: &Server<V>) {
         server.sessions.lock().remove(&self.id);

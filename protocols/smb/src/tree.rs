@@ -4,7 +4,7 @@ use crate::open::Open;
 use crate::ops::pipe::OpenPipe;
 use crate::server::Server;
 use parking_lot::Mutex;
-use serve::Share;
+use serve::{Share, Shares};
 use smb_wire::request::HandleId;
 use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
@@ -40,6 +40,11 @@ impl Tree {
         self.disk.as_ref().ok_or(Status::INVALID_DEVICE_REQUEST)
     }
 
+    /// Whether the share was changed or removed.
+    pub(crate) fn is_revoked(&self, shares: &Shares) -> bool {
+        self.disk.as_ref().is_some_and(|disk| shares.get(&disk.share.name).as_ref() != Some(&disk.share))
+    }
+
     pub(crate) fn handle(&self, id: HandleId) -> SmbResult<Handle> {
         self.handles.lock().as_ref().and_then(|handles| handles.get(&id).cloned()).ok_or(Status::FILE_CLOSED)
     }
@@ -64,7 +69,7 @@ impl Tree {
         // First all of them, so that no blocked lock of one is granted by the close of another.
         opens.iter().for_each(|open| open.mark_closed());
         for open in opens {
-            if let Err(status) = open.close(&*server.vfs).await {
+            if let Err(status) = open.close(server).await {
                 tracing::warn!(file = %open.file.id, ?status, "closing the file of a departed SMB client failed");
             }
         }

@@ -56,7 +56,7 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
     let info = open.info(&attr);
     let handle = match call.tree.add(id, Handle::File(open.clone())) {
         Ok(handle) => handle,
-        Err(status) => return open.close(call.vfs).await.and(Err(status)),
+        Err(status) => return open.close(call.server).await.and(Err(status)),
     };
     let mut contexts = Vec::new();
     if request.contexts.maximal_access {
@@ -189,7 +189,8 @@ async fn open_existing<V: Vfs>(
     let gate = file.gate.lock().await;
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
     if file.state.lock().is_delete_pending(entry.as_ref()) {
-        return Err(Status::DELETE_PENDING);
+        // Without opens, the name is being removed right now.
+        return Err(if file.state.lock().opens.is_empty() { Status::RETRY } else { Status::DELETE_PENDING });
     }
     if request.disposition == Disposition::Create {
         return Err(Status::OBJECT_NAME_COLLISION);

@@ -75,8 +75,7 @@ async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> Smb
         ..SetAttr::default()
     };
     if set != SetAttr::default() {
-        let change = SetAttrOf { file: attr.file, open: None, set, if_ctime: None };
-        call.vfs.setattr(call.ctx, change).await.map_err(status)?;
+        open.set_attributes(call.vfs, call.ctx, set).await.map_err(status)?;
     }
     let pinned = &mut open.state.lock().pinned_mtime;
     match basic.last_write {
