@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import os
+import signal
 import socket
 import struct
 import subprocess
@@ -21,6 +22,7 @@ from smbprotocol.open import (
     LockFlags,
     Open,
     SMB2LockElement,
+    SMB2SetInfoRequest,
 )
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
@@ -28,6 +30,7 @@ from smbprotocol.tree import TreeConnect
 CASE, PORT, PASSWORD, MOUNT, PLEXUS = sys.argv[1:]
 MOUNT = Path(MOUNT)
 READ, WRITE, DELETE = 0x8000_0000, 0x4000_0000, 0x1_0000
+WRITE_ATTRIBUTES = 0x100
 SHARE_READ, SHARE_ALL = 1, 7
 SHARED, EXCLUSIVE = LockFlags.SMB2_LOCKFLAG_SHARED_LOCK, LockFlags.SMB2_LOCKFLAG_EXCLUSIVE_LOCK
 UNLOCK, NOW = LockFlags.SMB2_LOCKFLAG_UNLOCK, LockFlags.SMB2_LOCKFLAG_FAIL_IMMEDIATELY
@@ -349,6 +352,36 @@ def removed_users_and_shares_lose_access():
     with refused(NtStatus.STATUS_USER_SESSION_DELETED):
         handle.write(b"late")
     assert (MOUNT / "file").read_bytes() == b""
+
+
+def an_idle_client_of_a_deleted_user_loses_its_locks():
+    handle = create(connect(), "file")
+    lock(handle, 0, 10, EXCLUSIVE | NOW)
+    plexus("user", "delete", "ann")
+    signal.alarm(60)
+    with open(MOUNT / "file", "r+b") as posix:
+        fcntl.lockf(posix, fcntl.LOCK_EX)
+
+
+def a_time_set_by_a_writer_survives_later_writes():
+    def set_mtime(handle, seconds):
+        request = SMB2SetInfoRequest()
+        request["info_type"], request["file_info_class"], request["file_id"] = 1, 4, handle.file_id
+        request["buffer"] = struct.pack("<5Q", 0, 0, (seconds + 11_644_473_600) * 10**7 + 1, 0, 0)
+        tree = handle.tree_connect
+        handle.connection.receive(handle.connection.send(request, tree.session.session_id, tree.tree_connect_id))
+
+    for name, mode in [("shared", 0o666), ("public", 0o644)]:
+        (MOUNT / name).touch()
+        (MOUNT / name).chmod(mode)
+    other = connect(user="bob")
+    handle = create(other, "shared")
+    set_mtime(handle, 10**9)
+    handle.write(b"later")
+    handle.close()
+    assert (MOUNT / "shared").stat().st_mtime_ns == 10**18 + 100
+    with refused(DENIED):
+        set_mtime(existing(other, "public", WRITE_ATTRIBUTES), 10**9)
 
 
 def a_delete_waits_for_the_last_close():

@@ -22,7 +22,7 @@ impl Fixture {
     pub(crate) fn start(configuration: &str) -> Fixture {
         let scratch = TempDir::new().unwrap();
         let configuration = format!("smb.listen = \"127.0.0.1:0\"\n{configuration}");
-        let options = DaemonOptions { configuration, ..DaemonOptions::default() };
+        let options = DaemonOptions { configuration, flags: small_drive(), ..DaemonOptions::default() };
         let daemon = Daemon::start(scratch.path(), &options).unwrap();
         let address: SocketAddr = daemon.status().unwrap().smb.unwrap().parse().unwrap();
         let own = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
@@ -72,4 +72,9 @@ impl Fixture {
 
 pub(crate) fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// A drive takes its whole size on the disk at once.
+pub(crate) fn small_drive() -> Vec<String> {
+    ["--drive-size", "256M"].map(str::to_owned).into()
 }

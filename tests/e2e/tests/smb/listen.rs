@@ -1,5 +1,6 @@
 //! The option `smb.listen`.
 
+use crate::fixture::small_drive;
 use e2e::{Daemon, DaemonOptions};
 use std::net::TcpListener;
 use tempfile::TempDir;
@@ -8,8 +9,11 @@ use tempfile::TempDir;
 fn a_taken_port_stops_the_start_only_if_it_was_configured() {
     let scratch = TempDir::new().unwrap();
     let start = |listen: &str| {
-        let options =
-            DaemonOptions { configuration: format!("smb.listen = \"{listen}\""), ..DaemonOptions::default() };
+        let options = DaemonOptions {
+            configuration: format!("smb.listen = \"{listen}\""),
+            flags: small_drive(),
+            ..DaemonOptions::default()
+        };
         Daemon::start(scratch.path(), &options)
     };
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

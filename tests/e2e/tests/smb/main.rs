@@ -8,3 +8,4 @@ mod fixture;
 mod listen;
 mod smbclient;
 mod smbprotocol;
+mod torture;

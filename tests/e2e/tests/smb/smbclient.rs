@@ -57,6 +57,19 @@ fn required_encryption_is_turned_on_by_the_server_and_shuts_out_smb_2() {
 }
 
 #[test]
+fn a_closed_file_survives_a_crash() {
+    let mut fixture = Fixture::start("");
+    let data = vec![7; 100_000];
+    fs::write(fixture.scratch.path().join("sent"), &data).unwrap();
+    fixture.succeed(&mut smbclient(&fixture, "SMB3_11", "put sent file"));
+    fixture.daemon.revive().unwrap();
+    let address = fixture.daemon.status().unwrap().smb.unwrap();
+    fixture.port = address.rsplit(':').next().unwrap().to_owned();
+    fixture.succeed(&mut smbclient(&fixture, "SMB3_11", "get file back"));
+    assert!(fs::read(fixture.scratch.path().join("back")).unwrap() == data);
+}
+
+#[test]
 fn shares_are_listed() {
     let fixture = Fixture::start("");
     let set = fixture.daemon.plexus(&["share", "set", "Projects", "--filesystem", "default"]).unwrap();

@@ -38,5 +38,7 @@ cases! {
     a_path_stays_inside_its_share,
     permissions_and_read_only_shares_are_enforced,
     removed_users_and_shares_lose_access,
+    an_idle_client_of_a_deleted_user_loses_its_locks,
+    a_time_set_by_a_writer_survives_later_writes,
     a_delete_waits_for_the_last_close,
 }
