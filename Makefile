@@ -1,12 +1,13 @@
 # Entry points for people; everything else is cargo.
 
-.PHONY: help run build test test-full bench
+.PHONY: help run build test test-full bench packages
 
 help:
 	@echo "make run             install what is missing, build, start plexusd on ./plexus-data"
 	@echo "make test            install what is missing, run every check"
 	@echo "make test-full PART=n  what is too long for every change"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
+	@echo "make packages        a deb and an RPM in ./dist"
 
 build:
 	@packaging/prepare build
@@ -26,3 +27,8 @@ test-full:
 bench:
 	@packaging/prepare build bench $(if $(shell command -v apt-get),guest)
 	@packaging/bench $(BENCH)
+
+packages:
+	@packaging/prepare build packages
+	@cargo build --locked --profile dist -p plexusd -p plexus
+	@packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
