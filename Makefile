@@ -7,7 +7,7 @@ help:
 	@echo "make test            install what is missing, run every check"
 	@echo "make test-full PART=n  what is too long for every change"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
-	@echo "make packages        a deb and an RPM in ./dist"
+	@echo "make packages        a deb, an RPM and an OCI image in ./dist"
 
 build:
 	@packaging/prepare build
@@ -29,6 +29,6 @@ bench:
 	@packaging/bench $(BENCH)
 
 packages:
-	@packaging/prepare build packages
+	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
 	@cargo build --locked --profile dist -p plexusd -p plexus
-	@packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
+	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
