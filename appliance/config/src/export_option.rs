@@ -105,9 +105,10 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "\"any\"",
         unit: "",
-        meaning: "From which ports clients may come: any, or privileged ones (below 1024) only, which takes the \
-                  superuser of the client's machine.",
-        fits: "\"any\" or \"privileged\"",
+        meaning: "From which ports clients may connect: any; privileged, those below 1024, which takes the superuser \
+                  of the client's machine; or local-privileged, which from loopback admits only privileged ports and \
+                  sockets of root or of the daemon's user, and from other addresses any port.",
+        fits: "\"any\", \"privileged\" or \"local-privileged\"",
         reload: Reload::Hot,
         read: |export, value| {
             export.ports = value.one_of(&ClientPorts::NAMES)?;

@@ -78,7 +78,7 @@ pub fn reference_page() -> String {
     page.push_str(
         "\n## Exports\n\n\
          Each `[[export]]` is a path that NFS clients may mount. Without one for `/default`, the filesystem\n\
-         `default` is exported there to this machine, nobody squashed.\n\n\
+         `default` is exported there to this machine, nobody squashed, with `ports = \"local-privileged\"`.\n\n\
          `plexus export set PATH` adds or changes an export of the running daemon. It is kept in the data folder\n\
          (`exports`) and takes effect at once. Where both name a path, what was set counts, over restarts and SIGHUP\n\
          too, until `plexus export remove PATH` takes it away; then the configuration file counts again.\n\

@@ -224,7 +224,7 @@ pub(crate) enum ExportCommand {
         #[arg(long, value_parser = ["rw", "ro"])]
         access: Option<String>,
         /// From which ports clients may come [default: any]
-        #[arg(long, value_parser = ["any", "privileged"])]
+        #[arg(long, value_parser = ["any", "privileged", "local-privileged"])]
         ports: Option<String>,
     },
     /// Take back what was set of an export; what the configuration says of its path counts again

@@ -14,8 +14,8 @@ use nfs_wire::{
     Args, CompoundArgs, CompoundReply, Op, OpenHow, Reply, SequenceArgs, SequenceOk, Stateid, Status,
     encode_outcome,
 };
+use serve::Peer;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use vfs::Vfs;
 use xdr::rpc::{Credential, ReplyStatus};
@@ -36,7 +36,7 @@ const NOT_DONE: Status = Status::BadSession;
 /// Who sent the request.
 pub(crate) struct Caller {
     pub(crate) credential: Credential,
-    pub(crate) peer: SocketAddr,
+    pub(crate) peer: Peer,
     /// The way back.
     pub(crate) line: Arc<Line>,
 }

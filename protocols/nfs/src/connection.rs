@@ -8,7 +8,7 @@ use crate::session::REQUEST_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use env::aligned::{AlignedBuf, REUSED_FROM};
 use env::start_here;
-use serve::Shutdown;
+use serve::{Peer, Shutdown};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,6 +64,7 @@ pub(crate) async fn run<V: Vfs>(
     peer: SocketAddr,
     shutdown: Shutdown,
 ) {
+    let client = Peer::of(&stream, peer);
     let (reader, writer) = stream.into_split();
     let (replies, write) = Outlet::new(writer, REQUESTS_MAX + CALLS_MAX, STALL);
     let write = tokio::spawn(write);
@@ -71,7 +72,7 @@ pub(crate) async fn run<V: Vfs>(
     let broken = Arc::new(Notify::new());
     let line = Line::new(replies.downgrade());
     let reader = BufReader::with_capacity(READ_AT_ONCE, reader);
-    let reading = read_requests(&shared, reader, (peer, &line), replies, &broken);
+    let reading = read_requests(&shared, reader, (client, &line), replies, &broken);
     let result = tokio::select! {
         result = reading => result,
         () = broken.notified() => Err(io::Error::other("a request failed without a reply")),
@@ -92,7 +93,7 @@ pub(crate) async fn run<V: Vfs>(
 async fn read_requests<V: Vfs>(
     shared: &Arc<Shared<V>>,
     mut reader: Reader,
-    (peer, line): (SocketAddr, &Arc<Line>),
+    (peer, line): (Peer, &Arc<Line>),
     replies: Outlet,
     broken: &Arc<Notify>,
 ) -> io::Result<()> {
@@ -196,7 +197,7 @@ async fn read_rest(reader: &mut Reader, begun: &[u8], bytes: usize) -> io::Resul
 /// The reply to a record, ready to be sent; `None` when it is none to be answered.
 async fn answer<V: Vfs>(
     shared: &Arc<Shared<V>>,
-    from: (SocketAddr, Arc<Line>),
+    from: (Peer, Arc<Line>),
     record: Bytes,
 ) -> Option<Vec<Bytes>> {
     let mut arguments = Decoder::new(record);
@@ -222,7 +223,7 @@ async fn answer<V: Vfs>(
 
 async fn dispatch<V: Vfs>(
     shared: &Arc<Shared<V>>,
-    (peer, line): (SocketAddr, Arc<Line>),
+    (peer, line): (Peer, Arc<Line>),
     call: Call,
     arguments: Decoder,
 ) -> Result<Encoder, ReplyStatus> {

@@ -19,6 +19,7 @@ mod handle;
 mod line;
 mod ops;
 mod outlet;
+mod refusals;
 mod seen;
 mod server;
 mod session;

@@ -5,6 +5,7 @@ use crate::connection;
 use crate::delegations;
 use crate::exports::ExportTable;
 use crate::groups::Groups;
+use crate::refusals::RefusalLog;
 use crate::seen::Seen;
 use crate::session::Session;
 use crate::{NfsConfig, status};
@@ -48,6 +49,7 @@ pub(crate) struct Shared<V> {
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
     pub(crate) seen: Seen,
+    pub(crate) refusals: RefusalLog,
     pub(crate) requests: Arc<Semaphore>,
     exports: RwLock<ExportTable>,
     groups: Option<Groups>,
@@ -70,6 +72,7 @@ impl<V: Vfs> Server<V> {
             vfs,
             clients,
             seen: Seen::default(),
+            refusals: RefusalLog::default(),
             requests: Arc::new(Semaphore::new(config.requests)),
             exports: RwLock::new(config.exports.clone()),
             groups: config.groups.clone().map(Groups::new),

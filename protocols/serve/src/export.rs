@@ -1,7 +1,8 @@
 //! What clients may mount, who may, and as whom: the words of the configuration and of every head.
 
+use crate::peer::{Origin, PRIVILEGED_PORTS_END, Peer};
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
 /// A path that clients may mount, and the rules for them.
@@ -39,10 +40,14 @@ impl Export {
     }
 
     /// The export of the filesystem `default` that a daemon has unless its configuration names the
-    /// path `/default` itself: to this machine only, nobody squashed.
+    /// path `/default` itself: to privileged clients on this machine only, nobody squashed.
     #[must_use]
     pub fn default_filesystem() -> Export {
-        Export { squash: Squash::None, ..Export::new("/default", "default") }
+        Export {
+            squash: Squash::None,
+            ports: ClientPorts::LocalPrivileged,
+            ..Export::new("/default", "default")
+        }
     }
 
     /// Whether the export is there for a client at this address.
@@ -51,15 +56,49 @@ impl Export {
         self.clients.iter().any(|rule| rule.admits(address))
     }
 
-    /// Whether a request from here is served.
-    #[must_use]
-    pub fn admits(&self, peer: SocketAddr) -> bool {
-        self.shows_to(peer.ip()) && (self.ports == ClientPorts::Any || peer.port() < PORTS_OF_ROOT)
+    /// Whether requests of this client are served.
+    ///
+    /// # Errors
+    /// Why they are not.
+    pub fn check(&self, peer: &Peer) -> Result<(), Refusal> {
+        if !self.shows_to(peer.address.ip()) {
+            return Err(Refusal::Address);
+        }
+        match (self.ports, peer.origin) {
+            (ClientPorts::Privileged, _) if peer.address.port() >= PRIVILEGED_PORTS_END => Err(Refusal::Port),
+            (ClientPorts::LocalPrivileged, Origin::LocalUser(uid)) => Err(Refusal::LocalUser(uid)),
+            (ClientPorts::LocalPrivileged, Origin::LocalUnknown) => Err(Refusal::LocalUnknown),
+            _ => Ok(()),
+        }
     }
 }
 
-/// Ports below this are given to the superuser only (IANA's well-known ports).
-const PORTS_OF_ROOT: u16 = 1024;
+/// Why an export refuses a client, with a hint for the administrator.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Refusal {
+    /// No client rule matches.
+    #[error(
+        "its address is not among the export's `clients`; set them with `plexus export set PATH --client RULE`"
+    )]
+    Address,
+    /// See [`ClientPorts::Privileged`].
+    #[error(
+        "its port is not below 1024; mount with `resvport`, or allow it with `plexus export set PATH --ports any`"
+    )]
+    Port,
+    /// See [`ClientPorts::LocalPrivileged`].
+    #[error(
+        "local user {0} is neither root nor the daemon's user, and its port is not privileged; \
+         `plexus export set PATH --ports any` lets every local user act as any user"
+    )]
+    LocalUser(u32),
+    /// See [`ClientPorts::LocalPrivileged`].
+    #[error(
+        "its port is not privileged and sock_diag did not name its user (the daemon needs AF_NETLINK and the \
+         kernel tcp_diag); `plexus export set PATH --ports any` lets every local user act as any user"
+    )]
+    LocalUnknown,
+}
 
 /// Addresses that a rule speaks of.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -183,12 +222,17 @@ pub enum ClientPorts {
     Any,
     /// Those below 1,024, which only the superuser of the client's machine has.
     Privileged,
+    /// From loopback, only privileged ports and sockets of root or of the daemon's user; from elsewhere, all.
+    LocalPrivileged,
 }
 
 impl ClientPorts {
     /// As the configuration writes them.
-    pub const NAMES: [(&'static str, ClientPorts); 2] =
-        [("any", ClientPorts::Any), ("privileged", ClientPorts::Privileged)];
+    pub const NAMES: [(&'static str, ClientPorts); 3] = [
+        ("any", ClientPorts::Any),
+        ("privileged", ClientPorts::Privileged),
+        ("local-privileged", ClientPorts::LocalPrivileged),
+    ];
 }
 
 /// Who the squashed are, written `UID:GID`.
@@ -293,14 +337,26 @@ mod tests {
         }
     }
 
+    fn check(export: &Export, address: &str, origin: Origin) -> Result<(), Refusal> {
+        export.check(&Peer { address: address.parse().unwrap(), origin })
+    }
+
     #[test]
     fn high_ports_are_refused_where_only_the_superuser_may_come() {
         let mut export = Export::new("/p", "p");
-        let low: SocketAddr = "127.0.0.1:1023".parse().unwrap();
-        let high: SocketAddr = "127.0.0.1:1024".parse().unwrap();
-        assert!(export.admits(low) && export.admits(high));
+        assert_eq!(check(&export, "127.0.0.1:1024", Origin::LocalUser(7)), Ok(()));
         export.ports = ClientPorts::Privileged;
-        assert!(export.admits(low) && !export.admits(high) && export.shows_to(high.ip()));
-        assert!(!export.admits("10.0.0.1:1".parse().unwrap()));
+        assert_eq!(check(&export, "127.0.0.1:1023", Origin::LocalPrivileged), Ok(()));
+        assert_eq!(check(&export, "127.0.0.1:1024", Origin::LocalPrivileged), Err(Refusal::Port));
+        assert_eq!(check(&export, "10.0.0.1:1", Origin::Remote), Err(Refusal::Address));
+    }
+
+    #[test]
+    fn the_built_in_export_refuses_other_and_unknown_local_users() {
+        let export = Export { clients: vec![ClientRule::Any], ..Export::default_filesystem() };
+        assert_eq!(check(&export, "127.0.0.1:5000", Origin::LocalPrivileged), Ok(()));
+        assert_eq!(check(&export, "127.0.0.1:5000", Origin::LocalUser(7)), Err(Refusal::LocalUser(7)));
+        assert_eq!(check(&export, "[::1]:5000", Origin::LocalUnknown), Err(Refusal::LocalUnknown));
+        assert_eq!(check(&export, "10.0.0.1:5000", Origin::Remote), Ok(()));
     }
 }

@@ -4,10 +4,13 @@
 
 mod export;
 mod listener;
+mod peer;
 mod share;
 mod shutdown;
+mod sock_diag;
 
-pub use export::{Anonymous, ClientPorts, ClientRule, Export, ExportAccess, Squash};
+pub use export::{Anonymous, ClientPorts, ClientRule, Export, ExportAccess, Refusal, Squash};
 pub use listener::{Limits, run};
+pub use peer::{Origin, Peer};
 pub use share::{Share, Shares};
 pub use shutdown::{Shutdown, Trigger, shutdown};

@@ -122,7 +122,8 @@ impl<V: Vfs> Compound<'_, V> {
     /// `file` as the caller sees it through `export`, if it may.
     pub(crate) fn admit(&self, export: Arc<Exported>, file: FileId) -> Result<FileRef, Status> {
         let Caller { credential, peer, .. } = self.caller;
-        if !export.rules.admits(*peer) {
+        if let Err(refusal) = export.rules.check(peer) {
+            self.shared.refusals.record(peer, export.id, &export.rules, refusal);
             return Err(Status::Access);
         }
         let Credential::Sys(sys) = credential else { return Err(Status::WrongSec) };

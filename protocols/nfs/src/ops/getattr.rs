@@ -19,7 +19,7 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
     let lease = c.shared.config.lease;
     match c.place()? {
         Place::Pseudo(id) => {
-            let look = c.shared.exports().look(*id, c.caller.peer.ip());
+            let look = c.shared.exports().look(*id, c.caller.peer.address.ip());
             Ok(attrs::of_pseudo(*id, look, c.minor, lease))
         }
         Place::File(file) => {

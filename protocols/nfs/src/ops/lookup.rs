@@ -3,6 +3,7 @@
 use crate::compound::{Compound, OrStatus, Place, name};
 use crate::exports::PseudoEntry;
 use nfs_wire::{Component, LookupArgs, Status};
+use serve::Refusal;
 use types::Attr;
 use vfs::{Lookup, Vfs};
 
@@ -21,8 +22,13 @@ pub(super) async fn find<V: Vfs>(
     let name = name(component)?;
     match dir {
         Place::Pseudo(id) => {
-            let entries = c.shared.exports().entries(*id, c.caller.peer.ip());
-            let (_, entry) = entries.into_iter().find(|(other, _)| *other == name).ok_or(Status::NoEnt)?;
+            let entries = c.shared.exports().entries(*id, c.caller.peer.address.ip());
+            let Some((_, entry)) = entries.into_iter().find(|(other, _)| *other == name) else {
+                if let Some(hidden) = c.shared.exports().behind(*id, &name) {
+                    c.shared.refusals.record(&c.caller.peer, hidden.id, &hidden.rules, Refusal::Address);
+                }
+                return Err(Status::NoEnt);
+            };
             match entry {
                 PseudoEntry::Directory(id) => Ok((Place::Pseudo(id), None)),
                 PseudoEntry::Export(export) => Ok((c.enter_export(&export).await?, None)),

@@ -160,7 +160,7 @@ fn plan<V: Vfs>(
         (OpenClaim::Null(component), false) => match c.place()? {
             Place::Pseudo(id) => {
                 let name = name(component)?;
-                let entries = c.shared.exports().entries(*id, c.caller.peer.ip());
+                let entries = c.shared.exports().entries(*id, c.caller.peer.address.ip());
                 if entries.iter().any(|(other, _)| *other == name) { Status::IsDir } else { Status::NoEnt }
             }
             Place::File(_) => Status::IsDir,

@@ -119,7 +119,7 @@ async fn list_pseudo<V: Vfs>(
 ) -> Result<bool, Status> {
     let exports = c.shared.exports();
     let seen = cookie.saturating_sub(Cookie::FIRST.0 - 1);
-    let entries = exports.entries(id, c.caller.peer.ip());
+    let entries = exports.entries(id, c.caller.peer.address.ip());
     for (place, (name, entry)) in (Cookie::FIRST.0..).zip(entries).skip(seen as usize) {
         let attributes = pseudo_entry(c, &name, entry).await;
         if !page.push(DirEntry {
@@ -138,7 +138,7 @@ async fn pseudo_entry<V: Vfs>(c: &Compound<'_, V>, name: &Name, entry: PseudoEnt
     let lease = c.shared.config.lease;
     let attributes = match entry {
         PseudoEntry::Directory(id) => {
-            let look = c.shared.exports().look(id, c.caller.peer.ip());
+            let look = c.shared.exports().look(id, c.caller.peer.address.ip());
             Ok(attrs::of_pseudo(id, look, c.minor, lease))
         }
         PseudoEntry::Export(export) => export_attributes(c, &export).await,
