@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
+use serve::Export;
 use std::sync::Arc;
 
 /// Largest body of a request.
@@ -96,11 +97,13 @@ pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
             "/v1/exports",
             get(async |State(c): Shared<C>| reply(c.exports().await))
                 .put(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body::<SetExport>(&bytes) {
-                    Ok(export) => reply(c.export_set(export).await),
+                    Ok(export) => reply(
+                        c.export_set(SetExport { path: Export::normal_path(&export.path), ..export }).await,
+                    ),
                     Err(err) => err.into_response(),
                 })
                 .delete(async |State(c): Shared<C>, Query(of): Query<OfPath>| {
-                    reply(c.export_remove(of.path).await)
+                    reply(c.export_remove(Export::normal_path(&of.path)).await)
                 }),
         )
         .route(

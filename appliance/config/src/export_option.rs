@@ -1,8 +1,8 @@
 //! The table of options of one export.
 
-use crate::fits::{LIST_MAX, is_filesystem_name, is_mount_path};
+use crate::fits::{LIST_MAX, is_filesystem_name};
 use crate::option::{OptionSpec, Reload};
-use crate::value::Value;
+use crate::value::{Value, quoted};
 use serve::{ClientPorts, ClientRule, Export, ExportAccess, Squash};
 
 /// All options of one `[[export]]`, in the order of the reference page.
@@ -13,13 +13,13 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         default: "",
         unit: "",
         meaning: "The path that clients mount. Must be given, once.",
-        fits: "an absolute path without \".\", \"..\" or empty parts, such as \"/projects\"",
+        fits: "an absolute path other than \"/\", without \".\" or \"..\", such as \"/projects\"",
         reload: Reload::Hot,
         read: |export, value| {
-            export.path = value.text().filter(|path| is_mount_path(path))?.to_owned();
+            export.path = value.mount_path()?;
             Some(())
         },
-        show: |export| format!("{:?}", export.path),
+        show: |export| quoted(&export.path),
     },
     OptionSpec {
         key: "filesystem",
@@ -42,15 +42,15 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         default: "[\"127.0.0.0/8\", \"::1\"]",
         unit: "",
         meaning: "Who may mount: addresses, networks, or \"*\" for everybody; an empty list is nobody.",
-        fits: "a list such as [\"10.0.0.0/8\", \"2001:db8::7\", \"*\"]",
+        fits: "a list such as [\"10.0.0.0/8\", \"2001:db8::7\", \"*\"] of addresses and networks; the only host name is localhost",
         reload: Reload::Hot,
         read: |export, value| {
             let Value::List(rules) = value else { return None };
             if rules.len() > LIST_MAX {
                 return None;
             }
-            export.clients =
-                rules.iter().map(|rule| rule.parse().ok()).collect::<Option<Vec<ClientRule>>>()?;
+            let clients = rules.iter().map(|rule| client_rules(rule)).collect::<Option<Vec<_>>>()?.concat();
+            export.clients = Some(clients).filter(|clients| clients.len() <= LIST_MAX)?;
             Some(())
         },
         show: |export| {
@@ -117,3 +117,12 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         show: |export| format!("\"{}\"", export.ports),
     },
 ];
+
+fn client_rules(text: &str) -> Option<Vec<ClientRule>> {
+    let text = text.trim();
+    if text.eq_ignore_ascii_case("localhost") {
+        Some(ClientRule::loopback())
+    } else {
+        Some(vec![text.parse().ok()?])
+    }
+}

@@ -1,6 +1,8 @@
 //! What names and paths in options look like.
 
 const FILESYSTEM_NAME_BYTES_MAX: usize = 64;
+/// RFC 1035, section 2.3.4.
+const DOMAIN_BYTES_MAX: usize = 253;
 /// Entries of a list.
 pub(crate) const LIST_MAX: usize = 1024;
 
@@ -10,6 +12,21 @@ pub(crate) fn is_filesystem_name(name: &str) -> bool {
         && name != "."
         && name != ".."
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+}
+
+/// A domain in lower case and without its final dot; `None` when it is no host name.
+pub(crate) fn domain(text: &str) -> Option<String> {
+    let text = text.trim();
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let fits = (1..=DOMAIN_BYTES_MAX).contains(&name.len())
+        && !name.starts_with('.')
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+    fits.then(|| name.to_ascii_lowercase())
+}
+
+/// Whether the S3 head accepts signatures for this region.
+pub(crate) fn is_signable_region(region: &str) -> bool {
+    region.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
 /// Whether a webhook can have this name, which stands in ARNs.

@@ -1,11 +1,12 @@
 //! From a file and the command line to a valid configuration, or to one line that says what is wrong.
 
 use crate::export_option::EXPORT_OPTIONS;
+use crate::fits::{LIST_MAX, is_signable_region};
 use crate::option::{OPTIONS, OptionSpec};
 use crate::value::Value;
-use crate::{Config, Protection};
+use crate::{Config, Protection, expand_home};
 use serve::Export;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
@@ -39,14 +40,19 @@ impl Config {
         let Some(path) = file else { return Config::from_text("", "", overrides) };
         let name = path.display().to_string();
         let failed = |problem: String| ConfigError { place: name.clone(), problem };
+        let path = expand_home(path).unwrap_or_else(|| path.to_owned());
         let file = std::fs::File::open(path).map_err(|err| failed(format!("cannot be read: {err}")))?;
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1)
-            .read_to_string(&mut text)
+            .read_to_end(&mut bytes)
             .map_err(|err| failed(format!("cannot be read: {err}")))?;
-        if text.len() as u64 > FILE_BYTES_MAX {
+        if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(failed("is over 1 MiB, too large for a configuration".to_owned()));
         }
+        let text = String::from_utf8(bytes).map_err(|err| {
+            let line = line_at(err.as_bytes(), err.utf8_error().valid_up_to());
+            failed(format!("cannot be read: line {line} is not UTF-8; save the file as UTF-8"))
+        })?;
         Config::from_text(&name, &text, overrides)
     }
 
@@ -58,12 +64,12 @@ impl Config {
         let source = Source { name, text };
         let table = source.table()?;
         let mut config = Config::default();
-        let mut given: BTreeSet<&'static str> = BTreeSet::new();
+        let mut given = Lines::default();
         let mut place_of_scheme = name.to_owned();
         for (key, value, span) in source.options(table.get_ref())? {
             let spec = source.spec_of(OPTIONS, &key, span.clone())?;
-            read_into(&mut config, spec, &value, &source.place(Some(span.clone())))?;
-            given.insert(spec.key);
+            source.read(&mut config, spec, value, span.clone())?;
+            given.0.insert(spec.key, line_at(text.as_bytes(), span.start));
             if spec.key == "protection" || spec.key == "drives" {
                 place_of_scheme = source.place(Some(span));
             }
@@ -87,15 +93,15 @@ impl Config {
                 place_of_scheme = place;
             }
         }
-        if given.contains("nfs.lease") && !given.contains("nfs.grace") {
+        if given.0.contains_key("nfs.lease") && !given.0.contains_key("nfs.grace") {
             config.nfs_grace = config.nfs_lease;
         }
-        config.check(&source, &place_of_scheme)?;
+        config.check(&source, &given, &place_of_scheme)?;
         Ok(config)
     }
 
     /// What no option can say alone.
-    fn check(&self, source: &Source<'_>, place_of_scheme: &str) -> Result<(), ConfigError> {
+    fn check(&self, source: &Source<'_>, lines: &Lines, place_of_scheme: &str) -> Result<(), ConfigError> {
         if self.protection.domains_min() > self.drives {
             let fits: Vec<String> =
                 Protection::fitting(self.drives).iter().map(ToString::to_string).collect();
@@ -111,39 +117,61 @@ impl Config {
                 ),
             });
         }
+        let conflict = |keys: &[&str], problem: String| Err(source.error(None, problem + &lines.of(keys)));
         if self.nfs_grace < self.nfs_lease {
-            return Err(source.error(
-                None,
-                format!(
-                    "`nfs.grace` is {} and must not be less than `nfs.lease`, which is {} (seconds)",
-                    self.nfs_grace.as_secs(),
-                    self.nfs_lease.as_secs()
-                ),
-            ));
-        }
-        if self.nfs_listen == self.admin_listen && self.nfs_listen.port() != 0 {
-            return Err(source.error(
-                None,
-                format!("`nfs.listen` and `admin.listen` are both {}; they must differ", self.nfs_listen),
-            ));
+            let (grace, lease) = (self.nfs_grace.as_secs(), self.nfs_lease.as_secs());
+            let problem = format!(
+                "`nfs.grace` is {grace} and must not be less than `nfs.lease`, which is {lease} (seconds)"
+            );
+            return conflict(&["nfs.lease", "nfs.grace"], problem);
         }
         if self.s3_tls_certificate.is_some() != self.s3_tls_key.is_some() {
             let problem = "`s3.tls_certificate` and `s3.tls_key` must be given together";
-            return Err(source.error(None, problem.to_owned()));
+            return conflict(&["s3.tls_certificate", "s3.tls_key"], problem.to_owned());
         }
-        if self.s3_tls_listen.is_some_and(|address| address.port() != 0 && Some(address) == self.s3_listen) {
-            let problem = "`s3.listen` and `s3.tls_listen` are the same; they must differ";
-            return Err(source.error(None, problem.to_owned()));
+        if self.s3_listen.or(self.s3_tls_listen).is_some() && !is_signable_region(&self.s3_region) {
+            let problem = format!(
+                "`s3.region` is {:?}, but clients can sign only for lower-case letters, digits and \"-\"",
+                self.s3_region
+            );
+            return conflict(&["s3.region"], problem);
         }
-        let others = [("nfs.listen", self.nfs_listen), ("admin.listen", self.admin_listen)];
-        for (key, other) in others {
-            if self.s3_listen == Some(other) && other.port() != 0 {
-                let problem = format!("`s3.listen` and `{key}` are both {other}; they must differ");
-                return Err(source.error(None, problem));
+        let listeners = [
+            ("s3.listen", self.s3_listen),
+            ("s3.tls_listen", self.s3_tls_listen),
+            ("nfs.listen", Some(self.nfs_listen)),
+            ("admin.listen", Some(self.admin_listen)),
+        ];
+        for (at, &(key, address)) in listeners.iter().enumerate() {
+            let Some(address) = address.filter(|address| address.port() != 0) else { continue };
+            if let Some(&(other, _)) = listeners[at + 1..].iter().find(|(_, other)| *other == Some(address)) {
+                return conflict(
+                    &[key, other],
+                    format!("`{key}` and `{other}` are both {address}; they must differ"),
+                );
             }
         }
         Ok(())
     }
+}
+
+/// The line of each option that the file gives.
+#[derive(Default)]
+struct Lines(BTreeMap<&'static str, usize>);
+
+impl Lines {
+    /// The end of a message about these options.
+    fn of(&self, keys: &[&str]) -> String {
+        keys.iter()
+            .filter_map(|key| self.0.get(*key).map(|line| format!("; `{key}` is in line {line}")))
+            .collect::<Vec<_>>()
+            .concat()
+    }
+}
+
+/// The number of the line that holds the byte at `offset`.
+fn line_at(text: &[u8], offset: usize) -> usize {
+    text.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
 }
 
 /// The filesystem `default` is exported to this machine unless something else is said of its path.
@@ -155,19 +183,41 @@ fn with_default(mut exports: Vec<Export>) -> Vec<Export> {
     exports
 }
 
-pub(crate) fn read_into<T>(
+pub(crate) fn read_into<T: Clone>(
     target: &mut T,
     spec: &OptionSpec<T>,
     value: &Value,
     place: &str,
 ) -> Result<(), ConfigError> {
     (spec.read)(target, value).ok_or_else(|| {
-        let unit = if spec.unit.is_empty() { String::new() } else { format!(" ({})", spec.unit) };
-        ConfigError {
-            place: place.to_owned(),
-            problem: format!("`{}` is {value}, but must be {}{unit}", spec.key, spec.fits),
+        let unit = match spec.unit {
+            "" => String::new(),
+            "seconds" => " (seconds), or as long with a unit: s, m, h, d or w".to_owned(),
+            unit => format!(" ({unit})"),
+        };
+        let mut problem = format!("`{}` is {value}, but must be {}{unit}", spec.key, spec.fits);
+        if let Some((index, entry)) = refused_entry(target, spec, value) {
+            problem += &format!("; entry {}, {}, does not fit", index + 1, Value::Text(entry.to_owned()));
+        } else if matches!(value, Value::List(entries) if entries.len() > LIST_MAX) {
+            problem += &format!("; a list has at most {LIST_MAX} entries");
         }
+        ConfigError { place: place.to_owned(), problem }
     })
+}
+
+/// The first entry of a list that the option refuses on its own, with its index.
+fn refused_entry<'v, T: Clone>(
+    target: &T,
+    spec: &OptionSpec<T>,
+    value: &'v Value,
+) -> Option<(usize, &'v str)> {
+    let Value::List(entries) = value else { return None };
+    let mut scratch = target.clone();
+    (spec.read)(&mut scratch, &Value::List(Vec::new()))?;
+    let index = entries
+        .iter()
+        .position(|entry| (spec.read)(&mut scratch, &Value::List(vec![entry.clone()])).is_none())?;
+    Some((index, entries[index].as_str()))
 }
 
 /// A list of tables, each with options of its own.
@@ -183,6 +233,9 @@ pub(crate) struct Entries<T: 'static> {
     /// What is wrong with two that may not both be there.
     pub(crate) same: fn(&T, &T) -> Option<String>,
 }
+
+/// An option's full key, its value, and where the key stands.
+type Written<'t, 'a> = (String, &'t DeValue<'a>, Range<usize>);
 
 /// A file's name and text, for places.
 pub(crate) struct Source<'a> {
@@ -202,10 +255,7 @@ impl<'a> Source<'a> {
         match (span, self.name) {
             (_, "") => "configuration".to_owned(),
             (None, name) => name.to_owned(),
-            (Some(span), name) => {
-                let before = &self.text.as_bytes()[..span.start.min(self.text.len())];
-                format!("{name}:{}", before.iter().filter(|byte| **byte == b'\n').count() + 1)
-            }
+            (Some(span), name) => format!("{name}:{}", line_at(self.text.as_bytes(), span.start)),
         }
     }
 
@@ -213,8 +263,29 @@ impl<'a> Source<'a> {
         ConfigError { place: self.place(span), problem }
     }
 
+    /// Reads one option. An error has the line of the list entry that does not fit, else that of the key.
+    fn read<T: Clone>(
+        &self,
+        target: &mut T,
+        spec: &OptionSpec<T>,
+        written: &DeValue<'_>,
+        key: Range<usize>,
+    ) -> Result<(), ConfigError> {
+        let value = value_of(written);
+        read_into(target, spec, &value, "").map_err(|error| {
+            let entry = match written {
+                DeValue::Array(entries) => match refused_entry(target, spec, &value) {
+                    Some((index, _)) => entries.get(index),
+                    None => entries.iter().find(|entry| entry.get_ref().as_str().is_none()),
+                },
+                _ => None,
+            };
+            self.error(Some(entry.map_or(key, Spanned::span)), error.problem)
+        })
+    }
+
     /// All keys of the file but `export` and `s3.webhook`, with the table before the dot, in the order of the file.
-    fn options(&self, table: &DeTable<'_>) -> Result<Vec<(String, Value, Range<usize>)>, ConfigError> {
+    fn options<'t>(&self, table: &'t DeTable<'a>) -> Result<Vec<Written<'t, 'a>>, ConfigError> {
         let mut found = Vec::new();
         for (key, value) in table {
             if key.get_ref() == "export" {
@@ -231,10 +302,10 @@ impl<'a> Source<'a> {
                             continue;
                         }
                         let name = format!("{group}{}", inner_key.get_ref());
-                        found.push((name, value_of(inner_value.get_ref()), inner_key.span()));
+                        found.push((name, inner_value.get_ref(), inner_key.span()));
                     }
                 }
-                other => found.push((key.get_ref().to_string(), value_of(other), key.span())),
+                other => found.push((key.get_ref().to_string(), other, key.span())),
             }
         }
         found.sort_by_key(|(_, _, span)| span.start);
@@ -259,7 +330,10 @@ impl<'a> Source<'a> {
             .filter(|name| !group.is_empty() && name.split_once('.').is_some_and(|(of, _)| of == group))
             .collect();
         let names = if near.is_empty() { all } else { near };
-        self.error(Some(span), format!("there is no option `{key}`; there are {}", names.join(", ")))
+        self.error(
+            Some(span),
+            format!("there is no option `{}`; there are {}", key.escape_debug(), names.join(", ")),
+        )
     }
 
     pub(crate) fn exports(
@@ -281,7 +355,7 @@ impl<'a> Source<'a> {
     }
 
     /// The entries of a list, with what is wrong with the first that is.
-    pub(crate) fn entries<T>(
+    pub(crate) fn entries<T: Clone>(
         &self,
         list: &Entries<T>,
         value: &DeValue<'_>,
@@ -303,7 +377,7 @@ impl<'a> Source<'a> {
             keys.sort_by_key(|(key, _)| key.span().start);
             for (key, value) in keys {
                 let spec = self.spec_of(list.options, key.get_ref(), key.span())?;
-                read_into(&mut new, spec, &value_of(value.get_ref()), &self.place(Some(key.span())))?;
+                self.read(&mut new, spec, value.get_ref(), key.span())?;
             }
             if let Some((key, _)) = (list.given)(&new).into_iter().find(|(_, given)| !given) {
                 return wrong(format!("an [[{name}]] must have `{key}`"));

@@ -1,7 +1,7 @@
 //! The table of the daemon's options.
 
-use crate::fits::{LIST_MAX, is_filesystem_name, is_mount_path};
-use crate::value::Value;
+use crate::fits::{LIST_MAX, domain, is_filesystem_name};
+use crate::value::{Value, quoted};
 use crate::{Config, GroupSource, Protection, Size, Transport};
 use serve::Export;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -60,7 +60,8 @@ const SECONDS_MAX: u64 = 3600;
 const DAY_SECONDS: u64 = 86_400;
 const YEAR_SECONDS: u64 = 365 * DAY_SECONDS;
 
-const LISTEN_FITS: &str = "an address and a port such as \"127.0.0.1:12049\" or \"[::]:2049\"";
+const LISTEN_FITS: &str =
+    "an address and a port such as \"127.0.0.1:12049\" or \"[::]:2049\"; the only host name is localhost";
 const MEMORY_FITS: &str = "a size from 16M to 16T, such as \"256M\"";
 
 fn listen(port: u16) -> SocketAddr {
@@ -122,14 +123,13 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "\"./plexus-data\"",
         unit: "",
         meaning: "The folder that holds the drives and the daemon's own state; made when missing.",
-        fits: "a path",
+        fits: "a path; \"~/\" needs $HOME, and \"~user\" is not expanded",
         reload: Reload::Cold,
         read: |config, value| {
-            let text = value.text().filter(|text| !text.is_empty() && !text.contains('\0'))?;
-            config.data = PathBuf::from(text);
+            config.data = value.local_path()?;
             Some(())
         },
-        show: |config| format!("{:?}", config.data.display().to_string()),
+        show: |config| quoted(&config.data.to_string_lossy()),
     },
     OptionSpec {
         key: "drives",
@@ -183,7 +183,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: LISTEN_FITS,
         reload: Reload::Cold,
         read: |config, value| {
-            config.nfs_listen = value.parse()?;
+            config.nfs_listen = value.listen_address()?;
             Some(())
         },
         show: |config| format!("\"{}\"", config.nfs_listen),
@@ -197,7 +197,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 2 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
-            config.nfs_lease = Duration::from_secs(value.number(2..=SECONDS_MAX)?);
+            config.nfs_lease = value.duration(2..=SECONDS_MAX)?;
             Some(())
         },
         show: |config| config.nfs_lease.as_secs().to_string(),
@@ -213,7 +213,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 2 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
-            config.nfs_grace = Duration::from_secs(value.number(2..=SECONDS_MAX)?);
+            config.nfs_grace = value.duration(2..=SECONDS_MAX)?;
             Some(())
         },
         show: |config| config.nfs_grace.as_secs().to_string(),
@@ -245,7 +245,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "\"none\", or an address and a port such as \"127.0.0.1:9000\"",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_listen = if value.text() == Some("none") { None } else { Some(value.parse()?) };
+            config.s3_listen = if value.is("none") { None } else { Some(value.listen_address()?) };
             Some(())
         },
         show: |config| match config.s3_listen {
@@ -259,13 +259,13 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "\"/buckets\"",
         unit: "",
         meaning: "The directory of the filesystem `default` that buckets are in; made when missing.",
-        fits: "an absolute path without \".\", \"..\" or empty parts, such as \"/buckets\"",
+        fits: "an absolute path other than \"/\", without \".\" or \"..\", such as \"/buckets\"",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_root = value.text().filter(|path| is_mount_path(path))?.to_owned();
+            config.s3_root = value.mount_path()?;
             Some(())
         },
-        show: |config| format!("{:?}", config.s3_root),
+        show: |config| quoted(&config.s3_root),
     },
     OptionSpec {
         key: "s3.region",
@@ -273,7 +273,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "\"us-east-1\"",
         unit: "",
         meaning: "The region that buckets are said to be in.",
-        fits: "1 to 64 letters, digits, \"-\", \"_\" or \".\"",
+        fits: "1 to 64 lower-case letters, digits or \"-\"",
         reload: Reload::Cold,
         read: |config, value| {
             config.s3_region = value.text().filter(|name| is_filesystem_name(name))?.to_owned();
@@ -288,15 +288,14 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         unit: "",
         meaning: "Domains below which a bucket's name may stand in the host of a request (BUCKET.localhost). By the \
                   path, buckets are found under any host.",
-        fits: "a list of host names such as [\"s3.example.org\"]",
+        fits: "a list of host names without ports, such as [\"s3.example.org\"]",
         reload: Reload::Cold,
         read: |config, value| {
             let Value::List(domains) = value else { return None };
-            let fits = |domain: &String| is_filesystem_name(domain) && !domain.starts_with('.');
-            if domains.len() > LIST_MAX || !domains.iter().all(fits) {
+            if domains.len() > LIST_MAX {
                 return None;
             }
-            config.s3_domains.clone_from(domains);
+            config.s3_domains = domains.iter().map(|text| domain(text)).collect::<Option<_>>()?;
             Some(())
         },
         show: |config| format!("{:?}", config.s3_domains),
@@ -310,7 +309,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "\"none\", or an address and a port such as \"0.0.0.0:9443\"",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_tls_listen = if value.text() == Some("none") { None } else { Some(value.parse()?) };
+            config.s3_tls_listen = if value.is("none") { None } else { Some(value.listen_address()?) };
             Some(())
         },
         show: |config| match config.s3_tls_listen {
@@ -372,7 +371,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 1 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_patience = Duration::from_secs(value.number(1..=3600)?);
+            config.s3_patience = value.duration(1..=3600)?;
             Some(())
         },
         show: |config| config.s3_patience.as_secs().to_string(),
@@ -386,7 +385,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 1 to 86400",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_lifecycle_period = Duration::from_secs(value.number(1..=DAY_SECONDS)?);
+            config.s3_lifecycle_period = value.duration(1..=DAY_SECONDS)?;
             Some(())
         },
         show: |config| config.s3_lifecycle_period.as_secs().to_string(),
@@ -401,7 +400,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 1 to 86400",
         reload: Reload::Cold,
         read: |config, value| {
-            config.s3_lifecycle_day = Duration::from_secs(value.number(1..=DAY_SECONDS)?);
+            config.s3_lifecycle_day = value.duration(1..=DAY_SECONDS)?;
             Some(())
         },
         show: |config| config.s3_lifecycle_day.as_secs().to_string(),
@@ -415,7 +414,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "an address and a port such as \"127.0.0.1:8420\"",
         reload: Reload::Cold,
         read: |config, value| {
-            config.admin_listen = value.parse()?;
+            config.admin_listen = value.listen_address()?;
             Some(())
         },
         show: |config| format!("\"{}\"", config.admin_listen),
@@ -446,8 +445,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "\"auto\", 0, or a size from 16M to 16T, such as \"2G\"",
         reload: Reload::Cold,
         read: |config, value| {
-            config.memory_data = match (value.text(), size_in(value, Size(0), MEMORY_MAX)) {
-                (Some("auto"), _) => None,
+            config.memory_data = match (value.is("auto"), size_in(value, Size(0), MEMORY_MAX)) {
+                (true, _) => None,
                 (_, Some(size)) if size == Size(0) || size >= MEMORY_MIN => Some(size),
                 _ => return None,
             };
@@ -479,7 +478,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 0 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
-            config.fold_age = Duration::from_secs(value.number(0..=SECONDS_MAX)?);
+            config.fold_age = value.duration(0..=SECONDS_MAX)?;
             Some(())
         },
         show: |config| config.fold_age.as_secs().to_string(),
@@ -509,7 +508,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         fits: "a number from 0 to 31536000",
         reload: Reload::Cold,
         read: |config, value| {
-            config.scrub_period = Duration::from_secs(value.number(0..=YEAR_SECONDS)?);
+            config.scrub_period = value.duration(0..=YEAR_SECONDS)?;
             Some(())
         },
         show: |config| config.scrub_period.as_secs().to_string(),
@@ -536,11 +535,10 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
 fn read_file_or_own(value: &Value) -> Option<Option<PathBuf>> {
     match value.text()? {
         "own" => Some(None),
-        text if text.is_empty() || text.contains('\0') => None,
-        text => Some(Some(PathBuf::from(text))),
+        _ => value.local_path().map(Some),
     }
 }
 
 fn show_file_or_own(file: Option<&PathBuf>) -> String {
-    format!("{:?}", file.map_or("own".into(), |path| path.display().to_string()))
+    quoted(&file.map_or("own".into(), |path| path.to_string_lossy()))
 }

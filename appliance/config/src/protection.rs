@@ -44,7 +44,7 @@ impl FromStr for Protection {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Protection, ()> {
-        if text == "none" {
+        if text.trim().eq_ignore_ascii_case("none") {
             return Ok(Protection::NONE);
         }
         let (data, parity) = text.split_once('+').ok_or(())?;
@@ -52,7 +52,7 @@ impl FromStr for Protection {
             1..=2 if text.bytes().all(|b| b.is_ascii_digit()) => text.parse::<u8>().map_err(|_| ()),
             _ => Err(()),
         };
-        let (data, parity) = (number(data)?, number(parity)?);
+        let (data, parity) = (number(data.trim())?, number(parity.trim())?);
         let fits = (1..=DATA_CHUNKS_MAX).contains(&usize::from(data))
             && usize::from(parity) <= PARITY_CHUNKS_MAX
             && parity != 3;

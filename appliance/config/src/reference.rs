@@ -67,7 +67,16 @@ pub fn reference_page() -> String {
          (`PLEXUS_WRITE_REFERENCE=1 cargo test -p config` writes it anew).\n\n\
          `plexusd --config FILE` reads TOML; flags on the command line win over the file. `plexusd config`\n\
          prints what is in force, as a file. What is unknown or does not fit ends the daemon with status 2\n\
-         and one line that names the file, the line and what fits.\n\n",
+         and one line that names the file, the line and what fits.\n\n\
+         | value | spellings |\n\
+         | --- | --- |\n\
+         | size | bytes, or `\"8G\"`, `\"8GB\"`, `\"8 GiB\"`, `\"1.5T\"`; every unit is a power of 1,024 |\n\
+         | seconds | a number, or `\"90s\"`, `\"5 min\"`, `\"1h30m\"`, `\"7d\"`, `\"2w\"`; whole seconds only |\n\
+         | listen address | `\"IP:PORT\"`; `\"localhost:PORT\"` is 127.0.0.1; `\":PORT\"` and `\"*:PORT\"` are 0.0.0.0 |\n\
+         | client rule | an address, `\"10.0.0.0/8\"`, `\"10.0.0.0/255.0.0.0\"`, `\"localhost\"` (all of loopback) or `\"*\"` |\n\
+         | path on this machine | `~/` is `$HOME`, unless the path exists as written |\n\
+         | export path, `s3.root` | doubled and trailing slashes are dropped |\n\
+         | keyword, host name | any letter case, except `\"own\"` |\n\n",
     );
     table(&mut page, OPTIONS);
     page.push_str(

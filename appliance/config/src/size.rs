@@ -1,9 +1,10 @@
 //! Amounts of bytes as people write them.
 
+use crate::quantity::Quantity;
 use std::fmt;
 use std::str::FromStr;
 
-/// A number of bytes; written with K, M, G or T (powers of 1,024) or without a unit.
+/// A number of bytes. K, M, G and T are powers of 1,024, also when written as `GB`, `Gi` or `GiB`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Size(pub u64);
 
@@ -13,18 +14,17 @@ impl FromStr for Size {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Size, ()> {
-        let last = text.chars().next_back().map(|c| c.to_ascii_uppercase());
-        let unit = UNITS.iter().find(|(unit, _)| Some(*unit) == last);
-        let (digits, shift) = match unit {
-            Some((_, shift)) => (&text[..text.len() - 1], *shift),
-            None => (text, 0),
+        let (quantity, rest) = Quantity::split(text).ok_or(())?;
+        let unit = quantity.unit.to_ascii_uppercase();
+        let shift = match unit.strip_suffix('B').unwrap_or(&unit) {
+            "" => 0,
+            unit => {
+                let letter = unit.strip_suffix('I').unwrap_or(unit);
+                UNITS.iter().find(|(known, _)| letter.chars().eq([*known])).ok_or(())?.1
+            }
         };
-        // `parse` would take a sign.
-        if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(());
-        }
-        let number: u64 = digits.parse().map_err(|_| ())?;
-        number.checked_mul(1 << shift).map(Size).ok_or(())
+        let (bytes, exact) = quantity.times(1 << shift).ok_or(())?;
+        if rest.is_empty() && (exact || shift > 0) { Ok(Size(bytes)) } else { Err(()) }
     }
 }
 
@@ -57,9 +57,23 @@ mod tests {
 
     #[test]
     fn what_is_no_size_is_refused() {
-        for text in
-            ["", "K", "-1", "+1", "1.5G", "10 G", "1KB", "1P", "99999999999999999999", "16777216T", "1é"]
-        {
+        for text in [
+            "",
+            "K",
+            "-1",
+            "+1",
+            "1.5",
+            "1,5G",
+            "1.2.3G",
+            ".G",
+            "1 0G",
+            "1G 1M",
+            "1iB",
+            "1P",
+            "99999999999999999999",
+            "16777216T",
+            "1é",
+        ] {
             assert_eq!(text.parse::<Size>(), Err(()), "{text}");
         }
     }

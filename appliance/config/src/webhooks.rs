@@ -3,6 +3,7 @@
 use crate::fits::is_webhook_name;
 use crate::load::{ConfigError, Entries, Source};
 use crate::option::{OptionSpec, Reload};
+use crate::value::quoted;
 use http::Uri;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -45,17 +46,19 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "Where events are posted, one in each request. Must be given.",
-        fits: "a URL such as \"http://127.0.0.1:8080/events\" or \"https://example.com/events\"",
+        meaning: "Where events are posted, one in each request; USER:PASSWORD@ in it is sent as Basic authentication. Must be given.",
+        fits: "a URL such as \"http://127.0.0.1:8080/events\" or \"https://example.com/events\", without a user if `token` is given",
         reload: Reload::Cold,
         read: |webhook, value| {
             let url: Uri = value.parse()?;
             let web = matches!(url.scheme_str(), Some("http" | "https"));
             let somewhere = url.host().is_some_and(|host| !host.is_empty());
-            webhook.url = Some(url).filter(|_| web && somewhere)?;
+            let fits =
+                web && somewhere && has_valid_port(&url) && (webhook.token.is_empty() || !has_user(&url));
+            webhook.url = fits.then_some(url)?;
             Some(())
         },
-        show: |webhook| format!("\"{}\"", webhook.url),
+        show: |webhook| quoted(&webhook.url.to_string()),
     },
     OptionSpec {
         key: "ca",
@@ -66,11 +69,11 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         fits: "a path",
         reload: Reload::Cold,
         read: |webhook, value| {
-            webhook.ca = Some(value.text()?).filter(|path| !path.is_empty()).map(PathBuf::from);
+            webhook.ca = if value.text()?.is_empty() { None } else { Some(value.local_path()?) };
             Some(())
         },
         show: |webhook| match &webhook.ca {
-            Some(path) => format!("{path:?}"),
+            Some(path) => quoted(&path.to_string_lossy()),
             None => "\"\"".to_owned(),
         },
     },
@@ -80,16 +83,30 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         default: "\"\"",
         unit: "",
         meaning: "Sent along as \"Authorization: Bearer TOKEN\"; nothing is when it is empty.",
-        fits: "up to 1024 visible characters of ASCII",
+        fits: "up to 1024 visible characters of ASCII, and empty if `url` has a user",
         reload: Reload::Cold,
         read: |webhook, value| {
             let fits = |text: &&str| text.len() <= 1024 && text.bytes().all(|byte| byte.is_ascii_graphic());
-            webhook.token = value.text().filter(fits)?.to_owned();
+            webhook.token = value
+                .text()
+                .filter(fits)
+                .filter(|text| text.is_empty() || !has_user(&webhook.url))?
+                .to_owned();
             Some(())
         },
-        show: |webhook| format!("{:?}", webhook.token),
+        show: |webhook| quoted(&webhook.token),
     },
 ];
+
+fn has_user(url: &Uri) -> bool {
+    url.authority().is_some_and(|authority| authority.as_str().contains('@'))
+}
+
+/// [`Uri`] takes a port that is no 16-bit number for an absent one, which would send events to port 80.
+fn has_valid_port(url: &Uri) -> bool {
+    let host_and_port = url.authority().and_then(|authority| authority.as_str().rsplit('@').next());
+    url.port_u16().is_some() || host_and_port.map(|text| text.trim_end_matches(':')) == url.host()
+}
 
 impl Source<'_> {
     pub(crate) fn webhooks(

@@ -55,7 +55,13 @@ impl Arguments {
 /// The daemon's data folder: what was given, else the environment, else the default.
 pub(crate) fn data_folder(given: Option<PathBuf>) -> PathBuf {
     let from_environment = || std::env::var_os("PLEXUS_DATA").filter(|value| !value.is_empty());
-    given.or_else(|| from_environment().map(PathBuf::from)).unwrap_or_else(|| PathBuf::from(DATA_DEFAULT))
+    let path = given.or_else(|| from_environment().map(PathBuf::from));
+    path.map_or_else(|| PathBuf::from(DATA_DEFAULT), with_home)
+}
+
+/// `path` with `~` expanded as the daemon does it. Shells leave it in `--data=~/x` and in mount options.
+pub(crate) fn with_home(path: PathBuf) -> PathBuf {
+    config::expand_home(&path).unwrap_or(path)
 }
 
 #[derive(Subcommand, Debug)]
@@ -215,16 +221,16 @@ pub(crate) enum ExportCommand {
         #[arg(long, conflicts_with = "clients")]
         no_clients: bool,
         /// Which users become the anonymous one [default: root]
-        #[arg(long, value_parser = ["none", "root", "all"])]
+        #[arg(long, ignore_case = true, value_parser = ["none", "root", "all"])]
         squash: Option<String>,
         /// Who the squashed become, by number [default: 65534:65534]
         #[arg(long, value_name = "UID:GID")]
         anonymous: Option<String>,
         /// Whether clients may write [default: rw]
-        #[arg(long, value_parser = ["rw", "ro"])]
+        #[arg(long, ignore_case = true, value_parser = ["rw", "ro"])]
         access: Option<String>,
         /// From which ports clients may come [default: any]
-        #[arg(long, value_parser = ["any", "privileged", "local-privileged"])]
+        #[arg(long, ignore_case = true, value_parser = ["any", "privileged", "local-privileged"])]
         ports: Option<String>,
     },
     /// Take back what was set of an export; what the configuration says of its path counts again

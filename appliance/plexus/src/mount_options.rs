@@ -1,5 +1,6 @@
 //! The options of mount(8) that a mount knows.
 
+use crate::arguments::with_home;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -49,8 +50,8 @@ impl Options {
                 ("user" | "users" | "owner" | "group", "") => {
                     (options.no_suid, options.no_dev, options.no_exec) = (true, true, true);
                 }
-                ("data", folder) if !folder.is_empty() => options.data = Some(folder.into()),
-                ("log", file) if !file.is_empty() => options.log = Some(file.into()),
+                ("data", folder) if !folder.is_empty() => options.data = Some(with_home(folder.into())),
+                ("log", file) if !file.is_empty() => options.log = Some(with_home(file.into())),
                 ("auto" | "noauto" | "nofail" | "_netdev" | "nouser" | "noatime" | "async", "") => {}
                 (name, _) if name.starts_with("x-") || name.starts_with("X-") || name == "comment" => {}
                 ("remount", "") => {}

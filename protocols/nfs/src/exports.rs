@@ -145,7 +145,9 @@ impl ExportTable {
     /// An export at or below `name` in a pseudo directory, whichever clients may see it.
     pub(crate) fn behind(&self, id: PseudoId, name: &Name) -> Option<&Arc<Exported>> {
         let path = self.path(id)?;
-        self.exports.iter().find(|export| export.parts.strip_prefix(path).and_then(<[Name]>::first) == Some(name))
+        self.exports
+            .iter()
+            .find(|export| export.parts.strip_prefix(path).and_then(<[Name]>::first) == Some(name))
     }
 
     /// What a pseudo directory looks like to `peer`.

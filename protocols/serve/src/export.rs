@@ -50,6 +50,13 @@ impl Export {
         }
     }
 
+    /// `path` without doubled and trailing slashes.
+    #[must_use]
+    pub fn normal_path(path: &str) -> String {
+        let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        format!("{}{}", if path.starts_with('/') { "/" } else { "" }, parts.join("/"))
+    }
+
     /// Whether the export is there for a client at this address.
     #[must_use]
     pub fn shows_to(&self, address: IpAddr) -> bool {
@@ -154,6 +161,7 @@ impl FromStr for ClientRule {
             Some((address, bits)) => (address, Some(bits)),
             None => (text, None),
         };
+        let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         let address: IpAddr = address.parse().map_err(|_| ())?;
         let most = if address.is_ipv4() { 32 } else { 128 };
         let bits = match bits {
@@ -161,6 +169,7 @@ impl FromStr for ClientRule {
             Some(bits) if !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit()) => {
                 bits.parse().map_err(|_| ())?
             }
+            Some(mask) if address.is_ipv4() => prefix_length(mask).ok_or(())?,
             Some(_) => return Err(()),
         };
         // A mapped IPv4 network would be compared as IPv4 with a prefix of IPv6.
@@ -169,6 +178,12 @@ impl FromStr for ClientRule {
         }
         Ok(ClientRule::Net { address, bits })
     }
+}
+
+/// The length of a netmask such as `255.255.0.0`, which exports(5) allows.
+fn prefix_length(mask: &str) -> Option<u8> {
+    let mask = u32::from(mask.parse::<std::net::Ipv4Addr>().ok()?);
+    (mask.leading_ones() == mask.count_ones()).then(|| mask.leading_ones() as u8)
 }
 
 impl fmt::Display for ClientRule {

@@ -185,13 +185,20 @@ impl Courier<'_> {
         let url = &self.target.webhook.url;
         let path = url.path_and_query().map_or("/", |path| path.as_str());
         let authority = url.authority().ok_or(NotTaken::Address)?;
+        let (user, host) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
         let mut request = Request::builder()
             .method(Method::POST)
             .uri(path.parse::<Uri>().map_err(|_| NotTaken::Address)?)
-            .header(HOST, authority.as_str())
+            .header(HOST, host)
             .header(CONTENT_TYPE, "application/json");
         if !self.target.webhook.token.is_empty() {
             request = request.header(AUTHORIZATION, format!("Bearer {}", self.target.webhook.token));
+        } else if !user.is_empty() {
+            // RFC 7617: the colon is there even without a password. In a URL's user, `+` is not a space.
+            let colon = if user.contains(':') { "" } else { ":" };
+            let pair = crate::text::unescape(&user.replace('+', "%2B")) + colon;
+            request = request
+                .header(AUTHORIZATION, format!("Basic {}", base64_simd::STANDARD.encode_to_string(pair)));
         }
         request.body(Full::new(body)).map_err(|_| NotTaken::Address)
     }

@@ -206,6 +206,19 @@ fn changes_are_told_to_who_asked() {
 }
 
 #[test]
+fn a_user_in_the_url_is_sent_as_basic_authentication() {
+    let hook = Hook::new();
+    let url = format!("http://ann:a%40b+c@{}/", hook.address);
+    let scene = Scene::with(&format!("s3.webhook = [{{ name = \"here\", url = \"{url}\" }}]"));
+    scene.put("/bucket", "");
+    scene.must(asks(&["s3:ObjectCreated:*"], JPG));
+    let (head, _) = hook.heard.recv_timeout(PATIENCE).unwrap();
+    assert!(head.contains(&format!("host: {}\r\n", hook.address)), "{head}");
+    // "ann:a@b+c"
+    assert!(head.contains("authorization: Basic YW5uOmFAYitj\r\n"), "{head}");
+}
+
+#[test]
 fn changes_are_told_by_https_to_who_is_vouched_for() {
     let folder = tempfile::tempdir().unwrap();
     let (own, others) = (folder.path().join("own.pem"), folder.path().join("others.pem"));
