@@ -14,6 +14,7 @@ mod coherence;
 mod daemon;
 mod disk;
 mod doors;
+mod environment;
 mod everyday;
 mod guest;
 mod kills;
@@ -33,6 +34,7 @@ pub use coherence::{Coherence, CoherenceError, CoherenceReport, CoherenceWorker,
 pub use daemon::{Daemon, DaemonError, DaemonOptions, TABLES};
 pub use disk::Disk;
 pub use doors::{Doors, DoorsError, DoorsReport, serve};
+pub use environment::isolate;
 pub use everyday::{Everyday, EverydayError, Through};
 pub use guest::{Guest, GuestDone, GuestError, RunningGuest};
 pub use kills::{KillError, KillReport, Kills};

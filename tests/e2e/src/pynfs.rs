@@ -135,7 +135,7 @@ impl Pynfs {
         let helper = HELPER.replace("PORT", &restarts.local_addr()?.port().to_string());
         let (said, results) = (folder.path().join("said"), folder.path().join("results.json"));
         let output = File::create(&said)?;
-        let mut pynfs = Command::new("python3")
+        let mut pynfs = crate::isolate(&mut Command::new("python3"), folder.path())
             .current_dir(&home)
             .args(["testserver.py", &format!("{}/default", daemon.nfs()), "--maketree", "--nocleanup"])
             .arg(format!("--minorversion={}", self.minor))

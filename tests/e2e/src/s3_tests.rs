@@ -91,7 +91,7 @@ impl S3Tests {
             false => format!("{CHOSEN} and not ({ENCRYPTION})"),
         };
         let output = File::create(&said)?;
-        Command::new("python3")
+        crate::isolate(&mut Command::new("python3"), scratch.path())
             .args(["-m", "pytest", "-q", "-rA", "-p", "no:cacheprovider", "-m", &chosen])
             .args(FILES)
             .current_dir(&self.checkout)

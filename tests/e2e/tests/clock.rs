@@ -55,7 +55,7 @@ for jump in "+400 days" "-800 days" "+3000 days"; do
   echo "$jump" >&9
 done
 flock -u 9
-! taken 2>/dev/null
+if taken 2>/dev/null; then echo "the lock outlives its release"; exit 4; fi
 PLEXUS_DATA=/mnt/data /host/plexus fsck
 exec 9>&-
 umount /tmp/nfs /tmp/fuse

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use types::{ByteRange, Cred, FileId, FsError, Name, SetAttr};
 use vfs::*;
 
+/// Set inside the namespace: a file to create once every check has passed.
 const INSIDE: &str = "PLEXUS_TEST_IN_NAMESPACE";
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(20);
@@ -71,14 +72,16 @@ fn when(what: &str, daemon: &Daemon, mut holds: impl FnMut() -> bool) {
 
 #[test]
 fn a_full_disk_refuses_what_is_new_and_lets_remove() {
-    if std::env::var_os(INSIDE).is_none() {
-        let this = std::env::current_exe().unwrap();
+    let Some(passed) = std::env::var_os(INSIDE) else {
+        let (this, scratch) = (std::env::current_exe().unwrap(), tempfile::tempdir().unwrap());
+        let passed = scratch.path().join("passed");
         let mut inside = Command::new("unshare");
-        inside.args(["--user", "--map-root-user", "--mount", "--"]).arg(this).env(INSIDE, "1");
+        inside.args(["--user", "--map-root-user", "--mount", "--"]).arg(this).env(INSIDE, &passed);
         inside.args(["--exact", "--nocapture", "a_full_disk_refuses_what_is_new_and_lets_remove"]);
         assert!(inside.status().unwrap().success(), "see above");
+        assert!(passed.exists(), "no test ran in the namespace: was this one renamed?");
         return;
-    }
+    };
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     std::fs::create_dir(&data).unwrap();
@@ -178,4 +181,5 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
     });
     assert!(daemon.plexus(&["fsck"]).unwrap().status.success());
     assert!(daemon.stop().unwrap().success());
+    File::create(passed).unwrap();
 }

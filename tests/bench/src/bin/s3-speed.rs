@@ -87,7 +87,7 @@ fn key() -> S3KeyReport {
 /// A program that is to work in this folder.
 fn within(folder: &Path, program: &Path) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(folder);
+    e2e::isolate(&mut command, folder).current_dir(folder);
     command
 }
 

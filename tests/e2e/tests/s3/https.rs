@@ -1,12 +1,17 @@
 //! HTTPS: the cluster's own certificate, one that was given, and another one while running.
 
 use crate::Scene;
-use e2e::free_port;
+use crate::programs::client;
+use e2e::{free_port, isolate};
 use std::path::Path;
 use std::process::{Command, Output};
 
 fn curl(arguments: &[&str]) -> Output {
-    Command::new("curl").args(["-sS", "--max-time", "30"]).args(arguments).output().unwrap()
+    isolate(&mut Command::new("curl"), Path::new("/nonexistent"))
+        .args(["-sS", "--max-time", "30"])
+        .args(arguments)
+        .output()
+        .unwrap()
 }
 
 /// A certificate of this name and its key, signed by itself.
@@ -64,14 +69,11 @@ fn clients_trust_the_certificate_of_the_cluster() {
 
     let script = scene.scratch.path().join("https.py");
     std::fs::write(&script, include_str!("https.py")).unwrap();
-    let output = Command::new("python3")
+    let output = client(&scene, &mut Command::new("python3"))
         .arg(&script)
         .env("ENDPOINT", format!("https://127.0.0.1:{port}"))
         .env("PLAIN", format!("http://{}", scene.daemon.s3()))
         .env("AWS_CA_BUNDLE", &own)
-        .env("AWS_ACCESS_KEY_ID", &scene.key.access_key)
-        .env("AWS_SECRET_ACCESS_KEY", scene.key.secret_key.as_deref().unwrap())
-        .env("AWS_DEFAULT_REGION", "us-east-1")
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -10,10 +10,9 @@ const OBJECT_STORE: &str = include_str!("object_store.py");
 
 /// A program that is about to be a client of the scene's daemon.
 pub(crate) fn client<'a>(scene: &Scene, program: &'a mut Command) -> &'a mut Command {
-    program
+    e2e::isolate(program, scene.scratch.path())
         .current_dir(scene.scratch.path())
-        // The machine's own settings are not the default ones.
-        .env_remove("AWS_CA_BUNDLE")
+        .env("AWS_ENDPOINT_URL", format!("http://{}", scene.daemon.s3()))
         .env("ENDPOINT", format!("http://{}", scene.daemon.s3()))
         .env("AWS_ACCESS_KEY_ID", &scene.key.access_key)
         .env("AWS_SECRET_ACCESS_KEY", scene.key.secret_key.as_deref().unwrap())
