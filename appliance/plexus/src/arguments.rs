@@ -29,9 +29,9 @@ pub(crate) struct HelperArguments {
     /// Where; a folder that is there
     #[arg(value_name = "DIR")]
     pub(crate) folder: PathBuf,
-    /// Options, with commas between: data=DIR (the daemon's data folder), log=FILE, ro, nosuid, nodev, noexec
-    #[arg(short = 'o', value_name = "OPTIONS", default_value = "")]
-    pub(crate) options: String,
+    /// Options, with commas between: data=DIR (the daemon's data folder), log=FILE, ro, nosuid, nodev, noexec, allow_other
+    #[arg(short = 'o', value_name = "OPTIONS")]
+    pub(crate) options: Vec<String>,
     /// Only say whether the options are right
     #[arg(short)]
     pub(crate) fake: bool,
@@ -105,9 +105,9 @@ pub(crate) enum Command {
         /// Where messages go once it is mounted [default: standard error; in the background nowhere]
         #[arg(long, value_name = "FILE")]
         log: Option<PathBuf>,
-        /// Options as of mount(8), with commas between: ro, nosuid, nodev, noexec
-        #[arg(short = 'o', value_name = "OPTIONS", default_value = "")]
-        options: String,
+        /// Options as of mount(8), with commas between: ro, nosuid, nodev, noexec, allow_other
+        #[arg(short = 'o', value_name = "OPTIONS")]
+        options: Vec<String>,
     },
     /// Watch a mount, which starts this itself
     #[command(hide = true)]

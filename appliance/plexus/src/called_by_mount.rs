@@ -14,7 +14,8 @@ pub(crate) fn is_helper(program: &OsString) -> bool {
 
 /// What to mount; `None` when mount(8) only wants to see whether all would be well.
 pub(crate) fn request(helper: HelperArguments) -> Result<Option<Request>, String> {
-    let options = Options::parse(&helper.options, helper.sloppy)?;
+    let options = Options::parse(&helper.options.join(","), helper.sloppy)?;
+    options.warn();
     let filesystem = helper.source.strip_prefix("plexus:").unwrap_or(&helper.source).to_owned();
     let (data, log) = (data_folder(options.data.clone()), options.log.clone());
     Ok((!helper.fake).then_some(Request { data, filesystem, folder: helper.folder, options, log }))

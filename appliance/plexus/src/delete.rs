@@ -1,5 +1,6 @@
 //! Removing a filesystem: asked for twice, and waited for.
 
+use crate::printable::printable;
 use crate::run::Failure;
 use admin::{Client, Removal};
 use std::io::{self, IsTerminal, Write};
@@ -12,7 +13,7 @@ const WIDTH: usize = 30;
 
 /// Whether who is asked says yes.
 pub(crate) fn confirmed(name: &str) -> io::Result<bool> {
-    let mut out = io::stderr();
+    let (mut out, name) = (io::stderr(), printable(name));
     write!(out, "Remove the filesystem {name} with everything in it? It cannot be had back. [y/N] ")?;
     out.flush()?;
     let mut answer = String::new();

@@ -8,12 +8,15 @@ mod delete;
 mod fsck;
 mod mount;
 mod mount_options;
+mod printable;
+mod reachability;
 mod run;
 mod share;
 mod text;
 mod user;
 
 use clap::Parser;
+use printable::printable;
 use std::process::ExitCode;
 
 /// What mount(8) takes as "the mount failed".
@@ -43,7 +46,7 @@ fn as_helper() -> ExitCode {
         }
         Ok(None) => ExitCode::SUCCESS,
         Err(why) => {
-            eprintln!("mount.plexus: {why}");
+            eprintln!("mount.plexus: {}", printable(&why));
             ExitCode::from(1)
         }
     }
@@ -51,7 +54,7 @@ fn as_helper() -> ExitCode {
 
 fn finish(ran: Result<ExitCode, run::Failure>, failure: u8) -> ExitCode {
     ran.unwrap_or_else(|error| {
-        eprintln!("plexus: {error}");
+        eprintln!("plexus: {}", printable(&error.to_string()));
         ExitCode::from(failure)
     })
 }

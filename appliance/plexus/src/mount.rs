@@ -1,6 +1,7 @@
 //! Mounting a filesystem here through FUSE.
 
 use crate::mount_options::Options;
+use crate::printable::printable;
 use crate::run::Failure;
 use env::{Random, SystemRandom};
 use fuse::{Mount, MountOptions, Session, Watched};
@@ -37,6 +38,7 @@ pub(crate) struct Request {
 pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     telemetry::init().map_err(|error| Failure::Mount(error.to_string()))?;
     let Request { data, filesystem, folder, .. } = request;
+    check_mount_point(data, folder)?;
     let mut session = [0; 16];
     SystemRandom.fill(&mut session);
     let options = RemoteOptions::new(u128::from_be_bytes(session));
@@ -59,7 +61,7 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     {
         eprintln!("plexus: nobody watches the mount, if it is killed others may wait for it: {error}");
     }
-    println!("{filesystem} is mounted at {}", session.path().display());
+    println!("{}", printable(&format!("{filesystem} is mounted at {}", session.path().display())));
     std::io::stdout().flush()?;
     if let Some(log) = &request.log {
         telemetry::into_file(log)?;
@@ -79,6 +81,20 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     }
 }
 
+/// Refuses a mount that would hide the data directory or a drive in it: the daemon would wait for itself.
+fn check_mount_point(data: &Path, at: &Path) -> Result<(), Failure> {
+    // A path that does not exist is reported when it is used.
+    let (Ok(data), Ok(at)) = (data.canonicalize(), at.canonicalize()) else { return Ok(()) };
+    let in_drive = at.strip_prefix(&data).is_ok_and(|rest| rest.to_string_lossy().starts_with("drive-"));
+    if data.starts_with(&at) || in_drive {
+        let (at, data) = (at.display(), data.display());
+        return Err(Failure::Mount(format!(
+            "cannot mount at {at}: it would hide files of the data directory {data}"
+        )));
+    }
+    Ok(())
+}
+
 /// Gives a mount that is there the options of the request.
 pub(crate) fn remount(request: &Request) -> Result<(), Failure> {
     Ok(fuse::remount(&request.folder, &as_the_kernel_has(&request.options))?)
@@ -90,6 +106,7 @@ fn as_the_kernel_has(options: &Options) -> MountOptions {
         suid: !options.no_suid,
         dev: !options.no_dev,
         exec: !options.no_exec,
+        require_allow_other: options.allow_other,
         ..MountOptions::default()
     }
 }

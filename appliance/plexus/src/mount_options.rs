@@ -11,6 +11,10 @@ pub(crate) struct Options {
     pub(crate) no_suid: bool,
     pub(crate) no_dev: bool,
     pub(crate) no_exec: bool,
+    /// `allow_other` was asked for. Without it, others are let in where the system permits.
+    pub(crate) allow_other: bool,
+    /// The option that asked for access times, which reads do not update.
+    pub(crate) access_times: Option<String>,
     /// Changes these of a mount that is there.
     pub(crate) remount: bool,
     /// The daemon's data folder, for lines in fstab(5).
@@ -44,25 +48,50 @@ impl Options {
                 ("noexec", "") => options.no_exec = true,
                 ("exec", "") => options.no_exec = false,
                 ("defaults", "") => {
-                    let Options { remount, data, log, .. } = options;
-                    options = Options { remount, data, log, ..Options::default() };
+                    let Options { remount, allow_other, data, log, .. } = options;
+                    options = Options { remount, allow_other, data, log, ..Options::default() };
                 }
                 ("user" | "users" | "owner" | "group", "") => {
                     (options.no_suid, options.no_dev, options.no_exec) = (true, true, true);
                 }
                 ("data", folder) if !folder.is_empty() => options.data = Some(with_home(folder.into())),
                 ("log", file) if !file.is_empty() => options.log = Some(with_home(file.into())),
-                ("auto" | "noauto" | "nofail" | "_netdev" | "nouser" | "noatime" | "async", "") => {}
+                ("allow_other", "") => options.allow_other = true,
+                (name @ ("atime" | "relatime" | "strictatime" | "diratime"), "") => {
+                    options.access_times = Some(name.to_owned())
+                }
+                ("noatime", "") => options.access_times = None,
+                ("auto" | "noauto" | "nofail" | "_netdev" | "nouser" | "async", "") => {}
+                // Every mount behaves so.
+                (
+                    "default_permissions"
+                    | "nodiratime"
+                    | "norelatime"
+                    | "nostrictatime"
+                    | "nomand"
+                    | "symfollow"
+                    | "nonempty"
+                    | "big_writes",
+                    "",
+                ) => {}
+                // Hints that a file system may ignore.
+                ("lazytime" | "nolazytime" | "iversion" | "noiversion" | "silent" | "loud", "") => {}
                 (name, _) if name.starts_with("x-") || name.starts_with("X-") || name == "comment" => {}
                 ("remount", "") => {}
                 // mount(8) says what the kernel shows of the mount that is there.
-                ("user_id" | "group_id" | "max_read", _) | ("default_permissions" | "allow_other", "")
-                    if remount => {}
+                ("user_id" | "group_id" | "max_read", _) if remount => {}
                 _ if sloppy => {}
                 _ => return Err(format!("mount option '{option}' is unknown")),
             }
         }
         Ok(options)
+    }
+
+    /// Tells the user about options that are accepted and not obeyed.
+    pub(crate) fn warn(&self) {
+        if let Some(option) = &self.access_times {
+            eprintln!("plexus: mount option '{option}' has no effect: reads do not update access times");
+        }
     }
 
     /// As they are written.
@@ -72,6 +101,7 @@ impl Options {
             (self.no_suid, "nosuid"),
             (self.no_dev, "nodev"),
             (self.no_exec, "noexec"),
+            (self.allow_other, "allow_other"),
         ];
         let set: Vec<&str> = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name).collect();
         set.join(",")
@@ -98,7 +128,7 @@ mod tests {
     fn a_remount_takes_what_the_kernel_shows_of_a_mount() {
         let shown =
             "ro,noatime,remount,user_id=0,group_id=0,default_permissions,allow_other,max_read=1048576";
-        let wanted = Options { remount: true, read_only: true, ..Options::default() };
+        let wanted = Options { remount: true, read_only: true, allow_other: true, ..Options::default() };
         assert_eq!(shown.parse::<Options>().unwrap(), wanted);
         assert!("ro,user_id=0".parse::<Options>().is_err());
     }

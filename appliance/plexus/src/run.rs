@@ -5,6 +5,7 @@ use crate::arguments::{
     S3KeyCommand,
 };
 use crate::mount_options::Options;
+use crate::printable::printable;
 use crate::{delete, fsck, mount, share, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use fuse::{FuseError, Watched};
@@ -73,7 +74,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Filesystem(FilesystemCommand::Create { name }) => {
             let made = client.filesystem_create(&CreateFilesystem { name }).await?;
-            out.say(&made, |made| format!("filesystem {} is made\n", made.name))?;
+            out.say(&made, |made| format!("filesystem {} is made\n", printable(&made.name)))?;
         }
         Command::Filesystem(FilesystemCommand::List) => {
             out.say(&client.filesystems().await?, text::filesystems)?;
@@ -103,6 +104,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             let export = SetExport { path, filesystem, clients, squash, anonymous, access, ports };
             client.export_set(&export).await?;
             out.done(&format!("{} is exported", export.path))?;
+            if let Some(hint) = crate::reachability::hint(&client, &export.clients.unwrap_or_default()).await
+            {
+                eprintln!("plexus: {hint}");
+            }
         }
         Command::Export(ExportCommand::Remove { path }) => {
             client.export_remove(&path).await?;
@@ -122,7 +127,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,
         Command::Mount { filesystem, folder, background, log, options } => {
-            let options: Options = options.parse().map_err(Failure::Mount)?;
+            let options: Options = options.join(",").parse().map_err(Failure::Mount)?;
+            options.warn();
             let (data, log) = (options.data.clone().unwrap_or(data), log.or_else(|| options.log.clone()));
             let request = mount::Request { data, filesystem, folder, options, log };
             if request.options.remount {
@@ -153,7 +159,7 @@ impl Output {
 
     /// That something without a report is done; programs get an empty object.
     pub(crate) fn done(&self, sentence: &str) -> io::Result<()> {
-        let text = if self.json { "{}\n".to_owned() } else { format!("{sentence}\n") };
+        let text = if self.json { "{}\n".to_owned() } else { printable(sentence) + "\n" };
         io::stdout().write_all(text.as_bytes())
     }
 }

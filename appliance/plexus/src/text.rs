@@ -1,5 +1,6 @@
 //! Reports for people.
 
+use crate::printable::printable;
 use admin::{
     ChunkPlaces, Drives, Exports, Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, Status, Webhook,
 };
@@ -32,6 +33,8 @@ fn maybe_bytes(value: Option<u64>) -> String {
 
 /// Rows under a heading, each column as wide as its widest cell.
 pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
+    let rows: &[[String; N]] =
+        &rows.iter().map(|row| row.each_ref().map(|cell| printable(cell))).collect::<Vec<_>>();
     let mut widths = heading.map(|cell| cell.chars().count());
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -96,7 +99,7 @@ pub(crate) fn status(status: &Status) -> String {
         let _ = writeln!(text, "{name:<11}{}, {} left", bytes(job.bytes), maybe_bytes(job.left));
     }
     for Removal { name, inodes, left, .. } in &status.removing {
-        let _ = writeln!(text, "removing   {name}: {inodes} inodes, {} left", bytes(*left));
+        let _ = writeln!(text, "removing   {}: {inodes} inodes, {} left", printable(name), bytes(*left));
     }
     let recounted = &background.recounted;
     let _ = writeln!(
@@ -145,7 +148,7 @@ pub(crate) fn drives(drives: &Drives) -> String {
 pub(crate) fn fsck(report: &FsckReport) -> String {
     let mut text = String::new();
     for damage in &report.damage {
-        let _ = writeln!(text, "{}: {}", damage.kind, damage.what);
+        let _ = writeln!(text, "{}: {}", damage.kind, printable(&damage.what));
     }
     let verdict = match report.damage.len() {
         0 => "clean".to_owned(),
@@ -186,6 +189,7 @@ pub(crate) fn placement(places: &ChunkPlaces) -> String {
 /// Of a filesystem that was removed, and of which nothing is left where that was waited for.
 pub(crate) fn removed(removal: &Removal, waited: bool) -> String {
     let Removal { name, inodes, left, .. } = removal;
+    let name = printable(name);
     match waited {
         true => format!("filesystem {name} is removed, and nothing is left of it\n"),
         false => format!(
@@ -231,7 +235,10 @@ pub(crate) fn s3_key(key: &S3KeyReport) -> String {
     let secret = key.secret_key.as_deref().unwrap_or_default();
     format!(
         "access key    {}\nsecret key    {secret}\naccount       {}\ncanonical id  {}\nuser          {}\n",
-        key.access_key, key.name, key.canonical_id, key.user
+        key.access_key,
+        printable(&key.name),
+        key.canonical_id,
+        printable(&key.user)
     )
 }
 
@@ -275,6 +282,15 @@ mod tests {
             "link_count: inode 7 has 2, counted 1\n1 damaged: 3 inodes, 2 entries, 1 chunks looked at\n\
              9 records of filesystems that are being removed\n"
         );
+    }
+
+    #[test]
+    fn names_cannot_add_lines_or_escape_sequences() {
+        let name = "a\n\x1b[2J".to_owned();
+        let removal = Removal { id: 1, name: name.clone(), inodes: 0, left: 0 };
+        for (text, lines) in [(table(["NAME"], &[[name]]), 2), (removed(&removal, true), 1)] {
+            assert!(text.lines().count() == lines && !text.contains('\x1b'), "{text:?}");
+        }
     }
 
     #[test]

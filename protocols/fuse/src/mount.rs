@@ -68,9 +68,15 @@ impl<V: Vfs> Mount<V> {
     pub fn mount(self, path: &Path) -> Result<Session, FuseError> {
         let failed = |source| FuseError::Mount { path: path.to_owned(), source };
         let path = fs::canonicalize(path).map_err(failed)?;
-        let config = config(&self.options);
-        let acl = config.acl;
+        if !fs::metadata(&path).map_err(failed)?.is_dir() {
+            return Err(failed(rustix::io::Errno::NOTDIR.into()));
+        }
+        let mut config = config(&self.options);
         let connection = kernel::mount_at(&path, &self.options).map_err(failed)?;
+        if connection.is_none() && !self.options.require_allow_other && !helper_allows_others() {
+            config.acl = SessionACL::Owner;
+        }
+        let acl = config.acl;
         let client = self.options.client;
         let readahead = self.options.readahead_kib;
         let (vfs, runtime) = (self.vfs.clone(), self.runtime.clone());
@@ -170,6 +176,13 @@ fn config(options: &MountOptions) -> Config {
     config.n_threads = Some(options.threads.max(1));
     config.clone_fd = true;
     config
+}
+
+/// Whether `fusermount3` grants `allow_other` to the caller.
+fn helper_allows_others() -> bool {
+    let conf = fs::read("/etc/fuse.conf").unwrap_or_default();
+    let grants = |line: &str| line.split('#').next().map(str::trim) == Some("user_allow_other");
+    rustix::process::getuid().is_root() || String::from_utf8_lossy(&conf).lines().any(grants)
 }
 
 /// The kernel offers FUSE no more than 128 KiB of readahead; the mount's backing device takes more.

@@ -18,6 +18,8 @@ pub struct MountOptions {
     pub threads: usize,
     /// Let all users in, not only the one who mounts.
     pub allow_other: bool,
+    /// Fail where fuse.conf forbids `allow_other`, instead of mounting for the caller alone.
+    pub require_allow_other: bool,
     /// Refuse changes.
     pub read_only: bool,
     /// Honour setuid and setgid programs, as far as who mounts may.
@@ -41,6 +43,7 @@ impl Default for MountOptions {
             attr_timeout: Duration::ZERO,
             threads: 4,
             allow_other: true,
+            require_allow_other: false,
             read_only: false,
             suid: true,
             dev: true,

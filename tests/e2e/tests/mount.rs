@@ -196,3 +196,71 @@ fn mount_8_can_call_it() {
     assert_eq!(nobody.status.code(), Some(32), "{}", said(&nobody));
     assert!(Path::new(at).read_dir().unwrap().next().is_none());
 }
+
+#[test]
+fn customary_options_are_taken_and_access_times_get_a_warning() {
+    let scene = Scene::new();
+    let mount = ["mount", "default", scene.at.to_str().unwrap(), "--background"];
+    let options = ["-o", "allow_other,default_permissions,nodiratime,lazytime", "-o", "relatime,ro"];
+    let output = scene.daemon.plexus(&[&mount[..], &options].concat()).unwrap();
+    assert!(output.status.success() && said(&output).contains("'relatime'"), "{}", said(&output));
+    let (_, options) = scene.mounted().unwrap();
+    assert!(options.starts_with("ro,") && options.contains("allow_other"), "{options}");
+    scene.unmount();
+}
+
+#[test]
+fn a_mount_point_that_cannot_work_is_refused() {
+    let scene = Scene::new();
+    let file = scene.scratch.path().join("file");
+    fs::write(&file, "").unwrap();
+    for (at, cause) in [
+        (file, "Not a directory"),
+        (scene.daemon.data(), "data directory"),
+        (scene.daemon.data().join("drive-0"), "data directory"),
+        (scene.scratch.path().join("daemon"), "data directory"),
+    ] {
+        let output =
+            scene.daemon.plexus(&["mount", "default", at.to_str().unwrap(), "--background"]).unwrap();
+        if output.status.success() {
+            Command::new("umount").arg("-l").arg(&at).status().unwrap();
+        }
+        assert!(!output.status.success() && said(&output).contains(cause), "{}", said(&output));
+    }
+}
+
+/// In a mount namespace of its own, with `$1` as fuse.conf and the programs of `$2`: prints the options of a
+/// mount that a user makes of that user's daemon.
+const USER_MOUNT: &str = r#"
+mount -t tmpfs -o mode=777 none "$PWD"
+cd "$PWD"
+mkdir bin
+mount --bind "$2" bin
+mknod -m 666 fuse c 10 229
+mount --bind fuse /dev/fuse
+echo "$1" >fuse.conf
+mount --bind fuse.conf /etc/fuse.conf
+printf '%s.listen = "localhost:0"\n' nfs s3 admin >plexus.toml
+exec setpriv --reuid nobody --regid "$(id -g nobody)" --clear-groups bash -euc '
+  bin/plexusd --config plexus.toml --drive-size 64M >log 2>&1 &
+  trap "fusermount3 -quz mnt || true; kill $!; wait" EXIT
+  until grep -qs "is ready" log; do kill -0 $!; sleep 0.1; done
+  mkdir mnt
+  bin/plexus mount default mnt --background
+  stat -f mnt
+  grep " $PWD/mnt " /proc/self/mounts
+'
+"#;
+
+#[test]
+fn a_user_mounts_for_others_only_where_fuse_conf_allows_it() {
+    let programs = program("plexus").unwrap();
+    for (conf, for_others) in [("#user_allow_other", false), ("user_allow_other # yes", true)] {
+        let scratch = TempDir::new().unwrap();
+        let mut user = Command::new("unshare");
+        user.args(["--mount", "bash", "-euc", USER_MOUNT, "bash", conf]).arg(programs.parent().unwrap());
+        let output = user.current_dir(scratch.path()).env_remove("PLEXUS_DATA").output().unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+        assert_eq!(said(&output).contains("allow_other"), for_others, "{}", said(&output));
+    }
+}

@@ -1,10 +1,12 @@
 //! Who may come, and as whom.
 
 use crate::client::*;
+use e2e::{Daemon, DaemonOptions};
 use model::Model;
 use nfs::ExportTable;
 use nfs_wire::*;
 use serve::{Anonymous, ClientPorts, ExportAccess, Squash};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 #[tokio::test]
@@ -130,4 +132,44 @@ async fn groups_of_users_are_those_of_the_server_where_it_is_asked() {
         assert_eq!(list(1001, &[139], "d").await, may, "a user that the server does not know");
         server.stop().await;
     }
+}
+
+/// What the root of `/default` answers to a client that claims to be root on a socket of user `uid`.
+fn root_of_default(address: SocketAddr, uid: u32) -> Result<(), Status> {
+    let client = std::thread::spawn(move || {
+        rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(uid)).expect("this test needs root");
+        e2e::run(async {
+            let mut client = Client::connect(address).await;
+            client.introduce(format!("{uid} at {address}"), 1).await;
+            client.at(&[], vec![]).await.map(drop)
+        })
+    });
+    client.join().unwrap()
+}
+
+#[test]
+fn the_built_in_export_refuses_other_local_users_and_logs_why() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = vec!["--drive-size".into(), "64M".into()];
+    let daemon = Daemon::start(folder.path(), &DaemonOptions { flags, ..DaemonOptions::default() }).unwrap();
+    let set = |options: &[&str]| {
+        let output = daemon.plexus(&[&["export", "set", "/default/"], options].concat()).unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().unwrap(), daemon.nfs().port());
+    for address in [daemon.nfs(), mapped] {
+        assert_eq!(root_of_default(address, 0), Ok(()));
+        assert_eq!(root_of_default(address, 4242), Err(Status::Access));
+    }
+    assert_eq!(daemon.log().matches("local user 4242").count(), 1, "{}", daemon.log());
+
+    assert_eq!(set(&["--access", "RO"]), "");
+    assert_eq!(root_of_default(daemon.nfs(), 4243), Err(Status::Access), "other options leave the guard");
+    set(&["--ports", "any"]);
+    assert_eq!(root_of_default(daemon.nfs(), 4244), Ok(()));
+
+    assert!(set(&["--client", "192.0.2.0/24"]).contains("nfs.listen"));
+    assert_eq!(root_of_default(daemon.nfs(), 4245), Err(Status::NoEnt));
+    assert!(daemon.log().contains("not among the export's `clients`"), "{}", daemon.log());
 }
