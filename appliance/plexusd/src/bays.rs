@@ -212,6 +212,8 @@ impl DriveSettings {
         fresh: bool,
     ) -> Result<Inspected, BayError> {
         let path = self.path(number);
+        // The directory may have been created or mounted since the start.
+        crate::permissions::tighten_drive(&path);
         let (engine, random) = (Engine::Auto, &*self.random);
         let opened = if fresh {
             DriveDirectory::create(&path, &self.cluster, drive, self.bytes, engine, random).await

@@ -55,8 +55,9 @@ impl Folder {
         random: &dyn Random,
     ) -> Result<Folder, FolderError> {
         let io = |error| FolderError::Io { path: path.into(), error };
-        std::fs::create_dir_all(path).map_err(io)?;
+        crate::permissions::create_data_directory(path).map_err(io)?;
         let lock = lock(&path.join("lock")).map_err(io)?.ok_or_else(|| FolderError::InUse(path.into()))?;
+        crate::permissions::tighten_data_directory(path);
         // A file system that is full must not keep the daemon from what frees space.
         crate::headrooms::make_way(path).map_err(io)?;
         let file = path.join("cluster");

@@ -20,6 +20,7 @@ mod folder;
 mod fsck;
 mod headrooms;
 mod memory;
+mod permissions;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
         eprintln!("plexusd: {error}");
         return ExitCode::from(USAGE);
     }
+    permissions::set_umask();
     if let Err(error) = env::awake::watch() {
         eprintln!("plexusd: no threads: {error}");
         return ExitCode::FAILURE;

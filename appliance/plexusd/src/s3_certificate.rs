@@ -4,6 +4,7 @@ use config::{Config, Overrides};
 use s3::Certificates;
 use std::error::Error;
 use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The cluster's own, in the data folder; for clients that are to trust it.
@@ -72,5 +73,7 @@ fn make(config: &Config, chain: &Path, key: &Path) -> Result<(Vec<u8>, Vec<u8>),
     // The certificate comes last: where it is, its key is.
     env::durable::replace_secret(key, key_pem.as_bytes())?;
     env::durable::replace(chain, chain_pem.as_bytes())?;
+    // Public: the clients of other users verify the server with it.
+    std::fs::set_permissions(chain, PermissionsExt::from_mode(0o644))?;
     Ok((chain_pem.into_bytes(), key_pem.into_bytes()))
 }
