@@ -247,7 +247,16 @@ impl<'a> Source<'a> {
     pub(crate) fn table(&self) -> Result<Spanned<DeTable<'a>>, ConfigError> {
         DeTable::parse(self.text).map_err(|err| {
             let message: String = err.message().split_whitespace().collect::<Vec<_>>().join(" ");
-            self.error(err.span(), format!("is not TOML here: {message}"))
+            let line = err
+                .span()
+                .and_then(|span| self.text.lines().nth(line_at(self.text.as_bytes(), span.start) - 1));
+            // Text that was pasted from a web page or a word processor looks right and is not.
+            let pasted =
+                line.and_then(|line| line.chars().find(|c| "\u{a0}\u{200b}\u{feff}‘’“”„".contains(*c)));
+            let hint = pasted.map_or_else(String::new, |c| {
+                format!("; the line has U+{:04X}: use plain spaces and quotes", u32::from(c))
+            });
+            self.error(err.span(), format!("is not TOML here: {message}{hint}"))
         })
     }
 

@@ -87,6 +87,8 @@ fn a_refusal_names_the_line_and_the_entry() {
         (format!("{EXPORT}clients = ['::1',\n'10.0.0.*']"), "c:4: ", "entry 2, \"10.0.0.*\""),
         ("\nnfs.lease = 60\nnfs.grace = 30".to_owned(), "c: ", "`nfs.grace` is in line 3"),
         ("s3.tls_listen = 'localhost:8420'".to_owned(), "c: ", "`s3.tls_listen` is in line 1"),
+        ("\ndata\u{a0}= 'd'".to_owned(), "c:2: ", "U+00A0"),
+        ("data = “d”".to_owned(), "c:1: ", "U+201C"),
         ("s3.region = 'Lab_2'".to_owned(), "c: `s3.region` is \"Lab_2\"", "in line 1"),
         (format!("{WEBHOOK}url = 'http://h:70000/'"), "c:3: ", "`url`"),
         (format!("{WEBHOOK}url = 'http://u:p@h/'\ntoken = 't'"), "c:4: ", "`url` has a user"),
