@@ -322,7 +322,12 @@ impl Control for Daemon {
                 format!("there is a filesystem {name} already"),
             ));
         }
-        let fs = self.files.make_filesystem(&name, &*self.random).await.map_err(|e| failed(&name, e))?;
+        let owner = crate::permissions::filesystem_owner();
+        let fs = self
+            .files
+            .make_filesystem_for(owner, &name, &*self.random)
+            .await
+            .map_err(|e| failed(&name, e))?;
         // Its root is all there is.
         Ok(FilesystemReport { id: fs.0, name, used: Some(0), inodes: Some(1) })
     }

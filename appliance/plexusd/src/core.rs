@@ -83,7 +83,9 @@ impl Core {
         let of_plane = headrooms.clone();
         let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.seen().room)).await;
         let files = Frontend::start(shards.clone(), plane, options, clock, &*random).await?;
-        let made = files.make_filesystem(DEFAULT_FILESYSTEM, &*random).await;
+        let made = files
+            .make_filesystem_for(crate::permissions::filesystem_owner(), DEFAULT_FILESYSTEM, &*random)
+            .await;
         if made == Err(FsError::NoSpace) {
             let why = "too little space is left for logs and maps beside the drives: free some, or make them smaller";
             return Err(why.into());

@@ -8,6 +8,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use types::Cred;
 
 /// All permissions of the group and of others.
 const NOT_OWNER: u32 = 0o077;
@@ -16,11 +17,21 @@ const NOT_OWNER_WRITE: u32 = 0o022;
 /// Marks a directory that is shared on purpose, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
+/// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
+const LOGIN_UID_MIN: u32 = 1000;
+
 /// Files in the data directory whose modes followed the umask in earlier releases.
 const DATA_FILES: [&str; 8] =
     ["lock", "cluster", "cluster-map", "exports", "trusted", "mounts", "delegated", "delegated.directories"];
 /// What a drive keeps in its directory.
 const DRIVE_ENTRIES: [&str; 6] = ["identity", "lock", "chunks", drive::headroom::FILE, "log", "map"];
+
+/// The owner of a new filesystem's root directory: root, unless an ordinary user runs the daemon, who could
+/// otherwise create nothing through a mount.
+pub(crate) fn filesystem_owner() -> Cred {
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
+}
 
 /// Makes whatever this process creates from now on private to its user.
 pub(crate) fn set_umask() {

@@ -245,14 +245,26 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// Those of the shard.
     pub async fn make_filesystem(&self, name: &str, random: &dyn Random) -> Result<types::FsId, FsError> {
+        self.make_filesystem_for(types::Cred::root(), name, random).await
+    }
+
+    /// Finds the filesystem `name`, or makes it with a root that belongs to `owner`.
+    ///
+    /// # Errors
+    /// Those of the shard.
+    pub async fn make_filesystem_for(
+        &self,
+        owner: types::Cred,
+        name: &str,
+        random: &dyn Random,
+    ) -> Result<types::FsId, FsError> {
         let mut hash_key = [0; 16];
         random.fill(&mut hash_key);
         if let Some((_, fs)) = self.filesystems().await?.into_iter().find(|(known, _)| known == name) {
             return Ok(fs);
         }
         let action = namespace::Action::MakeFilesystem { name: name.to_owned(), hash_key };
-        let cred = types::Cred::root();
-        match self.propose_as(cred, types::FsId(0), action).await? {
+        match self.propose_as(owner, types::FsId(0), action).await? {
             namespace::Reply::Filesystem(fs) => Ok(fs),
             reply => Err(propose::unexpected(&reply)),
         }

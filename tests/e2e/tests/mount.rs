@@ -247,7 +247,7 @@ exec setpriv --reuid nobody --regid "$(id -g nobody)" --clear-groups bash -euc '
   until grep -qs "is ready" log; do kill -0 $!; sleep 0.1; done
   mkdir mnt
   bin/plexus mount default mnt --background
-  stat -f mnt
+  touch mnt/file
   grep " $PWD/mnt " /proc/self/mounts
 '
 "#;
