@@ -75,3 +75,18 @@ fn all_users_are_mapped() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map");
     map.is_ok_and(|map| map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_daemons_own_user_is_privileged_until_its_socket_is_closed() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, address) = listener.accept().await.unwrap();
+        assert_eq!(Peer::of(&stream, address).origin, Origin::LocalPrivileged);
+        drop(client);
+        assert_eq!(Peer::of(&stream, address).origin, Origin::LocalUnknown);
+    }
+}

@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 fn options() -> DaemonOptions {
-    let flags = ["--drives", "3", "--protection", "2+1", "--drive-size", "16M"];
+    let flags = ["--drives", "3", "--protection", "2+1", "--drive-size", "64M"];
     DaemonOptions { flags: flags.map(str::to_owned).into(), ..DaemonOptions::default() }
 }
 
