@@ -4,7 +4,7 @@ use crate::export_option::EXPORT_OPTIONS;
 use crate::fits::{LIST_MAX, is_signable_region};
 use crate::option::{OPTIONS, OptionSpec};
 use crate::value::Value;
-use crate::{Config, Protection, expand_home};
+use crate::{Config, Protection, SmbListen, expand_home};
 use serve::Export;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -136,7 +136,9 @@ impl Config {
             );
             return conflict(&["s3.region"], problem);
         }
+        let smb_listen = if let SmbListen::At(address) = self.smb_listen { Some(address) } else { None };
         let listeners = [
+            ("smb.listen", smb_listen),
             ("s3.listen", self.s3_listen),
             ("s3.tls_listen", self.s3_tls_listen),
             ("nfs.listen", Some(self.nfs_listen)),

@@ -35,10 +35,10 @@ pub(crate) const LISTEN: OptionSpec<Config> = OptionSpec {
     fits: "\"auto\", \"none\", or an address and a port such as \"0.0.0.0:445\"",
     reload: Reload::Cold,
     read: |config, value| {
-        config.smb_listen = match value.text()? {
-            "auto" => SmbListen::Default,
-            "none" => SmbListen::Off,
-            _ => SmbListen::At(value.parse()?),
+        config.smb_listen = match value {
+            value if value.is("auto") => SmbListen::Default,
+            value if value.is("none") => SmbListen::Off,
+            value => SmbListen::At(value.listen_address()?),
         };
         Some(())
     },

@@ -47,7 +47,7 @@ fn durations() {
 
 #[test]
 fn listen_addresses() {
-    for key in ["nfs.listen", "s3.listen", "s3.tls_listen", "admin.listen"] {
+    for key in ["nfs.listen", "smb.listen", "s3.listen", "s3.tls_listen", "admin.listen"] {
         let refused = ["7", "localhost", "localhost:", "localhost:70000", "nas:7", "::7"];
         assert_spellings(key, "'127.0.0.1:7'", &["localhost:7", "LocalHost:7", " 127.0.0.1:7 "], &refused);
         assert_spellings(key, "'0.0.0.0:7'", &[":7", "*:7"], &[]);

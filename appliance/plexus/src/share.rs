@@ -40,7 +40,9 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
             let share = client.share_set(&SetShare { name, filesystem, path, read_only }).await?;
             out.say(&share, |share| {
                 let ShareReport { name, filesystem, path, .. } = share;
-                format!("share {name} serves {path} of filesystem {filesystem}, {}\n", access(share))
+                let line =
+                    format!("share {name} serves {path} of filesystem {filesystem}, {}", access(share));
+                crate::printable::printable(&line) + "\n"
             })?;
         }
         ShareCommand::List => out.say(&client.shares().await?, list)?,

@@ -50,7 +50,7 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
         UserCommand::Create { name, uid, gid, groups, password_stdin: _ } => {
             let password = read_password(io::stdin().lock())?;
             let user = client.user_create(&CreateUser { name, uid, gid, groups, password }).await?;
-            out.say(&user, |user| format!("created user {}\n", user.name))?;
+            out.say(&user, |user| format!("created user {}\n", crate::printable::printable(&user.name)))?;
         }
         UserCommand::List => out.say(&client.users().await?, list)?,
         UserCommand::SetPassword { name, password_stdin: _ } => {
