@@ -20,9 +20,23 @@ const STICKY: u32 = 0o1000;
 /// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
 const LOGIN_UID_MIN: u32 = 1000;
 
-/// Files in the data directory whose modes followed the umask in earlier releases.
-const DATA_FILES: [&str; 8] =
-    ["lock", "cluster", "cluster-map", "exports", "trusted", "mounts", "delegated", "delegated.directories"];
+/// The private files of the data directory. Those with secrets were always created so, but a copy or a restore
+/// may have widened their modes.
+const DATA_FILES: [&str; 13] = [
+    "lock",
+    "cluster",
+    "cluster-map",
+    "exports",
+    "trusted",
+    "mounts",
+    "delegated",
+    "delegated.directories",
+    "admin.token",
+    "s3-keys",
+    "s3-certificate-key.pem",
+    "users",
+    "shares",
+];
 /// What a drive keeps in its directory.
 const DRIVE_ENTRIES: [&str; 6] = ["identity", "lock", "chunks", drive::headroom::FILE, "log", "map"];
 

@@ -57,6 +57,7 @@ fn stored_data_are_private_whatever_the_umask() {
 fn existing_data_are_tightened_at_start_also_behind_links() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = Daemon::start(dir.path(), &options()).unwrap();
+    daemon.s3_key("ann", &[]).unwrap();
     daemon.stop().unwrap();
     let data = daemon.data();
     for (inside, outside) in [("drive-1", "disk"), ("drive-2/log", "fast")] {
@@ -65,7 +66,7 @@ fn existing_data_are_tightened_at_start_also_behind_links() {
     }
     let foreign = data.join("notes.txt");
     fs::write(&foreign, "not the daemon's").unwrap();
-    for path in below(&data).into_iter().filter(|path| !path.ends_with("token")) {
+    for path in below(&data) {
         chmod(&path, if path.is_dir() { 0o777 } else { 0o666 });
     }
     chmod(&data, 0o777);
