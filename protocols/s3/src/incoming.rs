@@ -208,7 +208,7 @@ impl<V: Vfs> Head<V> {
     ) -> S3Result<(Caller, Bucket, Tags)> {
         let caller = self.caller(parts.credentials.as_ref())?;
         let bucket = self.bucket(bucket).await?;
-        let tags = tagging.map(tags::from_header).transpose()?.unwrap_or_default();
+        let tags = tags::from_header(tagging.unwrap_or_default(), tags::OBJECT_TAGS_MAX)?;
         let replaced = match bucket.policy_reads_object_tags() {
             true => self.acting(&bucket)?.object(bucket.dir, key).await?,
             false => None,

@@ -40,13 +40,13 @@ fn check(tags: Tags, most: usize) -> S3Result<Tags> {
 }
 
 /// Of the header `x-amz-tagging`: `key=value&key=value`, percent-encoded.
-pub(crate) fn from_header(text: &str) -> S3Result<Tags> {
+pub(crate) fn from_header(text: &str, most: usize) -> S3Result<Tags> {
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
     let tags = pairs.map(|pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         (crate::text::unescape(key), crate::text::unescape(value))
     });
-    check(tags.collect(), OBJECT_TAGS_MAX)
+    check(tags.collect(), most)
 }
 
 /// Of the field of a form, which is a document, as a header.

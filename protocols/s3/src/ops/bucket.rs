@@ -9,6 +9,7 @@ use crate::object::timestamp;
 use crate::ops::{Request, parts, reply};
 use crate::permit::Act;
 use crate::records::{BucketRecord, Ownership, Versioning, decode, encode, name, of_bucket};
+use crate::tags;
 use crate::walk::Walk;
 use s3s::dto::{
     Bucket as BucketDto, BucketCannedACL, BucketLocationConstraint, CreateBucketInput, CreateBucketOutput,
@@ -59,6 +60,7 @@ pub(crate) async fn create_bucket<V: Vfs>(
         lock,
         location,
     };
+    let tags = tags::from_header(parts.header("x-amz-tagging").unwrap_or_default(), tags::BUCKET_TAGS_MAX)?;
     let grants = grants_of!(input);
     let canned = input.acl.as_ref().map(BucketCannedACL::as_str);
     let root = head.files(Cred::root());
@@ -77,6 +79,15 @@ pub(crate) async fn create_bucket<V: Vfs>(
         if let Some(there) = head.bucket_at(&input.bucket, attr.file).await? {
             let of = Of { id: &record.owner, name: &record.owner_name };
             let asked = acl_of(head, &record, of, canned, &grants)?;
+            if !tags.is_empty()
+                && there.is_owned_by(Some(&caller))
+                && there.value(of_bucket::TAGS) != Some(&encode(&tags))
+            {
+                return Err(s3_error!(
+                    BucketAlreadyOwnedByYou,
+                    "You already own this bucket, with other tags."
+                ));
+            }
             return again(&there, &caller, asked.unwrap_or_else(|| Acl::private(of)));
         }
         // Somebody's directory becomes a bucket for its owner only.
@@ -90,6 +101,9 @@ pub(crate) async fn create_bucket<V: Vfs>(
     let kept = async {
         if let Some(acl) = acl? {
             root.keep(attr.file, name(of_bucket::ACL), Some(encode(&acl))).await.map_err(from_fs)?;
+        }
+        if !tags.is_empty() {
+            root.keep(attr.file, name(of_bucket::TAGS), Some(encode(&tags))).await.map_err(from_fs)?;
         }
         // Somebody else may have published it meanwhile.
         root.keep_if(attr.file, name(of_bucket::RECORD), encode(&record), None).await.map_err(|error| {

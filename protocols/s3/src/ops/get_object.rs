@@ -368,6 +368,14 @@ pub(crate) async fn get_object_attributes<V: Vfs>(
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:GetObjectAttributes", "s3:GetObjectVersionAttributes");
     let (_, object) = find(head, &parts, &caller, at, actions, Permission::Read).await?;
+    // As on AWS, a Deny of reading an object covers its attributes.
+    let action = if at.2.is_some() { "s3:GetObjectVersion" } else { "s3:GetObject" };
+    let act = Act { key: Some(&input.key), object: Some(&object), ..Act::bucket(action, None) };
+    bucket.permit_unless_denied(
+        &caller,
+        &crate::permit::Facts { version: at.2, ..parts.facts(&[]) },
+        &act,
+    )?;
     let asked: Vec<&str> =
         input.object_attributes.iter().flat_map(|own| own.as_str().split(',')).map(str::trim).collect();
     let wants = |what: &str| asked.contains(&what);

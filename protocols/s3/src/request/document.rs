@@ -1,7 +1,7 @@
 //! Request bodies that are XML or JSON documents: bounded, verified against their checksums, and cleared of what the
 //! XML parser of `s3s` would misread.
 
-use super::normalize::is_number;
+use super::normalize::{add_header, is_number};
 use super::{Query, Target, Verified};
 use crate::body::next_chunk;
 use crate::md5::Md5;
@@ -17,6 +17,35 @@ use std::time::Duration;
 const BYTES_MAX: usize = 4 << 20;
 /// The subresources of an object that take a document.
 const OF_OBJECTS: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
+/// The children of each root element. `s3s` refuses unknown elements below these, but skips them at this level.
+const CHILDREN: [(&str, &[&str]); 14] = [
+    ("AccessControlPolicy", &["AccessControlList", "Owner"]),
+    ("CORSConfiguration", &["CORSRule"]),
+    ("CompleteMultipartUpload", &["Part"]),
+    ("CreateBucketConfiguration", &["Bucket", "Location", "LocationConstraint", "Tags"]),
+    ("Delete", &["Object", "Quiet"]),
+    ("LegalHold", &["Status"]),
+    // MinIO's client adds the time of the change.
+    ("LifecycleConfiguration", &["ExpiryUpdatedAt", "Rule"]),
+    (
+        "NotificationConfiguration",
+        &[
+            "CloudFunctionConfiguration",
+            "EventBridgeConfiguration",
+            "QueueConfiguration",
+            "TopicConfiguration",
+        ],
+    ),
+    ("ObjectLockConfiguration", &["ObjectLockEnabled", "Rule"]),
+    ("OwnershipControls", &["Rule"]),
+    (
+        "PublicAccessBlockConfiguration",
+        &["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"],
+    ),
+    ("Retention", &["Mode", "RetainUntilDate"]),
+    ("Tagging", &["TagSet"]),
+    ("VersioningConfiguration", &["MfaDelete", "Status"]),
+];
 /// Elements that hold no text, and that select everything when they are empty.
 const FILTERS: [&str; 2] = ["And", "Filter"];
 /// Elements that hold an integer. `s3s` would read `1e3` and `1.5` as 1.
@@ -78,11 +107,24 @@ pub(super) async fn read(verified: &mut Verified, timeout: Duration) -> S3Result
     if !query.has("policy") {
         let text =
             String::from_utf8(document).map_err(|_| s3_error!(MalformedXML, "The XML is not UTF-8."))?;
-        document = simplify(&text)?.into_bytes();
+        let text = simplify(&text)?;
+        move_bucket_tags(&text, request.headers_mut())?;
+        document = text.into_bytes();
     }
     request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(document.len()));
     *request.body_mut() = Body::from(Bytes::from(document));
     Ok(())
+}
+
+/// `s3s` does not know the tags in the body of CreateBucket, so they reach the operation as a header.
+fn move_bucket_tags(xml: &str, headers: &mut HeaderMap) -> S3Result<()> {
+    let configuration = xml.split_once("<CreateBucketConfiguration").map(|(_, rest)| rest);
+    let Some((tags, _)) = configuration.and_then(|rest| rest.split_once("<Tags>")?.1.split_once("</Tags>"))
+    else {
+        return Ok(());
+    };
+    let tagging = crate::tags::header_of_form(&format!("<Tagging><TagSet>{tags}</TagSet></Tagging>"))?;
+    add_header(headers, "x-amz-tagging", &tagging)
 }
 
 fn verify_md5(headers: &HeaderMap, document: &[u8]) -> S3Result<()> {
@@ -121,6 +163,7 @@ pub(super) fn simplify(xml: &str) -> S3Result<String> {
     let mut rest = xml.trim_start_matches('\u{feff}');
     // The element that the last tag has opened, and where the text after that tag starts in `plain`.
     let (mut open, mut text_at) = (None, 0);
+    let (mut depth, mut children) = (0_usize, None::<&[&str]>);
     while let Some(at) = rest.find('<') {
         plain.push_str(&rest[..at]);
         rest = &rest[at..];
@@ -145,9 +188,20 @@ pub(super) fn simplify(xml: &str) -> S3Result<String> {
                 plain.push_str(number);
             }
             plain.push_str(tag);
-            let opens = !tag.starts_with("</") && !tag.ends_with("/>");
-            (open, text_at) =
-                (tag[1..].split(['>', ' ', '\t', '\r', '\n']).next().filter(|_| opens), plain.len());
+            (open, text_at) = (None, plain.len());
+            if tag.starts_with("</") {
+                depth = depth.saturating_sub(1);
+            } else if !tag.starts_with("<?") && !tag.starts_with("<!") {
+                let name = tag[1..].split(['>', '/', ' ', '\t', '\r', '\n']).next().unwrap_or_default();
+                if depth == 0 {
+                    children = CHILDREN.iter().find(|(root, _)| *root == name).map(|(_, children)| *children);
+                } else if depth == 1 && children.is_some_and(|children| !children.contains(&name)) {
+                    return Err(s3_error!(MalformedXML, "The element {:.64} is not supported here.", name));
+                }
+                if !tag.ends_with("/>") {
+                    (open, depth) = (Some(name), depth + 1);
+                }
+            }
             rest = after;
         }
     }

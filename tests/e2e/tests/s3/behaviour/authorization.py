@@ -85,6 +85,7 @@ def test_every_accepted_deny_applies():
         (when("StringEquals", "s3:VersionId", version), (bob.get_object, {**at, "VersionId": version})),
         (when("StringEquals", "s3:RequestObjectTag/keep", "yes"), (bob.copy_object, copy)),
         (when("StringEquals", "s3:x-amz-copy-source", f"/{name}/bob/k"), (bob.copy_object, copy)),
+        ({"Action": "s3:GetObject"}, (bob.get_object_attributes, {**at, "ObjectAttributes": ["ETag"]})),
         ({"Action": "s3:PutObjectAcl"}, (bob.put_object, {**new, "ACL": "private"})),
         ({"Action": "s3:PutObjectTagging"}, (bob.create_multipart_upload, {**new, "Tagging": "a=b"})),
         ({"Action": "s3:PutObjectRetention"}, (bob.copy_object, {**copy, **LOCK})),

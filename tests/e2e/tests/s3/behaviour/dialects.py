@@ -75,7 +75,7 @@ def test_content_headers_come_back_as_they_were_sent():
     same(fetch("PUT", url, b"", {**sent, "x-amz-acl": "public-read"}).status, 200)
     same({name: fetch("GET", url).headers[name].encode("latin-1") for name in sent}, sent)
     same(fetch("PUT", url, b"", many).status, 200)
-    same(s3.head_object(Bucket=PUBLIC, Key="a b", ResponseContentType="c/d")["ContentType"], "c/d")
+    same(client(query="response-content-type=c%2Fd").head_object(Bucket=PUBLIC, Key="a b")["ContentType"], "c/d")
 
 
 def test_forms_take_file_names_and_large_files():

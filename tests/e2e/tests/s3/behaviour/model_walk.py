@@ -105,4 +105,15 @@ def test_conditions_of_writes_hold_or_are_refused():
     nothing_has_changed("conditions")
 
 
+def test_elements_of_documents_are_obeyed_or_refused():
+    for target, document in [
+        ("versioning", "<VersioningConfiguration><Status>Enabled</Status><ExcludeFolders/></VersioningConfiguration>"),
+        ("publicAccessBlock", "<PublicAccessBlockConfiguration><All>true</All></PublicAccessBlockConfiguration>"),
+    ]:
+        same(send("PUT", f"/{EMPTY}?{target}", body=document.encode()).status, 400, document)
+    tags = b"<Tags><Tag><Key>a</Key><Value>b &amp; c</Value></Tag></Tags>"
+    same(send("PUT", "/tagged", body=b"<CreateBucketConfiguration>%s</CreateBucketConfiguration>" % tags).status, 200)
+    same(s3.get_bucket_tagging(Bucket="tagged")["TagSet"], [{"Key": "a", "Value": "b & c"}])
+
+
 run(globals())
