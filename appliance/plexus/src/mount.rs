@@ -3,9 +3,9 @@
 use crate::mount_options::Options;
 use crate::printable::printable;
 use crate::run::Failure;
+use client::{Address, ClientOptions, VfsClient};
 use env::{Random, SystemRandom};
 use fuse::{Mount, MountOptions, Session, Watched};
-use remote::{Address, RemoteOptions, RemoteVfs};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -41,9 +41,9 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     check_mount_point(data, folder)?;
     let mut session = [0; 16];
     SystemRandom.fill(&mut session);
-    let options = RemoteOptions::new(u128::from_be_bytes(session));
+    let options = ClientOptions::new(u128::from_be_bytes(session));
     let client = options.client();
-    let vfs = Arc::new(RemoteVfs::connect(Address::Folder(data.clone()), options).await?);
+    let vfs = Arc::new(VfsClient::connect(Address::Folder(data.clone()), options).await?);
     let name = filesystem.clone();
     let found = vfs.filesystem(&Ctx::new(Cred::root()), Filesystem { name }).await;
     let root = found.map_err(|error| Failure::Mount(format!("filesystem {filesystem}: {error}")))?.root;

@@ -8,8 +8,8 @@ use crate::mount_options::Options;
 use crate::printable::printable;
 use crate::{delete, fsck, mount, share, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
+use client::ConnectError;
 use fuse::{FuseError, Watched};
-use remote::RemoteError;
 use serde::Serialize;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -28,7 +28,7 @@ pub(crate) enum Failure {
     Mount(String),
     /// The daemon is not there for a mount.
     #[error(transparent)]
-    Remote(#[from] RemoteError),
+    Remote(#[from] ConnectError),
     /// The kernel does not mount.
     #[error(transparent)]
     Fuse(#[from] FuseError),

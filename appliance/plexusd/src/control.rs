@@ -19,7 +19,7 @@ use admin::{
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use env::Random;
-use frontend::RemoveError;
+use server::RemoveError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -116,7 +116,7 @@ impl Daemon {
 
     async fn background(&self) -> Result<Background, ControlError> {
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
-        let frontend::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
+        let server::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let job = |bytes, left| Job { bytes, left: Some(left) };
         Ok(Background {
@@ -141,7 +141,7 @@ impl Daemon {
 
     async fn removing(&self) -> Result<Vec<Removal>, ControlError> {
         let found = self.files.removals().await.map_err(|e| failed("filesystems", e))?;
-        let removal = |one: frontend::FilesystemRemoval| Removal {
+        let removal = |one: server::FilesystemRemoval| Removal {
             id: one.fs.0,
             name: one.name,
             inodes: one.inodes,
@@ -213,7 +213,7 @@ impl Control for Daemon {
         let found = counters.found + now.bays.iter().map(|bay| bay.damage.len() as u64).sum::<u64>();
         let repaired = counters.repaired + drive_faults.iter().filter(|fault| fault.repaired).count() as u64;
         let integrity = Integrity { found, repaired };
-        let frontend::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
+        let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
         Ok(Status {
             health,
             failures_left: FailuresLeft {

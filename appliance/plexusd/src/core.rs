@@ -14,9 +14,9 @@ use config::Config;
 use data::{StripeStore, StripeStoreConfig};
 use drive::Writer;
 use env::{Random, SystemClock};
-use frontend::{DataPlane, Frontend, Options};
 use metadata::{ShardSet, ShardSetConfig};
 use namespace::Namespace;
+use server::{DataPlane, Frontend, Options};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) const DEFAULT_FILESYSTEM: &str = "default";
 pub(crate) type Files = Frontend<Shards, DataPlane>;
 
 /// The same, as all heads see it.
-pub(crate) type Shared = remote::Coherent<Files>;
+pub(crate) type Shared = server::Coherent<Files>;
 
 /// Everything below the heads.
 pub(crate) struct Core {

@@ -19,8 +19,9 @@ use config::{Config, GroupSource};
 use env::{Random, SystemClock, SystemRandom};
 use identity::LocalFiles;
 use nfs::{NfsConfig, Server};
-use remote::{Coherent, DelegatedFile, Former, Returning, ServeOptions, TcpDoor};
+use rpc::TcpEndpoint;
 use s3::S3Config;
+use server::{Coherent, DelegationFile, LeaseMarker, MountRegistry, ServeOptions};
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -75,9 +76,9 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     nfs.groups = (config.nfs_groups == GroupSource::Server).then(|| Arc::new(LocalFiles::system()));
     nfs.scope = format!("plexus-{}", drive::directory::hex(&folder.cluster()));
     // What everybody changes goes through here, so that mounts may trust what they have heard.
-    let former = Former::open(config.data.join(TRUSTED_FILE))?;
-    let delegated = DelegatedFile::open(config.data.join(DELEGATED_FILE), &this_boot())?;
-    let returning = Returning::open(config.data.join(MOUNTS_FILE))?;
+    let former = LeaseMarker::open(config.data.join(TRUSTED_FILE))?;
+    let delegated = DelegationFile::open(config.data.join(DELEGATED_FILE), &this_boot())?;
+    let returning = MountRegistry::open(config.data.join(MOUNTS_FILE))?;
     let shared = Coherent::new(core.files.clone(), begun).after(former).with_delegations(delegated)?;
     let shared = Arc::new(shared.awaiting(returning));
     let outliving = tokio::spawn({
@@ -225,8 +226,8 @@ async fn serve_mounts<V: vfs::Vfs>(
     options: ServeOptions,
     mut stopped: serve::Shutdown,
 ) -> Result<JoinHandle<()>, Box<dyn Error>> {
-    TcpDoor::none(data)?;
-    let path = data.join(remote::SOCKET);
+    TcpEndpoint::none(data)?;
+    let path = data.join(rpc::SOCKET);
     let socket = |error| format!("{}: {error}", path.display());
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(socket(error).into()),
@@ -235,11 +236,11 @@ async fn serve_mounts<V: vfs::Vfs>(
     let Some((listener, token)) = wires.listen().await? else {
         let listener = UnixListener::bind(&path).map_err(socket)?;
         let shutdown = async move { stopped.fired().await };
-        return Ok(tokio::spawn(remote::serve_unix(files, listener, options, shutdown)));
+        return Ok(tokio::spawn(server::serve_unix(files, listener, options, shutdown)));
     };
-    let door = TcpDoor::open(data, listener.local_addr()?, &token)?;
+    let door = TcpEndpoint::open(data, listener.local_addr()?, &token)?;
     Ok(tokio::spawn(async move {
-        remote::serve_tcp(files, listener, token, options, stopped.fired()).await;
+        server::serve_tcp(files, listener, token, options, stopped.fired()).await;
         drop(door);
     }))
 }

@@ -5,8 +5,8 @@
 //! seen last; of a drive that does not answer nothing is heard any more, as if it were not there.
 
 use drive::headroom::Headroom;
-use frontend::Room;
 use parking_lot::Mutex;
+use server::Room;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;

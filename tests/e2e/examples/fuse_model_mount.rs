@@ -2,9 +2,10 @@
 //!
 //! With `remote` the mount goes through a Unix socket, as one to a daemon does. Runs until unmounted.
 
+use client::{Address, ClientOptions, VfsClient};
 use fuse::{Mount, MountOptions};
 use model::Model;
-use remote::{Address, RemoteOptions, RemoteVfs, ServeOptions};
+use server::ServeOptions;
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,10 +25,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let socket = std::env::temp_dir().join(format!("fuse_model_mount.{}", std::process::id()));
         let listener = UnixListener::bind(&socket)?;
         let serve = ServeOptions { instance: 1, client_lease: Duration::from_secs(60) };
-        let shared = Arc::new(remote::Coherent::new(model, std::time::Instant::now()));
-        tokio::spawn(remote::serve_unix(shared, listener, serve, std::future::pending()));
+        let shared = Arc::new(server::Coherent::new(model, std::time::Instant::now()));
+        tokio::spawn(server::serve_unix(shared, listener, serve, std::future::pending()));
         let vfs =
-            RemoteVfs::connect(Address::At(fabric::Address::Unix(socket.clone())), RemoteOptions::new(1))
+            VfsClient::connect(Address::At(fabric::Address::Unix(socket.clone())), ClientOptions::new(1))
                 .await?;
         std::fs::remove_file(socket)?;
         let mount = Mount::new(Arc::new(vfs), root, options, runtime);

@@ -1,6 +1,6 @@
 //! A client of a daemon within this process: the contract over the daemon's socket, without a kernel.
 
-use remote::{Address, RemoteOptions, RemoteVfs};
+use client::{Address, ClientOptions, VfsClient};
 use std::future::Future;
 use std::io;
 use std::path::Path;
@@ -12,12 +12,12 @@ use vfs::{Ctx, Filesystem, FsResult, Mknod, NodeKind, Vfs};
 ///
 /// # Errors
 /// When the daemon does not answer, or says no.
-pub async fn attach(data: &Path) -> io::Result<(RemoteVfs, FileId)> {
+pub async fn attach(data: &Path) -> io::Result<(VfsClient, FileId)> {
     // Nobody's session before, so that no reply is remembered for it.
     static SESSIONS: AtomicU64 = AtomicU64::new(1);
     let session = u128::from(SESSIONS.fetch_add(1, Ordering::Relaxed)) << 32 | u128::from(std::process::id());
     let address = Address::Folder(data.to_owned());
-    let vfs = RemoteVfs::connect(address, RemoteOptions::new(session)).await.map_err(io::Error::other)?;
+    let vfs = VfsClient::connect(address, ClientOptions::new(session)).await.map_err(io::Error::other)?;
     let found = vfs.filesystem(&Ctx::new(Cred::root()), Filesystem { name: "default".to_owned() }).await;
     Ok((vfs, found.map_err(io::Error::other)?.root))
 }
@@ -26,7 +26,7 @@ pub async fn attach(data: &Path) -> io::Result<(RemoteVfs, FileId)> {
 ///
 /// # Errors
 /// Those of the filesystem.
-pub async fn make(vfs: &RemoteVfs, dir: FileId, text: &str) -> FsResult<FileId> {
+pub async fn make(vfs: &VfsClient, dir: FileId, text: &str) -> FsResult<FileId> {
     let name = Name::new(text.to_owned()).map_err(|_| FsError::Invalid)?;
     let (kind, mode, set) = (NodeKind::File, Mode(0o644), SetAttr::default());
     let made = vfs.mknod(&Ctx::new(Cred::root()), Mknod { dir, name, kind, mode, set }).await;

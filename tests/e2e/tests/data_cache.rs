@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
 
+use client::VfsClient;
 use e2e::s3_request::{S3Request, exchange, now};
 use e2e::{Daemon, DaemonOptions, attach, make, run};
-use remote::RemoteVfs;
 use types::{ByteRange, Cred, FileId, SetAttr};
 use vfs::*;
 
@@ -14,7 +14,7 @@ fn ctx() -> Ctx {
     Ctx::new(Cred::root())
 }
 
-async fn write(vfs: &RemoteVfs, file: FileId, at: usize, data: Vec<u8>) {
+async fn write(vfs: &VfsClient, file: FileId, at: usize, data: Vec<u8>) {
     for (number, part) in data.chunks(MIB).enumerate() {
         let offset = WriteOffset::At((at + number * MIB) as u64);
         let (data, durability) = (part.to_vec().into(), Durability::Unstable);
@@ -23,7 +23,7 @@ async fn write(vfs: &RemoteVfs, file: FileId, at: usize, data: Vec<u8>) {
     vfs.commit(&ctx(), Commit { file, range: ByteRange { offset: 0, end: u64::MAX } }).await.unwrap();
 }
 
-async fn read(vfs: &RemoteVfs, file: FileId) -> Vec<u8> {
+async fn read(vfs: &VfsClient, file: FileId) -> Vec<u8> {
     let mut all = Vec::new();
     loop {
         let request = Read { file, open: None, offset: all.len() as u64, length: MIB as u32 };

@@ -3,8 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
 
+use client::VfsClient;
 use e2e::{Daemon, DaemonOptions, TABLES, attach, make, run};
-use remote::RemoteVfs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -24,7 +24,7 @@ fn ctx() -> Ctx {
 }
 
 /// Whether block `number` was written, durably.
-async fn write(vfs: &RemoteVfs, file: FileId, number: u64) -> bool {
+async fn write(vfs: &VfsClient, file: FileId, number: u64) -> bool {
     let (data, offset) = (vec![number as u8; BYTES].into(), WriteOffset::At(number * BYTES as u64));
     let (ctx, durability) = (ctx(), Durability::File);
     let written = vfs.write(&ctx, Write { file, open: None, offset, data, durability });

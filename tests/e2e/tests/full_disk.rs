@@ -5,8 +5,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
 
+use client::VfsClient;
 use e2e::{Daemon, DaemonOptions, attach, make, run};
-use remote::RemoteVfs;
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
@@ -29,20 +29,20 @@ fn name(text: &str) -> Name {
     Name::new(text.to_owned()).unwrap()
 }
 
-async fn write(vfs: &RemoteVfs, file: FileId, bytes: usize) -> FsResult<()> {
+async fn write(vfs: &VfsClient, file: FileId, bytes: usize) -> FsResult<()> {
     let (offset, data, durability) = (WriteOffset::At(0), vec![7; bytes].into(), Durability::Unstable);
     vfs.write(&ctx(), Write { file, open: None, offset, data, durability }).await?;
     let range = ByteRange { offset: 0, end: u64::MAX };
     vfs.commit(&ctx(), Commit { file, range }).await.map(drop)
 }
 
-async fn must_read(vfs: &RemoteVfs, dir: FileId, number: usize) {
+async fn must_read(vfs: &VfsClient, dir: FileId, number: usize) {
     let found = vfs.lookup(&ctx(), Lookup { dir, name: name(&format!("f{number}")) }).await.unwrap();
     let read = Read { file: found.attr.file, open: None, offset: 0, length: 1 << 20 };
     assert!(vfs.read(&ctx(), read).await.unwrap().data == vec![7; 100 + number * 500], "{number}");
 }
 
-async fn unlink(vfs: &RemoteVfs, dir: FileId, number: usize) -> FsResult<()> {
+async fn unlink(vfs: &VfsClient, dir: FileId, number: usize) -> FsResult<()> {
     vfs.unlink(&ctx(), Unlink { dir, name: name(&format!("f{number}")) }).await.map(drop)
 }
 

@@ -49,12 +49,13 @@ pub const PLACES: &[Place] = &[
     place("fabric", 2, &[]),
     place("drive", 2, &[]),
     place("cluster", 3, &[]),
+    place("rpc", 3, &[]),
     place("identity", 3, &[]),
     place("metadata", 4, &[]),
     place("data", 4, &[]),
     only("fsck", 4, &["types", "map", "drive", "cluster"]),
-    place("frontend", 5, &[]),
-    place("remote", 5, &[]),
+    place("server", 5, &[]),
+    only("client", 5, &["types", "locking", "env", "vfs", "fabric", "rpc"]),
     only("nfs", 5, &["types", "env", "telemetry", "vfs", "xdr", "nfs-wire", "serve", "identity", "mechs"]),
     only("smb", 5, &["types", "env", "telemetry", "vfs", "smb-wire", "dcerpc", "serve", "identity", "mechs"]),
     only("s3", 5, &["types", "env", "telemetry", "vfs", "serve", "identity", "mechs"]),
@@ -126,11 +127,11 @@ mod tests {
     fn what_points_up_or_sideways_is_found() {
         for (name, other) in [
             ("types", "map"),
-            ("nfs", "frontend"),
+            ("nfs", "server"),
             ("fuse", "nfs"),
             ("metadata", "data"),
             ("fsck", "namespace"),
-            ("frontend", "nfs"),
+            ("server", "nfs"),
             ("access", "locking"),
             ("nfs", "metadata"),
             ("admin", "plexusd"),
@@ -156,9 +157,9 @@ mod tests {
     fn what_points_down_is_not() {
         for (name, other, kind) in [
             ("namespace", "access", None),
-            ("frontend", "vfs", None),
+            ("server", "vfs", None),
             ("nfs", "vfs", None),
-            ("frontend", "model", Some("dev")),
+            ("server", "model", Some("dev")),
             ("e2e", "plexusd", None),
         ] {
             assert_eq!(complaints(&package(name, other, kind, Some("/x"))), Vec::<String>::new());

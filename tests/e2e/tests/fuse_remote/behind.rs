@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use suites::Random;
 
 /// A mount that listens, as those of a kernel do.
-pub(super) async fn listening(daemon: &Daemon, session: u128) -> RemoteVfs {
+pub(super) async fn listening(daemon: &Daemon, session: u128) -> VfsClient {
     let vfs = daemon.mount(session).await;
     vfs.listen(|_| async {});
     vfs
 }
 
-pub(super) async fn open(vfs: &RemoteVfs, session: u128, file: FileId) -> OpenReply {
+pub(super) async fn open(vfs: &VfsClient, session: u128, file: FileId) -> OpenReply {
     let (target, deny) = (OpenTarget::File(file), OpenAccess::default());
     let request = Open {
         target,
@@ -32,7 +32,7 @@ async fn at_the_daemon(daemon: &Daemon, file: FileId) -> Vec<u8> {
 }
 
 /// Appends until something is here that the daemon does not have. Says how many bytes there are.
-async fn append_behind(daemon: &Daemon, vfs: &RemoteVfs, opened: &OpenReply) -> usize {
+async fn append_behind(daemon: &Daemon, vfs: &VfsClient, opened: &OpenReply) -> usize {
     for _ in 0..10_000 {
         let written = write(vfs, opened, WriteOffset::End, b"x").await.offset as usize + 1;
         if at_the_daemon(daemon, opened.attr.file).await.len() < written {
@@ -43,12 +43,12 @@ async fn append_behind(daemon: &Daemon, vfs: &RemoteVfs, opened: &OpenReply) -> 
     panic!("every write went to the daemon at once");
 }
 
-pub(super) async fn content(vfs: &RemoteVfs, session: u128, opened: &OpenReply) -> Vec<u8> {
+pub(super) async fn content(vfs: &VfsClient, session: u128, opened: &OpenReply) -> Vec<u8> {
     let request = Read { file: opened.attr.file, open: Some(opened.open), offset: 0, length: 1 << 20 };
     vfs.read(&ctx_of(session), request).await.unwrap().data.to_vec()
 }
 
-async fn size(vfs: &RemoteVfs, session: u128, file: FileId) -> usize {
+async fn size(vfs: &VfsClient, session: u128, file: FileId) -> usize {
     vfs.getattr(&ctx_of(session), GetAttr { file }).await.unwrap().attr.size as usize
 }
 

@@ -21,7 +21,7 @@ pub(super) fn lock(opened: &OpenReply, (session, owner): (u128, u64), kind: Lock
     }
 }
 
-pub(super) async fn take(vfs: &RemoteVfs, lock: Lock) -> FsResult<()> {
+pub(super) async fn take(vfs: &VfsClient, lock: Lock) -> FsResult<()> {
     let ctx = ctx_of(lock.owner.client.0);
     vfs.lock(&ctx, lock).await
 }
@@ -34,7 +34,7 @@ async fn at_the_daemon(daemon: &Daemon, file: FileId) -> bool {
 }
 
 /// Locks and unlocks until the mount decides on that alone; then the owner has a lock.
-async fn lock_alone(daemon: &Daemon, vfs: &RemoteVfs, opened: &OpenReply, owner: (u128, u64)) {
+async fn lock_alone(daemon: &Daemon, vfs: &VfsClient, opened: &OpenReply, owner: (u128, u64)) {
     for _ in 0..10_000 {
         take(vfs, lock(opened, owner, LockKind::Exclusive)).await.unwrap();
         if !at_the_daemon(daemon, opened.attr.file).await {

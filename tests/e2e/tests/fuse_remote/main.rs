@@ -7,9 +7,10 @@ mod locks;
 mod trust;
 mod unheard;
 
+use client::{Address, ClientOptions, VfsClient};
 use fabric::Token;
 use model::Model;
-use remote::{Address, Coherent, Former, RemoteOptions, RemoteVfs, Returning, ServeOptions};
+use server::{Coherent, LeaseMarker, MountRegistry, ServeOptions};
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,9 +62,9 @@ impl Daemon {
             UnixListener::bind(&self.path).unwrap()
         };
         let options = ServeOptions { instance: self.life, client_lease: self.lease };
-        let returning = Returning::open(self.path.with_file_name("mounts")).unwrap();
+        let returning = MountRegistry::open(self.path.with_file_name("mounts")).unwrap();
         let vfs = Arc::new(coherent(&self.model).awaiting(returning));
-        runtime.spawn(remote::serve_unix(vfs, listener, options, pending()));
+        runtime.spawn(server::serve_unix(vfs, listener, options, pending()));
         self.running = Some(runtime);
     }
 
@@ -82,7 +83,7 @@ impl Daemon {
         reborn.await.unwrap()
     }
 
-    async fn die_and_live(self, vfs: &RemoteVfs) -> Daemon {
+    async fn die_and_live(self, vfs: &VfsClient) -> Daemon {
         let daemon = self.reborn().await;
         // Answered when everything has been claimed again; attributes a mount may know without asking.
         vfs.statfs(&ctx(), StatFs { fs: daemon.model.root().fs }).await.unwrap();
@@ -94,8 +95,8 @@ impl Daemon {
         Address::At(fabric::Address::Unix(self.path.clone()))
     }
 
-    async fn mount(&self, session: u128) -> RemoteVfs {
-        RemoteVfs::connect(self.address(), RemoteOptions::new(session)).await.unwrap()
+    async fn mount(&self, session: u128) -> VfsClient {
+        VfsClient::connect(self.address(), ClientOptions::new(session)).await.unwrap()
     }
 }
 
@@ -121,7 +122,7 @@ fn name(text: &str) -> Name {
 
 const BOTH: OpenAccess = OpenAccess { read: true, write: true };
 
-async fn create(vfs: &RemoteVfs, dir: FileId, text: &str) -> OpenReply {
+async fn create(vfs: &VfsClient, dir: FileId, text: &str) -> OpenReply {
     let target = OpenTarget::Entry { dir, name: name(text) };
     let create = Create { how: CreateHow::Guarded, mode: Mode(0o600), set: SetAttr::default() };
     let (deny, create) = (OpenAccess::default(), Some(create));
@@ -130,13 +131,13 @@ async fn create(vfs: &RemoteVfs, dir: FileId, text: &str) -> OpenReply {
     vfs.open(&ctx(), request).await.unwrap()
 }
 
-async fn write(vfs: &RemoteVfs, opened: &OpenReply, offset: WriteOffset, data: &'static [u8]) -> WriteReply {
+async fn write(vfs: &VfsClient, opened: &OpenReply, offset: WriteOffset, data: &'static [u8]) -> WriteReply {
     let (file, open) = (opened.attr.file, Some(opened.open));
     let request = Write { file, open, offset, data: data.into(), durability: Durability::Unstable };
     vfs.write(&ctx(), request).await.unwrap()
 }
 
-async fn read(vfs: &RemoteVfs, opened: &OpenReply) -> Vec<u8> {
+async fn read(vfs: &VfsClient, opened: &OpenReply) -> Vec<u8> {
     let (file, open) = (opened.attr.file, Some(opened.open));
     vfs.read(&ctx(), Read { file, open, offset: 0, length: 1 << 20 }).await.unwrap().data.to_vec()
 }
@@ -157,14 +158,14 @@ async fn the_suite_holds_over_tcp() {
     let address = listener.local_addr().unwrap();
     let token = Token::new([3; 32]);
     let options = ServeOptions { instance: 1, client_lease: Duration::from_secs(60) };
-    let server = tokio::spawn(remote::serve_tcp(
+    let server = tokio::spawn(server::serve_tcp(
         Arc::new(coherent(&model)),
         listener,
         token.clone(),
         options,
         pending(),
     ));
-    let vfs = RemoteVfs::connect(Address::At(fabric::Address::Tcp(address, token)), RemoteOptions::new(1))
+    let vfs = VfsClient::connect(Address::At(fabric::Address::Tcp(address, token)), ClientOptions::new(1))
         .await
         .unwrap();
     suites::run(&vfs, model.root()).await;
@@ -294,10 +295,10 @@ impl Drop for Mounted {
     }
 }
 
-async fn mount_at(daemon: &Daemon, at: &Path) -> (Arc<RemoteVfs>, Mounted) {
-    let remote_options = RemoteOptions::new(99);
+async fn mount_at(daemon: &Daemon, at: &Path) -> (Arc<VfsClient>, Mounted) {
+    let remote_options = ClientOptions::new(99);
     let client = remote_options.client();
-    let vfs = Arc::new(RemoteVfs::connect(daemon.address(), remote_options).await.unwrap());
+    let vfs = Arc::new(VfsClient::connect(daemon.address(), remote_options).await.unwrap());
     std::fs::create_dir(at).unwrap();
     let options = fuse::MountOptions { client, ..fuse::MountOptions::default() };
     let mount =
@@ -381,8 +382,8 @@ async fn programs_on_a_mount_do_not_notice_that_the_daemon_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unstable_data_are_bounded() {
     let daemon = Daemon::start();
-    let options = RemoteOptions { retained_bytes: 100_000, ..RemoteOptions::new(1) };
-    let vfs = RemoteVfs::connect(daemon.address(), options).await.unwrap();
+    let options = ClientOptions { retained_bytes: 100_000, ..ClientOptions::new(1) };
+    let vfs = VfsClient::connect(daemon.address(), options).await.unwrap();
     let opened = create(&vfs, daemon.model.root(), "f").await;
     static DATA: [u8; 60_000] = [1; 60_000];
     for round in 0..20 {

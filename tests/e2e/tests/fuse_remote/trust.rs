@@ -4,7 +4,7 @@ use super::*;
 use tokio::sync::{mpsc, oneshot};
 
 /// What `mount` is told is about to change, each with what says that it trusts that no more.
-fn listen(mount: &RemoteVfs) -> mpsc::Receiver<(Leased, oneshot::Sender<()>)> {
+fn listen(mount: &VfsClient) -> mpsc::Receiver<(Leased, oneshot::Sender<()>)> {
     let (tell, told) = mpsc::channel(8);
     mount.listen(move |what| {
         let tell = tell.clone();
@@ -23,7 +23,7 @@ async fn a_new_life_waits_only_for_what_a_former_one_has_let_trust() {
     let path = folder.path().join("trusted");
     let life = || {
         let coherent = Coherent::new(Arc::new(Model::new()), Instant::now());
-        coherent.after(Former::open(path.clone()).unwrap())
+        coherent.after(LeaseMarker::open(path.clone()).unwrap())
     };
     let first_change = async |life: &Coherent<Model>| {
         let (begun, dir) = (Instant::now(), Model::new().root());
@@ -182,9 +182,9 @@ async fn what_a_mount_trusts_is_not_delegated_and_what_is_delegated_it_does_not_
     });
     let options = ServeOptions { instance: 1, client_lease: Duration::from_secs(60) };
     let listener = UnixListener::bind(&path).unwrap();
-    let serving = tokio::spawn(remote::serve_unix(files.clone(), listener, options, pending()));
+    let serving = tokio::spawn(server::serve_unix(files.clone(), listener, options, pending()));
     let address = Address::At(fabric::Address::Unix(path));
-    let mount = RemoteVfs::connect(address, RemoteOptions::new(1)).await.unwrap();
+    let mount = VfsClient::connect(address, ClientOptions::new(1)).await.unwrap();
     mount.listen(|_| async {});
     let opened = create(&mount, model.root(), "f").await;
     mount.close(&ctx(), Close { open: opened.open }).await.unwrap();

@@ -40,11 +40,11 @@ async fn relay(listener: UnixListener, to: PathBuf, mut fate: impl FnMut() -> Fa
 }
 
 /// The mount with session 1, once it is known to listen.
-async fn relayed(daemon: &Daemon, fate: impl FnMut() -> Fate + Send + 'static) -> RemoteVfs {
+async fn relayed(daemon: &Daemon, fate: impl FnMut() -> Fate + Send + 'static) -> VfsClient {
     let path = daemon.path.with_file_name("relay");
     tokio::spawn(relay(UnixListener::bind(&path).unwrap(), daemon.path.clone(), fate));
     let vfs =
-        RemoteVfs::connect(Address::At(fabric::Address::Unix(path)), RemoteOptions::new(1)).await.unwrap();
+        VfsClient::connect(Address::At(fabric::Address::Unix(path)), ClientOptions::new(1)).await.unwrap();
     vfs.listen(|_| async {});
     let file = daemon.model.root();
     until(async || !vfs.getattr(&ctx(), GetAttr { file }).await.unwrap().trust.is_zero()).await;
@@ -62,9 +62,9 @@ async fn until(holds: impl AsyncFn() -> bool) {
 struct Two {
     model: Arc<Model>,
     file: FileId,
-    one: RemoteVfs,
+    one: VfsClient,
     of_one: OpenReply,
-    other: RemoteVfs,
+    other: VfsClient,
     of_other: OpenReply,
     loses: Arc<AtomicBool>,
 }
@@ -250,7 +250,7 @@ async fn what_there_is_no_room_for_is_forgotten_only_once_it_is_cut_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_time_without_a_daemon_does_not_use_up_the_patience_with_it() {
     let (mut daemon, patience) = (Daemon::start(), Duration::from_millis(200));
-    let vfs = RemoteVfs::connect(daemon.address(), RemoteOptions { patience, ..RemoteOptions::new(1) })
+    let vfs = VfsClient::connect(daemon.address(), ClientOptions { patience, ..ClientOptions::new(1) })
         .await
         .unwrap();
     tokio::task::block_in_place(|| daemon.die());

@@ -7,7 +7,7 @@ use crate::client::*;
 use model::Model;
 use nfs::NfsConfig;
 use nfs_wire::*;
-use remote::{Coherent, DelegatedFile};
+use server::{Coherent, DelegationFile};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -350,7 +350,7 @@ impl Lives {
 
     async fn begin(&self, boot: &str, instance: u64) -> (Arc<Files>, Running<Files>) {
         let begun = std::time::Instant::now() - Duration::from_secs(5);
-        let file = DelegatedFile::open(self.folder.path().join("delegated"), boot).unwrap();
+        let file = DelegationFile::open(self.folder.path().join("delegated"), boot).unwrap();
         let files = Coherent::new(self.model.clone(), begun).with_delegations(file).unwrap();
         let files = Arc::new(files);
         let running = start(&files, config(instance)).await;

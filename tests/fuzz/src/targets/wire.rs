@@ -60,14 +60,14 @@ fn replies(d: &mut Decoder) {
 }
 
 pub(crate) fn fabric(bytes: &[u8]) {
-    remote::fuzz::decode(bytes);
+    rpc::fuzz::decode(bytes);
     runtime().block_on(fabric::fuzz::decode(bytes));
 }
 
 pub(crate) fn fabric_seeds() -> Vec<Vec<u8>> {
     let ctx = Ctx::new(types::Cred::root());
     let request = Request::StatFs(vfs::StatFs { fs: types::FsId(1) });
-    // The second of the questions: see the wire module of `remote`.
+    // The second of the questions: see the wire module of `rpc`.
     let ask = postcard::to_extend(&(ctx, request), vec![1]).unwrap_or_default();
     let mut frame = b"PLXF".to_vec();
     // The version, the kind of a request.

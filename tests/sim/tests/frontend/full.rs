@@ -4,7 +4,7 @@ use crate::rig::{
     Rig, attr, clear, commit, directory, file, name, read, refused, root, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
-use frontend::Room;
+use server::Room;
 use sim::weather::Weather;
 use types::{FsError, Mode, SetAttr};
 use vfs::*;

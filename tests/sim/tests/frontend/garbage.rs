@@ -4,7 +4,7 @@ use crate::rig::{
     Rig, asking, clear, close, commit, file, name, open, read, refused, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
-use frontend::{Check, OnDrives};
+use server::{Check, OnDrives};
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
 use types::{FsError, RequestId, StripeId};

@@ -1,8 +1,8 @@
 //! The suite, and random comparison with the reference, under bounds and stripes of all sizes.
 
 use crate::rig::{Rig, clear};
-use frontend::Background;
 use model::Model;
+use server::Background;
 use sim::weather::Weather;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::rig::{
     write,
 };
 use env::{Random, SeededRandom};
-use frontend::{RemoveError, Taken};
+use server::{RemoveError, Taken};
 use sim::audit::Audit;
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;

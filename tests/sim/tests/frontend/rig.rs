@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use env::sim::SimClock;
 use env::{Clock, SeededRandom};
-use frontend::{Frontend, Options, Taken};
 use metadata::ShardSet;
 use namespace::queries::accounts;
 use namespace::records::Account;
+use server::{Frontend, Options, Taken};
 use sim::audit::{Audit, audit};
 use sim::checked::checked_shards;
 use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};

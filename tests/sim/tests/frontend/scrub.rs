@@ -1,7 +1,7 @@
 //! Everything is read again within the period, damage is made good, and what is lost is told.
 
 use crate::rig::{Real, Rig, clear, commit, directory, file, unlink, write};
-use frontend::ScrubReport;
+use server::ScrubReport;
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
 use types::{FileId, StripeId};

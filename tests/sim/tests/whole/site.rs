@@ -8,13 +8,13 @@ use drive::log::{DriveLog, LogOptions};
 use drive::{ChunkKey, ChunkStore, Writer};
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
-use frontend::{DataPlane, Frontend, Options, PlacedStripe, stripe_place};
 use map::{Machine, MapError};
 use metadata::{
     Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
+use server::{DataPlane, Frontend, Options, PlacedStripe, stripe_place};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -222,11 +222,11 @@ impl Site {
         let (map, peers) = (self.map.lock().clone(), chunks.iter().map(peer).collect());
         let config = StripeStoreConfig { map, peers, writer, random: random.clone() };
         let store = StripeStore::open(config).unwrap();
-        let plane = DataPlane::start(store.clone(), Arc::new(|| frontend::Room::Ample)).await;
+        let plane = DataPlane::start(store.clone(), Arc::new(|| server::Room::Ample)).await;
         let options = self.options.clone();
         let files = match self.bug {
             Some(Bug::Reclamation) => {
-                frontend::sim::start_freeing_early(shards.clone(), plane, options, clock, &*random).await
+                server::sim::start_freeing_early(shards.clone(), plane, options, clock, &*random).await
             }
             _ => Frontend::start(shards.clone(), plane, options, clock, &*random).await,
         };

@@ -5,7 +5,7 @@ use crate::op::{BOTH, WHOLE, name};
 use crate::site::Core;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
-use frontend::RemoveError;
+use server::RemoveError;
 use std::time::Duration;
 use types::{Cred, FileId, FileKind, FsError, Mode, SetAttr};
 use vfs::*;

@@ -1,0 +1,152 @@
+//! The mount's end of trust: how much of it is left when a reply comes, and who hears that it ends, or what else the daemon wants.
+
+use crate::session::{Backoff, Shared};
+use bytes::Bytes;
+use fabric::Client;
+use rpc::callback::Callback;
+use rpc::callback::FenceEpoch;
+use rpc::callback::Invalidation;
+use rpc::wire::{Answer, Call};
+use std::future::Future;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use types::Leased;
+use vfs::{FindReply, FsResult, GetAttrReply, LookupReply, ReadDirReply, Reply};
+
+/// Between two questions whether the daemon hears of the mount: a part of what a kernel trusts.
+const HEARD_AGAIN: Duration = Duration::from_millis(250);
+
+/// A reply to what was asked at `asked`: trust counts from then on, not from when the reply has come.
+pub(crate) fn since(asked: Instant, mut reply: FsResult<Reply>) -> FsResult<Reply> {
+    let count = |trust: &mut Duration| *trust = trust.saturating_sub(asked.elapsed());
+    match &mut reply {
+        Ok(Reply::GetAttr(GetAttrReply { trust, .. }) | Reply::Find(FindReply::Missing { trust })) => {
+            count(trust);
+        }
+        Ok(
+            Reply::Lookup(LookupReply { trust, name_trust, .. })
+            | Reply::Find(FindReply::Entry(LookupReply { trust, name_trust, .. })),
+        ) => {
+            count(trust);
+            count(name_trust);
+        }
+        Ok(Reply::ReadDir(ReadDirReply { entries, .. })) => {
+            entries.iter_mut().for_each(|entry| count(&mut entry.trust));
+        }
+        _ => {}
+    }
+    reply
+}
+
+/// As [`since`], of what came beside it.
+pub(crate) fn left(asked: Instant, reply: GetAttrReply) -> GetAttrReply {
+    GetAttrReply { trust: reply.trust.saturating_sub(asked.elapsed()), ..reply }
+}
+
+/// Has `told` called with everything that is about to change, and says so when it has come to its end.
+pub(crate) async fn listen<F, R>(shared: Arc<Shared>, told: Arc<F>)
+where
+    F: Fn(Leased) -> R + Send + Sync + 'static,
+    R: Future<Output = ()> + Send + 'static,
+{
+    let mut answering = JoinSet::new();
+    let (passed, passings) = watch::channel(None);
+    answering.spawn(catch_up(shared.clone(), passings));
+    let mut pauses = Backoff::new();
+    loop {
+        let Ok(client) = shared.present().await else { return };
+        let ask = Call::Callback { client: shared.options.client() };
+        let Ok((Answer::Callback(news), _)) = client.call(ask, Bytes::new(), None).await else {
+            pauses.pause().await;
+            continue;
+        };
+        pauses = Backoff::new();
+        while answering.try_join_next().is_some() {}
+        let mut forgotten = Vec::new();
+        for one in news {
+            let (client, shared) = (client.clone(), shared.clone());
+            match one {
+                Callback::Changes(change) => {
+                    shared.beside.told(change.what);
+                    shared.known.told(change.what);
+                    let mut telling = Box::pin(told(change.what));
+                    // Mostly there is nothing to be told.
+                    if telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
+                        forgotten.push(change);
+                        continue;
+                    }
+                    answering.spawn(async move {
+                        telling.await;
+                        say_forgotten(client, vec![change]).await;
+                    });
+                }
+                Callback::Send { file, question } => {
+                    answering.spawn(async move {
+                        shared.deliver(file).await;
+                        answer(&client, question).await;
+                    });
+                }
+                Callback::Forget { file, range, before, question } => {
+                    shared.retained.forget(file, range, before);
+                    answering.spawn(async move { answer(&client, question).await });
+                }
+                Callback::Passed { passing } => drop(passed.send_replace(Some((client, passing)))),
+                Callback::GiveBack { file, id } => {
+                    answering.spawn(async move { shared.return_file(&client, file, id).await });
+                }
+            }
+        }
+        if !forgotten.is_empty() {
+            answering.spawn(say_forgotten(client, forgotten));
+        }
+    }
+}
+
+/// Has the daemon hear of the mount while what lasts is asked for.
+pub(crate) async fn keep_heard(shared: Arc<Shared>) {
+    loop {
+        shared.known.wanted.notified().await;
+        while shared.known.is_used() {
+            let Ok(client) = shared.present().await else { return };
+            let asked = Instant::now();
+            let ask = Call::Hear { client: shared.options.client() };
+            match client.call(ask, Bytes::new(), None).await {
+                Ok((Answer::Heard(Some(true)), _)) => shared.known.is_heard(asked),
+                Ok((Answer::Heard(None), _)) => {}
+                _ => shared.known.clear(),
+            }
+            tokio::time::sleep(HEARD_AGAIN).await;
+        }
+        shared.known.clear();
+    }
+}
+
+/// Others have gone on without something that was here: says when nothing of before is left, of the last time that they did.
+async fn catch_up(
+    shared: Arc<Shared>,
+    mut passings: watch::Receiver<Option<(Client<Call, Answer>, FenceEpoch)>>,
+) {
+    while passings.changed().await.is_ok() {
+        let Some((client, passing)) = passings.borrow_and_update().clone() else { continue };
+        let mut pauses = Backoff::new();
+        while !shared.catch_up().await && !client.is_closed() {
+            pauses.pause().await;
+        }
+        let caught_up = Call::CaughtUp { client: shared.options.client(), passing };
+        // Where this is lost, or too late, the daemon says it again.
+        let _ = client.call(caught_up, Bytes::new(), None).await;
+    }
+}
+
+async fn answer(client: &Client<Call, Answer>, question: u64) {
+    // Where this is lost the daemon hears that we have come back.
+    let _ = client.call(Call::Done { question }, Bytes::new(), None).await;
+}
+
+async fn say_forgotten(client: Client<Call, Answer>, told: Vec<Invalidation>) {
+    // Where this is lost, the trust ends by itself.
+    let _ = client.call(Call::Forgotten { told }, Bytes::new(), None).await;
+}

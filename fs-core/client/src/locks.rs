@@ -1,0 +1,94 @@
+//! Locks: decided on at the mount, or asked for once the daemon has heard of those that were.
+
+use crate::session::{Backoff, Shared};
+use crate::write_behind::{LockAuthority, RemoteLockGuard};
+use bytes::Bytes;
+use fabric::FabricError;
+use rpc::wire::{Answer, Call};
+use types::{FileId, FsError};
+use vfs::{Ctx, FsResult, Lock, ReleaseOwner, Reply, TestLock, TestLockReply};
+
+impl Shared {
+    pub(crate) async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        if let Some(open) = request.open {
+            self.opens.is_whole(open)?;
+        }
+        let asking = match self.behind.lock(&request) {
+            LockAuthority::Here(outcome) => return outcome,
+            LockAuthority::Daemon(asking) => self.goes(request.file, asking).await,
+        };
+        asking.gives_up(&request);
+        match self.ask(ctx, request.clone().into()).await {
+            Ok((_, _noting)) => {
+                asking.granted(&request);
+                Ok(())
+            }
+            Err(error) => {
+                if matches!(error, FsError::LockConflict | FsError::Interrupted | FsError::Deadlock) {
+                    asking.refused(&request);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    pub(crate) async fn test_lock(&self, ctx: &Ctx, request: TestLock) -> FsResult<TestLockReply> {
+        let asking = match self.behind.test_lock(&request) {
+            LockAuthority::Here(reply) => return Ok(reply),
+            LockAuthority::Daemon(asking) => self.goes(request.file, asking).await,
+        };
+        let tested = self.ask(ctx, request.into()).await;
+        asking.done();
+        match tested? {
+            (Reply::TestLock(reply), _) => Ok(reply),
+            _ => Err(FsError::Io),
+        }
+    }
+
+    pub(crate) async fn release_owner(&self, ctx: &Ctx, request: ReleaseOwner) -> FsResult<()> {
+        let asking = match self.behind.release_owner(&request) {
+            LockAuthority::Here(()) => return Ok(()),
+            LockAuthority::Daemon(asking) => self.goes(request.file, asking).await,
+        };
+        // Before the answer: a restart in between must not claim them again.
+        asking.released(request.owner);
+        self.ask(ctx, request.into()).await?;
+        asking.done();
+        Ok(())
+    }
+
+    /// Returns when a request about locks of the file may go to the daemon.
+    async fn goes<'a>(&self, file: FileId, mut asking: RemoteLockGuard<'a>) -> RemoteLockGuard<'a> {
+        while !asking.goes() {
+            self.tell_locks(file).await;
+        }
+        asking
+    }
+
+    /// Returns when the daemon knows what is held of the file, or its users will be told that nothing is any more.
+    pub(crate) async fn tell_locks(&self, file: FileId) {
+        let Some((order, asking)) = self.behind.tells(file) else { return };
+        let _order = order.lock().await;
+        self.tell(file, asking).await;
+    }
+
+    async fn tell(&self, file: FileId, asking: RemoteLockGuard<'_>) {
+        let mut pauses = Backoff::new();
+        while let Ok(client) = self.present().await {
+            let _noting = self.life.clone().read_owned().await;
+            // A new life has heard it already.
+            let Some((id, held)) = asking.untold() else { return };
+            let ask = Call::Locks { client: self.options.client(), file, id, held };
+            match client.call(ask, Bytes::new(), None).await {
+                Ok((Answer::IsOurs(true), _)) => return asking.told(),
+                Err(FabricError::Closed | FabricError::TimedOut) => self.lost(&client),
+                Err(FabricError::Busy) => pauses.pause().await,
+                _ => {
+                    tracing::error!(%file, "others have gone on: locks are lost");
+                    self.opens.lose(file);
+                    return asking.lost();
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Attributes of folders that come beside the reply to a change in them: the kernel forgets them with each change, and asks for
+//! them before the next.
+//!
+//! They answer one question, as long as the daemon lets them be trusted, and only if nothing else of this mount has changed the
+//! folder since the change was asked for: otherwise nobody knows which reply is the newest.
+
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::Instant;
+use types::{Attr, FileId, Leased};
+use vfs::GetAttrReply;
+
+/// Folders at once, at most; others are asked for.
+const FOLDERS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct PostOpAttrCache(Mutex<HashMap<FileId, Folder>>);
+
+#[derive(Default)]
+struct Folder {
+    /// Changes that wait for their reply.
+    under_way: usize,
+    /// Counts what makes older replies worthless.
+    turn: u64,
+    known: Option<AttrCache>,
+}
+
+struct AttrCache {
+    attr: Attr,
+    until: Instant,
+}
+
+/// A change that is under way.
+pub(crate) struct ChangeGuard<'a> {
+    beside: &'a PostOpAttrCache,
+    /// What it changes, and the turn of each.
+    inodes: Vec<(FileId, u64)>,
+    /// It may also change a folder that it does not name: the one that goes, or moves.
+    moves: bool,
+}
+
+impl Folder {
+    /// What is known, and what older replies bring, counts no more.
+    fn forget(&mut self) {
+        self.turn += 1;
+        self.known = None;
+    }
+}
+
+impl PostOpAttrCache {
+    /// To be called before the change is asked for; what comes back is to be dropped before its caller hears of it.
+    pub(crate) fn change(&self, inodes: Vec<FileId>, moves: bool) -> ChangeGuard<'_> {
+        if inodes.is_empty() {
+            return ChangeGuard { beside: self, inodes: Vec::new(), moves };
+        }
+        let mut folders = self.0.lock();
+        if moves {
+            folders.values_mut().for_each(Folder::forget);
+        }
+        let begin = |inode| {
+            let folder: &mut Folder = folders.entry(inode).or_default();
+            folder.under_way += 1;
+            folder.forget();
+            (inode, folder.turn)
+        };
+        let inodes = inodes.into_iter().map(begin).collect();
+        ChangeGuard { beside: self, inodes, moves }
+    }
+
+    /// The attributes, if nothing can have changed them; once.
+    pub(crate) fn take(&self, dir: FileId) -> Option<GetAttrReply> {
+        let mut folders = self.0.lock();
+        let folder = folders.get_mut(&dir)?;
+        let known = folder.known.take();
+        if folder.under_way == 0 {
+            folders.remove(&dir);
+        }
+        let AttrCache { attr, until } = known?;
+        let trust = until.saturating_duration_since(Instant::now());
+        (!trust.is_zero()).then_some(GetAttrReply { attr, trust })
+    }
+
+    /// Somebody else is about to change this.
+    pub(crate) fn told(&self, what: Leased) {
+        let Leased::Attributes(file) = what else { return };
+        let mut folders = self.0.lock();
+        if let Some(folder) = folders.get_mut(&file) {
+            folder.forget();
+            if folder.under_way == 0 {
+                folders.remove(&file);
+            }
+        }
+    }
+}
+
+impl ChangeGuard<'_> {
+    /// What has come beside the reply.
+    pub(crate) fn heard(&self, GetAttrReply { attr, trust }: GetAttrReply) {
+        let (mut folders, now) = (self.beside.0.lock(), Instant::now());
+        if folders.len() >= FOLDERS_MAX {
+            folders.retain(|_, f| f.under_way > 0 || f.known.as_ref().is_some_and(|known| known.until > now));
+        }
+        let turn = self.inodes.iter().find_map(|(inode, turn)| (*inode == attr.file).then_some(*turn));
+        if folders.len() < FOLDERS_MAX
+            && let Some(folder) = folders.get_mut(&attr.file).filter(|folder| Some(folder.turn) == turn)
+        {
+            folder.known = Some(AttrCache { attr, until: now + trust });
+        }
+    }
+}
+
+impl Drop for ChangeGuard<'_> {
+    fn drop(&mut self) {
+        if self.inodes.is_empty() {
+            return;
+        }
+        let mut folders = self.beside.0.lock();
+        if self.moves {
+            let others =
+                folders.iter_mut().filter(|(inode, _)| !self.inodes.iter().any(|(own, _)| own == *inode));
+            others.for_each(|(_, folder)| folder.forget());
+        }
+        for (inode, turn) in &self.inodes {
+            let Some(folder) = folders.get_mut(inode) else { continue };
+            folder.under_way -= 1;
+            // What came beside another reply may be of before this change.
+            folder.known.take_if(|_| folder.turn != *turn);
+            if folder.under_way == 0 && folder.known.is_none() {
+                folders.remove(inode);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rpc::example;
+    use std::time::Duration;
+    use types::{Attr, FileKind, FsId, InodeId, Mode};
+
+    const DIR: FileId = FileId { fs: FsId(1), ino: InodeId(7) };
+
+    fn reply(change: u64) -> GetAttrReply {
+        let attr =
+            Attr { kind: FileKind::Directory, mode: Mode(0o755), links: 2, change, ..example::attr(DIR) };
+        GetAttrReply { attr, trust: Duration::from_secs(100) }
+    }
+
+    fn taken(beside: &PostOpAttrCache) -> Option<u64> {
+        beside.take(DIR).map(|reply| reply.attr.change)
+    }
+
+    #[test]
+    fn what_came_beside_the_newest_reply_answers_one_question() {
+        let beside = PostOpAttrCache::default();
+        let one = beside.change(vec![DIR], false);
+        one.heard(reply(1));
+        drop(one);
+        assert_eq!((taken(&beside), taken(&beside)), (Some(1), None));
+        assert!(beside.0.lock().is_empty());
+    }
+
+    #[test]
+    fn of_two_changes_at_once_only_the_later_may_be_known_and_only_until_the_other_ends() {
+        let beside = PostOpAttrCache::default();
+        let (one, two) = (beside.change(vec![DIR], false), beside.change(vec![DIR], false));
+        two.heard(reply(1));
+        drop(two);
+        assert!(beside.0.lock()[&DIR].known.is_some());
+        one.heard(reply(2));
+        drop(one);
+        assert_eq!(taken(&beside), None, "nobody knows which was the newest");
+    }
+
+    #[test]
+    fn what_somebody_else_changes_is_asked_for() {
+        let beside = PostOpAttrCache::default();
+        let one = beside.change(vec![DIR], false);
+        beside.told(Leased::Attributes(DIR));
+        one.heard(reply(1));
+        drop(one);
+        assert_eq!(taken(&beside), None, "it was said before that");
+        let two = beside.change(vec![DIR], false);
+        two.heard(reply(2));
+        drop(two);
+        beside.told(Leased::Names(DIR));
+        beside.told(Leased::Attributes(DIR));
+        assert_eq!(taken(&beside), None);
+        assert!(beside.0.lock().is_empty());
+    }
+
+    #[test]
+    fn a_folder_that_may_have_moved_is_asked_for() {
+        let beside = PostOpAttrCache::default();
+        let other = FileId { ino: InodeId(8), ..DIR };
+        let moving = beside.change(vec![other], true);
+        let one = beside.change(vec![DIR], false);
+        one.heard(reply(1));
+        drop(one);
+        let mut moved = reply(2);
+        moved.attr.file = other;
+        moving.heard(moved);
+        drop(moving);
+        assert_eq!(taken(&beside), None, "it was said before that");
+        assert_eq!(beside.take(other).map(|reply| reply.attr.change), Some(2));
+    }
+
+    #[test]
+    fn folders_are_bounded() {
+        let beside = PostOpAttrCache::default();
+        for number in 0..2 * FOLDERS_MAX as u64 {
+            let mut reply = reply(1);
+            reply.attr.file.ino = InodeId(number);
+            let one = beside.change(vec![reply.attr.file], false);
+            one.heard(reply);
+        }
+        assert!(beside.0.lock().len() <= FOLDERS_MAX);
+    }
+}

@@ -1,0 +1,373 @@
+//! Written data that the daemon has acknowledged but may still lose: kept until they are committed.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rpc::callback::WriteSeq;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::RwLock;
+use types::{ByteRange, FileId};
+use vfs::Verifier;
+
+/// What others have replaced that is remembered for replies on their way.
+const REPLACED_MAX: usize = 1024;
+
+/// One acknowledged unstable write, or what later cuts have left of it.
+#[derive(Clone, Debug)]
+pub(crate) struct RetainedWrite {
+    pub(crate) offset: u64,
+    pub(crate) data: Bytes,
+    pub(crate) verifier: Verifier,
+    /// When the daemon had it.
+    pub(crate) turn: WriteSeq,
+}
+
+/// Up to which turn all that was written to a file is noted, in one life of the daemon.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Noted {
+    turn: WriteSeq,
+    life: u64,
+}
+
+impl RetainedWrite {
+    fn range(&self) -> ByteRange {
+        ByteRange::new(self.offset, self.data.len() as u64)
+    }
+}
+
+/// The order in which writes were acknowledged, then the offset of what is left of one.
+pub(crate) type WriteOrder = (u64, u64);
+
+#[derive(Default)]
+struct OfFile {
+    writes: BTreeMap<WriteOrder, RetainedWrite>,
+    bytes: u64,
+    since: Option<Instant>,
+    /// Somebody has set the modification time after the last write.
+    mtime_pinned: bool,
+}
+
+#[derive(Default)]
+struct Table {
+    next: u64,
+    bytes: u64,
+    files: HashMap<FileId, OfFile>,
+    gates: HashMap<FileId, Arc<RwLock<()>>>,
+    /// The last that others have replaced, and when: also what was written before that and is only noted now.
+    replaced: VecDeque<Replaced>,
+    turns: HashMap<FileId, Turns>,
+    life: u64,
+}
+
+/// What is known of the writes of one file.
+#[derive(Default)]
+struct Turns {
+    /// The last that is noted.
+    last: WriteSeq,
+    /// What that was when those began that are on their way.
+    begun: Vec<(u64, WriteSeq)>,
+}
+
+/// A write on its way, until it is noted.
+pub(crate) struct InFlightWrite<'a> {
+    retained: &'a Retained,
+    file: FileId,
+    number: u64,
+}
+
+impl Drop for InFlightWrite<'_> {
+    fn drop(&mut self) {
+        let mut table = self.retained.table.lock();
+        if let Some(turns) = table.turns.get_mut(&self.file) {
+            turns.begun.retain(|(number, _)| *number != self.number);
+        }
+        table.tidy(self.file);
+    }
+}
+
+/// Bytes that somebody else has replaced after this turn.
+struct Replaced {
+    file: FileId,
+    range: ByteRange,
+    before: WriteSeq,
+}
+
+impl Table {
+    fn note(&mut self, file: FileId, turn: WriteSeq) {
+        let turns = self.turns.entry(file).or_default();
+        turns.last = turns.last.max(turn);
+    }
+
+    fn tidy(&mut self, file: FileId) {
+        let is_idle = self.turns.get(&file).is_some_and(|turns| turns.begun.is_empty());
+        if is_idle && !self.files.contains_key(&file) {
+            self.turns.remove(&file);
+        }
+    }
+
+    fn keep(&mut self, file: FileId, kept: RetainedWrite) {
+        self.next += 1;
+        let bytes = kept.data.len() as u64;
+        let of_file = self.files.entry(file).or_default();
+        of_file.writes.insert((self.next, kept.offset), kept);
+        of_file.bytes += bytes;
+        of_file.mtime_pinned = false;
+        of_file.since.get_or_insert_with(Instant::now);
+        self.bytes += bytes;
+    }
+
+    /// Cuts what was written before this turn.
+    fn cut(&mut self, file: FileId, gone: ByteRange, before: WriteSeq) {
+        self.edit(file, |writes| {
+            let touched: Vec<WriteOrder> = writes
+                .iter()
+                .filter(|(_, kept)| kept.turn < before && kept.range().overlaps(&gone))
+                .map(|(place, _)| *place)
+                .collect();
+            for place in touched {
+                let Some(kept) = writes.remove(&place) else { continue };
+                let range = kept.range();
+                let left = gone.offset.saturating_sub(range.offset).min(range.len()) as usize;
+                let right = gone.end.saturating_sub(range.offset).min(range.len()) as usize;
+                let mut leave = |part: std::ops::Range<usize>| {
+                    let offset = range.offset + part.start as u64;
+                    let left_over = RetainedWrite { offset, data: kept.data.slice(part), ..kept };
+                    writes.insert((place.0, offset), left_over);
+                };
+                if left > 0 {
+                    leave(0..left);
+                }
+                if right < kept.data.len() {
+                    leave(right..kept.data.len());
+                }
+            }
+        });
+    }
+
+    fn edit(&mut self, file: FileId, edit: impl FnOnce(&mut BTreeMap<WriteOrder, RetainedWrite>)) {
+        let Some(of_file) = self.files.get_mut(&file) else { return };
+        edit(&mut of_file.writes);
+        let before = of_file.bytes;
+        of_file.bytes = of_file.writes.values().map(|kept| kept.data.len() as u64).sum();
+        let now = of_file.bytes;
+        if of_file.writes.is_empty() {
+            self.files.remove(&file);
+            self.tidy(file);
+        } else if now < before {
+            of_file.since = Some(Instant::now());
+        }
+        self.bytes = self.bytes + now - before;
+    }
+}
+
+/// Everything kept of one mount.
+#[derive(Default)]
+pub(crate) struct Retained {
+    table: Mutex<Table>,
+}
+
+impl Retained {
+    /// Writes pass the gate together, whatever cuts a file passes alone: so a cut never overtakes the
+    /// bookkeeping of a write that the daemon had before it.
+    pub(crate) fn gate(&self, file: FileId) -> Arc<RwLock<()>> {
+        let mut table = self.table.lock();
+        if table.gates.len() > 4096 {
+            table.gates.retain(|_, gate| Arc::strong_count(gate) > 1);
+        }
+        table.gates.entry(file).or_default().clone()
+    }
+
+    /// A write is about to be asked for; to be dropped when it is noted.
+    pub(crate) fn write(&self, file: FileId) -> InFlightWrite<'_> {
+        let mut table = self.table.lock();
+        table.next += 1;
+        let number = table.next;
+        let turns = table.turns.entry(file).or_default();
+        turns.begun.push((number, turns.last));
+        InFlightWrite { retained: self, file, number }
+    }
+
+    /// Up to which turn all writes of the file are noted here; to be taken with what is kept of it.
+    pub(crate) fn noted(&self, file: FileId) -> Noted {
+        let table = self.table.lock();
+        // Those on their way came later than what was noted when they began.
+        let turn = table
+            .turns
+            .get(&file)
+            .map_or(0, |turns| turns.begun.iter().map(|(_, last)| *last).min().unwrap_or(turns.last));
+        Noted { turn, life: table.life }
+    }
+
+    /// The same for the present life, of which nothing was known in another.
+    pub(crate) fn turn_of(&self, noted: Noted) -> WriteSeq {
+        if self.table.lock().life == noted.life { noted.turn } else { 0 }
+    }
+
+    pub(crate) fn keep(&self, file: FileId, kept: RetainedWrite) {
+        let mut table = self.table.lock();
+        let turn = kept.turn;
+        let replaced = table.replaced.iter().filter(|one| one.file == file && one.before > turn);
+        let replaced: Vec<_> = replaced.map(|one| (one.range, one.before)).collect();
+        table.note(file, turn);
+        table.keep(file, kept);
+        replaced.into_iter().for_each(|(range, before)| table.cut(file, range, before));
+    }
+
+    /// Somebody else is about to replace these bytes, after all that was written before this turn.
+    pub(crate) fn forget(&self, file: FileId, range: ByteRange, before: WriteSeq) {
+        let mut table = self.table.lock();
+        table.cut(file, range, before);
+        if table.replaced.len() >= REPLACED_MAX {
+            table.replaced.pop_front();
+        }
+        table.replaced.push_back(Replaced { file, range, before });
+    }
+
+    /// Turns are counted anew.
+    pub(crate) fn new_life(&self) {
+        let mut table = self.table.lock();
+        table.replaced.clear();
+        table.turns.clear();
+        table.life += 1;
+    }
+
+    /// The modification time was set: writing again must leave it.
+    pub(crate) fn pin_mtime(&self, file: FileId) {
+        if let Some(of_file) = self.table.lock().files.get_mut(&file) {
+            of_file.mtime_pinned = true;
+        }
+    }
+
+    /// Whether writing again must leave the modification time.
+    pub(crate) fn is_mtime_pinned(&self, file: FileId) -> bool {
+        self.table.lock().files.get(&file).is_some_and(|of_file| of_file.mtime_pinned)
+    }
+
+    /// The file to be committed before `bytes` more can be kept, where not more than `max` are: one with most MiB of
+    /// them, and of several the oldest.
+    pub(crate) fn in_the_way(&self, bytes: u64, max: u64) -> Option<FileId> {
+        let table = self.table.lock();
+        if table.bytes + bytes <= max {
+            return None;
+        }
+        let weight = |of_file: &OfFile| (of_file.bytes >> 20, Reverse(of_file.since));
+        table.files.iter().max_by_key(|(_, of_file)| weight(of_file)).map(|(file, _)| *file)
+    }
+
+    /// Files whose oldest data were written before `before`.
+    pub(crate) fn older(&self, before: Instant) -> Vec<FileId> {
+        let table = self.table.lock();
+        let old = |of_file: &OfFile| of_file.since.is_some_and(|since| since < before);
+        table.files.iter().filter(|(_, of_file)| old(of_file)).map(|(file, _)| *file).collect()
+    }
+
+    pub(crate) fn files(&self) -> Vec<FileId> {
+        self.table.lock().files.keys().copied().collect()
+    }
+
+    /// What is kept of a file, with its place in the order.
+    pub(crate) fn of(&self, file: FileId) -> Vec<(WriteOrder, RetainedWrite)> {
+        let table = self.table.lock();
+        let writes = table.files.get(&file).into_iter().flat_map(|of_file| &of_file.writes);
+        writes.map(|(place, kept)| (*place, kept.clone())).collect()
+    }
+
+    /// The daemon has a write again, in another life.
+    pub(crate) fn renewed(&self, file: FileId, place: WriteOrder, verifier: Verifier, turn: WriteSeq) {
+        let mut table = self.table.lock();
+        table.note(file, turn);
+        if let Some(kept) = table.files.get_mut(&file).and_then(|of_file| of_file.writes.get_mut(&place)) {
+            (kept.verifier, kept.turn) = (verifier, turn);
+        }
+    }
+
+    /// These are durable, or nothing more can be done for them.
+    pub(crate) fn drop_all(&self, file: FileId, places: &[WriteOrder]) {
+        self.table.lock().edit(file, |writes| {
+            for place in places {
+                writes.remove(place);
+            }
+        });
+    }
+
+    /// As [`Self::drop_all`], with what has been left of them by cuts since.
+    pub(crate) fn drop_writes(&self, file: FileId, places: &[WriteOrder]) {
+        let is_one =
+            |place: &WriteOrder| places.binary_search_by_key(&place.0, |(number, _)| *number).is_ok();
+        self.table.lock().edit(file, |writes| writes.retain(|place, _| !is_one(place)));
+    }
+
+    /// These bytes have been replaced durably, or cut off.
+    pub(crate) fn cut(&self, file: FileId, gone: ByteRange) {
+        self.table.lock().cut(file, gone, WriteSeq::MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::FsId;
+
+    #[test]
+    fn cuts_leave_what_is_around_them_in_order() {
+        let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
+        let keep = |offset, data: &'static [u8]| {
+            retained
+                .keep(file, RetainedWrite { offset, data: data.into(), verifier: Verifier([0; 8]), turn: 5 });
+        };
+        keep(0, b"0123456789");
+        keep(6, b"ab");
+        retained.cut(file, ByteRange { offset: 2, end: 4 });
+        let now = || {
+            let mut bytes = [b'.'; 10];
+            for (_, kept) in retained.of(file) {
+                bytes[kept.offset as usize..][..kept.data.len()].copy_from_slice(&kept.data);
+            }
+            String::from_utf8(bytes.to_vec()).unwrap()
+        };
+        assert_eq!(now(), "01..45ab89");
+        assert_eq!((retained.in_the_way(1, 11), retained.in_the_way(2, 11)), (None, Some(file)));
+        retained.cut(file, ByteRange { offset: 7, end: u64::MAX });
+        assert_eq!(now(), "01..45a...");
+        let places: Vec<_> = retained.of(file).iter().map(|(place, _)| *place).collect();
+        retained.drop_all(file, &places);
+        assert_eq!(retained.in_the_way(1, 0), None);
+        assert!(retained.files().is_empty());
+    }
+
+    #[test]
+    fn what_is_durable_goes_with_what_cuts_have_left_of_it() {
+        let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
+        let keep = |offset, turn| {
+            let (data, verifier) = (b"0123456789"[..].into(), Verifier([0; 8]));
+            retained.keep(file, RetainedWrite { offset, data, verifier, turn });
+        };
+        keep(0, 1);
+        keep(20, 2);
+        let places: Vec<_> = retained.of(file).iter().map(|(place, _)| *place).collect();
+        retained.forget(file, ByteRange { offset: 2, end: 4 }, 5);
+        keep(40, 6);
+        retained.drop_writes(file, &places);
+        assert_eq!(retained.of(file).iter().map(|(_, kept)| kept.offset).collect::<Vec<_>>(), [40]);
+    }
+
+    #[test]
+    fn what_others_have_replaced_is_not_kept_though_it_is_noted_later() {
+        let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
+        let keep = |turn| {
+            let (data, verifier) = (b"abcd"[..].into(), Verifier([0; 8]));
+            retained.keep(file, RetainedWrite { offset: 0, data, verifier, turn });
+            retained.of(file).iter().map(|(_, kept)| kept.data.len()).sum::<usize>()
+        };
+        assert_eq!(keep(1), 4);
+        retained.forget(file, ByteRange { offset: 1, end: 3 }, 5);
+        assert_eq!(retained.of(file).len(), 2);
+        assert_eq!((keep(4), keep(6)), (4, 8));
+        retained.forget(file, ByteRange { offset: 0, end: 9 }, 9);
+        assert!(retained.files().is_empty());
+        retained.new_life();
+        assert_eq!(keep(1), 4);
+    }
+}

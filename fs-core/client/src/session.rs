@@ -1,0 +1,529 @@
+//! The mount's end: the contract, over whatever connection there is.
+
+mod operations;
+
+use crate::attr_cache::AttrCache;
+use crate::callbacks;
+use crate::channels::Channels;
+use crate::connection::{self, Address, ClientOptions, ConnectError, Connection};
+use crate::flush;
+use crate::opens::{OpenFile, Opens};
+use crate::pending_changes::PendingChanges;
+use crate::post_op_attrs::PostOpAttrCache;
+use crate::recover;
+use crate::retained::{Noted, Retained, RetainedWrite, WriteOrder};
+use crate::write_behind::{Kept as KeptBehind, WriteBehind};
+use bytes::Bytes;
+use fabric::{Client, FabricError};
+use parking_lot::Mutex;
+use rpc::callback::WriteSeq;
+use rpc::effects;
+use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
+use tokio::task::AbortHandle;
+use types::{ByteRange, Cred, FileId, FsError, FsId};
+use vfs::*;
+
+/// First and longest pause between tries.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// How long the end of this client waits for a daemon that is away.
+const FAREWELL: Duration = Duration::from_secs(5);
+
+/// The present way to the daemon; `None` while there is none.
+pub(crate) type CurrentConnection = Option<Client<Call, Answer>>;
+
+/// The contract over a connection to a daemon. Must be made and dropped within a tokio runtime.
+pub struct VfsClient {
+    shared: Arc<Shared>,
+    tasks: Mutex<Vec<AbortHandle>>,
+}
+
+/// What callers and background tasks share.
+pub(crate) struct Shared {
+    pub(crate) address: Address,
+    pub(crate) options: ClientOptions,
+    pub(crate) link: watch::Sender<CurrentConnection>,
+    pub(crate) opens: Opens,
+    pub(crate) retained: Retained,
+    pub(crate) unanswered: PendingChanges,
+    pub(crate) beside: PostOpAttrCache,
+    pub(crate) known: AttrCache,
+    pub(crate) behind: WriteBehind,
+    channels: Channels,
+    /// Whether somebody wants to be told of changes.
+    pub(crate) listens: AtomicBool,
+    /// The filesystem that was asked for last, which a daemon is told at each new connection.
+    pub(crate) mounted: Mutex<Option<FsId>>,
+    /// Held by everybody who asks until what the answer changes here is noted, and alone by whoever
+    /// restores a new life of the daemon from these notes.
+    pub(crate) life: Arc<RwLock<()>>,
+}
+
+/// Keeps a new life of the daemon from being restored before the answer is noted. Not to be held while
+/// asking for something else.
+pub(crate) struct RecoveryGuard {
+    _life: OwnedRwLockReadGuard<()>,
+    /// The turn of what was written.
+    written: WriteSeq,
+    /// What was heard of a file lasts.
+    lasts: bool,
+}
+
+/// What is said beside a request; in the words of the daemon's present life.
+#[derive(Clone, Copy)]
+enum Saying {
+    /// A write of this file that was acknowledged before; with what is noted, where all of the file is made durable with it.
+    Late(FileId, Option<Noted>),
+    /// A commit of what is noted.
+    Noted(Noted),
+}
+
+/// Pauses that grow.
+pub(crate) struct Backoff(Duration);
+
+impl Backoff {
+    pub(crate) fn new() -> Backoff {
+        Backoff(PAUSE.0)
+    }
+
+    pub(crate) async fn pause(&mut self) {
+        tokio::time::sleep(self.0).await;
+        self.0 = (self.0 * 2).min(PAUSE.1);
+    }
+}
+
+impl Drop for VfsClient {
+    fn drop(&mut self) {
+        self.tasks.lock().iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl VfsClient {
+    /// Connects to the daemon. From then on the connection is kept, through restarts of the daemon.
+    ///
+    /// # Errors
+    /// When the daemon cannot be reached now, so that whoever mounts hears of it.
+    pub async fn connect(address: Address, options: ClientOptions) -> Result<VfsClient, ConnectError> {
+        let Connection { client, instance, .. } =
+            connection::connect(&address, options.client(), None, false).await?;
+        let (link, _) = watch::channel(Some(client));
+        let channels = Channels::new(options.session);
+        let (opens, retained) = (Opens::default(), Retained::default());
+        let (beside, behind) = (PostOpAttrCache::default(), WriteBehind::default());
+        let (life, mounted) = (Arc::default(), Mutex::default());
+        let shared = Arc::new(Shared {
+            address,
+            options,
+            link,
+            opens,
+            retained,
+            unanswered: PendingChanges::default(),
+            beside,
+            known: AttrCache::default(),
+            behind,
+            channels,
+            listens: AtomicBool::new(false),
+            mounted,
+            life,
+        });
+        let keeper = tokio::spawn(recover::keep_connected(shared.clone(), instance)).abort_handle();
+        let committer = tokio::spawn(commit_old(shared.clone())).abort_handle();
+        let sender = tokio::spawn(flush::send(shared.clone())).abort_handle();
+        Ok(VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) })
+    }
+
+    /// Makes everything durable that was written so far; for a clean unmount.
+    ///
+    /// # Errors
+    /// The first that a file met; the others are tried all the same.
+    pub async fn flush(&self) -> FsResult<()> {
+        self.shared.deliver_all().await;
+        let delivered = self.shared.behind.failures();
+        self.shared.commit_all(self.shared.retained.files()).await.and(delivered)
+    }
+}
+
+/// Whether a reply says of a file what it is.
+fn tells_of(reply: &Reply, file: FileId) -> bool {
+    match reply {
+        Reply::Lookup(found) | Reply::Find(FindReply::Entry(found)) => found.attr.file == file,
+        Reply::LookupFolded(found) => found.attr.file == file,
+        Reply::ReadDir(list) => list.entries.iter().any(|entry| entry.file == file),
+        Reply::List(list) => list.entries.iter().any(|entry| entry.attr.file == file),
+        _ => false,
+    }
+}
+
+pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
+
+/// Commits what has been kept long enough.
+async fn commit_old(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(shared.options.commit_after / 2).await;
+        let Some(before) = Instant::now().checked_sub(shared.options.commit_after) else { continue };
+        shared.commit_older(before).await;
+    }
+}
+
+impl Shared {
+    /// Commits files of which something was written before this moment. Says whether all are durable.
+    pub(crate) async fn commit_older(&self, before: Instant) -> bool {
+        self.commit_all(self.retained.older(before)).await.is_ok()
+    }
+
+    /// Commits these files, all of them in any case; the last error comes back.
+    async fn commit_all(&self, files: Vec<FileId>) -> FsResult<()> {
+        let mut result = Ok(());
+        for file in files {
+            match self.commit(file, ALL).await {
+                // Removed since: nobody can miss what was written to it.
+                Ok(_) | Err(FsError::Stale) => {}
+                Err(error) => {
+                    tracing::warn!(%error, %file, "written data cannot be made durable yet");
+                    result = Err(error);
+                }
+            }
+        }
+        result
+    }
+
+    /// Sends until there is an answer.
+    async fn send(
+        &self,
+        ctx: &Ctx,
+        request: &Request,
+        saying: Option<Saying>,
+    ) -> FsResult<(Reply, RecoveryGuard)> {
+        // Since when the daemon says "later", and whether it may have done the request at an earlier try.
+        let (mut put_off, mut is_repeated) = (None, false);
+        let mut pauses = Backoff::new();
+        let places = effects::places(request);
+        let changing = self.beside.change(effects::inodes(&places, request), effects::moves(request));
+        let forgotten = self.known.change(&places);
+        loop {
+            let client = self.present().await?;
+            let mut noting =
+                RecoveryGuard { _life: self.life.clone().read_owned().await, written: 0, lasts: false };
+            let mut request = request.clone();
+            self.opens.translate(&mut request)?;
+            let remark = match saying {
+                Some(Saying::Late(file, noted)) => {
+                    let id = self.behind.delegation(file).ok_or(FsError::Io)?;
+                    Some(RequestNote::Late(id, noted.map_or(0, |noted| self.retained.turn_of(noted))))
+                }
+                Some(Saying::Noted(noted)) => Some(RequestNote::Noted(self.retained.turn_of(noted))),
+                None => None,
+            };
+            match once(&client, ctx.clone(), request, remark).await {
+                Ok((Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _))
+                    if put_off.get_or_insert_with(Instant::now).elapsed() < self.options.patience =>
+                {
+                    is_repeated = true
+                }
+                Ok((mut reply, beside)) => {
+                    if is_repeated && let Ok(Reply::Open(opened)) = &mut reply {
+                        // The name may have gone since the file was made.
+                        opened.trust = Duration::ZERO;
+                    }
+                    match beside {
+                        Some(Piggyback::Directory(folder, renamed)) => {
+                            if let Some((name, attr)) = renamed.map(|renamed| *renamed) {
+                                forgotten.end_with(&ctx.cred, (folder.attr.file, name), attr);
+                            }
+                            changing.heard(folder);
+                        }
+                        Some(Piggyback::Written(turn)) => noting.written = turn,
+                        Some(Piggyback::Lasting) => noting.lasts = true,
+                        None => {}
+                    }
+                    return reply.map(|reply| (reply, noting));
+                }
+                Err(FabricError::Closed | FabricError::TimedOut) => {
+                    self.lost(&client);
+                    (put_off, is_repeated) = (None, true);
+                    continue;
+                }
+                Err(FabricError::Busy) => {}
+                Err(error) => {
+                    tracing::error!(%error, "the daemon cannot be asked");
+                    return Err(FsError::Io);
+                }
+            }
+            drop(noting);
+            Box::pin(pauses.pause()).await;
+        }
+    }
+
+    /// The present connection, as soon as there is one.
+    pub(crate) async fn present(&self) -> FsResult<Client<Call, Answer>> {
+        let mut link = self.link.subscribe();
+        let present = link.wait_for(Option::is_some).await.map_err(|_| FsError::Io)?;
+        present.clone().ok_or(FsError::Io)
+    }
+
+    /// Nobody shall use this connection any more.
+    pub(crate) fn lost(&self, client: &Client<Call, Answer>) {
+        self.link.send_if_modified(|link| {
+            let same = link.as_ref().is_some_and(|present| present.is_same(client));
+            if same {
+                *link = None;
+            }
+            same
+        });
+    }
+
+    /// A request that changes nothing.
+    pub(crate) async fn ask(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        let ctx = Ctx { request: None, ..ctx.clone() };
+        self.send(&ctx, &request, None).await
+    }
+
+    /// As [`Self::ask`], where the reply says of files what they are, and of which shows only then.
+    async fn ask_of_any(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        let committing = self.deliver_most().await;
+        let (reply, noting) = self.ask(ctx, request.clone()).await?;
+        let met: Vec<FileId> = committing.into_iter().filter(|file| tells_of(&reply, *file)).collect();
+        if met.is_empty() {
+            return Ok((reply, noting));
+        }
+        drop((reply, noting));
+        for file in met {
+            self.deliver(file).await;
+        }
+        Box::pin(self.ask(ctx, request)).await
+    }
+
+    /// A change, under an identity of ours.
+    async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        let channel = self.channels.take().await?;
+        let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
+        let _asked = self.unanswered.note(channel.id(), &request);
+        self.send(&ctx, &request, None).await
+    }
+
+    /// A change that replaces bytes of a file durably: what is kept of them must not come back.
+    async fn cut(&self, ctx: &Ctx, file: FileId, gone: ByteRange, request: Request) -> FsResult<Reply> {
+        let _pause = self.behind.pause(Some(file));
+        self.deliver(file).await;
+        let gate = self.retained.gate(file);
+        let _alone = gate.write().await;
+        let (reply, _noting) = self.change(ctx, request).await?;
+        self.retained.cut(file, gone);
+        Ok(reply)
+    }
+
+    async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        loop {
+            match self.behind.keep(ctx, &request)? {
+                KeptBehind::Yes(reply) => return Ok(reply),
+                KeptBehind::Later => self.deliver(request.file).await,
+                KeptBehind::No => break,
+            }
+        }
+        // From here on nothing is kept that an append would not see.
+        let mut passing = self.behind.passes(&request);
+        self.deliver(request.file).await;
+        let reply = self.write_now(ctx, request, false).await?;
+        passing.succeeded(&reply);
+        Ok(reply)
+    }
+
+    /// Has the daemon take a write; `late`: that was acknowledged before.
+    pub(crate) async fn write_now(&self, ctx: &Ctx, request: Write, late: bool) -> FsResult<WriteReply> {
+        let file = request.file;
+        match self.make_room(request.data.len() as u64).await {
+            // Whoever wrote it has been told that it is written; what has become of another file is no reason to lose it.
+            Err(error) if late => tracing::warn!(%error, %file, "more is kept than should be"),
+            made => made?,
+        }
+        let gate = self.retained.gate(file);
+        let _together = gate.read().await;
+        let (data, _on_its_way) = (request.data.clone(), self.retained.write(file));
+        let answered = if late {
+            // To be done twice does it no harm, so that it needs no identity, which those have all taken who wait for it.
+            self.send(ctx, &request.into(), Some(Saying::Late(file, None))).await?
+        } else {
+            self.change(ctx, request.into()).await?
+        };
+        let (Reply::Write(reply), noting) = answered else { return Err(FsError::Io) };
+        if reply.durability == Durability::Unstable && !data.is_empty() {
+            let (offset, verifier, turn) = (reply.offset, reply.verifier, noting.written);
+            self.retained.keep(file, RetainedWrite { offset, data, verifier, turn });
+        } else {
+            // Durable bytes must not be hidden by older ones that are written again.
+            self.retained.cut(file, ByteRange::new(reply.offset, data.len() as u64));
+        }
+        Ok(reply)
+    }
+
+    /// Waits until there is room to keep `bytes` more.
+    async fn make_room(&self, bytes: u64) -> FsResult<()> {
+        while let Some(file) = self.retained.in_the_way(bytes, self.options.retained_bytes) {
+            match self.commit(file, ALL).await {
+                // Removed since, and nothing of it is kept any more.
+                Err(FsError::Stale) => {}
+                done => {
+                    done?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the daemon take a write that was acknowledged before, and make durable all that was written to the file. `None`: it is not, or not all.
+    pub(crate) async fn write_and_commit(&self, ctx: &Ctx, request: Write) -> Option<CommitReply> {
+        let (file, bytes) = (request.file, request.data.len() as u64);
+        let gate = self.retained.gate(file);
+        let _together = gate.read().await;
+        let (noted, kept) = (self.retained.noted(file), self.retained.of(file));
+        let _on_its_way = self.retained.write(file);
+        let request = Write { durability: Durability::File, ..request }.into();
+        let answered = self.send(ctx, &request, Some(Saying::Late(file, Some(noted)))).await;
+        let Ok((Reply::Write(reply), _noting)) = answered else { return None };
+        // Durable bytes must not be hidden by older ones that are written again.
+        self.retained.cut(file, ByteRange::new(reply.offset, bytes));
+        self.drop_durable(file, &kept, reply.verifier).then_some(CommitReply { verifier: reply.verifier })
+    }
+
+    /// Keeps nothing any more of what the life of the daemon with this verifier had, and has made durable. Says whether that was all.
+    fn drop_durable(&self, file: FileId, kept: &[(WriteOrder, RetainedWrite)], verifier: Verifier) -> bool {
+        let durable = kept.iter().filter(|(_, kept)| kept.verifier == verifier);
+        let places: Vec<_> = durable.map(|(place, _)| *place).collect();
+        self.retained.drop_writes(file, &places);
+        places.len() == kept.len()
+    }
+
+    /// Makes durable what the daemon has been sent.
+    pub(crate) async fn commit(&self, file: FileId, range: ByteRange) -> FsResult<CommitReply> {
+        let ctx = Ctx { client: self.options.client(), ..Ctx::new(Cred::root()) };
+        loop {
+            let noted = self.retained.noted(file);
+            let kept = self.retained.of(file);
+            // What is kept is committed whole: it is dropped whole.
+            let range = if kept.is_empty() { range } else { ALL };
+            let commit = Commit { file, range }.into();
+            let committed = self.send(&ctx, &commit, Some(Saying::Noted(noted))).await;
+            let (reply, _noting) = match committed {
+                Ok((Reply::Commit(reply), noting)) => (reply, noting),
+                Ok(_) => return Err(FsError::Io),
+                Err(error) => {
+                    if error == FsError::Stale {
+                        // The file is gone, and what was written to it with it.
+                        let places: Vec<_> = kept.iter().map(|(place, _)| *place).collect();
+                        self.retained.drop_all(file, &places);
+                    }
+                    return Err(error);
+                }
+            };
+            if self.drop_durable(file, &kept, reply.verifier) {
+                return Ok(reply);
+            }
+            // The daemon has begun a new life meanwhile, and has had the others again.
+        }
+    }
+
+    async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        let (access, deny, size) = (request.access, request.deny, request.size());
+        let cuts = size.is_some();
+        let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
+        let _pause = cuts.then(|| self.behind.pause(target));
+        // The reply says what the file is.
+        let committing = match target {
+            Some(file) => {
+                self.deliver(file).await;
+                Vec::new()
+            }
+            None if cuts => {
+                self.deliver_all().await;
+                Vec::new()
+            }
+            None => self.deliver_most().await,
+        };
+        let known = target.filter(|_| cuts).map(|file| self.retained.gate(file));
+        let _alone = match &known {
+            Some(gate) => Some(gate.write().await),
+            None => None,
+        };
+        let (Reply::Open(mut reply), noting) = self.change(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        let file = reply.attr.file;
+        if let Some(offset) = size.filter(|_| !reply.created) {
+            self.retained.cut(file, ByteRange { offset, end: u64::MAX });
+        }
+        let there = Some(reply.open);
+        let (client, is_lost, loss) = (ctx.client, false, None);
+        let open = self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss });
+        drop(noting);
+        if committing.contains(&file) {
+            self.deliver(file).await;
+            if let Ok((Reply::GetAttr(now), _)) = self.ask(ctx, GetAttr { file }.into()).await {
+                reply.attr = now.attr;
+            }
+        }
+        Ok(OpenReply { open, ..reply })
+    }
+
+    async fn close(&self, ctx: &Ctx, request: Close) -> FsResult<()> {
+        if let Some(file) = self.opens.file(request.open) {
+            self.end_writes(file, request.open).await;
+        }
+        let client = self.present().await?;
+        let noting = self.life.clone().read_owned().await;
+        let closed = self.opens.remove(request.open)?;
+        // Lost with a restart: there is nothing to close.
+        let Some(open) = closed.there else { return Ok(()) };
+        let outcome = once(&client, Ctx { request: None, ..ctx.clone() }, Close { open }.into(), None).await;
+        drop(noting);
+        match outcome {
+            Ok((Ok(_) | Err(FsError::BadOpen), _)) => Ok(()),
+            Ok((Err(error), _)) => Err(error),
+            // It is no longer in the table, and so not opened again. Where the daemon lives on, it stays until
+            // the client ends.
+            Err(FabricError::Closed | FabricError::TimedOut) => {
+                self.lost(&client);
+                Ok(())
+            }
+            Err(_) => Err(FsError::Io),
+        }
+    }
+}
+
+pub(crate) fn again(file: FileId, kept: &RetainedWrite) -> Request {
+    Write {
+        file,
+        open: None,
+        offset: WriteOffset::At(kept.offset),
+        data: kept.data.clone(),
+        durability: Durability::Unstable,
+    }
+    .into()
+}
+
+/// Asks once, over one connection.
+pub(crate) async fn once(
+    client: &Client<Call, Answer>,
+    ctx: Ctx,
+    request: Request,
+    remark: Option<RequestNote>,
+) -> Result<(FsResult<Reply>, Option<Piggyback>), FabricError> {
+    let (request, data): (Request, Bytes) = wire::split_request(request);
+    let asked = Instant::now();
+    match client.call(Call::Do { ctx, request, remark }, data, None).await? {
+        (Answer::Done(reply, beside), data) => {
+            let reply = callbacks::since(asked, wire::join_reply(reply, data));
+            let beside = beside.map(|beside| match beside {
+                Piggyback::Directory(folder, renamed) => {
+                    Piggyback::Directory(callbacks::left(asked, folder), renamed)
+                }
+                other @ (Piggyback::Written(_) | Piggyback::Lasting) => other,
+            });
+            Ok((reply, beside))
+        }
+        _ => Err(FabricError::Protocol("something else than a reply")),
+    }
+}

@@ -1,0 +1,248 @@
+//! The contract, each operation after what it must not overtake.
+
+use super::{FAREWELL, VfsClient};
+use crate::callbacks;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use types::{ByteRange, FileId, FsError, Leased};
+use vfs::*;
+
+/// Operations that need nothing but to be carried, some of them after what was written behind of a file.
+macro_rules! carry {
+    ($($how:ident $method:ident($request:ident) -> $reply:ty $([after $file:ident])?;)*) => {
+        $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+            $(self.shared.deliver(request.$file).await;)?
+            match self.shared.$how(ctx, request.into()).await? {
+                (Reply::$request(reply), _) => Ok(reply),
+                _ => Err(FsError::Io),
+            }
+        })*
+    };
+}
+
+impl Vfs for VfsClient {
+    carry! {
+        ask statfs(StatFs) -> StatFsReply;
+        ask lookup_parent(LookupParent) -> LookupReply;
+        ask access(Access) -> AccessReply;
+        change mkdir(Mkdir) -> CreateReply;
+        change symlink(Symlink) -> CreateReply;
+        change mknod(Mknod) -> CreateReply;
+        ask readlink(ReadLink) -> ReadLinkReply;
+        change link(Link) -> LinkReply [after file];
+        change unlink(Unlink) -> RemoveReply;
+        change rmdir(Rmdir) -> RemoveReply;
+        change rename(Rename) -> RenameReply;
+        ask_of_any lookup(Lookup) -> LookupReply;
+        ask_of_any lookup_folded(LookupFolded) -> LookupFoldedReply;
+        ask_of_any readdir(ReadDir) -> ReadDirReply;
+        ask read(Read) -> ReadReply [after file];
+        ask seek(Seek) -> SeekReply [after file];
+        ask getxattr(GetXattr) -> GetXattrReply;
+        change setxattr(SetXattr) -> SetXattrReply [after file];
+        ask listxattr(ListXattr) -> ListXattrReply;
+        change removexattr(RemoveXattr) -> SetXattrReply;
+        ask keep_client(KeepClient) -> ();
+        ask kept_clients(KeptClients) -> KeptClientsReply;
+        ask reclaimed(Reclaimed) -> ();
+        ask forget_requests(ForgetRequests) -> ();
+        ask_of_any list(List) -> ListReply;
+    }
+
+    async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
+        if let Some(known) = self.shared.beside.take(request.file) {
+            return Ok(known);
+        }
+        let file = request.file;
+        if !self.shared.behind.knows(file)
+            && let Some(known) = self.shared.known.attr(file)
+        {
+            return Ok(known);
+        }
+        let asked = self.shared.known.ask();
+        self.shared.deliver(file).await;
+        let (Reply::GetAttr(reply), noting) = self.shared.ask(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        if noting.lasts {
+            self.shared.known.heard_attr(asked, &reply.attr);
+        }
+        Ok(reply)
+    }
+
+    async fn find(&self, ctx: &Ctx, request: Find) -> FsResult<FindReply> {
+        let place = (request.dir, request.name.clone());
+        let is_written = |file| self.shared.behind.knows(file);
+        if let Some(known) = self.shared.known.find(&ctx.cred, &place, is_written) {
+            return Ok(FindReply::Entry(known));
+        }
+        let asked = self.shared.known.ask();
+        let (Reply::Find(reply), noting) = self.shared.ask_of_any(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        if noting.lasts
+            && let FindReply::Entry(found) = &reply
+        {
+            self.shared.known.found(asked, &ctx.cred, place, &found.attr);
+        }
+        Ok(reply)
+    }
+
+    async fn stage(&self, _ctx: &Ctx, _request: Stage) -> FsResult<OpenReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn put(&self, _ctx: &Ctx, _request: Put) -> FsResult<PutReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn system(&self, _ctx: &Ctx, _request: System) -> FsResult<SystemReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn getsystem(&self, _ctx: &Ctx, _request: GetSystem) -> FsResult<GetSystemReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn setsystem(&self, _ctx: &Ctx, _request: SetSystem) -> FsResult<GetAttrReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn retain(&self, _ctx: &Ctx, _request: Retain) -> FsResult<GetAttrReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn set_guard(&self, _ctx: &Ctx, _request: SetGuard) -> FsResult<GetAttrReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn filesystem(&self, ctx: &Ctx, request: Filesystem) -> FsResult<FilesystemReply> {
+        let (Reply::Filesystem(reply), _) = self.shared.ask(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        *self.shared.mounted.lock() = Some(reply.root.fs);
+        Ok(reply)
+    }
+
+    async fn setattr(&self, ctx: &Ctx, request: SetAttrOf) -> FsResult<GetAttrReply> {
+        let file = request.file;
+        let reply = match request.set.size {
+            Some(size) => {
+                let gone = ByteRange { offset: size, end: u64::MAX };
+                self.shared.cut(ctx, file, gone, request.into()).await?
+            }
+            None => {
+                // A time that is set is that of no earlier write.
+                self.shared.deliver(file).await;
+                let sets_mtime = request.set.mtime.is_some();
+                let (reply, _noting) = self.shared.change(ctx, request.into()).await?;
+                if sets_mtime {
+                    self.shared.retained.pin_mtime(file);
+                }
+                reply
+            }
+        };
+        if let Reply::SetAttrOf(reply) = reply { Ok(reply) } else { Err(FsError::Io) }
+    }
+
+    async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        self.shared.open(ctx, request).await
+    }
+
+    async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {
+        let Reopen { open, access, deny } = request;
+        let (_, _noting) = self.shared.ask(ctx, request.into()).await?;
+        self.shared.opens.change(open, access, deny);
+        Ok(())
+    }
+
+    async fn close(&self, ctx: &Ctx, request: Close) -> FsResult<()> {
+        self.shared.close(ctx, request).await
+    }
+
+    async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        self.shared.write(ctx, request).await
+    }
+
+    async fn commit(&self, _ctx: &Ctx, request: Commit) -> FsResult<CommitReply> {
+        match self.shared.deliver_and_commit(request.file).await {
+            Some(reply) => Ok(reply),
+            None => self.shared.commit(request.file, request.range).await,
+        }
+    }
+
+    async fn allocate(&self, ctx: &Ctx, request: Allocate) -> FsResult<()> {
+        // A reservation leaves the bytes; everything else replaces them.
+        let keeps = matches!(request.how, AllocateHow::Reserve | AllocateHow::ReserveKeepSize);
+        let (file, range) = (request.file, request.range);
+        if keeps {
+            let _pause = self.shared.behind.pause(Some(file));
+            self.shared.deliver(file).await;
+            return self.shared.change(ctx, request.into()).await.map(drop);
+        }
+        self.shared.cut(ctx, file, range, request.into()).await.map(drop)
+    }
+
+    async fn clone_range(&self, ctx: &Ctx, request: CloneRange) -> FsResult<()> {
+        let length = if request.length == 0 { u64::MAX } else { request.length };
+        let (file, range) = (request.to, ByteRange::new(request.to_offset, length));
+        self.shared.deliver(request.from).await;
+        self.shared.cut(ctx, file, range, request.into()).await.map(drop)
+    }
+
+    async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        self.shared.lock(ctx, request).await
+    }
+
+    async fn test_lock(&self, ctx: &Ctx, request: TestLock) -> FsResult<TestLockReply> {
+        self.shared.test_lock(ctx, request).await
+    }
+
+    async fn release_owner(&self, ctx: &Ctx, request: ReleaseOwner) -> FsResult<()> {
+        self.shared.release_owner(ctx, request).await
+    }
+
+    async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
+        let mut link = self.shared.link.subscribe();
+        // While the daemon is away it comes later. Descriptors are closed by whoever starts a program, too, which may be the daemon.
+        tokio::select! {
+            biased;
+            _ = link.wait_for(Option::is_none) => {}
+            () = self.shared.deliver(file) => {}
+        }
+        self.shared.opens.is_whole(open)?;
+        self.shared.behind.failure(file, open)
+    }
+
+    fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
+        self.shared.opens.is_whole(open)?;
+        self.shared.opens.take_loss(open).inspect_err(|_| self.shared.behind.forget_failure(file, open))
+    }
+
+    fn listen<F, R>(&self, told: F)
+    where
+        F: Fn(Leased) -> R + Send + Sync + 'static,
+        R: Future<Output = ()> + Send + 'static,
+    {
+        self.shared.listens.store(true, Ordering::Release);
+        let listening = tokio::spawn(callbacks::listen(self.shared.clone(), Arc::new(told))).abort_handle();
+        let keeping = tokio::spawn(callbacks::keep_heard(self.shared.clone())).abort_handle();
+        self.tasks.lock().extend([listening, keeping]);
+    }
+
+    async fn end_client(&self, ctx: &Ctx, request: EndClient) -> FsResult<()> {
+        let client = request.client;
+        let own = client == self.shared.options.client();
+        let flushed = if own { self.flush().await } else { Ok(()) };
+        self.shared.opens.forget_client(client);
+        self.shared.behind.forget_locks_of(client);
+        let farewell = self.shared.ask(ctx, request.into());
+        if !own {
+            return farewell.await.map(drop).and(flushed);
+        }
+        // Everything is written: a daemon that is away learns of the end by itself.
+        let heard = tokio::time::timeout(FAREWELL, farewell).await;
+        heard.unwrap_or(Err(FsError::Delay)).map(drop).and(flushed)
+    }
+}

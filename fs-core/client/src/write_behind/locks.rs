@@ -1,0 +1,436 @@
+//! Locks of this mount's owners: what they hold, to be claimed again in the daemon's next life, and what the daemon has not heard of it.
+//!
+//! Of a file that nobody else is at, locks are decided on here, by the machine that decides on them in the daemon. Who has to wait does so there, where it is
+//! known who waits for whom: then, and before somebody else takes a lock, the daemon hears what is held.
+
+use super::file::FileBuffer;
+use super::{FLUSH_AGE, WriteBehind};
+use locking::{Answer, Client, Conflict, Event, LockMode, Locks, Space, Waits};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::Mutex as AsyncMutex;
+use types::{ByteRange, DelegationId, FileId};
+use vfs::{
+    ClientId, FsResult, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock, TestLockReply, decided,
+    in_way,
+};
+
+const SPACES: [Space; 2] = [Space::Range, Space::Flock];
+
+/// The locks of one file.
+#[derive(Default)]
+pub(super) struct FileLocks {
+    held: Locks,
+    /// Where the daemon may know something else.
+    told: Option<Invalidation>,
+    /// Requests for the daemon, which decides as long as there are any.
+    asking: u32,
+    /// Those that it may have got already: meanwhile it is not told what is held, which it may be changing.
+    sent: u32,
+    /// There has been one.
+    has_asked: bool,
+}
+
+/// What the daemon knows.
+struct Invalidation {
+    /// `None`: that is not known.
+    locks: Option<Locks>,
+    since: Instant,
+}
+
+/// Who decides.
+pub(crate) enum LockAuthority<'a, T> {
+    /// It is decided.
+    Here(T),
+    /// The daemon, after it has heard what is held.
+    Daemon(RemoteLockGuard<'a>),
+}
+
+/// While this is there, the daemon decides on locks of a file.
+pub(crate) struct RemoteLockGuard<'a> {
+    behind: &'a WriteBehind,
+    file: FileId,
+    /// The daemon may have got the request.
+    is_sent: bool,
+    /// Its answer is noted.
+    is_settled: bool,
+}
+
+impl Drop for RemoteLockGuard<'_> {
+    fn drop(&mut self) {
+        self.behind.table.lock().edit(self.file, |of| {
+            of.locks.asking -= 1;
+            of.locks.sent -= u32::from(self.is_sent);
+            if self.is_sent && !self.is_settled {
+                of.locks.doubt();
+            }
+        });
+    }
+}
+
+fn apply(locks: &mut Locks, event: Event) -> Answer {
+    // Nobody waits here.
+    locks.apply(event, &mut Waits::new()).answer
+}
+
+impl FileLocks {
+    /// Whether nothing has to be known of them, where the file is not delegated.
+    pub(super) fn is_idle(&self) -> bool {
+        self.held.is_empty() && self.asking == 0
+    }
+
+    /// Whether the daemon is asked about none of them.
+    pub(super) fn are_here(&self) -> bool {
+        self.asking == 0
+    }
+
+    /// Whether the daemon should be told what is held, and may be.
+    pub(super) fn are_untold(&self) -> bool {
+        self.told.is_some() && self.sent == 0
+    }
+
+    /// Whether something was decided here that the daemon does not know.
+    pub(super) fn differ(&self) -> bool {
+        self.told.as_ref().is_some_and(|told| told.locks.is_some())
+    }
+
+    /// Whether the daemon should hear of them now.
+    fn is_due(&self, now: Instant) -> bool {
+        self.told.as_ref().is_some_and(|told| now.saturating_duration_since(told.since) >= FLUSH_AGE)
+    }
+
+    fn decide(&mut self, event: Event) -> Answer {
+        let before = if self.told.is_none() { Some(self.held.clone()) } else { None };
+        let answer = apply(&mut self.held, event);
+        if before.as_ref().is_some_and(|before| *before != self.held) {
+            self.told = Some(Invalidation { locks: before, since: Instant::now() });
+        } else if self.told.as_ref().is_some_and(|told| told.locks.as_ref() == Some(&self.held)) {
+            self.told = None;
+        }
+        answer
+    }
+
+    /// The file is delegated anew: what the daemon has may be of before.
+    pub(super) fn begin(&mut self) {
+        if self.has_asked {
+            self.doubt();
+        }
+    }
+
+    /// It is not known what the daemon has of them.
+    fn doubt(&mut self) {
+        let since = self.told.as_ref().map_or_else(Instant::now, |told| told.since);
+        self.told = Some(Invalidation { locks: None, since });
+    }
+
+    /// The daemon has answered. Others that it answers now may have come before.
+    fn answered(&mut self, event: Event) {
+        self.note(event);
+        if self.sent > 1 {
+            self.doubt();
+        }
+    }
+
+    /// The daemon has decided so. What seems to be in the way was given up before, of which the answer is on its way.
+    fn note(&mut self, event: Event) {
+        while let (Answer::Denied(other), Event::Lock { request, .. }) = (apply(&mut self.held, event), event)
+        {
+            let offset = other.range.offset.max(request.range.offset);
+            let range = ByteRange { offset, end: other.range.end.min(request.range.end) };
+            apply(&mut self.held, Event::Unlock { owner: other.owner, space: request.space, range });
+        }
+    }
+
+    /// The daemon has refused a lock. Who asks for another flock(2) has given up the one that it had.
+    fn refused(&mut self, event: Event) {
+        let Event::Lock { request, .. } = event else { return };
+        let had = |held: &Conflict| held.owner == request.owner && held.mode != request.mode;
+        if request.space == Space::Flock && self.held.held_in(Space::Flock).any(had) {
+            self.note(Event::Unlock { owner: request.owner, space: request.space, range: request.range });
+        }
+    }
+
+    /// Notes what a request gives up whatever its answer will be: what is unlocked, another flock(2), or to have alone what is to be shared.
+    fn gives_up(&mut self, event: Event) {
+        let Event::Lock { request, .. } = event else { return self.note(event) };
+        let ByteRange { offset, end } = request.range;
+        let own = self.held.held_in(request.space).filter(|held| held.owner == request.owner);
+        let bytes: u64 =
+            own.map(|held| held.range.end.min(end).saturating_sub(held.range.offset.max(offset))).sum();
+        if request.mode == LockMode::Shared && bytes == request.range.len() {
+            self.note(event);
+        } else {
+            self.refused(event);
+        }
+    }
+
+    fn all(&self, file: FileId) -> impl Iterator<Item = Lock> {
+        let of = move |space| self.held.held_in(space).map(move |held| Lock::again(file, space, held));
+        SPACES.into_iter().flat_map(of)
+    }
+}
+
+impl WriteBehind {
+    /// Decides with the locks of the file, or has the daemon do so.
+    fn decide<T>(
+        &self,
+        file: FileId,
+        decide: impl FnOnce(&mut FileLocks) -> Option<T>,
+    ) -> LockAuthority<'_, T> {
+        let mut table = self.table.lock();
+        let may = table.is_locker;
+        let decided = table.edit(file, |of| {
+            let decided =
+                if may && of.decides_on_locks(Instant::now()) { decide(&mut of.locks) } else { None };
+            if decided.is_none() {
+                of.locks.asking += 1;
+                of.locks.has_asked = true;
+            }
+            (decided, of.locks.are_untold())
+        });
+        match decided {
+            (Some(decided), is_untold) => {
+                table.has_decided |= is_untold;
+                // Who tells the daemon looks again by itself, as long as there is something.
+                if is_untold && !std::mem::replace(&mut table.looks_again, true) {
+                    self.news.notify_one();
+                }
+                LockAuthority::Here(decided)
+            }
+            (None, _) => LockAuthority::Daemon(RemoteLockGuard::new(self, file)),
+        }
+    }
+
+    pub(crate) fn lock(&self, lock: &Lock) -> LockAuthority<'_, FsResult<()>> {
+        self.decide(lock.file, |locks| match locks.decide(lock.event(None)) {
+            Answer::Denied(_) if lock.wait => None,
+            answer => Some(decided(answer)),
+        })
+    }
+
+    pub(crate) fn test_lock(&self, test: &TestLock) -> LockAuthority<'_, TestLockReply> {
+        self.decide(test.file, |locks| {
+            let conflict = test.request().and_then(|request| locks.held.test(&request));
+            Some(TestLockReply { conflict: conflict.map(in_way) })
+        })
+    }
+
+    pub(crate) fn release_owner(&self, request: &ReleaseOwner) -> LockAuthority<'_, ()> {
+        self.decide(request.file, |locks| {
+            locks.decide(request.event());
+            Some(())
+        })
+    }
+
+    /// To be held by who tells the daemon what is held of `file`, together with what keeps that from changing; `None` where the daemon knows, or
+    /// decides.
+    pub(crate) fn tells(&self, file: FileId) -> Option<(Arc<AsyncMutex<()>>, RemoteLockGuard<'_>)> {
+        let mut table = self.table.lock();
+        let of = table.files.get_mut(&file).filter(|of| of.has_to_tell())?;
+        of.locks.asking += 1;
+        Some((of.order.clone(), RemoteLockGuard::new(self, file)))
+    }
+
+    /// Files of whose locks the daemon should hear now, and whether to look again soon.
+    pub(crate) fn untold(&self, now: Instant) -> (Vec<FileId>, bool) {
+        let mut table = self.table.lock();
+        if !table.looks_again {
+            return (Vec::new(), false);
+        }
+        let untold = table.files.iter().filter(|(_, of)| of.has_to_tell());
+        // Who tells, or sends what was written, goes on until it is done.
+        let is_due = |of: &FileBuffer| of.locks.is_due(now) && of.order.try_lock().is_ok();
+        let (due, later): (Vec<_>, Vec<_>) = untold.partition(|(_, of)| is_due(of));
+        let (due, is_later) = (due.into_iter().map(|(file, _)| *file).collect::<Vec<_>>(), !later.is_empty());
+        let has_decided = std::mem::take(&mut table.has_decided);
+        table.looks_again = has_decided || is_later || !due.is_empty();
+        (due, table.looks_again)
+    }
+
+    /// An owner has nothing any more.
+    pub(crate) fn forget_owner(&self, file: FileId, owner: LockOwner) {
+        self.table.lock().edit(file, |of| of.locks.note(Event::ReleaseOwner { owner: owner.into() }));
+    }
+
+    pub(crate) fn forget_locks_of(&self, client: ClientId) {
+        let mut table = self.table.lock();
+        let files: Vec<_> = table.files.keys().copied().collect();
+        for file in files {
+            table.edit(file, |of| of.locks.note(Event::ReleaseClient { client: Client(client.0) }));
+        }
+    }
+
+    /// The daemon knows nothing of us, and is about to hear all [`WriteBehind::claims`]. Nothing is decided on here until it has granted a lock.
+    pub(crate) fn begin_anew(&self) {
+        let mut table = self.table.lock();
+        table.is_locker = false;
+        table.files.values_mut().for_each(|of| of.locks.told = None);
+    }
+
+    /// All that is held.
+    pub(crate) fn claims(&self) -> Vec<Lock> {
+        let table = self.table.lock();
+        let all = table.files.iter().flat_map(|(file, of)| of.locks.all(*file));
+        all.map(|lock| Lock { reclaim: true, ..lock }).collect()
+    }
+}
+
+impl<'a> RemoteLockGuard<'a> {
+    fn new(behind: &'a WriteBehind, file: FileId) -> RemoteLockGuard<'a> {
+        RemoteLockGuard { behind, file, is_sent: false, is_settled: false }
+    }
+
+    /// Whether the request may go to the daemon now, which it will; `false`: first it has to hear what is held.
+    pub(crate) fn goes(&mut self) -> bool {
+        let may = self.behind.table.lock().edit(self.file, |of| {
+            let may = !of.has_to_tell();
+            of.locks.sent += u32::from(may);
+            may
+        });
+        self.is_sent = may;
+        may
+    }
+
+    /// What the daemon has to hear, and under which delegation; `None`: it knows, or it is too late. Until [`RemoteLockGuard::told`] it may have heard it or not.
+    pub(crate) fn untold(&self) -> Option<(DelegationId, Vec<Lock>)> {
+        let mut table = self.behind.table.lock();
+        let of = table.files.get_mut(&self.file).filter(|of| of.has_to_tell())?;
+        of.locks.doubt();
+        Some((of.delegation()?, of.locks.all(self.file).collect()))
+    }
+
+    /// The daemon has heard it.
+    pub(crate) fn told(self) {
+        self.behind.table.lock().edit(self.file, |of| of.locks.told = None);
+    }
+
+    /// The daemon has not taken it: nothing is held any more, and the file is not delegated.
+    pub(crate) fn lost(self) {
+        let mut table = self.behind.table.lock();
+        table.edit(self.file, |of| {
+            (of.locks.held, of.locks.told) = (Locks::new(), None);
+            of.stop();
+        });
+        table.wanted.push(self.file);
+        self.behind.news.notify_one();
+    }
+
+    /// The daemon is about to be asked. Others may get what is given up before it is answered: a restart in between must not claim that.
+    pub(crate) fn gives_up(&self, lock: &Lock) {
+        // Who is interrupted in its wait counts on the range that it had.
+        if lock.wait && lock.space == LockSpace::Range && lock.kind != LockKind::Unlock {
+            return;
+        }
+        self.behind.table.lock().edit(self.file, |of| of.locks.gives_up(lock.event(None)));
+    }
+
+    /// The daemon has granted a lock, or heard that one was given up.
+    pub(crate) fn granted(mut self, lock: &Lock) {
+        let mut table = self.behind.table.lock();
+        table.is_locker |= lock.kind != LockKind::Unlock;
+        let wants = table.edit(self.file, |of| {
+            of.locks.answered(lock.event(None));
+            of.locked(lock.open)
+        });
+        if wants {
+            table.wanted.push(self.file);
+            self.behind.news.notify_one();
+        }
+        self.is_settled = true;
+    }
+
+    /// The daemon has refused a lock.
+    pub(crate) fn refused(mut self, lock: &Lock) {
+        self.behind.table.lock().edit(self.file, |of| of.locks.refused(lock.event(None)));
+        self.is_settled = true;
+    }
+
+    /// An owner gives up what it has, which the daemon has still to hear.
+    pub(crate) fn released(&self, owner: LockOwner) {
+        let event = Event::ReleaseOwner { owner: owner.into() };
+        self.behind.table.lock().edit(self.file, |of| of.locks.answered(event));
+    }
+
+    /// The daemon has answered what changes nothing here.
+    pub(crate) fn done(mut self) {
+        self.is_settled = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use types::FsId;
+
+    fn lock() -> impl Strategy<Value = Lock> {
+        let kind = prop_oneof![
+            2 => Just(LockKind::Unlock), 2 => Just(LockKind::Shared), 1 => Just(LockKind::Exclusive)
+        ];
+        let space = prop_oneof![4 => Just(LockSpace::Range), 1 => Just(LockSpace::Flock)];
+        (0u64..4, space, 0u64..20, 1u64..8, kind).prop_map(|(owner, space, offset, length, kind)| Lock {
+            file: FileId::root(FsId(1)),
+            open: None,
+            owner: LockOwner { client: ClientId(1), owner },
+            space,
+            range: ByteRange::new(offset, length),
+            kind,
+            wait: false,
+            reclaim: false,
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn whoever_decides_answers_alike_and_the_daemon_comes_to_know_the_same(
+            steps in prop::collection::vec((lock(), any::<bool>()), 1..60),
+        ) {
+            let (mut all, mut daemon, mut here) = (Locks::new(), Locks::new(), FileLocks::default());
+            for (lock, is_here) in steps {
+                let event = lock.event(None);
+                let expected = apply(&mut all, event);
+                if is_here {
+                    prop_assert_eq!(here.decide(event), expected);
+                } else {
+                    let held = here.all(lock.file).filter_map(|lock| lock.held());
+                    daemon.replace(Client(1), held.collect::<Vec<_>>(), &mut Waits::new());
+                    here.told = None;
+                    let answer = apply(&mut daemon, event);
+                    prop_assert_eq!(answer, expected);
+                    match answer {
+                        Answer::Granted => here.note(event),
+                        _ => here.refused(event),
+                    }
+                }
+                prop_assert_eq!(&here.held, &all);
+                prop_assert!(here.told.is_some() || daemon == all);
+            }
+            let mut anew = Locks::new();
+            for claim in here.all(FileId::root(FsId(1))) {
+                prop_assert_eq!(apply(&mut anew, claim.event(None)), Answer::Granted);
+            }
+            prop_assert_eq!(anew, all);
+        }
+    }
+
+    #[test]
+    fn a_grant_that_is_heard_of_before_what_made_room_for_it_counts() {
+        let lock = |owner, kind, offset, end| Lock {
+            file: FileId::root(FsId(1)),
+            open: None,
+            owner: LockOwner { client: ClientId(1), owner },
+            space: LockSpace::Range,
+            range: ByteRange { offset, end },
+            kind,
+            wait: false,
+            reclaim: false,
+        };
+        let mut locks = FileLocks::default();
+        locks.note(lock(1, LockKind::Exclusive, 0, 100).event(None));
+        locks.note(lock(2, LockKind::Exclusive, 10, 20).event(None));
+        locks.note(lock(1, LockKind::Unlock, 10, 20).event(None));
+        let held: Vec<_> =
+            locks.held.held_in(Space::Range).map(|held| (held.owner.owner, held.range.offset)).collect();
+        assert_eq!(held, [(1, 0), (2, 10), (1, 20)]);
+    }
+}

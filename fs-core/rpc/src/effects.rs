@@ -1,0 +1,208 @@
+//! What each operation changes of what clients may trust.
+
+use locking::Need;
+use types::{ByteRange, FileId, Leased, Name};
+use vfs::*;
+
+/// Which bytes of a file are about to be replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Overwrite {
+    /// None: attributes, names, or what is in another file afterwards.
+    None,
+    /// These.
+    Of(ByteRange),
+    /// Those after its end, wherever that is then.
+    AtEnd,
+}
+
+impl Overwrite {
+    /// Whether it matters which of the two comes first.
+    pub fn meets(self, other: Overwrite) -> bool {
+        match (self, other) {
+            (Overwrite::None, _) | (_, Overwrite::None) => false,
+            (Overwrite::AtEnd, _) | (_, Overwrite::AtEnd) => true,
+            (Overwrite::Of(one), Overwrite::Of(other)) => one.overlaps(&other),
+        }
+    }
+}
+
+/// What changes.
+pub enum Target {
+    /// The attributes of this inode.
+    File(FileId),
+    /// The attributes of this directory.
+    Directory(FileId),
+    /// Where this name leads, and the attributes of the inode that it has led to, if there is one.
+    Entry(FileId, Name),
+    /// That there is no such name.
+    New(FileId, Name),
+}
+
+impl Target {
+    /// The name, if it is one.
+    pub fn name(&self) -> Option<Leased> {
+        match self {
+            Target::Entry(dir, name) | Target::New(dir, name) => Some(Leased::missing(*dir, name)),
+            Target::File(_) | Target::Directory(_) => None,
+        }
+    }
+}
+
+/// An operation that changes attributes or names.
+pub trait Modifies {
+    /// Which.
+    fn touches(&self) -> Vec<Target>;
+
+    /// What those must be asked for to whom the files are delegated.
+    fn need(&self) -> Need {
+        Need::Change
+    }
+
+    /// Which bytes of the file are replaced.
+    fn replaces(&self) -> Overwrite {
+        Overwrite::None
+    }
+}
+
+/// Everything from `offset` on.
+fn from(offset: u64) -> Overwrite {
+    Overwrite::Of(ByteRange { offset, end: u64::MAX })
+}
+
+macro_rules! touch {
+    ($($request:ident { $($field:ident),* } => [$($place:expr),*] $(, $replaced:expr)?;)*) => {
+        $(impl Modifies for $request {
+            fn touches(&self) -> Vec<Target> {
+                let $request { $($field,)* .. } = self;
+                vec![$($place),*]
+            }
+
+            $(fn replaces(&self) -> Overwrite {
+                let replaced: fn(&$request) -> Overwrite = $replaced;
+                replaced(self)
+            })?
+        })*
+    };
+}
+
+touch! {
+    SetAttrOf { file } => [Target::File(*file)], |request| request.set.size.map_or(Overwrite::None, from);
+    Write { file } => [Target::File(*file)], |request| match request.offset {
+        WriteOffset::At(offset) => Overwrite::Of(ByteRange::new(offset, request.data.len() as u64)),
+        WriteOffset::End => Overwrite::AtEnd,
+    };
+    Allocate { file } => [Target::File(*file)], |request| match request.how {
+        AllocateHow::Reserve | AllocateHow::ReserveKeepSize => Overwrite::None,
+        _ => Overwrite::Of(request.range),
+    };
+    CloneRange { to } => [Target::File(*to)], |request| match request.length {
+        0 => from(request.to_offset),
+        length => Overwrite::Of(ByteRange::new(request.to_offset, length)),
+    };
+    SetXattr { file } => [Target::File(*file)];
+    RemoveXattr { file } => [Target::File(*file)];
+    SetSystem { file } => [Target::File(*file)];
+    Retain { file } => [Target::File(*file)];
+    SetGuard { dir } => [Target::Directory(*dir)];
+    Put { dir, name } => [
+        Target::Directory(*dir),
+        Target::Entry(*dir, name.clone()),
+        Target::New(*dir, name.clone())
+    ];
+    Mkdir { dir, name } => [Target::Directory(*dir), Target::New(*dir, name.clone())];
+    Mknod { dir, name } => [Target::Directory(*dir), Target::New(*dir, name.clone())];
+    Symlink { dir, name } => [Target::Directory(*dir), Target::New(*dir, name.clone())];
+    Link { file, dir, name } => [Target::File(*file), Target::Directory(*dir), Target::New(*dir, name.clone())];
+    Unlink { dir, name } => [Target::Directory(*dir), Target::Entry(*dir, name.clone())];
+    Rmdir { dir, name } => [Target::Directory(*dir), Target::Entry(*dir, name.clone())];
+    Rename { from_dir, from_name, to_dir, to_name } => [
+        Target::Directory(*from_dir),
+        Target::Directory(*to_dir),
+        Target::Entry(*from_dir, from_name.clone()),
+        Target::Entry(*to_dir, to_name.clone()),
+        Target::New(*to_dir, to_name.clone())
+    ];
+}
+
+/// What a request of a mount changes.
+pub fn places(request: &Request) -> Vec<Target> {
+    match request {
+        Request::Write(request) => request.touches(),
+        Request::Allocate(request) => request.touches(),
+        Request::CloneRange(request) => request.touches(),
+        Request::SetAttrOf(request) => request.touches(),
+        Request::SetXattr(request) => request.touches(),
+        Request::RemoveXattr(request) => request.touches(),
+        Request::Mkdir(request) => request.touches(),
+        Request::Mknod(request) => request.touches(),
+        Request::Symlink(request) => request.touches(),
+        Request::Link(request) => request.touches(),
+        Request::Unlink(request) => request.touches(),
+        Request::Rmdir(request) => request.touches(),
+        Request::Rename(request) => request.touches(),
+        Request::Open(request) => request.touches(),
+        _ => Vec::new(),
+    }
+}
+
+/// Of what a request changes the inodes that it names, but for those of which it changes content: folders are among them.
+pub fn inodes(places: &[Target], request: &Request) -> Vec<FileId> {
+    if matches!(request, Request::Write(_) | Request::Allocate(_) | Request::CloneRange(_)) {
+        return Vec::new();
+    }
+    let inode = |place| match place {
+        &(Target::File(file) | Target::Directory(file)) => Some(file),
+        Target::Entry(..) | Target::New(..) => None,
+    };
+    let mut inodes: Vec<FileId> = places.iter().filter_map(inode).collect();
+    // Of a rename both folders, which may be one.
+    inodes.dedup();
+    inodes
+}
+
+/// Whether a request may also change the attributes of a folder that it has no number of.
+pub fn moves(request: &Request) -> bool {
+    matches!(request, Request::Rmdir(_) | Request::Rename(_))
+}
+
+/// The folder of which a request changes names and nothing that another shard has, where it can be read at once afterwards.
+pub fn folder(request: &Request) -> Option<FileId> {
+    match request {
+        Request::Mknod(Mknod { dir, .. })
+        | Request::Symlink(Symlink { dir, .. })
+        | Request::Unlink(Unlink { dir, .. }) => Some(*dir),
+        Request::Rename(Rename { from_dir, to_dir, .. }) => Some(*from_dir).filter(|dir| dir == to_dir),
+        Request::Open(Open { target: OpenTarget::Entry { dir, .. }, create: Some(_), .. }) => Some(*dir),
+        _ => None,
+    }
+}
+
+impl Modifies for Open {
+    fn touches(&self) -> Vec<Target> {
+        match (&self.target, self.truncate, &self.create) {
+            (OpenTarget::File(file), true, _) => vec![Target::File(*file)],
+            (OpenTarget::File(_), false, _) => Vec::new(),
+            // Made, or cut when it is there: which of both is seen by who does it.
+            (OpenTarget::Entry { dir, name }, _, Some(_)) => {
+                vec![
+                    Target::Directory(*dir),
+                    Target::Entry(*dir, name.clone()),
+                    Target::New(*dir, name.clone()),
+                ]
+            }
+            (OpenTarget::Entry { dir, name }, true, None) => {
+                vec![Target::Directory(*dir), Target::Entry(*dir, name.clone())]
+            }
+            (OpenTarget::Entry { .. }, false, None) => Vec::new(),
+        }
+    }
+
+    fn need(&self) -> Need {
+        let changes = self.access.write || self.deny.read || self.deny.write || self.size().is_some();
+        if changes { Need::Change } else { Need::Look }
+    }
+
+    fn replaces(&self) -> Overwrite {
+        self.size().map_or(Overwrite::None, from)
+    }
+}

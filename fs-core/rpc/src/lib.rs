@@ -1,0 +1,14 @@
+//! The wire form of the VFS interface, and what both of its ends must agree on. It holds no state.
+
+#![forbid(unsafe_code)]
+
+pub mod callback;
+pub mod effects;
+pub mod endpoint;
+#[cfg(feature = "example")]
+pub mod example;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+pub mod wire;
+
+pub use endpoint::{SOCKET, TcpEndpoint};

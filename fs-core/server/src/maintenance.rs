@@ -1,0 +1,236 @@
+//! What goes on without being asked: write-back by age, drained intents, a former life's leftovers, garbage,
+//! folding, cleaning, counting again and freeing what nobody knows, scrubbing, removing filesystems.
+
+mod compaction;
+mod destage;
+mod filesystem_removal;
+mod garbage;
+mod leftovers;
+mod orphans;
+mod pace;
+mod progress;
+mod scrub;
+mod usage_audit;
+
+pub(crate) use pace::Activity;
+pub(crate) use progress::Progress;
+pub use progress::{Background, Checks, Taken};
+pub use scrub::ScrubReport;
+pub use usage_audit::{Check, OnDrives};
+
+use crate::inode::active::{Held, Node, State};
+use crate::metadata_read::read;
+use crate::sessions::{grace, reply_expiry};
+use crate::{Frontend, Inner, Options, PlacedStripe, Shards, Stripes};
+use namespace::queries::{inode, pending};
+use namespace::{Action, NewStripe, Reply};
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::MissedTickBehavior;
+use types::limits::BLOCK_BYTES;
+use types::{Cred, FileId, FsError, StripeId};
+
+/// Work that may wait its turn; what does not fit is found again by the next full look.
+pub(crate) const QUEUE: usize = 4096;
+/// Files worked on at the same time.
+pub(crate) const CONCURRENT_FILES: usize = 8;
+
+/// Doublings of the patience with a file whose write-back fails.
+const BACK_OFF_MAX: u32 = 6;
+
+/// Something to do soon.
+pub(crate) enum Work {
+    /// Write back what waits of these, see [`Frontend::parties`].
+    Flush(Vec<Held>),
+    /// Go on with an intent.
+    Drain(FileId),
+}
+
+/// Starts the tasks; they end with the frontend.
+pub(crate) async fn start<S: Shards, D: Stripes>(
+    frontend: &Frontend<S, D>,
+    receiver: mpsc::Receiver<Work>,
+    ended: oneshot::Receiver<Infallible>,
+) -> Result<(), FsError> {
+    leftovers::take_over(frontend).await?;
+    let (weak, options) = (Arc::downgrade(&frontend.0), &frontend.0.options);
+    tokio::spawn(work(weak.clone(), receiver));
+    tokio::spawn(age(weak.clone(), options.dirty_age));
+    tokio::spawn(reply_expiry::run(weak.clone(), frontend.0.forgetting.clone()));
+    tokio::spawn(grace::run(weak.clone(), frontend.0.clients.clone(), options.grace));
+    let upkeep = upkeep(weak, frontend.0.users.clone(), options.clone(), ended);
+    options.workers.start_with_sockets("upkeep", upkeep).map_err(|error| {
+        tracing::error!(%error, "no thread for background work");
+        FsError::Io
+    })?;
+    Ok(())
+}
+
+/// What no user waits for, until the frontend has ended.
+async fn upkeep<S: Shards, D: Stripes>(
+    weak: Weak<Inner<S, D>>,
+    users: Arc<Activity>,
+    options: Options,
+    ended: oneshot::Receiver<Infallible>,
+) {
+    tokio::spawn(garbage::run(weak.clone()));
+    tokio::spawn(destage::run(weak.clone(), users.clone()));
+    tokio::spawn(compaction::run(weak.clone(), users, options.clean_period));
+    tokio::spawn(usage_audit::run(weak.clone()));
+    tokio::spawn(filesystem_removal::run(weak.clone()));
+    tokio::spawn(scrub::run(weak, options.scrub_period));
+    // Nothing is ever sent.
+    let _ = ended.await;
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Puts work into the queue; when it is full, a later look finds the work again.
+    pub(crate) fn later(&self, work: Work) {
+        if let Err(full) = self.0.work.try_send(work) {
+            tracing::debug!("background queue is full");
+            match full.into_inner() {
+                Work::Flush(party) => party.iter().for_each(|node| node.state.lock().queued = false),
+                Work::Drain(_) => self.0.missed.store(true, Ordering::Relaxed),
+            }
+        }
+    }
+
+    /// The inode has lost its last open; another may have come since.
+    pub(crate) async fn drop_orphan(&self, node: &Held) {
+        let _still = node.gate.write().await;
+        self.drop_orphan_held(node).await;
+    }
+
+    /// As [`Self::drop_orphan`], for who holds the gate.
+    pub(crate) async fn drop_orphan_held(&self, node: &Node) {
+        // It is found at the end of the time of grace.
+        if self.0.clients.keep_orphans() {
+            return;
+        }
+        {
+            let mut state = node.state.lock();
+            if !state.orphan || state.opens > 0 {
+                return;
+            }
+            state.orphan = false;
+        }
+        self.discard(node);
+        let file = node.file;
+        self.0.locks.forget(file);
+        if self.0.removals.of(file.fs).is_some() {
+            // It goes with its filesystem; where that stays after all, it is found again.
+            self.0.missed.store(true, Ordering::Relaxed);
+            return;
+        }
+        match self.propose_as(Cred::root(), file.fs, Action::DropOrphan { ino: file.ino }).await {
+            Ok(Reply::Drained { more: true }) => self.later(Work::Drain(file)),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(%file, %error, "an orphan is left; it is looked for again");
+                self.0.missed.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Looks for work that did not fit the queue or failed.
+    async fn find_missed(&self) -> Result<(), FsError> {
+        self.drop_unclaimed().await?;
+        let mut intents = Vec::new();
+        self.0.shards.settled().await;
+        {
+            let view = self.past_view();
+            for fs in read(&view, inode::filesystems).await? {
+                intents.extend(read(&view, |map| pending::intents(map, fs.id)).await?);
+            }
+        }
+        for file in intents {
+            self.drain(file).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn work<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, mut receiver: mpsc::Receiver<Work>) {
+    let permits = Arc::new(Semaphore::new(CONCURRENT_FILES));
+    while let Some(work) = receiver.recv().await {
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
+        let Some(inner) = weak.upgrade() else { return };
+        let this = Frontend(inner);
+        tokio::spawn(async move {
+            let _ = match work {
+                // Its error is logged there; the data wait on.
+                Work::Flush(party) => this.flush_together(party).await,
+                Work::Drain(file) => this.drain(file).await.inspect_err(|error| {
+                    tracing::warn!(%file, %error, "work is left; it is looked for again");
+                    this.0.missed.store(true, Ordering::Relaxed);
+                }),
+            };
+            drop(permit);
+        });
+    }
+}
+
+async fn age<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, limit: Duration) {
+    let mut ticks = tokio::time::interval((limit / 2).max(Duration::from_millis(10)));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let Some(inner) = weak.upgrade() else { return };
+        let now = inner.clock.monotonic();
+        let this = Frontend(inner);
+        let old = |state: &State| {
+            let patience = limit * (1 << state.failures.min(BACK_OFF_MAX));
+            !state.queued && state.dirty_since.is_some_and(|since| now.saturating_sub(since) >= patience)
+        };
+        let parties = this.parties(this.0.nodes.chosen(old)).into_iter();
+        for party in parties.filter(|party| !this.may_grow(party, now)) {
+            party.iter().for_each(|node| node.state.lock().queued = true);
+            this.later(Work::Flush(party));
+        }
+    }
+}
+
+/// What became of a task.
+pub(crate) fn ended(
+    task: Option<Result<Result<(), FsError>, tokio::task::JoinError>>,
+) -> Result<(), FsError> {
+    match task {
+        Some(Ok(result)) => result,
+        Some(Err(_)) => Err(FsError::Io),
+        None => Ok(()),
+    }
+}
+
+impl PlacedStripe {
+    /// A stripe as its record describes it.
+    pub(crate) fn of(stripe: StripeId, record: &namespace::records::Stripe) -> PlacedStripe {
+        let &namespace::records::Stripe { group, data_chunks, parity_chunks, cells, length, .. } = record;
+        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+    }
+
+    /// A stripe that a command brings.
+    pub(crate) fn of_new(new: &NewStripe) -> PlacedStripe {
+        let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length } = new;
+        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+    }
+
+    /// As a command brings it.
+    pub(crate) fn as_new(&self) -> NewStripe {
+        let &PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length } = self;
+        NewStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+    }
+
+    /// Number of its chunks.
+    pub(crate) fn width(&self) -> u64 {
+        u64::from(self.data_chunks) + u64::from(self.parity_chunks)
+    }
+
+    /// Bytes that each of its chunks takes on its drive: a header block, and the data filled up to blocks.
+    pub(crate) fn chunk_stored_bytes(&self) -> u64 {
+        let block = BLOCK_BYTES as u64;
+        (u64::from(self.length).div_ceil(u64::from(self.data_chunks.max(1)) * block) + 1) * block
+    }
+}

@@ -1,0 +1,151 @@
+//! Changing attributes.
+
+use super::may_use::may_use;
+use crate::inode::active::Held;
+use crate::inode::overlay::lay_over;
+use crate::maintenance::Work;
+use crate::propose::unexpected;
+use crate::{Frontend, Shards, Stripes};
+use namespace::queries::inode::changes_nothing;
+use namespace::{Action, Reply};
+use types::{Attr, FileId, FsError, RequestId, SetAttr, Time};
+use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
+
+pub(crate) async fn setattr<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: SetAttrOf,
+) -> Result<GetAttrReply, FsError> {
+    let SetAttrOf { file, open, set, if_ctime } = request;
+    if ctx.again {
+        return first_answer(fe, ctx, file, set).await;
+    }
+    if set.size.is_some() {
+        may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
+    }
+    let may_write = set.size.is_some() && open.is_some();
+    let node = fe.0.nodes.get(file);
+    let attr = change(fe, ctx, &node, set, may_write, if_ctime).await?;
+    Ok(GetAttrReply::untrusted(attr))
+}
+
+/// What the first try was answered with. What it did was done then.
+async fn first_answer<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    file: FileId,
+    set: SetAttr,
+) -> Result<GetAttrReply, FsError> {
+    let action = Action::SetAttr { ino: file.ino, set, may_write: true, if_ctime: None };
+    match fe.propose(&Ctx { again: true, ..ctx.clone() }, file.fs, || Ok(action.clone())).await? {
+        Reply::Attr { attr, .. } => Ok(GetAttrReply::untrusted(attr)),
+        reply => Err(unexpected(&reply)),
+    }
+}
+
+/// Cuts or extends a file that is being opened by who may.
+pub(crate) async fn resize<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    node: &Held,
+    size: u64,
+) -> Result<(), FsError> {
+    let ctx = Ctx { request: ctx.request.map(RequestId::second), ..ctx.clone() };
+    let set = SetAttr { size: Some(size), ..SetAttr::default() };
+    change(fe, &ctx, node, set, true, None).await.map(drop)
+}
+
+async fn change<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    node: &Held,
+    set: SetAttr,
+    may_write: bool,
+    if_ctime: Option<Time>,
+) -> Result<Attr, FsError> {
+    // A write is wholly before a new size or time of modification, or wholly after it.
+    let (size, orders_writes) = (set.size, set.size.is_some() || set.mtime.is_some());
+    let _still = if orders_writes { Some(node.gate.write().await) } else { None };
+    let _one = node.flushing.lock().await;
+    if if_ctime.is_some() {
+        fe.flush_held(node).await?;
+    }
+    if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {
+        return fe.attr(node.file).await;
+    }
+    let mut ctx = ctx.clone();
+    let meets_writes = |request: &RequestId| {
+        let state = node.state.lock();
+        !state.dirty.is_empty() || state.doubted.contains(request)
+    };
+    let over_writes = ctx.request.filter(|request| orders_writes && meets_writes(request));
+    if let Some(request) = over_writes {
+        match first_answer(fe, &ctx, node.file, set.clone()).await {
+            Err(FsError::NotDone) => {}
+            // What waited at the first try is still there, or in the map by now: it is done once more.
+            Ok(_) if node.state.lock().doubted.contains(&request) => ctx.request = None,
+            // What waits was written after it.
+            first => return first.map(|first| fe.laid_over(first.attr)),
+        }
+    }
+    let changes = set != SetAttr::default();
+    let action = Action::SetAttr { ino: node.file.ino, set, may_write, if_ctime };
+    let outcome = fe.propose(&ctx, node.file.fs, || Ok(action.clone())).await;
+    if let Some(request) = over_writes
+        && matches!(outcome, Ok(_) | Err(FsError::Uncertain))
+    {
+        node.state.lock().doubt(request, outcome.is_err());
+    }
+    match outcome? {
+        Reply::Attr { mut attr, drain, .. } => {
+            if drain {
+                fe.later(Work::Drain(node.file));
+            }
+            let mut state = node.state.lock();
+            if changes {
+                // An answer that was repeated is of before.
+                if state.dirty.touched.take_if(|touched| *touched <= attr.ctime).is_some() {
+                    // Who has looked at the map before now has neither the one time nor the other.
+                    fe.has_left(&mut state);
+                }
+                // Before what waits is cut: it may have been seen beside the new change attribute.
+                state.note_change(attr.change);
+            }
+            // What waits need not go out first, so that a full drive can be relieved.
+            if let Some(size) = size {
+                fe.resize_waiting(&mut state, size);
+            }
+            if orders_writes {
+                state.dirty.written = None;
+            }
+            lay_over(&mut attr, &state);
+            Ok(attr)
+        }
+        reply => Err(unexpected(&reply)),
+    }
+}
+
+/// Whether a file of which data wait has already what `set` says, as when tar gives it to who made it. The time of its last change moves
+/// then, and is written with the data, as that of a write is: nobody waits for the disk. For who holds `flushing`.
+async fn has_already<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    node: &Held,
+    set: &SetAttr,
+) -> Result<bool, FsError> {
+    if !set.is_of_rights() || node.state.lock().dirty.bytes() == 0 {
+        return Ok(false);
+    }
+    let (inode, now) = (fe.inode(node.file).await?, fe.0.clock.now());
+    if !changes_nothing(&ctx.cred, &inode, set, now) {
+        return Ok(false);
+    }
+    let mut state = node.state.lock();
+    // They may have been cut off meanwhile.
+    if state.dirty.bytes() == 0 {
+        return Ok(false);
+    }
+    state.dirty.touched = Some(now);
+    state.changes_at(now, inode.change);
+    Ok(true)
+}

@@ -1,0 +1,302 @@
+//! The contract, each operation after whoever is in its way has been asked.
+
+use super::Coherent;
+use locking::{Ends, Need};
+use rpc::effects::Modifies;
+use std::future::Future;
+use std::time::Duration;
+use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
+use vfs::*;
+
+impl<V: Vfs> Coherent<V> {
+    /// The attributes as they are now, of a file that somebody else may have known more of than was read `since`.
+    async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
+        if !self.delegating.was_written(since, ctx.client, attr.file) {
+            return Ok(());
+        }
+        self.delegating.look(ctx, attr.file).await?;
+        match Box::pin(self.inner.getattr(ctx, GetAttr { file: attr.file })).await {
+            Ok(now) => *attr = now.attr,
+            // Removed meanwhile, which is no reason for a listing to fail.
+            Err(FsError::Stale) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Opens what is opened by name without being changed: which file that is shows only then.
+    async fn open_by_name(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        let need = request.need();
+        let since = self.delegating.ends();
+        let mut reply = self.inner.open(ctx, request).await?;
+        let outcome = async {
+            self.delegating.see(ctx, reply.attr.file, need).await?;
+            if self.delegating.was_written(since, ctx.client, reply.attr.file) {
+                reply.attr = self.inner.getattr(ctx, GetAttr { file: reply.attr.file }).await?.attr;
+            }
+            Ok(())
+        };
+        if let Err(error) = outcome.await {
+            self.inner.close(ctx, Close { open: reply.open }).await?;
+            return Err(error);
+        }
+        Ok(reply)
+    }
+
+    /// Whether something is in the way of a delegation that the table of delegations does not know of.
+    fn is_in_use(&self, client: ClientId, Delegate { file, kind, reclaim }: Delegate) -> bool {
+        if kind == Delegation::Directory {
+            // A change whose outcome nobody has heard may still come.
+            let leases = self.leases.lock();
+            return leases.changes_since(Leased::Attributes(file), leases.mark()).is_none();
+        }
+        // What others may still claim cannot be in the way of what is claimed, too.
+        !reclaim && self.inner.may_claim(None)
+            || self.inner.open_elsewhere(file, client).is_in_way_of(kind)
+            || kind == Delegation::Write
+                && self.leases.lock().is_held_by_others(self.now(), client, Leased::Attributes(file))
+    }
+}
+
+/// What a request looks at of a file.
+trait Looks {
+    fn looks(&self) -> (FileId, Need);
+}
+
+macro_rules! look {
+    ($($request:ident($field:ident, $need:expr);)*) => {
+        $(impl Looks for $request {
+            fn looks(&self) -> (FileId, Need) {
+                let needs: fn(&$request) -> Need = $need;
+                (self.$field, needs(self))
+            }
+        })*
+    };
+}
+
+/// Whoever holds a delegation keeps locks to itself that others would have to see.
+fn of_lock(kind: LockKind) -> Need {
+    if kind == LockKind::Exclusive { Need::Change } else { Need::Lock }
+}
+
+look! {
+    Read(file, |_| Need::Look);
+    Seek(file, |_| Need::Look);
+    TestLock(file, |test| of_lock(test.kind));
+}
+
+/// Operations that have nothing to do with what clients trust or keep, those that look at a file, and those that change one.
+macro_rules! operations {
+    (same { $($same:ident($same_request:ident) -> $same_reply:ty;)* }
+     look { $($look:ident($look_request:ident) -> $look_reply:ty;)* }
+     change { $($change:ident($request:ident) -> $reply:ty;)* }
+     $($rest:item)*) => {
+        impl<V: Vfs> Vfs for Coherent<V> {
+            $(async fn $same(&self, ctx: &Ctx, request: $same_request) -> FsResult<$same_reply> {
+                self.inner.$same(ctx, request).await
+            })*
+            $(async fn $look(&self, ctx: &Ctx, request: $look_request) -> FsResult<$look_reply> {
+                self.all_are_back(ctx).await?;
+                let (file, need) = request.looks();
+                self.delegating.see(ctx, file, need).await?;
+                self.inner.$look(ctx, request).await
+            })*
+            $(async fn $change(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+                let mut alone = self.alone(ctx, &request).await?;
+                let reply = alone.make(|| self.inner.$change(ctx, request)).await?;
+                alone.replaced(ctx).await;
+                Ok(reply)
+            })*
+            $($rest)*
+        }
+    };
+}
+
+operations! {
+    same {
+        filesystem(Filesystem) -> FilesystemReply;
+        statfs(StatFs) -> StatFsReply;
+        lookup_parent(LookupParent) -> LookupReply;
+        access(Access) -> AccessReply;
+        readlink(ReadLink) -> ReadLinkReply;
+        commit(Commit) -> CommitReply;
+        reopen(Reopen) -> ();
+        close(Close) -> ();
+        getxattr(GetXattr) -> GetXattrReply;
+        listxattr(ListXattr) -> ListXattrReply;
+        stage(Stage) -> OpenReply;
+        system(System) -> SystemReply;
+        getsystem(GetSystem) -> GetSystemReply;
+        release_owner(ReleaseOwner) -> ();
+        keep_client(KeepClient) -> ();
+        kept_clients(KeptClients) -> KeptClientsReply;
+        forget_requests(ForgetRequests) -> ();
+    }
+    look {
+        read(Read) -> ReadReply;
+        seek(Seek) -> SeekReply;
+        test_lock(TestLock) -> TestLockReply;
+    }
+    change {
+        setattr(SetAttrOf) -> GetAttrReply;
+        mkdir(Mkdir) -> CreateReply;
+        symlink(Symlink) -> CreateReply;
+        mknod(Mknod) -> CreateReply;
+        link(Link) -> LinkReply;
+        unlink(Unlink) -> RemoveReply;
+        rmdir(Rmdir) -> RemoveReply;
+        rename(Rename) -> RenameReply;
+        allocate(Allocate) -> ();
+        setxattr(SetXattr) -> SetXattrReply;
+        removexattr(RemoveXattr) -> SetXattrReply;
+        put(Put) -> PutReply;
+        setsystem(SetSystem) -> GetAttrReply;
+        retain(Retain) -> GetAttrReply;
+        set_guard(SetGuard) -> GetAttrReply;
+    }
+
+    async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        self.all_are_back(ctx).await?;
+        if ctx.restores && self.is_too_late(ctx.client) {
+            return Err(FsError::Io);
+        }
+        // Nobody begins to decide on locks of the file alone meanwhile.
+        let _using = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
+        // Nobody can claim a lock in its way, and who had to wait for the grace to end would give the delegation back too late.
+        if self.inner.may_claim(None) && self.delegating.covers(ctx.client, &request) {
+            return self.inner.lock(&Ctx { restores: true, ..ctx.clone() }, request).await;
+        }
+        self.inner.lock(ctx, request).await
+    }
+
+    async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        Ok(self.write_noted(ctx, request).await?.0)
+    }
+
+    async fn lookup(&self, ctx: &Ctx, request: Lookup) -> FsResult<LookupReply> {
+        self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
+        let mut reply = self.inner.lookup(ctx, request).await?;
+        self.newest(ctx, since, &mut reply.attr).await?;
+        Ok(reply)
+    }
+
+    async fn lookup_folded(&self, ctx: &Ctx, request: LookupFolded) -> FsResult<LookupFoldedReply> {
+        self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
+        let mut reply = self.inner.lookup_folded(ctx, request).await?;
+        self.newest(ctx, since, &mut reply.attr).await?;
+        Ok(reply)
+    }
+
+    async fn find(&self, ctx: &Ctx, Find { dir, name }: Find) -> FsResult<FindReply> {
+        FindReply::of(self.lookup(ctx, Lookup { dir, name }).await)
+    }
+
+    async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
+        self.all_are_back(ctx).await?;
+        self.delegating.look(ctx, request.file).await?;
+        self.inner.getattr(ctx, request).await
+    }
+
+    async fn readdir(&self, ctx: &Ctx, request: ReadDir) -> FsResult<ReadDirReply> {
+        self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
+        let mut reply = self.inner.readdir(ctx, request).await?;
+        for attr in reply.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()) {
+            self.newest(ctx, since, attr).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn list(&self, ctx: &Ctx, request: List) -> FsResult<ListReply> {
+        self.all_are_back(ctx).await?;
+        let since = self.delegating.ends();
+        let mut reply = self.inner.list(ctx, request).await?;
+        for entry in &mut reply.entries {
+            self.newest(ctx, since, &mut entry.attr).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        self.all_are_back(ctx).await?;
+        let known = match &request.target {
+            OpenTarget::File(file) => Some(*file),
+            OpenTarget::Entry { .. } => None,
+        };
+        let denies = request.deny.read || request.deny.write;
+        if known.is_none() && request.create.is_none() && !request.truncate && !denies {
+            return Box::pin(self.open_by_name(ctx, request)).await;
+        }
+        let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
+        let _using = self.delegating.begin(ctx, &of).await?;
+        if let Some(file) = known
+            && request.need() == Need::Look
+        {
+            self.delegating.see(ctx, file, Need::Look).await?;
+        }
+        let mut alone = self.alone(ctx, &request).await?;
+        let reply = alone.make(|| self.inner.open(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        Ok(reply)
+    }
+
+    async fn clone_range(&self, ctx: &Ctx, request: CloneRange) -> FsResult<()> {
+        self.all_are_back(ctx).await?;
+        self.delegating.see(ctx, request.from, Need::Look).await?;
+        let mut alone = self.alone(ctx, &request).await?;
+        alone.make(|| self.inner.clone_range(ctx, request)).await?;
+        alone.replaced(ctx).await;
+        Ok(())
+    }
+
+    async fn reclaimed(&self, ctx: &Ctx, request: Reclaimed) -> FsResult<()> {
+        let client = request.client;
+        self.inner.reclaimed(ctx, request).await?;
+        self.delegating.claimed(client);
+        if let Some(returning) = &self.returning {
+            returning.came_back(client);
+            self.delegating.tell_passed(client);
+        }
+        Ok(())
+    }
+
+    async fn end_client(&self, ctx: &Ctx, request: EndClient) -> FsResult<()> {
+        self.delegating.end_client(request.client);
+        self.unsynced.end_client(request.client);
+        self.listeners.forget(request.client);
+        self.inner.end_client(ctx, request).await
+    }
+
+    fn answer_for_holders<F, R>(&self, term: Duration, asked: F)
+    where
+        F: Fn(AskHolder) -> R + Send + Sync + 'static,
+        R: Future<Output = bool> + Send + 'static,
+    {
+        self.delegating.answered_by(term, asked);
+    }
+
+    async fn delegate(&self, ctx: &Ctx, request: Delegate) -> Result<DelegationId, NotDelegated> {
+        if request.kind == Delegation::Directory {
+            self.inner.expect_back(ctx.client).await.map_err(|_| NotDelegated::Full)?;
+        }
+        self.delegated(ctx, request, || self.is_in_use(ctx.client, request)).await
+    }
+
+    fn give_back(&self, id: DelegationId) {
+        self.delegating.give_back(id);
+    }
+
+    fn open_elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere {
+        self.inner.open_elsewhere(file, client)
+    }
+
+    fn may_claim(&self, client: Option<ClientId>) -> bool {
+        self.inner.may_claim(client)
+    }
+
+    async fn all_claimed(&self) {
+        self.inner.all_claimed().await;
+    }
+}

@@ -1,0 +1,7 @@
+//! Clients and mounts: their connections, their records for reclaim, and the grace period.
+
+pub(crate) mod clients;
+pub(crate) mod grace;
+pub(crate) mod mounts;
+pub(crate) mod reply_expiry;
+pub(crate) mod serve;

@@ -1,0 +1,374 @@
+//! The daemon's end: answers requests, and ends clients that have gone for good.
+
+use crate::recall::coherent::Coherent;
+use crate::sessions::mounts::Process;
+use bytes::Bytes;
+use env::{Clock, SystemClock, awake};
+use fabric::{Handler, Peer, Token, Who};
+use locking::{Granted, Mark};
+use parking_lot::Mutex;
+use rpc::callback::LEASE_TTL;
+use rpc::callback::WriteSeq;
+use rpc::effects;
+use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
+use std::collections::{HashMap, HashSet};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, UnixListener};
+use types::{Attr, DelegationId, FileId, FileKind, FsError, FsId, InodeId, Leased, Name};
+use vfs::{
+    ClientId, Ctx, DirEntry, Find, FindReply, FsResult, GetAttr, GetAttrReply, Lookup, LookupReply, Open,
+    OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
+};
+
+/// How long a client whose connection has ended is waited for by those who want what it has written behind: if it lives it comes
+/// back at once.
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
+
+/// Seconds after which what was written to a file has long been written back.
+const SETTLED: i64 = 10;
+
+/// How the daemon serves.
+#[derive(Clone, Debug)]
+pub struct ServeOptions {
+    /// This life of the daemon: another number in each.
+    pub instance: u64,
+    /// How long opens and locks of a client without connection are kept.
+    pub client_lease: Duration,
+}
+
+/// Serves `vfs` to processes of this user and of the superuser until `shutdown`.
+pub async fn serve_unix<V: Vfs>(
+    vfs: Arc<Coherent<V>>,
+    listener: UnixListener,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    let service = Service::new(vfs, options);
+    fabric::serve_unix(listener, wire::SERVICE, service, wire::limits(), shutdown).await;
+}
+
+/// Serves `vfs` to whoever knows `token` until `shutdown`.
+pub async fn serve_tcp<V: Vfs>(
+    vfs: Arc<Coherent<V>>,
+    listener: TcpListener,
+    token: Token,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    let service = Service::new(vfs, options);
+    fabric::serve_tcp(listener, token, wire::SERVICE, service, wire::limits(), shutdown).await;
+}
+
+/// Shared with the tasks that end clients.
+struct Service<V> {
+    vfs: Arc<Coherent<V>>,
+    options: ServeOptions,
+    clients: Arc<Mutex<Clients>>,
+}
+
+#[derive(Default)]
+struct Clients {
+    /// The connections of each client that has opens or locks here.
+    of: HashMap<ClientId, HashSet<u64>>,
+    /// Farewells that have been cancelled by a return differ in this.
+    turn: u64,
+    /// The turn in which a client was left without connection.
+    left: HashMap<ClientId, u64>,
+    /// Those of clients on this machine.
+    processes: HashMap<ClientId, Process>,
+}
+
+impl<V: Vfs> Service<V> {
+    fn new(vfs: Arc<Coherent<V>>, options: ServeOptions) -> Arc<Service<V>> {
+        Arc::new(Service { vfs, options, clients: Arc::default() })
+    }
+
+    /// Says for how long `client` may trust what it hears, that was read since `mark`. Comes back: whether all of it lasts for longer, while the client is
+    /// heard of.
+    fn let_trust(&self, client: ClientId, asked: &Asked, heard: &mut Reply, mark: Mark) -> bool {
+        let trusted = |granted: Option<Granted>| if granted.is_some() { LEASE_TTL } else { Duration::ZERO };
+        let attributes = |file, lasts| self.vfs.grant(client, Leased::Attributes(file), mark, lasts);
+        let dir = asked.dir.filter(|dir| self.vfs.lets_trust_names(*dir));
+        let name = |name: Option<&Name>, file, own, lasts| {
+            self.vfs.grant_name(client, dir.zip(name)?, file, (mark, lasts), own)
+        };
+        let is_found = matches!(heard, Reply::Find(_));
+        match heard {
+            Reply::GetAttr(GetAttrReply { attr, trust }) => {
+                let is_known = attr.file.ino == InodeId::ROOT || self.vfs.remembers_name(client, attr.file);
+                let granted = attributes(attr.file, is_known && may_last(attr));
+                *trust = trusted(granted);
+                return granted == Some(Granted::Lasting);
+            }
+            Reply::Lookup(LookupReply { attr, trust, name_trust })
+            | Reply::Find(FindReply::Entry(LookupReply { attr, trust, name_trust })) => {
+                let lasts = is_found && may_last(attr);
+                let granted = [attributes(attr.file, lasts), name(asked.name.as_ref(), attr.file, 0, lasts)];
+                [*trust, *name_trust] = granted.map(trusted);
+                return granted == [Some(Granted::Lasting); 2];
+            }
+            Reply::Find(FindReply::Missing { trust }) => {
+                let missing = dir.zip(asked.name.as_ref()).map(|(dir, name)| Leased::missing(dir, name));
+                *trust = trusted(missing.and_then(|missing| self.vfs.grant(client, missing, mark, false)));
+            }
+            Reply::Open(OpenReply { created: true, attr, trust, .. }) => {
+                let name = name(asked.name.as_ref(), attr.file, 1, false);
+                *trust = trusted(name.and_then(|_| attributes(attr.file, false)));
+            }
+            Reply::ReadDir(ReadDirReply { entries, .. }) if dir.is_some() => {
+                for DirEntry { name: found, file, attr, trust, .. } in entries {
+                    let name = if attr.is_some() { name(Some(found), *file, 0, false) } else { None };
+                    *trust = trusted(name.and_then(|_| attributes(*file, false)));
+                }
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// What a folder is after a change in it, if that may be trusted, and what has got the name `renamed` there.
+    async fn beside(&self, ctx: &Ctx, dir: FileId, renamed: Option<Name>) -> Option<Piggyback> {
+        let mark = self.vfs.mark();
+        let GetAttrReply { attr, .. } = Box::pin(self.vfs.getattr(ctx, GetAttr { file: dir })).await.ok()?;
+        self.vfs.grant(ctx.client, Leased::Attributes(dir), mark, false)?;
+        let named = match renamed {
+            Some(name) => Box::pin(self.lasting(ctx, dir, name)).await,
+            None => None,
+        };
+        Some(Piggyback::Directory(GetAttrReply { attr, trust: LEASE_TTL }, named))
+    }
+
+    /// What has `name` in `dir`, if the client may remember that.
+    async fn lasting(&self, ctx: &Ctx, dir: FileId, name: Name) -> Option<Box<(Name, Attr)>> {
+        let mark = self.vfs.mark();
+        let found = self.vfs.lookup(ctx, Lookup { dir, name: name.clone() }).await.ok()?;
+        let attr = Some(found.attr.clone()).filter(may_last)?;
+        let asked = Asked { dir: Some(dir), name: Some(name.clone()) };
+        let lasts = self.let_trust(ctx.client, &asked, &mut Reply::Find(FindReply::Entry(found)), mark);
+        lasts.then(|| Box::new((name, attr)))
+    }
+
+    /// The outcome of a request, and what comes beside it.
+    async fn answer(
+        &self,
+        peer: &Peer,
+        ctx: &Ctx,
+        request: Request,
+        remark: Option<RequestNote>,
+    ) -> (FsResult<Reply>, Option<Piggyback>) {
+        let request = match (request, remark) {
+            (Request::Write(write), None) => return self.write(ctx, write, None).await,
+            (Request::Write(write), Some(RequestNote::Late(id, noted))) => {
+                return self.write(ctx, write, Some((id, noted))).await;
+            }
+            (Request::Commit(commit), Some(RequestNote::Noted(turn))) => {
+                let reply = Box::pin(self.vfs.commit_noted(ctx, commit, turn)).await;
+                return (reply.map(Reply::Commit), None);
+            }
+            (request, None) => request,
+            (_, Some(_)) => return (Err(FsError::Invalid), None),
+        };
+        let mark = self.vfs.mark();
+        let (asked, folder) = (Asked::of(&request), effects::folder(&request));
+        let renamed =
+            if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
+        // Who speaks for another client goes on trusting.
+        let leaves = matches!(&request, Request::EndClient(end) if end.client == ctx.client);
+        let mut reply = request.run(&*self.vfs, ctx).await;
+        match &reply {
+            Ok(Reply::Filesystem(found)) => self.vfs.mounts(peer.connection, Some(found.root.fs)),
+            Ok(_) if leaves => {
+                self.vfs.left(ctx.client);
+                Box::pin(self.vfs.leaves(ctx.client)).await;
+            }
+            _ => {}
+        }
+        let mut beside = None;
+        // What is said again may be of long ago.
+        if let Ok(heard) = &mut reply
+            && !ctx.again
+        {
+            if self.let_trust(ctx.client, &asked, heard, mark) {
+                beside = Some(Piggyback::Lasting);
+            } else if let Some(dir) = folder {
+                beside = self.beside(ctx, dir, renamed).await;
+            }
+        }
+        (reply, beside)
+    }
+
+    async fn write(
+        &self,
+        ctx: &Ctx,
+        write: Write,
+        late: Option<(DelegationId, WriteSeq)>,
+    ) -> (FsResult<Reply>, Option<Piggyback>) {
+        match Box::pin(self.vfs.write_of_mount(ctx, write, late)).await {
+            Ok((reply, turn)) => (Ok(Reply::Write(reply)), Some(Piggyback::Written(turn))),
+            Err(error) => (Err(error), None),
+        }
+    }
+
+    fn hello(&self, peer: &Peer, client: ClientId, mounted: Option<FsId>) -> Answer {
+        self.vfs.mounts(peer.connection, mounted);
+        let mut clients = self.clients.lock();
+        let known = clients.of.contains_key(&client);
+        clients.of.entry(client).or_default().insert(peer.connection);
+        clients.left.remove(&client);
+        clients.processes.extend(process_of(peer).and_then(Process::of).map(|process| (client, process)));
+        Answer::Hello { instance: self.options.instance, known }
+    }
+}
+
+/// The process at the other end, where it is on this machine.
+fn process_of(peer: &Peer) -> Option<u32> {
+    if let Who::Unix { process, .. } = peer.who { process } else { None }
+}
+
+/// Whether it may be remembered what a file is: it has one name, by which that is done, and what it takes on drives will not change by itself, which
+/// nobody is told of. Write-back and the draining of a cut bring that to the file's size, at most.
+fn may_last(attr: &Attr) -> bool {
+    if attr.kind != FileKind::Directory && attr.links != 1 {
+        return false;
+    }
+    let is_counted = attr.kind == FileKind::File && attr.used == attr.size;
+    is_counted || attr.ctime.seconds.saturating_add(SETTLED) < SystemClock::new().now().seconds
+}
+
+/// What a request asks for, as far as that may be trusted.
+struct Asked {
+    /// Where names are looked for.
+    dir: Option<FileId>,
+    /// The name, if it is one.
+    name: Option<Name>,
+}
+
+impl Asked {
+    fn of(request: &Request) -> Asked {
+        let (dir, name) = match request {
+            Request::Lookup(Lookup { dir, name }) | Request::Find(Find { dir, name }) => (dir, Some(name)),
+            Request::Open(Open { target: OpenTarget::Entry { dir, name }, .. }) => (dir, Some(name)),
+            Request::ReadDir(ReadDir { dir, .. }) => (dir, None),
+            _ => return Asked { dir: None, name: None },
+        };
+        Asked { dir: Some(*dir), name: name.cloned() }
+    }
+}
+
+impl<V: Vfs> Handler<Call, Answer> for Service<V> {
+    async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
+        match ask {
+            Call::Hello { client, mounted, listens } => {
+                let hello = self.hello(peer, client, mounted);
+                if listens {
+                    Box::pin(self.vfs.listens_again(client, process_of(peer))).await;
+                }
+                (hello, Bytes::new())
+            }
+            Call::Do { request, .. } if request.is_of_heads() => {
+                (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
+            }
+            Call::Do { ctx, request, remark } => {
+                let (reply, beside) =
+                    self.answer(peer, &ctx, wire::join_request(request, payload), remark).await;
+                let (reply, data) = wire::split_reply(reply);
+                (Answer::Done(reply, beside), data)
+            }
+            Call::Callback { client } => {
+                (Answer::Callback(Box::pin(self.vfs.news(client, process_of(peer))).await), Bytes::new())
+            }
+            Call::Hear { client } => (Answer::Heard(self.vfs.hear(client)), Bytes::new()),
+            Call::Forgotten { told } => {
+                self.vfs.forgotten(&told);
+                (Answer::Noted, Bytes::new())
+            }
+            Call::WriteBehind { client, file, reclaim } => {
+                let given = Box::pin(self.vfs.let_write_behind(client, file, reclaim)).await;
+                (Answer::WriteBehind(given), Bytes::new())
+            }
+            Call::IsOurs { client, id } => (Answer::IsOurs(self.vfs.is_left_to(client, id)), Bytes::new()),
+            Call::Locks { client, file, id, held } => {
+                (Answer::IsOurs(self.vfs.holds(client, file, id, &held)), Bytes::new())
+            }
+            Call::Done { question } => {
+                self.vfs.answered(question);
+                (Answer::Noted, Bytes::new())
+            }
+            Call::GiveBack { id } => {
+                self.vfs.give_back(id);
+                (Answer::Noted, Bytes::new())
+            }
+            Call::CaughtUp { client, passing } => {
+                Box::pin(self.vfs.caught_up(client, process_of(peer), passing)).await;
+                (Answer::Noted, Bytes::new())
+            }
+        }
+    }
+
+    fn gone(&self, peer: &Peer) {
+        self.vfs.mounts(peer.connection, None);
+        let mut clients = self.clients.lock();
+        let lonely: Vec<ClientId> = clients
+            .of
+            .iter_mut()
+            .filter_map(|(client, connections)| {
+                (connections.remove(&peer.connection) && connections.is_empty()).then_some(*client)
+            })
+            .collect();
+        // Outside a runtime the process is ending, and everything of its clients with it.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        for client in lonely {
+            self.vfs.deaf(client);
+            clients.turn += 1;
+            let turn = clients.turn;
+            clients.left.insert(client, turn);
+            let (vfs, all, lease) = (self.vfs.clone(), self.clients.clone(), self.options.client_lease);
+            let process = clients.processes.remove(&client);
+            runtime.spawn(async move {
+                let left = awake::now();
+                Process::ends_before(left + lease.min(RECONNECT_GRACE), process).await;
+                if all.lock().left.get(&client) != Some(&turn) {
+                    return;
+                }
+                vfs.away(client);
+                Process::ends_before(left + lease, process).await;
+                {
+                    let mut all = all.lock();
+                    if all.left.get(&client) != Some(&turn) {
+                        return;
+                    }
+                    all.left.remove(&client);
+                    all.of.remove(&client);
+                }
+                vfs.end_mount(client).await;
+                if process.is_some_and(|process| !process.lives()) {
+                    // What it had asked for before its end is carried out, and may have come to something since.
+                    Process::ends_before(left + lease, None).await;
+                    vfs.end_mount(client).await;
+                }
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rpc::example;
+
+    #[test]
+    fn a_file_that_has_just_changed_lasts_only_where_write_back_adds_nothing_to_what_it_takes() {
+        let now = SystemClock::new().now();
+        let file = Attr { ctime: now, size: 100, used: 100, ..example::attr(FileId::root(FsId(1))) };
+        assert!(may_last(&file));
+        assert!(!may_last(&Attr { links: 2, ..file.clone() }));
+        for used in [40, 4096] {
+            let mut attr = Attr { used, ..file.clone() };
+            assert!(!may_last(&attr));
+            attr.ctime.seconds -= SETTLED + 1;
+            assert!(may_last(&attr));
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Dirty data: its space reservations, its buffers, and its way into stripes.
+
+pub(crate) mod dirty;
+pub(crate) mod flush;
+pub(crate) mod in_flight;
+pub(crate) mod reservation;
+pub(crate) mod stripe_ids;

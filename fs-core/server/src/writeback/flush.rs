@@ -1,0 +1,449 @@
+//! Write-back: what waits goes to stripes, and then becomes part of the file.
+
+mod batches;
+mod small_files;
+mod whole_file;
+
+use crate::inode::active::{Held, Node, State};
+use crate::propose::{TRIES, unexpected, whole};
+use crate::writeback::dirty::Dirty;
+use crate::{Frontend, PlacedStripe, Purpose, Shards, StripeError, Stripes};
+use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, pack, shorter};
+use bytes::{Bytes, BytesMut};
+use env::aligned::joined;
+use namespace::records::{Body, Inode};
+use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Extent, Failure, Reply};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use types::limits::{INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
+use types::{ByteRange, Cred, FileId, FsError, InodeId, RequestId};
+
+/// Bytes of one file that are written at the same time: so many that drives write some while they sync others.
+const BYTES_AT_ONCE: usize = 64 << 20;
+/// And stripes, where free space is in small pieces.
+const STRIPES_AT_ONCE_MAX: usize = 64;
+
+/// Appends of a write-back of which no command has said yet that all of them is there.
+struct Unnoted(Vec<(RequestId, ByteRange)>);
+
+impl Unnoted {
+    fn of(dirty: &Dirty) -> Unnoted {
+        Unnoted(dirty.appends().collect())
+    }
+
+    /// What the command that commits `batch` says of them; with the last everything is in the file.
+    fn with(&self, batch: &Batch, last: bool) -> Vec<Append> {
+        let begin = batch.extents.first().map_or(0, |extent| extent.offset);
+        let end = batch.extents.last().map_or(0, |extent| extent.offset + extent.length());
+        let meets = |(_, range): &&(RequestId, ByteRange)| last || range.offset < end && range.end > begin;
+        let append = |&(request, range): &(RequestId, ByteRange)| {
+            let bytes = if last { range.len() } else { end.min(range.end) - range.offset };
+            let done = Appended { offset: range.offset, bytes, whole: bytes == range.len() };
+            Append { request, done }
+        };
+        self.0.iter().filter(meets).map(append).take(APPENDS_PER_COMMAND).collect()
+    }
+
+    fn noted(&mut self, noted: &[Append]) {
+        let is_whole = |request: &RequestId| noted.iter().any(|a| a.request == *request && a.done.whole);
+        self.0.retain(|(request, _)| !is_whole(request));
+    }
+}
+
+/// Tells who waits for room in memory, however a write-back ends.
+struct TellOfEnd<'a>(&'a Notify);
+
+impl Drop for TellOfEnd<'_> {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
+}
+
+/// What a write-back has taken of a file.
+struct Taken {
+    dirty: Dirty,
+    /// What readers of it have seen.
+    change_at_least: u64,
+}
+
+impl Taken {
+    /// The command for it, still without content.
+    fn command(&self, file: FileId) -> Action {
+        Action::Commit {
+            ino: file.ino,
+            stripes: Vec::new(),
+            extents: Vec::new(),
+            inline: None,
+            size_at_least: 0,
+            change_at_least: self.change_at_least,
+            written: self.dirty.written,
+            drop_privileges: false,
+        }
+    }
+}
+
+/// What became of a commit.
+enum Committed {
+    /// It took effect; the change attribute.
+    Done(u64),
+    /// It has to be split at this offset of the file.
+    SplitAt(u64),
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Makes everything durable that was written to the file before the call. Goes on to the end when the
+    /// caller gives up.
+    pub(crate) async fn flush(&self, node: &Held) -> Result<(), FsError> {
+        self.flush_with(node, INLINE_WRITE_BYTES_MAX).await
+    }
+
+    /// As [`Self::flush`], where nobody waits for it: what fills a stripe better than its headers do goes into one, and not
+    /// through logs and maps, which write it several times before it is folded.
+    pub(crate) async fn flush_unhurried(&self, node: &Held) -> Result<(), FsError> {
+        let worth_a_stripe = 2 * self.0.stripes.stripe_bytes_full();
+        self.flush_with(node, INLINE_WRITE_BYTES_MAX.min(worth_a_stripe - 1)).await
+    }
+
+    /// With up to `inline_max` bytes in the command itself.
+    async fn flush_with(&self, node: &Held, inline_max: usize) -> Result<(), FsError> {
+        {
+            let mut state = node.state.lock();
+            if state.is_clean() {
+                state.queued = false;
+                return Ok(());
+            }
+        }
+        let (this, node) = (self.clone(), node.clone());
+        whole(async move {
+            let _one = node.flushing.lock().await;
+            this.flush_taken(&node, inline_max).await
+        })
+        .await
+    }
+
+    /// As [`Self::flush`], for who holds `flushing`.
+    pub(crate) async fn flush_held(&self, node: &Node) -> Result<(), FsError> {
+        self.flush_taken(node, INLINE_WRITE_BYTES_MAX).await
+    }
+
+    async fn flush_taken(&self, node: &Node, inline_max: usize) -> Result<(), FsError> {
+        let _told = TellOfEnd(&self.0.write_back_ended);
+        let Some(taken) = self.take_waiting(node) else { return Ok(()) };
+        let result = self.write_back(node.file, &taken, inline_max).await;
+        self.written_back(node, result)
+    }
+
+    /// Takes what waits, for who holds `flushing` until [`Self::written_back`].
+    fn take_waiting(&self, node: &Node) -> Option<Taken> {
+        let mut state = node.state.lock();
+        state.queued = false;
+        self.gather(&mut state);
+        if state.is_clean() {
+            return None;
+        }
+        let dirty = std::mem::take(&mut state.dirty);
+        state.in_flight = Some(dirty.clone());
+        state.dirty_since = None;
+        Some(Taken { dirty, change_at_least: state.change_seen })
+    }
+
+    /// What was taken is in the file, which has this change attribute now; or it is not.
+    fn written_back(&self, node: &Node, result: Result<u64, FsError>) -> Result<(), FsError> {
+        let mut state = node.state.lock();
+        self.has_left(&mut state);
+        match result {
+            Ok(change) => {
+                // Nothing when the file was removed meanwhile, and what waited with it.
+                let kept = state.in_flight.take().map_or(0, |dirty| dirty.cost());
+                self.0.dirty_bytes.fetch_sub(kept, Ordering::Relaxed);
+                self.promise(&mut state);
+                state.failures = 0;
+                state.change_kept = state.change_kept.max(change);
+                if !state.is_clean() {
+                    state.dirty_since.get_or_insert_with(|| self.0.clock.monotonic());
+                }
+                Ok(())
+            }
+            Err(FsError::Stale) => {
+                self.forget_waiting(&mut state);
+                Ok(())
+            }
+            Err(error) => {
+                self.gather(&mut state);
+                state.failures = state.failures.saturating_add(1);
+                state.dirty_since = (!state.is_clean()).then(|| self.0.clock.monotonic());
+                tracing::warn!(file = %node.file, %error, "write-back failed; the data are kept and tried again");
+                Err(error)
+            }
+        }
+    }
+
+    /// What waited of a file may be in the map now: who has looked there before looks again.
+    pub(crate) fn has_left(&self, state: &mut State) {
+        state.left += 1;
+        self.0.written_back.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Puts what a write-back has taken and not kept back under what was written since.
+    fn gather(&self, state: &mut State) {
+        let Some(mut taken) = state.in_flight.take() else { return };
+        let before = taken.cost() + state.dirty.cost();
+        taken.merge(std::mem::take(&mut state.dirty));
+        state.dirty = taken;
+        let after = state.dirty.cost();
+        self.0.dirty_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        self.promise(state);
+    }
+
+    /// Forgets what waits, because nobody can read it any more.
+    pub(crate) fn discard(&self, node: &Node) {
+        self.forget_waiting(&mut node.state.lock());
+    }
+
+    fn forget_waiting(&self, state: &mut State) {
+        state.changes += 1;
+        let taken = state.in_flight.take().map_or(0, |dirty| dirty.cost());
+        let waiting = std::mem::take(&mut state.dirty).cost();
+        self.0.dirty_bytes.fetch_sub(taken + waiting, Ordering::Relaxed);
+        self.promise(state);
+        state.dirty_since = None;
+        state.change_seen = 0;
+        state.change_kept = 0;
+        state.doubted.clear();
+    }
+
+    /// The file was cut or extended in the map: so are the data that wait. Only while nothing is under way.
+    pub(crate) fn resize_waiting(&self, state: &mut State, size: u64) {
+        self.gather(state);
+        state.changes += 1;
+        let before = state.dirty.cost();
+        state.dirty.resized(size);
+        self.0.dirty_bytes.fetch_sub(before - state.dirty.cost().min(before), Ordering::Relaxed);
+        self.promise(state);
+    }
+
+    /// Writes all that was taken; the file's change attribute afterwards comes back.
+    async fn write_back(&self, file: FileId, taken: &Taken, inline_max: usize) -> Result<u64, FsError> {
+        let inode = self.inode(file).await?;
+        let dirty = &taken.dirty;
+        let batches = match as_inline(&inode, dirty) {
+            Some(content) => VecDeque::from([Batch { inline: Some(content), ..Batch::default() }]),
+            None => self.place(file, dirty, inline_max).await?,
+        };
+        self.commit_taken(file, taken, batches).await
+    }
+
+    /// Commits what was taken, which is where `batches` say; the file's change attribute afterwards comes back.
+    async fn commit_taken(
+        &self,
+        file: FileId,
+        taken: &Taken,
+        batches: VecDeque<Batch>,
+    ) -> Result<u64, FsError> {
+        let appends = Unnoted::of(&taken.dirty);
+        let change = self.commit_batches(file, taken.command(file), batches, appends).await?;
+        let Some(at) = taken.dirty.touched else { return Ok(change) };
+        let action = Action::Touch { ino: file.ino, at, change_at_least: taken.change_at_least };
+        match self.propose_as(Cred::root(), file.fs, action).await? {
+            Reply::Attr { attr, .. } => Ok(attr.change),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
+    /// Puts what waits where it can stay: up to `inline_max` bytes into the command, more into stripes.
+    async fn place(
+        &self,
+        file: FileId,
+        dirty: &Dirty,
+        inline_max: usize,
+    ) -> Result<VecDeque<Batch>, FsError> {
+        let stretches = dirty.stretches();
+        if stretches.is_empty() {
+            return Ok(VecDeque::from([Batch::default()]));
+        }
+        if dirty.bytes() <= inline_max as u64 {
+            let inline = |(offset, runs)| Extent { offset, source: Changed::Inline(joined(runs)) };
+            let extents: Vec<Extent> = stretches.into_iter().map(inline).collect();
+            let batch = |extents: &[Extent]| Batch { extents: extents.to_vec(), ..Batch::default() };
+            return Ok(extents.chunks(EXTENTS_PER_COMMAND).map(batch).collect());
+        }
+        let mut writes = JoinSet::new();
+        let mut batches = VecDeque::new();
+        let mut failed = None;
+        let stripe_bytes = self.0.stripes.stripe_bytes_max();
+        let at_once = (BYTES_AT_ONCE / stripe_bytes).clamp(1, STRIPES_AT_ONCE_MAX);
+        let mut packed = pack(stretches, stripe_bytes).into_iter();
+        loop {
+            while failed.is_none()
+                && writes.len() < at_once
+                && let Some(packed) = packed.next()
+            {
+                let this = self.clone();
+                writes.spawn(async move { this.write_packed(file, packed).await });
+            }
+            match writes.join_next().await {
+                Some(Ok((written, result))) => {
+                    batches.extend(written);
+                    failed = failed.or(result.err());
+                }
+                Some(Err(_)) => failed = Some(FsError::Io),
+                None => break,
+            }
+        }
+        match failed {
+            None => Ok(batches),
+            Some(error) => {
+                self.give_up(&batches).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Writes what was laid out for one stripe: as one, or as several shorter ones where drives are away.
+    /// What was written comes back also beside an error.
+    async fn write_packed(&self, file: FileId, packed: Packed) -> (Vec<Batch>, Result<(), FsError>) {
+        let mut written = Vec::new();
+        let mut rest = VecDeque::from([packed]);
+        while let Some(packed) = rest.pop_front() {
+            let laid = match self.stripe_id(file).await {
+                Ok(laid) => laid,
+                Err(error) => return (written, Err(error)),
+            };
+            let Packed { parts, runs } = packed;
+            let data = joined(parts);
+            match self.0.stripes.write(Purpose::Promised, file.fs, laid.stripe, data.clone()).await {
+                Ok(place) => written.extend(batches_of(place, Arc::new(laid), &runs)),
+                Err(StripeError::Narrow { bytes_max }) if (1..data.len()).contains(&bytes_max) => {
+                    shorter(&data, runs, bytes_max).into_iter().rev().for_each(|part| rest.push_front(part));
+                }
+                Err(error) => return (written, Err(data_error(error))),
+            }
+        }
+        (written, Ok(()))
+    }
+
+    async fn commit_batches(
+        &self,
+        file: FileId,
+        first: Action,
+        mut batches: VecDeque<Batch>,
+        mut appends: Unnoted,
+    ) -> Result<u64, FsError> {
+        batches = in_commands(batches);
+        let (mut times, mut change, mut write_time) = (0, 0, true);
+        while let Some(batch) = batches.pop_front() {
+            let mut action = first.clone();
+            if let Action::Commit { stripes, extents, inline, written, .. } = &mut action {
+                stripes.clone_from(&batch.stripes);
+                extents.clone_from(&batch.extents);
+                inline.clone_from(&batch.inline);
+                // One write-back is one change, however many commands it takes.
+                *written = written.filter(|_| write_time);
+            }
+            let noted = appends.with(&batch, batches.is_empty());
+            let (error, refused) = match self.commit_action(file, action, &noted).await {
+                Ok(Committed::Done(now)) => {
+                    self.kept(batch.bytes_kept());
+                    (times, change, write_time) = (0, now, false);
+                    appends.noted(&noted);
+                    // More of them than one command can note.
+                    if batches.is_empty() && !appends.0.is_empty() {
+                        batches.push_back(Batch::default());
+                    }
+                    continue;
+                }
+                Ok(Committed::SplitAt(at)) if times < TRIES => {
+                    times += 1;
+                    match batch.split(at) {
+                        Ok((before, after)) => {
+                            batches.push_front(after);
+                            batches.push_front(before);
+                            continue;
+                        }
+                        Err(batch) => (FsError::Io, Some(batch)),
+                    }
+                }
+                Ok(Committed::SplitAt(_)) => (FsError::Delay, Some(batch)),
+                // It may yet take effect: its stripes must stay.
+                Err(error @ (FsError::Delay | FsError::Uncertain)) => (error, None),
+                Err(error) => (error, Some(batch)),
+            };
+            batches.extend(refused);
+            self.give_up(&batches).await;
+            return Err(error);
+        }
+        Ok(change)
+    }
+
+    /// Frees the stripes of batches that were never proposed, or were refused.
+    async fn give_up(&self, batches: &VecDeque<Batch>) {
+        let new = batches.iter().flat_map(|batch| &batch.stripes);
+        let places: Vec<PlacedStripe> = new.map(PlacedStripe::of_new).collect();
+        self.free_unneeded(&places).await;
+    }
+
+    async fn commit_action(
+        &self,
+        file: FileId,
+        action: Action,
+        appends: &[Append],
+    ) -> Result<Committed, FsError> {
+        // On nobody's behalf but with nobody's privileges: the writer's right was decided at its write.
+        let nobody = vfs::Ctx::new(Cred::user(u32::MAX, u32::MAX));
+        for _ in 0..TRIES {
+            match self.outcome_with(&nobody, file.fs, action.clone(), appends.to_vec()).await? {
+                Ok(Reply::Attr { attr, .. }) => return Ok(Committed::Done(attr.change)),
+                Ok(reply) => return Err(unexpected(&reply)),
+                Err(Failure::Split { at }) => return Ok(Committed::SplitAt(at)),
+                Err(Failure::DrainFirst) => self.drain(file).await?,
+                Err(Failure::Fs(error)) => return Err(error),
+                Err(Failure::Moved) => return Err(FsError::Io),
+            }
+        }
+        Err(FsError::Delay)
+    }
+}
+
+/// What to say of two files: that something may yet take effect outweighs that something has failed.
+pub(crate) fn graver(one: Result<(), FsError>, other: Result<(), FsError>) -> Result<(), FsError> {
+    match other {
+        Err(FsError::Delay | FsError::Uncertain) => other,
+        _ => one.and(other),
+    }
+}
+
+/// What a caller hears of an error of the data plane.
+pub(crate) fn data_error(error: StripeError) -> FsError {
+    match error {
+        StripeError::NoSpace => FsError::NoSpace,
+        error => {
+            tracing::error!(%error, "data plane");
+            FsError::Io
+        }
+    }
+}
+
+/// The whole content of a file that is and stays small.
+fn as_inline(inode: &Inode, dirty: &Dirty) -> Option<Bytes> {
+    let Body::File(body) = &inode.body else { return None };
+    let old = body.inline.as_ref()?;
+    let end = dirty.end.max(old.len() as u64);
+    if end > INLINE_FILE_BYTES_MAX as u64 {
+        return None;
+    }
+    let mut content = BytesMut::from(&old[..]);
+    for (offset, runs) in dirty.stretches() {
+        let data = joined(runs);
+        // Below the limit of an inline file, checked above.
+        let at = offset as usize;
+        content.resize(content.len().max(at + data.len()), 0);
+        content[at..at + data.len()].copy_from_slice(&data);
+    }
+    Some(content.freeze())
+}
+
+/// An inode that no file has, for commands that shall find nothing.
+pub(crate) const NO_INODE: InodeId = InodeId(0);
