@@ -29,6 +29,7 @@ const LIVES: u32 = 100_000;
 /// they may need then.
 const APPLIED_BYTES: u64 = 32 << 20;
 const APPLIED_PART: u64 = 4;
+const QUARANTINED: [&str; 2] = ["log.damaged", "map.damaged"];
 /// How often, and after which pauses, a folder is tried whose last user is just going.
 const TRIES: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -70,6 +71,11 @@ impl Inspected {
 }
 
 impl Bay {
+    /// Damaged replicas that were set aside on this drive.
+    pub(crate) fn quarantined(&self) -> impl Iterator<Item = PathBuf> {
+        QUARANTINED.iter().map(|name| self.path.join(name)).filter(|path| path.exists())
+    }
+
     /// What it holds for its log and map.
     pub(crate) fn headroom(&self) -> Headroom {
         Headroom::of(&self.path, self.size)
@@ -315,7 +321,7 @@ fn wipe(path: &Path) -> io::Result<()> {
     durable::sync_parent(&identity)?;
     absent_is_fine(std::fs::remove_file(path.join("chunks")))?;
     absent_is_fine(std::fs::remove_file(path.join(headroom::FILE)))?;
-    for part in ["log", "map", "log.damaged", "map.damaged"] {
+    for part in ["log", "map"].into_iter().chain(QUARANTINED) {
         absent_is_fine(std::fs::remove_dir_all(path.join(part)))?;
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! The core on its drives: opens them, and starts shard and frontend on top.
 
+use crate::bays::Bay;
 use crate::bays::DriveSettings;
 use crate::cluster_map;
 use crate::copies;
@@ -67,7 +68,12 @@ impl Core {
         let clock = Arc::new(SystemClock::new());
         // One frontend so far; its life is this start of the daemon.
         let starts = u32::try_from(folder.state.starts)?;
-        let shards = open_shards(&now, &settings, starts, clock.clone()).await?;
+        let shards = open_shards(&now, &settings, starts, clock.clone()).await.map_err(|error| {
+            let kept = now.bays.iter().flat_map(Bay::quarantined);
+            kept.fold(error.to_string(), |text, dir| {
+                format!("{text}; keep the damaged replica {}", dir.display())
+            })
+        })?;
         let (map, peers) = (now.recorded.map.clone(), now.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;
         let options = Options {

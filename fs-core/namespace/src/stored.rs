@@ -98,7 +98,7 @@ macro_rules! primitives {
         impl Stored for $type {
             fn write(&self, out: &mut Vec<u8>) {
                 let mut buffer = [0; 19];
-                #[expect(clippy::expect_used, reason = "the longest primitive, a u128, takes 19 bytes")]
+                #[allow(clippy::expect_used, reason = "the longest primitive, a u128, takes 19 bytes")]
                 let bytes = postcard::to_slice(self, &mut buffer).expect("a primitive encodes");
                 out.extend_from_slice(bytes);
             }

@@ -75,3 +75,26 @@ async fn damage_before_the_last_record_is_refused_and_left_in_place() {
         assert_eq!(files.list(), sizes, "byte {byte}");
     }
 }
+
+#[tokio::test]
+async fn a_file_whose_header_was_torn_is_used_and_verified_like_any_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = LogOptions { purge_bytes: 1 << 20, ..SMALL };
+    let first = dir.path().join("0000000000000001.raftlog");
+    DriveLog::open(dir.path(), options).unwrap().close().await;
+    std::fs::write(&first, b"").unwrap();
+    let drive = DriveLog::open(dir.path(), options).unwrap();
+    fill(&drive, 10_000).await;
+    drive.close().await;
+    assert!(dir.path().join("0000000000000002.raftlog").exists());
+
+    let drive = DriveLog::open(dir.path(), options).unwrap();
+    assert_eq!(drive.shard(ShardId(1)).bounds(), ALL);
+    drive.close().await;
+
+    let mut bytes = std::fs::read(&first).unwrap();
+    bytes[1000] ^= 1;
+    std::fs::write(&first, bytes).unwrap();
+    let error = DriveLog::open(dir.path(), options).err();
+    assert!(matches!(&error, Some(LogError::Damaged(at)) if at.contains("bad record")), "{error:?}");
+}

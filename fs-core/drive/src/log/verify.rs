@@ -13,6 +13,9 @@ use std::sync::Arc;
 /// The engine's magic, format 2, no alignment.
 const FILE_HEADER: &[u8] =
     b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0";
+/// Format 1, which the engine gives to a file whose header was torn. Its footers are not signed.
+const UNSIGNED_FILE_HEADER: &[u8] =
+    b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x01";
 const RECORD_HEADER_BYTES: usize = 16;
 /// The engine refuses to write larger records.
 const RECORD_BYTES_MAX: u64 = 1 << 32;
@@ -32,13 +35,20 @@ pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf]) -> Result<(), L
             dir: path.parent().unwrap_or(path).display().to_string(),
             reason: format!("{name}: {error}"),
         })?;
-        let file = LogFile {
+        let formats = [(FILE_HEADER, *sequence as u32), (UNSIGNED_FILE_HEADER, 0)];
+        let readings = formats.map(|(header, signature)| LogFile {
             bytes: &bytes,
-            signature: *sequence as u32,
+            header,
+            signature,
             is_newest: n + 1 == numbered.len(),
             is_rewrite: path.extension().is_some_and(|it| it == "rewrite"),
+        });
+        let end = match readings.iter().find(|file| bytes.starts_with(file.header)) {
+            Some(file) => file.valid_end(),
+            None if readings.iter().all(|file| file.is_newest && file.header_is_torn()) => Ok(0),
+            None => Err(0),
         };
-        let end = file.valid_end().map_err(|at| {
+        let end = end.map_err(|at| {
             let part = if at == 0 { "file header" } else { "record" };
             LogError::Damaged(format!("{name}: bad {part} at byte {at}"))
         })?;
@@ -58,8 +68,10 @@ fn read<F: FileSystem>(files: &F, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// A file's bytes, read in one of the engine's formats.
 struct LogFile<'a> {
     bytes: &'a [u8],
+    header: &'static [u8],
     /// Mixed into the checksum of every footer, so that old records of a reused file are invalid.
     signature: u32,
     is_newest: bool,
@@ -78,10 +90,7 @@ struct Record {
 impl LogFile<'_> {
     /// The offset where valid content ends, or as the error the offset of damage.
     fn valid_end(&self) -> Result<usize, usize> {
-        if !self.bytes.starts_with(FILE_HEADER) {
-            return if self.is_newest && self.header_is_torn() { Ok(0) } else { Err(0) };
-        }
-        let mut at = FILE_HEADER.len();
+        let mut at = self.header.len();
         while at < self.bytes.len() {
             let record = self.record(at);
             if let Some(record) = record.filter(|record| self.has_footer(*record)) {
@@ -100,10 +109,10 @@ impl LogFile<'_> {
 
     /// The header of a queue's first file is synced together with the first records.
     fn header_is_torn(&self) -> bool {
-        let Some(first) = self.next_valid(FILE_HEADER.len()) else { return true };
+        let Some(first) = self.next_valid(self.header.len()) else { return true };
         let is_alone = || self.record(first).is_some_and(|record| self.next_valid(record.end).is_none());
-        is_zero(&self.bytes[..FILE_HEADER.len()])
-            && (self.is_rewrite || first == FILE_HEADER.len() && is_alone())
+        is_zero(&self.bytes[..self.header.len()])
+            && (self.is_rewrite || first == self.header.len() && is_alone())
     }
 
     /// Whether a power loss explains the bad record at `at`.
