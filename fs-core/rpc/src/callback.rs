@@ -4,37 +4,61 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, Leased};
 
-/// How long a mount may trust, from when it has asked.
+/// How long a mount may use a cache lease, counted from when it sent the request.
 pub const LEASE_TTL: Duration = Duration::from_secs(1);
-/// How long something lasts at most, from when it was asked for.
+/// The longest that an extended lease lasts, counted from when the mount sent the request.
 pub const EXTENDED_LEASE_TTL: Duration = Duration::from_secs(30);
 
-/// The order in which things were written and forgotten, in one life of the daemon.
+/// A sequence number that orders writes and [`Callback::Forget`] callbacks within one run of the daemon.
 pub type WriteSeq = u64;
 
-/// Counts how often others have gone on without somebody.
+/// Counts how often a mount was fenced: the daemon let other clients proceed without waiting for it.
 pub type FenceEpoch = u64;
 
-/// What is about to change, and the lease that ends with saying so.
+/// Notice of a coming change, which ends a cache lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Invalidation {
+    /// The cached item that is about to change.
     pub what: Leased,
+    /// The number of the lease that ends.
     pub lease: u64,
 }
 
-/// What a mount has to hear.
+/// A message from the daemon to a mount.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Callback {
-    /// Something that it trusts is about to change.
+    /// An item that the mount caches under a lease is about to change.
     Changes(Invalidation),
-    /// Somebody looks at a file that it writes behind: it is to send what it has, and to say when that is done.
-    Send { file: FileId, question: u64 },
-    /// Somebody is about to change such a file: it is to send what it has, and writes nothing behind any more.
-    GiveBack { file: FileId, id: DelegationId },
-    /// Somebody is about to replace these bytes: what it has written of them before this turn is not to be written again, whatever happens.
-    /// To be answered at once, whatever else is under way.
-    Forget { file: FileId, range: ByteRange, before: WriteSeq, question: u64 },
-    /// Others have gone on without something that it had: it is to send all that it has and have it made durable, and to say then that it has nothing of
-    /// before this.
-    Passed { passing: FenceEpoch },
+    /// Another client is reading a write-behind file: the mount must flush it, then acknowledge.
+    Send {
+        /// The file to flush.
+        file: FileId,
+        /// The number to acknowledge with [`crate::wire::Call::Done`].
+        question: u64,
+    },
+    /// Another client is about to change a write-behind file: the mount must flush it and stop buffering.
+    GiveBack {
+        /// The recalled file.
+        file: FileId,
+        /// The delegation to return.
+        id: DelegationId,
+    },
+    /// Another client is about to overwrite a range: the mount must never replay its earlier writes to it.
+    /// The mount must acknowledge at once, whatever else is in progress.
+    Forget {
+        /// The file about to be overwritten.
+        file: FileId,
+        /// The bytes about to be overwritten.
+        range: ByteRange,
+        /// Applies to writes with a lower sequence number than this.
+        before: WriteSeq,
+        /// The number to acknowledge with [`crate::wire::Call::Done`].
+        question: u64,
+    },
+    /// The mount was fenced: other clients proceeded without some of its state. It must flush and commit all
+    /// its writes, then report that nothing from before the fence remains.
+    Passed {
+        /// The epoch to report with [`crate::wire::Call::CaughtUp`].
+        passing: FenceEpoch,
+    },
 }

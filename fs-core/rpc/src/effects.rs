@@ -1,4 +1,4 @@
-//! What each operation changes of what clients may trust.
+//! The effect of each operation on the state that clients may cache.
 
 use locking::Need;
 use types::{ByteRange, FileId, Leased, Name};
@@ -7,16 +7,16 @@ use vfs::*;
 /// Which bytes of a file are about to be replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Overwrite {
-    /// None: attributes, names, or what is in another file afterwards.
+    /// No bytes: the operation changes only attributes, directory entries or the content of another file.
     None,
-    /// These.
+    /// The bytes in this range.
     Of(ByteRange),
-    /// Those after its end, wherever that is then.
+    /// The bytes past the end of the file, wherever the end is when the operation runs.
     AtEnd,
 }
 
 impl Overwrite {
-    /// Whether it matters which of the two comes first.
+    /// Whether the two may overlap, so that their order matters.
     pub fn meets(self, other: Overwrite) -> bool {
         match (self, other) {
             (Overwrite::None, _) | (_, Overwrite::None) => false,
@@ -26,20 +26,20 @@ impl Overwrite {
     }
 }
 
-/// What changes.
+/// An item that an operation changes.
 pub enum Target {
     /// The attributes of this inode.
     File(FileId),
     /// The attributes of this directory.
     Directory(FileId),
-    /// Where this name leads, and the attributes of the inode that it has led to, if there is one.
+    /// The inode that this name resolves to, and the attributes of the inode it resolved to before, if any.
     Entry(FileId, Name),
-    /// That there is no such name.
+    /// The absence of this name (a negative entry).
     New(FileId, Name),
 }
 
 impl Target {
-    /// The name, if it is one.
+    /// The negative-entry lease key of the name, if the target is a directory entry.
     pub fn name(&self) -> Option<Leased> {
         match self {
             Target::Entry(dir, name) | Target::New(dir, name) => Some(Leased::missing(*dir, name)),
@@ -48,12 +48,12 @@ impl Target {
     }
 }
 
-/// An operation that changes attributes or names.
+/// An operation that changes attributes or directory entries.
 pub trait Modifies {
-    /// Which.
+    /// The items that the operation changes.
     fn touches(&self) -> Vec<Target>;
 
-    /// What those must be asked for to whom the files are delegated.
+    /// What the operation needs from clients that hold delegations of these files.
     fn need(&self) -> Need {
         Need::Change
     }
@@ -124,7 +124,7 @@ touch! {
     ];
 }
 
-/// What a request of a mount changes.
+/// The items that a mount's request changes.
 pub fn places(request: &Request) -> Vec<Target> {
     match request {
         Request::Write(request) => request.touches(),
@@ -145,7 +145,7 @@ pub fn places(request: &Request) -> Vec<Target> {
     }
 }
 
-/// Of what a request changes the inodes that it names, but for those of which it changes content: folders are among them.
+/// The inodes among `places`, directories included. Empty for a request that changes file content.
 pub fn inodes(places: &[Target], request: &Request) -> Vec<FileId> {
     if matches!(request, Request::Write(_) | Request::Allocate(_) | Request::CloneRange(_)) {
         return Vec::new();
@@ -155,17 +155,18 @@ pub fn inodes(places: &[Target], request: &Request) -> Vec<FileId> {
         Target::Entry(..) | Target::New(..) => None,
     };
     let mut inodes: Vec<FileId> = places.iter().filter_map(inode).collect();
-    // Of a rename both folders, which may be one.
+    // A rename lists both directories, which may be the same.
     inodes.dedup();
     inodes
 }
 
-/// Whether a request may also change the attributes of a folder that it has no number of.
+/// Whether a request may also change the attributes of a directory whose ID it does not carry.
 pub fn moves(request: &Request) -> bool {
     matches!(request, Request::Rmdir(_) | Request::Rename(_))
 }
 
-/// The folder of which a request changes names and nothing that another shard has, where it can be read at once afterwards.
+/// The directory whose entries a request changes, if the request changes nothing on another shard, so that
+/// the directory's attributes can be read right afterwards.
 pub fn folder(request: &Request) -> Option<FileId> {
     match request {
         Request::Mknod(Mknod { dir, .. })
@@ -182,7 +183,7 @@ impl Modifies for Open {
         match (&self.target, self.truncate, &self.create) {
             (OpenTarget::File(file), true, _) => vec![Target::File(*file)],
             (OpenTarget::File(_), false, _) => Vec::new(),
-            // Made, or cut when it is there: which of both is seen by who does it.
+            // Creates the file, or truncates an existing one: only executing the request shows which.
             (OpenTarget::Entry { dir, name }, _, Some(_)) => {
                 vec![
                     Target::Directory(*dir),

@@ -1,7 +1,7 @@
-//! Where in its data folder a daemon says how mounts reach it through TCP.
+//! The endpoint file in a daemon's data directory, from which mounts learn how to reach it over TCP.
 //!
-//! The file has three lines: `plexus-vfs 1`, address and port, the token in 64 hexadecimal digits. It is readable by
-//! its owner alone, and true for one life of the daemon.
+//! The file has three lines: `plexus-vfs 1`, address and port, the token in 64 hexadecimal digits. Only its
+//! owner can read it, and it is valid for one run of the daemon.
 
 use fabric::{Address, Token};
 use std::fs::{self, File, OpenOptions};
@@ -16,14 +16,14 @@ const NAME: &str = "vfs.tcp";
 const FIRST_LINE: &str = "plexus-vfs 1";
 const BYTES_MAX: u64 = 1024;
 
-/// The daemon listens at a TCP port, for as long as this is kept.
+/// Advertises the daemon's TCP port. Dropping it removes the endpoint file.
 pub struct TcpEndpoint(PathBuf);
 
 impl TcpEndpoint {
-    /// Says in `folder` that the daemon listens at `address`, and knows `token`.
+    /// Writes the endpoint file in `folder`, with the daemon's `address` and `token`.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Any file system error.
     pub fn open(folder: &Path, address: SocketAddr, token: &Token) -> io::Result<TcpEndpoint> {
         let (path, staged) = (folder.join(NAME), folder.join(format!("{NAME}.new")));
         absent_is_fine(fs::remove_file(&staged))?;
@@ -33,10 +33,10 @@ impl TcpEndpoint {
         Ok(TcpEndpoint(path))
     }
 
-    /// Takes back what a former life of the daemon has said.
+    /// Removes the endpoint file of an earlier run of the daemon, if there is one.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Any file system error.
     pub fn none(folder: &Path) -> io::Result<()> {
         absent_is_fine(fs::remove_file(folder.join(NAME)))
     }
@@ -45,7 +45,7 @@ impl TcpEndpoint {
 impl Drop for TcpEndpoint {
     fn drop(&mut self) {
         if let Err(error) = absent_is_fine(fs::remove_file(&self.0)) {
-            tracing::warn!(path = %self.0.display(), %error, "mounts will look for this daemon in vain");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove stale endpoint file");
         }
     }
 }
@@ -57,7 +57,7 @@ fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Where the daemon of a data folder listens.
+/// The address of the daemon that owns a data directory: TCP if advertised, otherwise its Unix socket.
 pub fn of(folder: &Path) -> io::Result<Address> {
     let mut text = String::new();
     match File::open(folder.join(NAME)) {
@@ -68,7 +68,7 @@ pub fn of(folder: &Path) -> io::Result<Address> {
         Err(error) => return Err(error),
     };
     parse(&text)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} is not of this version")))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} has an unsupported format")))
 }
 
 fn parse(text: &str) -> Option<Address> {
@@ -83,7 +83,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn mounts_find_the_door_that_is_open() {
+    fn mounts_find_the_advertised_endpoint() {
         let folder = tempfile::tempdir().unwrap();
         let found = || of(folder.path());
         assert!(matches!(found().unwrap(), Address::Unix(path) if path == folder.path().join(SOCKET)));

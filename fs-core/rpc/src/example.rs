@@ -1,8 +1,8 @@
-//! What tests make up.
+//! Sample values for tests.
 
 use types::{Attr, Device, FileId, FileKind, Mode, Time};
 
-/// An empty file of root's.
+/// The attributes of an empty file owned by root.
 pub fn attr(file: FileId) -> Attr {
     let (time, device) = (Time::default(), Device::default());
     Attr {

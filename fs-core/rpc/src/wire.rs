@@ -1,4 +1,4 @@
-//! What travels: the contract's own requests and replies, bulk data beside them.
+//! Wire messages: the requests and replies of the VFS interface, with bulk data in a separate payload.
 
 use crate::callback::Callback;
 use crate::callback::FenceEpoch;
@@ -11,43 +11,101 @@ use types::limits::IO_BYTES_MAX;
 use types::{Attr, DelegationId, FileId, FsError, FsId, Name};
 use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Reply, Request};
 
-/// Name and version of what is spoken; a daemon of another version refuses.
+/// The protocol's name and version. A daemon of another version refuses the connection.
 pub const SERVICE: &str = "vfs/14";
 
-/// What is said beside a request.
+/// Extra information piggybacked on a request.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum RequestNote {
-    /// The write was acknowledged before, under this delegation. When it is durable, nothing is kept any more that was written to the file up to this turn.
+    /// The mount already acknowledged this write, under this delegation. Once the write is durable, the mount
+    /// retains no write to the file up to this sequence number.
     Late(DelegationId, WriteSeq),
-    /// When the commit is done, nothing is kept any more that was written to the file up to this turn.
+    /// Once this commit completes, the mount retains no write to the file up to this sequence number.
     Noted(WriteSeq),
 }
 
+/// A message from a client to the daemon.
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a greeting comes once a connection")]
 pub enum Call {
-    /// The first words on every connection; the filesystem, where one is mounted already; whether the client will ask for news.
-    Hello { client: ClientId, mounted: Option<FsId>, listens: bool },
-    /// A request; data to write are the payload.
-    Do { ctx: Ctx, request: Request, remark: Option<RequestNote> },
-    /// What the client has to hear; waits until there is something.
-    Callback { client: ClientId },
-    /// Does the daemon still hear of the client, and has it all the time? To be asked once more within a second, for what lasts.
-    Hear { client: ClientId },
-    /// The client trusts these no more.
-    Forgotten { told: Vec<Invalidation> },
-    /// May the client write this file behind? `reclaim`: it did in a former life.
-    WriteBehind { client: ClientId, file: FileId, reclaim: bool },
-    /// Is the file still delegated to the client, and wanted by nobody?
-    IsOurs { client: ClientId, id: DelegationId },
-    /// The client has decided on locks of a file under a delegation, and holds these now and no others.
-    Locks { client: ClientId, file: FileId, id: DelegationId, held: Vec<Lock> },
-    /// To a question among the news: it is done.
-    Done { question: u64 },
-    /// The client has sent all that it had behind of a file, and writes it behind no more.
-    GiveBack { id: DelegationId },
-    /// The client has nothing left of before others went on without it.
-    CaughtUp { client: ClientId, passing: FenceEpoch },
+    /// The first call on every connection.
+    Hello {
+        /// The connecting client.
+        client: ClientId,
+        /// The file system that the client has already mounted, if any.
+        mounted: Option<FsId>,
+        /// Whether the client will poll for callbacks.
+        listens: bool,
+    },
+    /// A VFS request. The data of a write is the payload.
+    Do {
+        /// The caller's context.
+        ctx: Ctx,
+        /// The operation, without its write data.
+        request: Request,
+        /// Extra information for a write or a commit.
+        remark: Option<RequestNote>,
+    },
+    /// Polls for callbacks. Blocks until there is at least one.
+    Callback {
+        /// The polling client.
+        client: ClientId,
+    },
+    /// A heartbeat: asks whether the daemon has been in contact with the client without a gap. The client
+    /// must repeat it within a second to keep using its extended leases.
+    Hear {
+        /// The client whose extended leases are renewed.
+        client: ClientId,
+    },
+    /// Acknowledges invalidations: the client no longer uses these leases.
+    Forgotten {
+        /// The invalidations that the client has applied.
+        told: Vec<Invalidation>,
+    },
+    /// Requests a write-behind delegation.
+    WriteBehind {
+        /// The requesting client.
+        client: ClientId,
+        /// The file whose writes the client wants to buffer.
+        file: FileId,
+        /// Whether the client held the delegation before it reconnected.
+        reclaim: bool,
+    },
+    /// Asks whether the client still holds a delegation, and no other client wants the file.
+    IsOurs {
+        /// The client that was granted the delegation.
+        client: ClientId,
+        /// The delegation to check.
+        id: DelegationId,
+    },
+    /// Reports the locks of a file that the client granted locally under a delegation.
+    Locks {
+        /// The reporting client.
+        client: ClientId,
+        /// The locked file.
+        file: FileId,
+        /// The delegation under which the client granted the locks.
+        id: DelegationId,
+        /// All locks that the client now holds on the file.
+        held: Vec<Lock>,
+    },
+    /// Acknowledges a [`Callback::Send`] or [`Callback::Forget`] as complete.
+    Done {
+        /// The number that the callback carried.
+        question: u64,
+    },
+    /// Returns a delegation: the client has flushed the file and no longer buffers writes to it.
+    GiveBack {
+        /// The returned delegation.
+        id: DelegationId,
+    },
+    /// Reports that the client has no state left from before it was fenced.
+    CaughtUp {
+        /// The fenced client.
+        client: ClientId,
+        /// The epoch that [`Callback::Passed`] carried.
+        passing: FenceEpoch,
+    },
 }
 
 impl Query for Call {
@@ -55,7 +113,7 @@ impl Query for Call {
         match self {
             Call::Do { request: Request::Lock(lock), .. } => lock.wait && lock.kind != LockKind::Unlock,
             Call::Callback { .. } | Call::Hear { .. } | Call::Forgotten { .. } => true,
-            // Others may wait for these, and have taken all room.
+            // Other requests may be waiting for these while they occupy all request slots.
             Call::Do { remark: Some(RequestNote::Late(..)), .. }
             | Call::Done { .. }
             | Call::GiveBack { .. } => true,
@@ -65,42 +123,50 @@ impl Query for Call {
     }
 }
 
-/// What comes beside an outcome.
+/// Extra information piggybacked on a reply.
 #[derive(Serialize, Deserialize)]
 pub enum Piggyback {
-    /// What the folder is now in which a name has changed; after a rename also the new name and what has it, if that lasts.
+    /// The attributes of a directory after one of its entries changed. After a rename, also the new name and
+    /// the attributes of its file, if they are under an extended lease.
     Directory(GetAttrReply, Option<Box<(Name, Attr)>>),
-    /// What the reply says of a file, which has no other name, lasts for as long as the daemon hears of the client ([`Call::Hear`]).
+    /// The reply's information on a file, which has no other name, is under an extended lease: it is valid
+    /// while the client's heartbeats ([`Call::Hear`]) reach the daemon.
     Lasting,
-    /// The turn of what was written, which [`Callback::Forget`] is compared with.
+    /// The write's sequence number, which is compared with that of a [`Callback::Forget`].
     Written(WriteSeq),
 }
 
+/// The daemon's reply to a [`Call`].
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "nearly all are outcomes")]
 pub enum Answer {
-    /// Which life of the daemon this is, and whether it still has the client's opens and locks.
-    Hello { instance: u64, known: bool },
-    /// The outcome; data that were read are the payload.
+    /// Reply to [`Call::Hello`].
+    Hello {
+        /// Identifies this run of the daemon.
+        instance: u64,
+        /// Whether the daemon still has the client's opens and locks.
+        known: bool,
+    },
+    /// Reply to [`Call::Do`]. The data of a read is the payload.
     Done(Result<Reply, FsError>, Option<Piggyback>),
-    /// To [`Call::Callback`].
+    /// Reply to [`Call::Callback`].
     Callback(Vec<Callback>),
-    /// To [`Call::Hear`]; `None`: there is something for the client to hear first.
+    /// Reply to [`Call::Hear`]: whether contact was unbroken. `None`: the client must fetch callbacks first.
     Heard(Option<bool>),
-    /// To [`Call::WriteBehind`].
+    /// Reply to [`Call::WriteBehind`]: the delegation, if granted.
     WriteBehind(Option<DelegationId>),
-    /// To [`Call::IsOurs`], and to [`Call::Locks`] whether they were taken.
+    /// Reply to [`Call::IsOurs`]. Also to [`Call::Locks`]: whether the daemon accepted the locks.
     IsOurs(bool),
-    /// To what needs no answer.
+    /// Reply to a call that has no result.
     Noted,
 }
 
-/// Groups of a caller and entries of a listing are the largest of the small parts.
+/// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.
 pub fn limits() -> Limits {
     Limits { meta_bytes: 1 << 20, payload_bytes: IO_BYTES_MAX as u32 + 4096, ..Limits::default() }
 }
 
-/// Takes the data out of a request that writes.
+/// Splits the data off a write request.
 pub fn split_request(mut request: Request) -> (Request, Bytes) {
     let data = match &mut request {
         Request::Write(write) => std::mem::take(&mut write.data),
@@ -109,7 +175,7 @@ pub fn split_request(mut request: Request) -> (Request, Bytes) {
     (request, data)
 }
 
-/// Puts the data back.
+/// Puts the payload back into a write request.
 pub fn join_request(mut request: Request, payload: Bytes) -> Request {
     if let Request::Write(write) = &mut request {
         write.data = payload;
@@ -117,7 +183,7 @@ pub fn join_request(mut request: Request, payload: Bytes) -> Request {
     request
 }
 
-/// Takes the data out of a reply that has read.
+/// Splits the data off a read reply.
 pub fn split_reply(mut reply: Result<Reply, FsError>) -> (Result<Reply, FsError>, Bytes) {
     let data = match &mut reply {
         Ok(Reply::Read(read)) => std::mem::take(&mut read.data),
@@ -126,7 +192,7 @@ pub fn split_reply(mut reply: Result<Reply, FsError>) -> (Result<Reply, FsError>
     (reply, data)
 }
 
-/// Puts the data back.
+/// Puts the payload back into a read reply.
 pub fn join_reply(mut reply: Result<Reply, FsError>, payload: Bytes) -> Result<Reply, FsError> {
     if let Ok(Reply::Read(read)) = &mut reply {
         read.data = payload;
