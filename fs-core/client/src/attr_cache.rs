@@ -1,8 +1,9 @@
-//! What the mount has heard of files and may answer with for longer than a kernel trusts it: for as long as the daemon hears of the mount, and says of
-//! each change before it happens.
+//! Caches attributes and directory entries under extended leases, which outlast the kernel's cache TTL. They
+//! hold while the mount's heartbeats reach the daemon, which announces each change before it happens.
 //!
-//! A file is known by its only name, so that it is also known which file it is that a change of that name is about. What this mount
-//! changes itself is forgotten before the daemon is asked for it, and nothing is noted of it until that has ended.
+//! A file is cached under its only name, so the cache knows which file a change of that name affects. The
+//! mount invalidates what it changes itself before it sends the request, and does not cache that again until
+//! the request has ended.
 
 use parking_lot::Mutex;
 use rpc::callback::{EXTENDED_LEASE_TTL, LEASE_TTL};
@@ -13,14 +14,14 @@ use tokio::sync::Notify;
 use types::{Attr, Cred, FileId, InodeId, Leased, Name};
 use vfs::{GetAttrReply, LookupReply};
 
-/// Files at once, at most; others are asked for.
+/// The limit on cached files. Others are fetched from the daemon.
 const FILES_MAX: usize = 1 << 16;
-/// What is under way is counted for so many groups of files.
+/// Changes are tracked per group of files; this is the number of groups.
 const GROUPS: usize = 4096;
 
 pub(crate) struct AttrCache {
     state: Mutex<State>,
-    /// Something was asked for that could last, and the daemon does not hear of the mount yet.
+    /// Starts the heartbeat: a request could get an extended lease, but no heartbeat is confirmed yet.
     pub(crate) wanted: Notify,
 }
 
@@ -31,45 +32,45 @@ type Names = HashMap<(FileId, Name), FileId>;
 struct State {
     files: Files,
     names: Names,
-    /// Counts what makes replies worthless that were asked for before.
+    /// The generation: incremented by each event that makes replies to earlier requests stale.
     turn: u64,
     groups: Vec<Group>,
-    /// The turn in which everything was forgotten last.
+    /// The generation in which the cache was last cleared.
     cleared: u64,
-    /// When the daemon was last asked whether it hears of the mount, and had before.
+    /// When the mount sent the last heartbeat for which the daemon confirmed unbroken contact.
     heard: Option<Instant>,
-    /// When somebody last asked.
+    /// When the cache was last used.
     used: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Group {
-    /// Own changes that wait for their reply.
+    /// The number of this mount's changes that await their reply.
     under_way: u32,
-    /// The turn of the last change, of whoever.
+    /// The generation of the last change by any client.
     changed: u64,
 }
 
 struct Entry {
     attr: Attr,
-    /// Where it is found, and who has found it there; a root is nowhere.
+    /// The file's directory entry, and the credentials that looked it up. `None` for a root.
     place: Option<((FileId, Name), Cred)>,
     until: Instant,
-    /// The turn in which the newest of it was asked for.
+    /// The generation in which the entry's newest data was requested.
     turn: u64,
 }
 
-/// A question, and what was so when it was asked.
+/// The time and the generation at which a request was sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked {
     at: Instant,
     turn: u64,
 }
 
-/// A change that is under way.
+/// Tracks a change in progress.
 pub(crate) struct ChangeGuard<'a> {
     known: &'a AttrCache,
-    /// `None` where nothing changes.
+    /// `None` if the request changes nothing.
     asked: Option<Asked>,
     groups: Vec<usize>,
 }
@@ -97,7 +98,7 @@ impl State {
         self.groups[group].changed = self.turn;
     }
 
-    /// An own change of these has ended.
+    /// Records the end of a change by this mount to these groups.
     fn end(&mut self, groups: &[usize]) {
         for &group in groups {
             self.groups[group].under_way -= 1;
@@ -105,30 +106,30 @@ impl State {
         }
     }
 
-    /// Nothing is kept; what comes back is to be dropped when nobody waits for this.
+    /// Empties the cache. Drop the returned maps after releasing the mutex.
     fn empty(&mut self) -> (Files, Names) {
         (std::mem::take(&mut self.files), std::mem::take(&mut self.names))
     }
 
-    /// Whether what was asked then is still so.
+    /// Whether the reply to a request sent at `asked` is still valid for `file`.
     fn holds(&self, asked: Asked, file: FileId) -> bool {
         self.holds_beside(asked, file, &[])
     }
 
-    /// As [`Self::holds`], where the question was itself a change of the groups `own`.
+    /// Like [`Self::holds`], for a request that itself changed the groups `own`.
     fn holds_beside(&self, asked: Asked, file: FileId, own: &[usize]) -> bool {
         let Group { under_way, changed } = self.groups[group(file)];
         let own = own.iter().filter(|own| **own == group(file)).count();
         under_way as usize == own && changed <= asked.turn && self.cleared <= asked.turn
     }
 
-    /// For how long an answer may be trusted now.
+    /// The remaining TTL of an entry, or `None` if it may not be used now.
     fn trust(&self, entry: &Entry) -> Option<Duration> {
         let until = entry.until.min(self.heard? + LEASE_TTL);
         Some(until.saturating_duration_since(Instant::now())).filter(|trust| !trust.is_zero())
     }
 
-    /// What has to make room for it comes back, to be dropped when nobody waits for this.
+    /// Inserts an entry. Returns the maps evicted to make space, to be dropped after releasing the mutex.
     fn note(&mut self, file: FileId, entry: Entry) -> Option<(Files, Names)> {
         let forgotten = (self.files.len() >= FILES_MAX).then(|| self.empty());
         self.forget(file);
@@ -143,7 +144,7 @@ impl State {
 }
 
 impl AttrCache {
-    /// To be called before something is asked for.
+    /// Call before sending a request whose reply may be cached.
     pub(crate) fn ask(&self) -> Asked {
         let (mut state, at) = (self.state.lock(), Instant::now());
         state.used = Some(at);
@@ -153,7 +154,7 @@ impl AttrCache {
         Asked { at, turn: state.turn }
     }
 
-    /// What `file` is.
+    /// The cached attributes of `file`.
     pub(crate) fn attr(&self, file: FileId) -> Option<GetAttrReply> {
         let mut state = self.state.lock();
         let entry = state.files.get(&file)?;
@@ -162,7 +163,8 @@ impl AttrCache {
         Some(GetAttrReply { attr, trust })
     }
 
-    /// What has `name` in `dir`, if `cred` has found it there, and nothing of it is `elsewhere`.
+    /// The cached file at the entry `place`, if `cred` looked it up and `elsewhere` reports no other state
+    /// for the file.
     pub(crate) fn find(
         &self,
         cred: &Cred,
@@ -180,12 +182,12 @@ impl AttrCache {
         Some(LookupReply { attr, trust, name_trust: trust })
     }
 
-    /// These attributes last, as does the only name of the file, under which it was found.
+    /// Caches a lookup under an extended lease: the file's attributes and its only name.
     pub(crate) fn found(&self, asked: Asked, cred: &Cred, place: (FileId, Name), attr: &Attr) {
         self.note(asked, Some((place, cred.clone())), attr);
     }
 
-    /// These attributes last.
+    /// Caches attributes under an extended lease.
     pub(crate) fn heard_attr(&self, asked: Asked, attr: &Attr) {
         if attr.file.ino == InodeId::ROOT {
             return self.note(asked, None, attr);
@@ -194,7 +196,7 @@ impl AttrCache {
         if state.holds(asked, attr.file)
             && let Some(entry) = state.files.get_mut(&attr.file).filter(|entry| entry.turn <= asked.turn)
         {
-            // The name lasts from when it was found.
+            // Keep the expiry: the name's lease counts from its lookup.
             (entry.attr, entry.turn) = (attr.clone(), asked.turn);
         }
     }
@@ -211,7 +213,7 @@ impl AttrCache {
         }
     }
 
-    /// Somebody else is about to change this.
+    /// Invalidates an item that another client is about to change.
     pub(crate) fn told(&self, what: Leased) {
         let (Leased::Attributes(file) | Leased::Names(file)) = what else { return };
         let mut state = self.state.lock();
@@ -219,7 +221,7 @@ impl AttrCache {
         state.change(group(file));
     }
 
-    /// To be called before a request is sent that changes these; what comes back is to be dropped when its outcome is known.
+    /// Call before sending a request that changes `places`. Drop the guard once the outcome is known.
     pub(crate) fn change(&self, places: &[Target]) -> ChangeGuard<'_> {
         if places.is_empty() {
             return ChangeGuard { known: self, asked: None, groups: Vec::new() };
@@ -243,17 +245,17 @@ impl AttrCache {
         ChangeGuard { known: self, asked, groups }
     }
 
-    /// The daemon was asked at `asked` whether it hears of the mount, and has all the time.
+    /// Records that the daemon confirmed unbroken contact for the heartbeat sent at `asked`.
     pub(crate) fn is_heard(&self, asked: Instant) {
         self.state.lock().heard = Some(asked);
     }
 
-    /// Whether somebody has asked for something of late.
+    /// Whether the cache was used recently.
     pub(crate) fn is_used(&self) -> bool {
         self.state.lock().used.is_some_and(|used| used.elapsed() < EXTENDED_LEASE_TTL)
     }
 
-    /// What the daemon says may be lost.
+    /// Clears the cache, because callbacks from the daemon may have been missed.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.heard = None;
@@ -266,7 +268,8 @@ impl AttrCache {
 }
 
 impl ChangeGuard<'_> {
-    /// The change is done, and this was found after it and lasts: noted, unless something else has changed file or folder meanwhile.
+    /// Ends the change and caches the entry that came with its reply under an extended lease, unless another
+    /// change affected the file or the directory meanwhile.
     pub(crate) fn end_with(mut self, cred: &Cred, place: (FileId, Name), attr: Attr) {
         let Some(asked) = self.asked else { return };
         let (mut state, own) = (self.known.state.lock(), std::mem::take(&mut self.groups));
@@ -310,7 +313,7 @@ mod tests {
         Name::new(name.to_owned()).unwrap()
     }
 
-    /// One that has found `a`, which is file 10, in the root.
+    /// A cache that holds `a`, which is file 10, in the root.
     fn known() -> AttrCache {
         let known = AttrCache::default();
         known.is_heard(Instant::now());
@@ -325,14 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_is_answered_while_the_daemon_hears_of_the_mount() {
+    fn entries_are_served_while_heartbeats_are_confirmed() {
         let known = known();
         assert!(finds(&known) && finds(&known));
         assert!(known.find(&Cred::root(), &(ROOT, name("a")), |file| file.ino.0 == 10).is_none());
         let other = Cred { uid: 1, ..Cred::root() };
         assert!(
             known.find(&other, &(ROOT, name("a")), |_| false).is_none(),
-            "whether that one may look is not known"
+            "another user's permission is unknown"
         );
         known.is_heard(Instant::now().checked_sub(LEASE_TTL).unwrap());
         assert!(!finds(&known));
@@ -344,21 +347,21 @@ mod tests {
     }
 
     #[test]
-    fn what_others_change_is_forgotten_and_so_are_answers_of_before() {
+    fn invalidation_drops_the_entry_and_earlier_replies() {
         for told in [Leased::Attributes(file(10)), Leased::Names(file(10))] {
             let known = known();
             let asked = known.ask();
             known.told(told);
             assert!(!finds(&known));
             known.found(asked, &Cred::root(), (ROOT, name("a")), &attr(10));
-            assert!(!finds(&known), "it may be of before");
+            assert!(!finds(&known), "the reply may predate the change");
             known.found(known.ask(), &Cred::root(), (ROOT, name("a")), &attr(10));
             assert!(finds(&known));
         }
     }
 
     #[test]
-    fn own_changes_are_forgotten_and_nothing_is_noted_until_they_have_ended() {
+    fn own_change_invalidates_and_blocks_caching_until_it_ends() {
         let entry = || Target::Entry(ROOT, name("a"));
         for places in [vec![Target::File(file(10))], vec![Target::Directory(ROOT), entry()]] {
             let known = known();
@@ -378,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_renamed_is_known_by_its_new_name_unless_anything_came_between() {
+    fn renamed_file_is_cached_under_its_new_name_unless_a_change_intervened() {
         let renamed = |between: for<'a> fn(&'a AttrCache) -> Option<ChangeGuard<'a>>| {
             let known = known();
             let renaming = known.change(&[Target::Directory(ROOT), Target::Entry(ROOT, name("a"))]);
@@ -391,10 +394,10 @@ mod tests {
         assert!(renamed(|_| None));
         assert!(renamed(|known| Some(known.change(&[Target::File(file(11))]))), "another file");
         assert!(!renamed(|known| Some(known.change(&[Target::File(file(10))]))), "it is being written");
-        assert!(!renamed(|known| Some(known.change(&[Target::Directory(ROOT)]))), "it may be going");
+        assert!(!renamed(|known| Some(known.change(&[Target::Directory(ROOT)]))), "removal in progress");
         assert!(
             !renamed(|known| Some(known.change(&[Target::Directory(ROOT)])).filter(|_| false)),
-            "or be gone"
+            "it may have been removed"
         );
         assert!(!renamed(|known| {
             known.told(Leased::Names(file(10)));
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_files_of_a_name_and_two_names_of_a_file_the_later_is_known() {
+    fn later_lookup_replaces_an_entry_with_the_same_name_or_file() {
         let known = known();
         known.found(known.ask(), &Cred::root(), (ROOT, name("a")), &attr(12));
         assert!(known.attr(file(10)).is_none() && known.attr(file(12)).is_some());

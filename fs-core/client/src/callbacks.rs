@@ -1,4 +1,5 @@
-//! The mount's end of trust: how much of it is left when a reply comes, and who hears that it ends, or what else the daemon wants.
+//! The mount's side of cache leases: the TTL left when a reply arrives, the heartbeat, and the handling of
+//! invalidations and other callbacks from the daemon.
 
 use crate::session::{Backoff, Shared};
 use bytes::Bytes;
@@ -16,10 +17,10 @@ use tokio::task::JoinSet;
 use types::Leased;
 use vfs::{FindReply, FsResult, GetAttrReply, LookupReply, ReadDirReply, Reply};
 
-/// Between two questions whether the daemon hears of the mount: a part of what a kernel trusts.
+/// The interval between heartbeats: a fraction of the kernel's cache TTL.
 const HEARD_AGAIN: Duration = Duration::from_millis(250);
 
-/// A reply to what was asked at `asked`: trust counts from then on, not from when the reply has come.
+/// Shortens the TTLs in the reply to a request sent at `asked`: leases count from then, not from the reply.
 pub(crate) fn since(asked: Instant, mut reply: FsResult<Reply>) -> FsResult<Reply> {
     let count = |trust: &mut Duration| *trust = trust.saturating_sub(asked.elapsed());
     match &mut reply {
@@ -41,12 +42,13 @@ pub(crate) fn since(asked: Instant, mut reply: FsResult<Reply>) -> FsResult<Repl
     reply
 }
 
-/// As [`since`], of what came beside it.
+/// Like [`since`], for piggybacked attributes.
 pub(crate) fn left(asked: Instant, reply: GetAttrReply) -> GetAttrReply {
     GetAttrReply { trust: reply.trust.saturating_sub(asked.elapsed()), ..reply }
 }
 
-/// Has `told` called with everything that is about to change, and says so when it has come to its end.
+/// Polls for callbacks and handles them. Calls `told` for each invalidation, and acknowledges the
+/// invalidation when that call completes.
 pub(crate) async fn listen<F, R>(shared: Arc<Shared>, told: Arc<F>)
 where
     F: Fn(Leased) -> R + Send + Sync + 'static,
@@ -73,7 +75,7 @@ where
                     shared.beside.told(change.what);
                     shared.known.told(change.what);
                     let mut telling = Box::pin(told(change.what));
-                    // Mostly there is nothing to be told.
+                    // Usually the listener has nothing to do and completes at once.
                     if telling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready() {
                         forgotten.push(change);
                         continue;
@@ -105,7 +107,7 @@ where
     }
 }
 
-/// Has the daemon hear of the mount while what lasts is asked for.
+/// Sends heartbeats while the attribute cache is in use.
 pub(crate) async fn keep_heard(shared: Arc<Shared>) {
     loop {
         shared.known.wanted.notified().await;
@@ -124,7 +126,7 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
     }
 }
 
-/// Others have gone on without something that was here: says when nothing of before is left, of the last time that they did.
+/// Catches up each time the mount is fenced, and reports when nothing from before the latest fence remains.
 async fn catch_up(
     shared: Arc<Shared>,
     mut passings: watch::Receiver<Option<(Client<Call, Answer>, FenceEpoch)>>,
@@ -136,17 +138,17 @@ async fn catch_up(
             pauses.pause().await;
         }
         let caught_up = Call::CaughtUp { client: shared.options.client(), passing };
-        // Where this is lost, or too late, the daemon says it again.
+        // If this call is lost or late, the daemon repeats the callback.
         let _ = client.call(caught_up, Bytes::new(), None).await;
     }
 }
 
 async fn answer(client: &Client<Call, Answer>, question: u64) {
-    // Where this is lost the daemon hears that we have come back.
+    // If this call is lost, the daemon sees the mount reconnect instead.
     let _ = client.call(Call::Done { question }, Bytes::new(), None).await;
 }
 
 async fn say_forgotten(client: Client<Call, Answer>, told: Vec<Invalidation>) {
-    // Where this is lost, the trust ends by itself.
+    // If this call is lost, the leases expire by themselves.
     let _ = client.call(Call::Forgotten { told }, Bytes::new(), None).await;
 }

@@ -1,22 +1,22 @@
-//! Identities of changes: a pool of channels, each with one change at a time.
+//! Request IDs for modifying requests: a pool of channels, each carrying one request at a time.
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use types::{FsError, RequestId};
 use vfs::FsResult;
 
-/// Changes of one mount under way at once.
+/// The limit on concurrent modifying requests of one mount.
 const CHANNELS: u32 = 64;
 
 /// The channels of one mount session.
 pub(crate) struct Channels {
     session: u128,
-    /// Free channels with their last sequence.
+    /// Free channels, each with its last sequence number.
     free: Mutex<Vec<(u32, u64)>>,
     room: Semaphore,
 }
 
-/// A channel for one change; free again when dropped.
+/// A channel reserved for one request. Dropping it frees the channel.
 pub(crate) struct Channel<'a> {
     channels: &'a Channels,
     number: u32,
@@ -38,7 +38,7 @@ impl Channels {
 }
 
 impl Channel<'_> {
-    /// The identity, the same for every try.
+    /// The request ID, the same for every attempt.
     pub(crate) fn id(&self) -> RequestId {
         RequestId { client: self.channels.session, channel: self.number, sequence: self.sequence, step: 0 }
     }

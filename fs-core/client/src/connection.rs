@@ -1,4 +1,4 @@
-//! The way to the daemon: where it is, how the mount behaves, the present connection.
+//! Connecting to the daemon: its address, the client's options and the handshake.
 
 use bytes::Bytes;
 use fabric::{Client, FabricError};
@@ -12,28 +12,29 @@ use vfs::ClientId;
 /// Where the daemon listens.
 #[derive(Clone, Debug)]
 pub enum Address {
-    /// Here.
+    /// A fixed address.
     At(fabric::Address),
-    /// Where the daemon of this data folder says that it listens, looked up for each connection.
+    /// The address that the daemon advertises in this data directory, looked up for each connection.
     Folder(PathBuf),
 }
 
 /// How a mount deals with its daemon.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The mount session: unique for ever, drawn at random. Opens and locks belong to [`ClientId`] of
-    /// the same number.
+    /// The mount's session ID: random and never reused. Opens and locks belong to the [`ClientId`] with the
+    /// same number.
     pub session: u128,
-    /// Bytes of unstable data to keep; beyond, writers wait for a commit.
+    /// The limit on unstable data retained for replay. Beyond it, writers wait for a commit.
     pub retained_bytes: u64,
-    /// Age at which unstable data are committed in the background; by then the daemon has written them back by itself.
+    /// The age at which unstable data is committed in the background. By then the daemon has written it back
+    /// by itself.
     pub commit_after: Duration,
-    /// How long a daemon may say "later" before the caller hears of it.
+    /// How long to retry a request that the daemon defers, before returning the error to the caller.
     pub patience: Duration,
 }
 
 impl ClientOptions {
-    /// Sensible values for the mount session `session`.
+    /// The default options for the mount session `session`.
     #[must_use]
     pub fn new(session: u128) -> ClientOptions {
         ClientOptions {
@@ -44,33 +45,33 @@ impl ClientOptions {
         }
     }
 
-    /// To whom opens and locks belong.
+    /// The client ID that owns the mount's opens and locks.
     #[must_use]
     pub fn client(&self) -> ClientId {
         ClientId(self.session)
     }
 }
 
-/// Why there is no way to the daemon.
+/// Why connecting to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// It does not listen, or refuses.
+    /// The daemon is not listening, or refused the connection.
     #[error("cannot reach the daemon: {0}")]
     Unreachable(#[from] FabricError),
-    /// What it says about where it listens cannot be read.
+    /// The daemon's endpoint file cannot be read.
     #[error("cannot find the daemon: {0}")]
     Unknown(#[from] std::io::Error),
-    /// It answers something else than was asked.
-    #[error("the daemon answers what was not asked")]
+    /// The daemon's reply does not match the request.
+    #[error("unexpected handshake reply from the daemon")]
     Confused,
 }
 
-/// One connection that has been greeted.
+/// A connection that has completed the handshake.
 pub(crate) struct Connection {
     pub(crate) client: Client<Call, Answer>,
-    /// The daemon's life.
+    /// Identifies the daemon's run.
     pub(crate) instance: u64,
-    /// Whether it still has our opens and locks.
+    /// Whether the daemon still has this mount's opens and locks.
     pub(crate) known: bool,
 }
 

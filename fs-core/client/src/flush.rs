@@ -1,4 +1,4 @@
-//! Sends what was written behind, and asks the daemon which files may be.
+//! Flushes buffered writes, and requests and returns write-behind delegations.
 
 use crate::session::Shared;
 use crate::write_behind::FLUSH_AGE;
@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use types::{DelegationId, FileId, FsError};
 use vfs::{CommitReply, Durability, OpenId, Write, WriteOffset};
 
-/// Sends what has been here for long enough, or is enough, for as long as the mount lives.
+/// The background flusher, which runs for as long as the mount. Sends buffered writes that are old or large
+/// enough, reports local locks and requests delegations.
 pub(crate) async fn send(shared: Arc<Shared>) {
     let mut sending = JoinSet::new();
     let mut more = false;
@@ -44,12 +45,14 @@ pub(crate) async fn send(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Returns when the daemon has everything that was written to `file` before, or whoever wrote it will be told.
+    /// Flushes `file`. On return, each earlier write has reached the daemon or has its failure recorded for
+    /// the writer.
     pub(crate) async fn deliver(&self, file: FileId) {
         self.send_all(file, false).await;
     }
 
-    /// As [`Shared::deliver`], and has all of the file made durable with the last of it. `None`: that has still to be done.
+    /// Like [`Shared::deliver`], and commits the whole file with the last write. `None`: the caller must
+    /// still commit.
     pub(crate) async fn deliver_and_commit(&self, file: FileId) -> Option<CommitReply> {
         self.send_all(file, true).await
     }
@@ -71,7 +74,7 @@ impl Shared {
                 None => Box::pin(self.write_now(&run.ctx, write, true)).await.map(drop),
             };
             if let Err(error) = &outcome {
-                tracing::error!(%error, %file, "written data are lost");
+                tracing::error!(%error, %file, "flush failed: buffered writes are lost");
                 self.opens.note_loss(file, *error);
                 failed = true;
             }
@@ -84,8 +87,8 @@ impl Shared {
         committed
     }
 
-    /// Has the daemon have what is here of all files, but of those that come back: they are being made durable, which nobody waits for who may ask
-    /// about others.
+    /// Flushes buffered writes to the daemon. Skips and returns the files with a commit in progress, so that
+    /// requests about other files do not wait for those commits.
     pub(crate) async fn deliver_most(&self) -> Vec<FileId> {
         let committing = self.behind.committing();
         for file in self.behind.files() {
@@ -102,8 +105,8 @@ impl Shared {
         }
     }
 
-    /// Others have gone on without something that was here: what there is is sent and made durable, or whoever wrote it will be told. Says whether nothing is
-    /// left of before.
+    /// Catches up after the mount was fenced: flushes and commits all writes, or records their failure for
+    /// the writer. Returns whether nothing from before the fence remains.
     pub(crate) async fn catch_up(&self) -> bool {
         for file in self.behind.delegated() {
             if self.behind.delegation(file).is_some() {
@@ -114,11 +117,11 @@ impl Shared {
         self.commit_older(Instant::now()).await
     }
 
-    /// Asks whether `file` may be written behind, or still may.
+    /// Requests a write-behind delegation of `file`, or renews the one that the mount holds.
     async fn ask_for(&self, file: FileId) {
         let asking = self.behind.asking.lock().await;
         let Ok(client) = self.present().await else { return };
-        // Until it is noted here what this life has answered.
+        // Block recovery until this run's reply is recorded.
         let noting = self.life.clone().read_owned().await;
         let asked = Instant::now();
         if let Some(id) = self.behind.delegation(file) {
@@ -149,16 +152,17 @@ impl Shared {
         let ask = Call::WriteBehind { client: self.options.client(), file, reclaim };
         match client.call(ask, Bytes::new(), None).await? {
             (Answer::WriteBehind(given), _) => Ok(given),
-            _ => Err(FabricError::Protocol("something else than a reply")),
+            _ => Err(FabricError::Protocol("unexpected reply type")),
         }
     }
 
-    /// Claims in a new life of the daemon what was written behind in the last; to be called before anybody else may ask.
+    /// Reclaims the write-behind delegations after the daemon lost them. Call before any other request may be
+    /// sent.
     pub(crate) async fn claim_behind(&self, client: &Client<Call, Answer>) -> Result<(), FabricError> {
         for file in self.behind.delegated() {
             let given = self.may_write_behind(client, file, true).await?;
             if given.is_none() && self.behind.order(file).is_some() {
-                tracing::error!(%file, "others have gone on: what was not sent yet is lost");
+                tracing::error!(%file, "delegation not reclaimed: buffered writes are lost");
                 self.opens.note_loss(file, FsError::Io);
             }
             self.behind.claimed(file, given);
@@ -166,7 +170,7 @@ impl Shared {
         Ok(())
     }
 
-    /// An open is about to end: nobody writes through it any more.
+    /// Flushes the writes of an open that is about to close, and returns the delegation if no user is left.
     pub(crate) async fn end_writes(&self, file: FileId, open: OpenId) {
         if !self.behind.knows(file) {
             return;
@@ -176,9 +180,9 @@ impl Shared {
         self.finish(file).await;
     }
 
-    /// The daemon wants a file back.
+    /// Handles the daemon's recall of a delegation.
     pub(crate) async fn return_file(&self, client: &Client<Call, Answer>, file: FileId, id: DelegationId) {
-        // It may have been given so lately that this has not been noted yet.
+        // The grant may be so recent that it is not recorded yet.
         drop(self.behind.asking.lock().await);
         self.behind.stop(file);
         self.deliver(file).await;
@@ -187,14 +191,14 @@ impl Shared {
         }
     }
 
-    /// Gives a file back that is not written behind any more, once nothing of it is here.
+    /// Returns the delegation of a file for which buffering has stopped, once no dirty data is left.
     async fn finish(&self, file: FileId) -> Option<DelegationId> {
         if self.behind.is_stopped(file) {
             self.tell_locks(file).await;
         }
-        // The number counts in this life of the daemon only.
+        // The delegation ID is valid only in this run of the daemon.
         let _noting = self.life.clone().read_owned().await;
-        // While there is none, whoever claims the file in the next life goes on writing it behind.
+        // While disconnected, keep the delegation: recovery reclaims it and write-behind continues.
         let client = self.link.borrow().clone()?;
         let id = self.behind.finished(file)?;
         give_back(&client, id).await;
@@ -203,6 +207,6 @@ impl Shared {
 }
 
 async fn give_back(client: &Client<Call, Answer>, id: DelegationId) {
-    // Where this is lost the daemon asks again.
+    // If this call is lost, the daemon repeats the recall.
     let _ = client.call(Call::GiveBack { id }, Bytes::new(), None).await;
 }

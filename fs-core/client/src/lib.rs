@@ -1,21 +1,20 @@
-//! The contract carried to another process: a mount goes on while the daemon behind it restarts.
+//! The mount's client of the VFS interface. It keeps a mount working while the daemon restarts.
 //!
-//! [`VfsClient`] implements the contract by asking a daemon, which answers through [`serve_unix`] or
-//! [`serve_tcp`]. When the daemon goes away, requests wait and are sent again with the identity of their first
-//! try; in the daemon's next life opens are opened again, locks are claimed again and unstable writes
-//! that it has lost are written again before anything else happens. Callers see a pause.
+//! [`VfsClient`] implements the VFS interface by sending requests to a daemon over a Unix socket or TCP; the
+//! `rpc` crate defines the messages. When the connection is lost, requests wait and are resent with their
+//! original request ID. After a restart of the daemon, the client reopens files, reclaims locks and replays
+//! unstable writes before it sends any other request. Callers see a pause. The client does not replay data
+//! that another client has since overwritten.
 //!
-//! What others change goes through [`Coherent`], in the daemon: so a mount may trust for a moment what it has heard of a
-//! file, and is told before that is no longer so; and files may be delegated to clients of other heads, who are asked first.
+//! The client caches attributes and directory entries under leases, and invalidates them when a callback from
+//! the daemon announces a change.
 //!
-//! Small writes of a file that nobody else is at are acknowledged by the mount and sent together a little later; the daemon asks for
-//! them before anybody else looks at the file or changes it. Locks of such a file are decided on by the mount, too, until somebody else wants one.
+//! Under a write-behind delegation, the client acknowledges small writes itself and sends them in batches
+//! shortly afterwards. It flushes them on the daemon's callback, before another client reads or changes the
+//! file. It also grants locks on such a file locally, until another client wants one.
 //!
-//! After a restart of the daemon everybody waits until mounts have brought back what was not durable; and what somebody else replaces
-//! meanwhile is not brought back.
-//!
-//! Known limit: where somebody else has set a file's time since it was written here, and the daemon dies before that is durable, the time is that of the
-//! second writing.
+//! Known limit: if another client sets a file's modification time after this client wrote to it, and the
+//! daemon dies before that write is durable, the file gets the time of the replayed write.
 
 #![forbid(unsafe_code)]
 

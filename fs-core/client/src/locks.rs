@@ -1,4 +1,4 @@
-//! Locks: decided on at the mount, or asked for once the daemon has heard of those that were.
+//! Lock operations: decided at the mount, or sent to the daemon once it knows of the locks granted locally.
 
 use crate::session::{Backoff, Shared};
 use crate::write_behind::{LockAuthority, RemoteLockGuard};
@@ -50,14 +50,14 @@ impl Shared {
             LockAuthority::Here(()) => return Ok(()),
             LockAuthority::Daemon(asking) => self.goes(request.file, asking).await,
         };
-        // Before the answer: a restart in between must not claim them again.
+        // Record the release before the reply: a restart in between must not reclaim these locks.
         asking.released(request.owner);
         self.ask(ctx, request.into()).await?;
         asking.done();
         Ok(())
     }
 
-    /// Returns when a request about locks of the file may go to the daemon.
+    /// Waits until a lock request on the file may be sent to the daemon, reporting local locks first.
     async fn goes<'a>(&self, file: FileId, mut asking: RemoteLockGuard<'a>) -> RemoteLockGuard<'a> {
         while !asking.goes() {
             self.tell_locks(file).await;
@@ -65,7 +65,8 @@ impl Shared {
         asking
     }
 
-    /// Returns when the daemon knows what is held of the file, or its users will be told that nothing is any more.
+    /// Reports the locks held on the file. On return, the daemon knows them, or their loss is recorded for
+    /// the file's opens.
     pub(crate) async fn tell_locks(&self, file: FileId) {
         let Some((order, asking)) = self.behind.tells(file) else { return };
         let _order = order.lock().await;
@@ -76,7 +77,7 @@ impl Shared {
         let mut pauses = Backoff::new();
         while let Ok(client) = self.present().await {
             let _noting = self.life.clone().read_owned().await;
-            // A new life has heard it already.
+            // Recovery may have reported them already.
             let Some((id, held)) = asking.untold() else { return };
             let ask = Call::Locks { client: self.options.client(), file, id, held };
             match client.call(ask, Bytes::new(), None).await {
@@ -84,7 +85,7 @@ impl Shared {
                 Err(FabricError::Closed | FabricError::TimedOut) => self.lost(&client),
                 Err(FabricError::Busy) => pauses.pause().await,
                 _ => {
-                    tracing::error!(%file, "others have gone on: locks are lost");
+                    tracing::error!(%file, "daemon rejected local locks: they are lost");
                     self.opens.lose(file);
                     return asking.lost();
                 }

@@ -1,4 +1,4 @@
-//! Opens as callers know them, and what they are in the daemon's present life.
+//! Maps the open IDs that callers hold to those of the daemon's current run.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -11,11 +11,11 @@ pub(crate) struct OpenFile {
     pub(crate) client: ClientId,
     pub(crate) access: OpenAccess,
     pub(crate) deny: OpenAccess,
-    /// The daemon's name for it; `None` when a restart has cost it.
+    /// The daemon's ID for this open; `None` if it was lost in a restart.
     pub(crate) there: Option<OpenId>,
-    /// Something that was acknowledged through it is gone.
+    /// A write or lock that was acknowledged through this open is lost.
     pub(crate) is_lost: bool,
-    /// Why something that was written to the file, through whichever open, was not taken since its last fsync(2).
+    /// Why a write to the file, through any open, failed since this open's last fsync(2).
     pub(crate) loss: Option<FsError>,
 }
 
@@ -58,7 +58,7 @@ impl Opens {
         self.table.lock().opens.iter().map(|(id, open)| (*id, open.clone())).collect()
     }
 
-    /// Gives the present name of an open; `false` when it has been closed meanwhile.
+    /// Sets the daemon's current ID for an open. Returns `false` if the open was closed meanwhile.
     pub(crate) fn settle(&self, id: OpenId, there: Option<OpenId>) -> bool {
         match self.table.lock().opens.get_mut(&id) {
             Some(open) => {
@@ -69,14 +69,15 @@ impl Opens {
         }
     }
 
-    /// Every later use of the file through these opens fails: something acknowledged is gone.
+    /// Makes every later use of the file's current opens fail, because an acknowledged write or lock is lost.
     pub(crate) fn lose(&self, file: FileId) {
         for open in self.table.lock().opens.values_mut().filter(|open| open.file == file) {
             open.is_lost = true;
         }
     }
 
-    /// Something that was written behind will never be in the file. As on Linux, everybody who has it open hears of it.
+    /// Records that a buffered write will never reach the file. As on Linux, every open of the file gets the
+    /// error.
     pub(crate) fn note_loss(&self, file: FileId, why: FsError) {
         for open in self.table.lock().opens.values_mut().filter(|open| open.file == file) {
             open.loss = Some(why);
@@ -87,7 +88,7 @@ impl Opens {
         self.table.lock().opens.get_mut(&id).and_then(|open| open.loss.take()).map_or(Ok(()), Err)
     }
 
-    /// Whether nothing that was acknowledged through this open is gone.
+    /// Fails if this open, or anything acknowledged through it, is lost.
     pub(crate) fn is_whole(&self, id: OpenId) -> FsResult<()> {
         match self.table.lock().opens.get(&id) {
             Some(OpenFile { there: None, .. } | OpenFile { is_lost: true, .. }) => Err(FsError::Io),
@@ -106,7 +107,7 @@ impl Opens {
         Ok(())
     }
 
-    /// Puts the daemon's present names into a request.
+    /// Replaces the open IDs in a request with the daemon's current ones.
     pub(crate) fn translate(&self, request: &mut Request) -> FsResult<()> {
         let mut opens: [Option<&mut OpenId>; 2] = [None, None];
         match request {

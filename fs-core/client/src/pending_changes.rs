@@ -1,17 +1,18 @@
-//! Requests on their way that cut a file or set its time. The daemon may have done one before it died, and will then only repeat its answer: so
-//! it is asked before anything is written again.
+//! In-flight requests that truncate a file or set its modification time. The daemon may have executed one
+//! before it died, and will then only repeat its reply. So recovery asks for that reply before it replays
+//! writes.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use types::RequestId;
 use vfs::Request;
 
-/// What a request does to what was written before it.
+/// The effect of a request on earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Effect {
-    /// Nothing is left from this offset on.
+    /// The file is truncated at this offset.
     pub(crate) size: Option<u64>,
-    /// The time of modification is that of no write any more.
+    /// The modification time is set explicitly, and no longer comes from a write.
     pub(crate) sets_mtime: bool,
 }
 
@@ -25,11 +26,11 @@ impl Effect {
     }
 }
 
-/// At most one for each channel.
+/// The pending requests, at most one per channel.
 #[derive(Default)]
 pub(crate) struct PendingChanges(Mutex<HashMap<RequestId, Request>>);
 
-/// One of them, until it is answered or given up.
+/// Keeps a request registered until it is answered or abandoned.
 pub(crate) struct Asked<'a>(&'a PendingChanges, RequestId);
 
 impl Drop for Asked<'_> {
@@ -40,7 +41,7 @@ impl Drop for Asked<'_> {
 }
 
 impl PendingChanges {
-    /// Notes a request, if it has such an effect.
+    /// Registers a request, if it has an [`Effect`].
     pub(crate) fn note(&self, id: RequestId, request: &Request) -> Option<Asked<'_>> {
         (Effect::of(request) != Effect::default()).then(|| {
             self.0.lock().insert(id, request.clone());

@@ -1,8 +1,8 @@
-//! Attributes of folders that come beside the reply to a change in them: the kernel forgets them with each change, and asks for
-//! them before the next.
+//! Caches the directory attributes piggybacked on the reply to a change in that directory. The kernel
+//! invalidates them with each change, and requests them before the next.
 //!
-//! They answer one question, as long as the daemon lets them be trusted, and only if nothing else of this mount has changed the
-//! folder since the change was asked for: otherwise nobody knows which reply is the newest.
+//! Cached attributes serve one request, within their lease, and only if this mount has made no other change
+//! to the directory since it sent the first: otherwise it cannot tell which reply is the newest.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -10,7 +10,7 @@ use std::time::Instant;
 use types::{Attr, FileId, Leased};
 use vfs::GetAttrReply;
 
-/// Folders at once, at most; others are asked for.
+/// The limit on cached directories. Others are fetched from the daemon.
 const FOLDERS_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -18,9 +18,9 @@ pub(crate) struct PostOpAttrCache(Mutex<HashMap<FileId, Folder>>);
 
 #[derive(Default)]
 struct Folder {
-    /// Changes that wait for their reply.
+    /// The number of changes that await their reply.
     under_way: usize,
-    /// Counts what makes older replies worthless.
+    /// The generation: incremented by each event that makes older replies stale.
     turn: u64,
     known: Option<AttrCache>,
 }
@@ -30,17 +30,17 @@ struct AttrCache {
     until: Instant,
 }
 
-/// A change that is under way.
+/// Tracks a change in progress.
 pub(crate) struct ChangeGuard<'a> {
     beside: &'a PostOpAttrCache,
-    /// What it changes, and the turn of each.
+    /// The inodes that it changes, each with its generation.
     inodes: Vec<(FileId, u64)>,
-    /// It may also change a folder that it does not name: the one that goes, or moves.
+    /// It may also change a directory whose ID it does not carry: the one that is removed or moved.
     moves: bool,
 }
 
 impl Folder {
-    /// What is known, and what older replies bring, counts no more.
+    /// Invalidates the cached attributes, and those in replies to earlier requests.
     fn forget(&mut self) {
         self.turn += 1;
         self.known = None;
@@ -48,7 +48,7 @@ impl Folder {
 }
 
 impl PostOpAttrCache {
-    /// To be called before the change is asked for; what comes back is to be dropped before its caller hears of it.
+    /// Call before sending a change. Drop the guard before replying to the caller.
     pub(crate) fn change(&self, inodes: Vec<FileId>, moves: bool) -> ChangeGuard<'_> {
         if inodes.is_empty() {
             return ChangeGuard { beside: self, inodes: Vec::new(), moves };
@@ -67,7 +67,7 @@ impl PostOpAttrCache {
         ChangeGuard { beside: self, inodes, moves }
     }
 
-    /// The attributes, if nothing can have changed them; once.
+    /// Removes and returns the cached attributes, if nothing can have changed them.
     pub(crate) fn take(&self, dir: FileId) -> Option<GetAttrReply> {
         let mut folders = self.0.lock();
         let folder = folders.get_mut(&dir)?;
@@ -80,7 +80,7 @@ impl PostOpAttrCache {
         (!trust.is_zero()).then_some(GetAttrReply { attr, trust })
     }
 
-    /// Somebody else is about to change this.
+    /// Invalidates an item that another client is about to change.
     pub(crate) fn told(&self, what: Leased) {
         let Leased::Attributes(file) = what else { return };
         let mut folders = self.0.lock();
@@ -94,7 +94,7 @@ impl PostOpAttrCache {
 }
 
 impl ChangeGuard<'_> {
-    /// What has come beside the reply.
+    /// Caches the attributes piggybacked on the reply.
     pub(crate) fn heard(&self, GetAttrReply { attr, trust }: GetAttrReply) {
         let (mut folders, now) = (self.beside.0.lock(), Instant::now());
         if folders.len() >= FOLDERS_MAX {
@@ -123,7 +123,7 @@ impl Drop for ChangeGuard<'_> {
         for (inode, turn) in &self.inodes {
             let Some(folder) = folders.get_mut(inode) else { continue };
             folder.under_way -= 1;
-            // What came beside another reply may be of before this change.
+            // Attributes piggybacked on another reply may predate this change.
             folder.known.take_if(|_| folder.turn != *turn);
             if folder.under_way == 0 && folder.known.is_none() {
                 folders.remove(inode);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_beside_the_newest_reply_answers_one_question() {
+    fn attributes_of_the_newest_reply_are_served_once() {
         let beside = PostOpAttrCache::default();
         let one = beside.change(vec![DIR], false);
         one.heard(reply(1));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_changes_at_once_only_the_later_may_be_known_and_only_until_the_other_ends() {
+    fn later_of_two_concurrent_changes_is_cached_only_until_the_other_ends() {
         let beside = PostOpAttrCache::default();
         let (one, two) = (beside.change(vec![DIR], false), beside.change(vec![DIR], false));
         two.heard(reply(1));
@@ -170,17 +170,17 @@ mod tests {
         assert!(beside.0.lock()[&DIR].known.is_some());
         one.heard(reply(2));
         drop(one);
-        assert_eq!(taken(&beside), None, "nobody knows which was the newest");
+        assert_eq!(taken(&beside), None, "the order of the replies is unknown");
     }
 
     #[test]
-    fn what_somebody_else_changes_is_asked_for() {
+    fn change_by_another_client_invalidates() {
         let beside = PostOpAttrCache::default();
         let one = beside.change(vec![DIR], false);
         beside.told(Leased::Attributes(DIR));
         one.heard(reply(1));
         drop(one);
-        assert_eq!(taken(&beside), None, "it was said before that");
+        assert_eq!(taken(&beside), None, "the reply predates the invalidation");
         let two = beside.change(vec![DIR], false);
         two.heard(reply(2));
         drop(two);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_may_have_moved_is_asked_for() {
+    fn directory_that_may_have_moved_is_invalidated() {
         let beside = PostOpAttrCache::default();
         let other = FileId { ino: InodeId(8), ..DIR };
         let moving = beside.change(vec![other], true);
@@ -202,12 +202,12 @@ mod tests {
         moved.attr.file = other;
         moving.heard(moved);
         drop(moving);
-        assert_eq!(taken(&beside), None, "it was said before that");
+        assert_eq!(taken(&beside), None, "the reply may predate the move");
         assert_eq!(beside.take(other).map(|reply| reply.attr.change), Some(2));
     }
 
     #[test]
-    fn folders_are_bounded() {
+    fn cache_size_is_bounded() {
         let beside = PostOpAttrCache::default();
         for number in 0..2 * FOLDERS_MAX as u64 {
             let mut reply = reply(1);

@@ -1,4 +1,4 @@
-//! Finding the daemon again, and giving it back what its last life has lost.
+//! Reconnects to the daemon, and restores the state that it lost in a restart.
 
 use crate::connection::{self, Connection};
 use crate::pending_changes::Effect;
@@ -13,7 +13,7 @@ use std::time::Instant;
 use types::{ByteRange, Cred, FsError, SetAttr, SetTime};
 use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf};
 
-/// Keeps a way to the daemon open for as long as the mount lives.
+/// Keeps a connection to the daemon open for as long as the mount exists.
 pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
     loop {
         // The guard of the watch must not be held over an await.
@@ -22,7 +22,7 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
             client.closed().await;
         }
         shared.link.send_replace(None);
-        tracing::warn!("the daemon is gone; requests wait for it");
+        tracing::warn!("lost the connection to the daemon; requests wait until it is back");
         let (mut pauses, mut restored) = (Backoff::new(), instance);
         let (client, same_life) = loop {
             let (mounted, listens) = (*shared.mounted.lock(), shared.listens.load(Ordering::Acquire));
@@ -33,26 +33,28 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
                         instance = greeted.instance;
                         break (greeted.client, same_life);
                     }
-                    Err(error) => tracing::warn!(%error, "the daemon has gone again"),
+                    Err(error) => tracing::warn!(%error, "connection to the daemon failed during recovery"),
                 },
-                Err(error) => tracing::debug!(%error, "no daemon yet"),
+                Err(error) => tracing::debug!(%error, "daemon still unreachable"),
             }
             pauses.pause().await;
         };
         tracing::info!("the daemon is back");
-        // What the daemon has said since is lost.
+        // Callbacks sent while the mount was disconnected are lost.
         shared.known.clear();
         shared.link.send_replace(Some(client));
         if same_life {
-            // Others may have gone on without us, and replaced what would be written again after a restart.
+            // The mount may have been fenced, and other clients may have overwritten data that it would
+            // replay after a restart.
             let shared = shared.clone();
             tokio::spawn(async move { shared.commit_older(Instant::now()).await });
         }
     }
 }
 
-/// Restores opens, locks, unstable data and what is written behind, in this order, before anybody else may ask. `instance` is the life that was last
-/// worked with, `restored` the last that has got all of it, which takes nothing a second time.
+/// Restores opens, locks, unstable data and write-behind delegations, in this order, before any other request
+/// may be sent. `instance` is the daemon run that the mount last worked with. `restored` is the last run that
+/// received all of this state, and must not receive it twice.
 async fn restore(
     shared: &Shared,
     greeted: &Connection,
@@ -60,7 +62,7 @@ async fn restore(
     restored: &mut u64,
 ) -> Result<(), FabricError> {
     let client = &greeted.client;
-    // Whoever had an answer of the last life has noted it now.
+    // Once this lock is held, every reply from the previous run is recorded.
     let _alone = shared.life.write().await;
     let same_life = greeted.instance == *restored;
     if !(same_life && greeted.known) {
@@ -81,14 +83,14 @@ async fn restore(
     Ok(())
 }
 
-/// Nothing more will be claimed: others need not wait any longer.
+/// Reports that reclaim is complete, so that other clients need not wait any longer.
 async fn reclaimed(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     let mut owners = BTreeSet::from([shared.options.client()]);
     owners.extend(shared.opens.all().into_iter().map(|(_, open)| open.client));
     owners.extend(shared.behind.claims().into_iter().map(|lock| lock.owner.client));
     for owner in owners {
         if let Err(error) = ask(client, owner, vfs::Reclaimed { client: owner }.into()).await? {
-            tracing::warn!(%error, "the daemon waits for claims that will not come");
+            tracing::warn!(%error, "cannot report the end of reclaim: the daemon keeps waiting");
         }
     }
     Ok(())
@@ -98,7 +100,7 @@ fn restoring(owner: vfs::ClientId) -> Ctx {
     Ctx { client: owner, restores: true, ..Ctx::new(Cred::root()) }
 }
 
-/// Asks until the daemon no longer says "later".
+/// Sends a request, retrying while the daemon defers it.
 async fn ask(
     client: &Client<Call, Answer>,
     owner: vfs::ClientId,
@@ -107,27 +109,27 @@ async fn ask(
     Ok(ask_for_all(client, restoring(owner), request).await?.0)
 }
 
-/// As [`ask`], with what comes beside the reply.
+/// Like [`ask`], and also returns the reply's piggybacked information.
 async fn ask_for_all(
     client: &Client<Call, Answer>,
     ctx: Ctx,
     request: Request,
 ) -> Result<(FsResult<Reply>, Option<Piggyback>), FabricError> {
     let mut pauses = Backoff::new();
-    // Bounded, so that one thing that never comes right does not keep all others waiting.
+    // Bounded, so that one request that never succeeds does not block all the others.
     for _ in 0..60 {
         match once(client, ctx.clone(), request.clone(), None).await? {
             (Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _) => pauses.pause().await,
             answer => return Ok(answer),
         }
     }
-    tracing::error!(request = request.name(), "the daemon says later for ever");
+    tracing::error!(request = request.name(), "request abandoned after 60 tries: daemon busy or in grace");
     Ok((Err(FsError::Delay), None))
 }
 
 async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     for (id, open) in shared.opens.all() {
-        // What was lost once stays lost: its user must hear of it.
+        // A lost open stays lost: its user must get the error.
         if open.there.is_none() || open.is_lost {
             shared.opens.settle(id, None);
             continue;
@@ -141,9 +143,9 @@ async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), Fab
             reclaim,
             for_execution: false,
         };
-        // With everybody's right: it was granted at the first time.
+        // Reopen as root: access was checked at the original open.
         let there = match ask(client, open.client, request(true).into()).await? {
-            // Too late to claim: as good as any other open, unless something has come in its way.
+            // Too late to reclaim: an ordinary open is as good, unless a conflicting one has come since.
             Err(FsError::NoGrace) => ask(client, open.client, request(false).into()).await?,
             claimed => claimed,
         };
@@ -171,7 +173,7 @@ async fn close(
     open: vfs::OpenId,
 ) -> Result<(), FabricError> {
     if let Err(error) = ask(client, owner, vfs::Close { open }.into()).await? {
-        tracing::warn!(%error, "an open that is not needed stays");
+        tracing::warn!(%error, "cannot close an unneeded open: it stays open in the daemon");
     }
     Ok(())
 }
@@ -189,7 +191,8 @@ async fn locks(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), Fab
     Ok(())
 }
 
-/// Notes what a former life has done without being heard, so that it is not undone by what is written again.
+/// Records the changes that an earlier run executed but whose replies were lost, so that replaying writes
+/// does not undo them.
 async fn unanswered(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     let owner = shared.options.client();
     for (id, request) in shared.unanswered.all() {
@@ -235,7 +238,7 @@ async fn data(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), Fabr
                 {
                     shared.retained.renewed(file, place, reply.verifier, turn);
                 }
-                // Durable, or of a file that was removed since: nobody can miss it.
+                // The write is durable, or the file was removed and its data is no longer needed.
                 (Ok(Reply::Write(_)) | Err(FsError::Stale), _) => shared.retained.drop_all(file, &[place]),
                 _ => {
                     tracing::error!(%file, "written data did not survive the restart");

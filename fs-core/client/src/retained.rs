@@ -1,4 +1,4 @@
-//! Written data that the daemon has acknowledged but may still lose: kept until they are committed.
+//! Unstable writes that the daemon has acknowledged but may still lose, retained for replay until committed.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,20 +11,20 @@ use tokio::sync::RwLock;
 use types::{ByteRange, FileId};
 use vfs::Verifier;
 
-/// What others have replaced that is remembered for replies on their way.
+/// How many overwrites by other clients are remembered, to apply to writes whose replies are in flight.
 const REPLACED_MAX: usize = 1024;
 
-/// One acknowledged unstable write, or what later cuts have left of it.
+/// One acknowledged unstable write, or the part of it that remains after later ranges were discarded.
 #[derive(Clone, Debug)]
 pub(crate) struct RetainedWrite {
     pub(crate) offset: u64,
     pub(crate) data: Bytes,
     pub(crate) verifier: Verifier,
-    /// When the daemon had it.
+    /// The sequence number that the daemon gave the write.
     pub(crate) turn: WriteSeq,
 }
 
-/// Up to which turn all that was written to a file is noted, in one life of the daemon.
+/// A watermark: all writes to a file up to this sequence number are recorded. Valid for one daemon run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Noted {
     turn: WriteSeq,
@@ -37,7 +37,7 @@ impl RetainedWrite {
     }
 }
 
-/// The order in which writes were acknowledged, then the offset of what is left of one.
+/// The order in which writes were acknowledged, then the offset of the remaining part of a write.
 pub(crate) type WriteOrder = (u64, u64);
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ struct OfFile {
     writes: BTreeMap<WriteOrder, RetainedWrite>,
     bytes: u64,
     since: Option<Instant>,
-    /// Somebody has set the modification time after the last write.
+    /// The modification time was set explicitly after the last write.
     mtime_pinned: bool,
 }
 
@@ -55,22 +55,22 @@ struct Table {
     bytes: u64,
     files: HashMap<FileId, OfFile>,
     gates: HashMap<FileId, Arc<RwLock<()>>>,
-    /// The last that others have replaced, and when: also what was written before that and is only noted now.
+    /// The latest overwrites by other clients. They also apply to earlier writes that are recorded late.
     replaced: VecDeque<Replaced>,
     turns: HashMap<FileId, Turns>,
     life: u64,
 }
 
-/// What is known of the writes of one file.
+/// The sequence numbers of the writes to one file.
 #[derive(Default)]
 struct Turns {
-    /// The last that is noted.
+    /// The highest recorded sequence number.
     last: WriteSeq,
-    /// What that was when those began that are on their way.
+    /// For each write in flight, its local number and the value of `last` when it began.
     begun: Vec<(u64, WriteSeq)>,
 }
 
-/// A write on its way, until it is noted.
+/// Tracks a write in flight until it is recorded.
 pub(crate) struct InFlightWrite<'a> {
     retained: &'a Retained,
     file: FileId,
@@ -87,7 +87,7 @@ impl Drop for InFlightWrite<'_> {
     }
 }
 
-/// Bytes that somebody else has replaced after this turn.
+/// A range that another client overwrote after all writes with a sequence number below `before`.
 struct Replaced {
     file: FileId,
     range: ByteRange,
@@ -118,7 +118,7 @@ impl Table {
         self.bytes += bytes;
     }
 
-    /// Cuts what was written before this turn.
+    /// Discards the range `gone` from the writes with a sequence number below `before`.
     fn cut(&mut self, file: FileId, gone: ByteRange, before: WriteSeq) {
         self.edit(file, |writes| {
             let touched: Vec<WriteOrder> = writes
@@ -162,15 +162,15 @@ impl Table {
     }
 }
 
-/// Everything kept of one mount.
+/// All retained writes of one mount.
 #[derive(Default)]
 pub(crate) struct Retained {
     table: Mutex<Table>,
 }
 
 impl Retained {
-    /// Writes pass the gate together, whatever cuts a file passes alone: so a cut never overtakes the
-    /// bookkeeping of a write that the daemon had before it.
+    /// The file's gate. Writes hold it shared, and operations that truncate or replace a range hold it
+    /// exclusively, so they never overtake the bookkeeping of a write that the daemon executed earlier.
     pub(crate) fn gate(&self, file: FileId) -> Arc<RwLock<()>> {
         let mut table = self.table.lock();
         if table.gates.len() > 4096 {
@@ -179,7 +179,7 @@ impl Retained {
         table.gates.entry(file).or_default().clone()
     }
 
-    /// A write is about to be asked for; to be dropped when it is noted.
+    /// Registers a write that is about to be sent. Drop the guard once the write is recorded.
     pub(crate) fn write(&self, file: FileId) -> InFlightWrite<'_> {
         let mut table = self.table.lock();
         table.next += 1;
@@ -189,10 +189,10 @@ impl Retained {
         InFlightWrite { retained: self, file, number }
     }
 
-    /// Up to which turn all writes of the file are noted here; to be taken with what is kept of it.
+    /// The watermark up to which all writes to the file are recorded. Take it together with [`Self::of`].
     pub(crate) fn noted(&self, file: FileId) -> Noted {
         let table = self.table.lock();
-        // Those on their way came later than what was noted when they began.
+        // A write in flight is later than all writes that were recorded when it began.
         let turn = table
             .turns
             .get(&file)
@@ -200,7 +200,7 @@ impl Retained {
         Noted { turn, life: table.life }
     }
 
-    /// The same for the present life, of which nothing was known in another.
+    /// The watermark's sequence number, or 0 if it is from an earlier run of the daemon.
     pub(crate) fn turn_of(&self, noted: Noted) -> WriteSeq {
         if self.table.lock().life == noted.life { noted.turn } else { 0 }
     }
@@ -215,7 +215,7 @@ impl Retained {
         replaced.into_iter().for_each(|(range, before)| table.cut(file, range, before));
     }
 
-    /// Somebody else is about to replace these bytes, after all that was written before this turn.
+    /// Discards a range that another client is about to overwrite from the writes earlier than `before`.
     pub(crate) fn forget(&self, file: FileId, range: ByteRange, before: WriteSeq) {
         let mut table = self.table.lock();
         table.cut(file, range, before);
@@ -225,7 +225,7 @@ impl Retained {
         table.replaced.push_back(Replaced { file, range, before });
     }
 
-    /// Turns are counted anew.
+    /// Resets sequence numbers for a new run of the daemon.
     pub(crate) fn new_life(&self) {
         let mut table = self.table.lock();
         table.replaced.clear();
@@ -233,20 +233,20 @@ impl Retained {
         table.life += 1;
     }
 
-    /// The modification time was set: writing again must leave it.
+    /// Records that the modification time was set explicitly, so a replay must preserve it.
     pub(crate) fn pin_mtime(&self, file: FileId) {
         if let Some(of_file) = self.table.lock().files.get_mut(&file) {
             of_file.mtime_pinned = true;
         }
     }
 
-    /// Whether writing again must leave the modification time.
+    /// Whether a replay must preserve the modification time.
     pub(crate) fn is_mtime_pinned(&self, file: FileId) -> bool {
         self.table.lock().files.get(&file).is_some_and(|of_file| of_file.mtime_pinned)
     }
 
-    /// The file to be committed before `bytes` more can be kept, where not more than `max` are: one with most MiB of
-    /// them, and of several the oldest.
+    /// The file to commit before `bytes` more can be retained within the limit `max`: the one with the most
+    /// whole MiB retained, and among equals the oldest.
     pub(crate) fn in_the_way(&self, bytes: u64, max: u64) -> Option<FileId> {
         let table = self.table.lock();
         if table.bytes + bytes <= max {
@@ -267,14 +267,14 @@ impl Retained {
         self.table.lock().files.keys().copied().collect()
     }
 
-    /// What is kept of a file, with its place in the order.
+    /// The retained writes of a file, each with its position in the order.
     pub(crate) fn of(&self, file: FileId) -> Vec<(WriteOrder, RetainedWrite)> {
         let table = self.table.lock();
         let writes = table.files.get(&file).into_iter().flat_map(|of_file| &of_file.writes);
         writes.map(|(place, kept)| (*place, kept.clone())).collect()
     }
 
-    /// The daemon has a write again, in another life.
+    /// Records that a write was replayed to a new run of the daemon.
     pub(crate) fn renewed(&self, file: FileId, place: WriteOrder, verifier: Verifier, turn: WriteSeq) {
         let mut table = self.table.lock();
         table.note(file, turn);
@@ -283,7 +283,7 @@ impl Retained {
         }
     }
 
-    /// These are durable, or nothing more can be done for them.
+    /// Drops these writes: they are durable, or cannot be recovered.
     pub(crate) fn drop_all(&self, file: FileId, places: &[WriteOrder]) {
         self.table.lock().edit(file, |writes| {
             for place in places {
@@ -292,14 +292,14 @@ impl Retained {
         });
     }
 
-    /// As [`Self::drop_all`], with what has been left of them by cuts since.
+    /// Like [`Self::drop_all`], but also drops the parts into which the writes have since been split.
     pub(crate) fn drop_writes(&self, file: FileId, places: &[WriteOrder]) {
         let is_one =
             |place: &WriteOrder| places.binary_search_by_key(&place.0, |(number, _)| *number).is_ok();
         self.table.lock().edit(file, |writes| writes.retain(|place, _| !is_one(place)));
     }
 
-    /// These bytes have been replaced durably, or cut off.
+    /// Discards a range that was durably overwritten or truncated.
     pub(crate) fn cut(&self, file: FileId, gone: ByteRange) {
         self.table.lock().cut(file, gone, WriteSeq::MAX);
     }
@@ -311,7 +311,7 @@ mod tests {
     use types::FsId;
 
     #[test]
-    fn cuts_leave_what_is_around_them_in_order() {
+    fn discarding_a_range_keeps_the_surrounding_data_in_order() {
         let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
         let keep = |offset, data: &'static [u8]| {
             retained
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_durable_goes_with_what_cuts_have_left_of_it() {
+    fn durable_write_is_dropped_with_all_its_parts() {
         let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
         let keep = |offset, turn| {
             let (data, verifier) = (b"0123456789"[..].into(), Verifier([0; 8]));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_replaced_is_not_kept_though_it_is_noted_later() {
+    fn overwritten_range_is_discarded_from_writes_recorded_later() {
         let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
         let keep = |turn| {
             let (data, verifier) = (b"abcd"[..].into(), Verifier([0; 8]));

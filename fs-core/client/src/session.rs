@@ -1,4 +1,4 @@
-//! The mount's end: the contract, over whatever connection there is.
+//! The mount's session: implements the VFS interface over the current connection to the daemon.
 
 mod operations;
 
@@ -27,22 +27,22 @@ use tokio::task::AbortHandle;
 use types::{ByteRange, Cred, FileId, FsError, FsId};
 use vfs::*;
 
-/// First and longest pause between tries.
+/// The first and the longest delay between retries.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// How long the end of this client waits for a daemon that is away.
+/// How long ending this client waits for an unreachable daemon.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// The present way to the daemon; `None` while there is none.
+/// The current connection to the daemon; `None` while disconnected.
 pub(crate) type CurrentConnection = Option<Client<Call, Answer>>;
 
-/// The contract over a connection to a daemon. Must be made and dropped within a tokio runtime.
+/// The VFS interface over a connection to a daemon. Must be created and dropped within a tokio runtime.
 pub struct VfsClient {
     shared: Arc<Shared>,
     tasks: Mutex<Vec<AbortHandle>>,
 }
 
-/// What callers and background tasks share.
+/// State shared by callers and background tasks.
 pub(crate) struct Shared {
     pub(crate) address: Address,
     pub(crate) options: ClientOptions,
@@ -54,35 +54,34 @@ pub(crate) struct Shared {
     pub(crate) known: AttrCache,
     pub(crate) behind: WriteBehind,
     channels: Channels,
-    /// Whether somebody wants to be told of changes.
+    /// Whether a listener for invalidations is registered.
     pub(crate) listens: AtomicBool,
-    /// The filesystem that was asked for last, which a daemon is told at each new connection.
+    /// The file system that was requested last. Reported to the daemon on each new connection.
     pub(crate) mounted: Mutex<Option<FsId>>,
-    /// Held by everybody who asks until what the answer changes here is noted, and alone by whoever
-    /// restores a new life of the daemon from these notes.
+    /// The recovery lock. Each request holds it shared until the effects of its reply are recorded locally.
+    /// Recovery holds it exclusively while it restores the daemon's state from those records.
     pub(crate) life: Arc<RwLock<()>>,
 }
 
-/// Keeps a new life of the daemon from being restored before the answer is noted. Not to be held while
-/// asking for something else.
+/// Blocks recovery until the reply is recorded. Must not be held while sending another request.
 pub(crate) struct RecoveryGuard {
     _life: OwnedRwLockReadGuard<()>,
-    /// The turn of what was written.
+    /// The write's sequence number.
     written: WriteSeq,
-    /// What was heard of a file lasts.
+    /// Whether the reply's information on a file is under an extended lease.
     lasts: bool,
 }
 
-/// What is said beside a request; in the words of the daemon's present life.
+/// The source of a request's [`RequestNote`], which each attempt builds for the daemon's current run.
 #[derive(Clone, Copy)]
 enum Saying {
-    /// A write of this file that was acknowledged before; with what is noted, where all of the file is made durable with it.
+    /// An already acknowledged write to this file. Has a watermark if the write also commits the whole file.
     Late(FileId, Option<Noted>),
-    /// A commit of what is noted.
+    /// A commit of the writes up to this watermark.
     Noted(Noted),
 }
 
-/// Pauses that grow.
+/// Exponential backoff.
 pub(crate) struct Backoff(Duration);
 
 impl Backoff {
@@ -103,10 +102,10 @@ impl Drop for VfsClient {
 }
 
 impl VfsClient {
-    /// Connects to the daemon. From then on the connection is kept, through restarts of the daemon.
+    /// Connects to the daemon. From then on the client reconnects by itself, also after daemon restarts.
     ///
     /// # Errors
-    /// When the daemon cannot be reached now, so that whoever mounts hears of it.
+    /// If the daemon is unreachable now, so that the attempt to mount reports it.
     pub async fn connect(address: Address, options: ClientOptions) -> Result<VfsClient, ConnectError> {
         let Connection { client, instance, .. } =
             connection::connect(&address, options.client(), None, false).await?;
@@ -136,10 +135,10 @@ impl VfsClient {
         Ok(VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) })
     }
 
-    /// Makes everything durable that was written so far; for a clean unmount.
+    /// Makes all writes so far durable, for a clean unmount.
     ///
     /// # Errors
-    /// The first that a file met; the others are tried all the same.
+    /// An error that one of the files hit. The other files are still flushed.
     pub async fn flush(&self) -> FsResult<()> {
         self.shared.deliver_all().await;
         let delivered = self.shared.behind.failures();
@@ -147,7 +146,7 @@ impl VfsClient {
     }
 }
 
-/// Whether a reply says of a file what it is.
+/// Whether a reply describes `file`.
 fn tells_of(reply: &Reply, file: FileId) -> bool {
     match reply {
         Reply::Lookup(found) | Reply::Find(FindReply::Entry(found)) => found.attr.file == file,
@@ -160,7 +159,7 @@ fn tells_of(reply: &Reply, file: FileId) -> bool {
 
 pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 
-/// Commits what has been kept long enough.
+/// Commits retained writes once they are older than [`ClientOptions::commit_after`].
 async fn commit_old(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(shared.options.commit_after / 2).await;
@@ -170,20 +169,20 @@ async fn commit_old(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Commits files of which something was written before this moment. Says whether all are durable.
+    /// Commits the files with writes retained since before this instant. Returns whether all are durable.
     pub(crate) async fn commit_older(&self, before: Instant) -> bool {
         self.commit_all(self.retained.older(before)).await.is_ok()
     }
 
-    /// Commits these files, all of them in any case; the last error comes back.
+    /// Commits all these files, even if some fail. Returns the last error.
     async fn commit_all(&self, files: Vec<FileId>) -> FsResult<()> {
         let mut result = Ok(());
         for file in files {
             match self.commit(file, ALL).await {
-                // Removed since: nobody can miss what was written to it.
+                // The file was removed, so its data is no longer needed.
                 Ok(_) | Err(FsError::Stale) => {}
                 Err(error) => {
-                    tracing::warn!(%error, %file, "written data cannot be made durable yet");
+                    tracing::warn!(%error, %file, "commit failed: written data is not durable yet");
                     result = Err(error);
                 }
             }
@@ -191,14 +190,14 @@ impl Shared {
         result
     }
 
-    /// Sends until there is an answer.
+    /// Sends a request, retrying until the daemon replies.
     async fn send(
         &self,
         ctx: &Ctx,
         request: &Request,
         saying: Option<Saying>,
     ) -> FsResult<(Reply, RecoveryGuard)> {
-        // Since when the daemon says "later", and whether it may have done the request at an earlier try.
+        // When the daemon first asked for a retry, and whether an earlier attempt may have taken effect.
         let (mut put_off, mut is_repeated) = (None, false);
         let mut pauses = Backoff::new();
         let places = effects::places(request);
@@ -226,7 +225,7 @@ impl Shared {
                 }
                 Ok((mut reply, beside)) => {
                     if is_repeated && let Ok(Reply::Open(opened)) = &mut reply {
-                        // The name may have gone since the file was made.
+                        // The name may have been removed since the file was created.
                         opened.trust = Duration::ZERO;
                     }
                     match beside {
@@ -249,7 +248,7 @@ impl Shared {
                 }
                 Err(FabricError::Busy) => {}
                 Err(error) => {
-                    tracing::error!(%error, "the daemon cannot be asked");
+                    tracing::error!(%error, "cannot send request to the daemon");
                     return Err(FsError::Io);
                 }
             }
@@ -258,14 +257,14 @@ impl Shared {
         }
     }
 
-    /// The present connection, as soon as there is one.
+    /// Waits for a connection and returns it.
     pub(crate) async fn present(&self) -> FsResult<Client<Call, Answer>> {
         let mut link = self.link.subscribe();
         let present = link.wait_for(Option::is_some).await.map_err(|_| FsError::Io)?;
         present.clone().ok_or(FsError::Io)
     }
 
-    /// Nobody shall use this connection any more.
+    /// Marks this connection as lost, so that no further request uses it.
     pub(crate) fn lost(&self, client: &Client<Call, Answer>) {
         self.link.send_if_modified(|link| {
             let same = link.as_ref().is_some_and(|present| present.is_same(client));
@@ -276,13 +275,14 @@ impl Shared {
         });
     }
 
-    /// A request that changes nothing.
+    /// Sends a request that changes nothing.
     pub(crate) async fn ask(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
         let ctx = Ctx { request: None, ..ctx.clone() };
         self.send(&ctx, &request, None).await
     }
 
-    /// As [`Self::ask`], where the reply says of files what they are, and of which shows only then.
+    /// Like [`Self::ask`], for a reply that describes files that are not known in advance. Flushes buffered
+    /// writes first, and repeats the request if the reply describes a file whose commit was in progress.
     async fn ask_of_any(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
         let committing = self.deliver_most().await;
         let (reply, noting) = self.ask(ctx, request.clone()).await?;
@@ -297,7 +297,7 @@ impl Shared {
         Box::pin(self.ask(ctx, request)).await
     }
 
-    /// A change, under an identity of ours.
+    /// Sends a modifying request under a request ID of this session.
     async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
         let channel = self.channels.take().await?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
@@ -305,7 +305,8 @@ impl Shared {
         self.send(&ctx, &request, None).await
     }
 
-    /// A change that replaces bytes of a file durably: what is kept of them must not come back.
+    /// Sends a request that durably replaces or truncates bytes of a file, and discards the retained writes
+    /// to them, which must not be replayed.
     async fn cut(&self, ctx: &Ctx, file: FileId, gone: ByteRange, request: Request) -> FsResult<Reply> {
         let _pause = self.behind.pause(Some(file));
         self.deliver(file).await;
@@ -324,7 +325,7 @@ impl Shared {
                 KeptBehind::No => break,
             }
         }
-        // From here on nothing is kept that an append would not see.
+        // From here on, no write is buffered that an append would not see.
         let mut passing = self.behind.passes(&request);
         self.deliver(request.file).await;
         let reply = self.write_now(ctx, request, false).await?;
@@ -332,19 +333,20 @@ impl Shared {
         Ok(reply)
     }
 
-    /// Has the daemon take a write; `late`: that was acknowledged before.
+    /// Sends a write to the daemon. `late`: the mount has already acknowledged it.
     pub(crate) async fn write_now(&self, ctx: &Ctx, request: Write, late: bool) -> FsResult<WriteReply> {
         let file = request.file;
         match self.make_room(request.data.len() as u64).await {
-            // Whoever wrote it has been told that it is written; what has become of another file is no reason to lose it.
-            Err(error) if late => tracing::warn!(%error, %file, "more is kept than should be"),
+            // The write is already acknowledged; a failed commit of another file is no reason to lose it.
+            Err(error) if late => tracing::warn!(%error, %file, "retained writes exceed their limit"),
             made => made?,
         }
         let gate = self.retained.gate(file);
         let _together = gate.read().await;
         let (data, _on_its_way) = (request.data.clone(), self.retained.write(file));
         let answered = if late {
-            // To be done twice does it no harm, so that it needs no identity, which those have all taken who wait for it.
+            // This write is idempotent, so it needs no request ID. Requests that wait for it may hold all the
+            // channels.
             self.send(ctx, &request.into(), Some(Saying::Late(file, None))).await?
         } else {
             self.change(ctx, request.into()).await?
@@ -354,17 +356,17 @@ impl Shared {
             let (offset, verifier, turn) = (reply.offset, reply.verifier, noting.written);
             self.retained.keep(file, RetainedWrite { offset, data, verifier, turn });
         } else {
-            // Durable bytes must not be hidden by older ones that are written again.
+            // A replay of older writes must not overwrite durable bytes.
             self.retained.cut(file, ByteRange::new(reply.offset, data.len() as u64));
         }
         Ok(reply)
     }
 
-    /// Waits until there is room to keep `bytes` more.
+    /// Commits files until `bytes` more can be retained.
     async fn make_room(&self, bytes: u64) -> FsResult<()> {
         while let Some(file) = self.retained.in_the_way(bytes, self.options.retained_bytes) {
             match self.commit(file, ALL).await {
-                // Removed since, and nothing of it is kept any more.
+                // The file was removed, and none of its writes are retained any more.
                 Err(FsError::Stale) => {}
                 done => {
                     done?;
@@ -374,7 +376,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Has the daemon take a write that was acknowledged before, and make durable all that was written to the file. `None`: it is not, or not all.
+    /// Sends an already acknowledged write and commits the whole file with it. Returns `None` if not all
+    /// writes to the file became durable.
     pub(crate) async fn write_and_commit(&self, ctx: &Ctx, request: Write) -> Option<CommitReply> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let gate = self.retained.gate(file);
@@ -384,12 +387,13 @@ impl Shared {
         let request = Write { durability: Durability::File, ..request }.into();
         let answered = self.send(ctx, &request, Some(Saying::Late(file, Some(noted)))).await;
         let Ok((Reply::Write(reply), _noting)) = answered else { return None };
-        // Durable bytes must not be hidden by older ones that are written again.
+        // A replay of older writes must not overwrite durable bytes.
         self.retained.cut(file, ByteRange::new(reply.offset, bytes));
         self.drop_durable(file, &kept, reply.verifier).then_some(CommitReply { verifier: reply.verifier })
     }
 
-    /// Keeps nothing any more of what the life of the daemon with this verifier had, and has made durable. Says whether that was all.
+    /// Drops the retained writes that the daemon's run with this verifier received and has made durable.
+    /// Returns whether that was all of `kept`.
     fn drop_durable(&self, file: FileId, kept: &[(WriteOrder, RetainedWrite)], verifier: Verifier) -> bool {
         let durable = kept.iter().filter(|(_, kept)| kept.verifier == verifier);
         let places: Vec<_> = durable.map(|(place, _)| *place).collect();
@@ -397,13 +401,13 @@ impl Shared {
         places.len() == kept.len()
     }
 
-    /// Makes durable what the daemon has been sent.
+    /// Makes durable the writes that were sent to the daemon.
     pub(crate) async fn commit(&self, file: FileId, range: ByteRange) -> FsResult<CommitReply> {
         let ctx = Ctx { client: self.options.client(), ..Ctx::new(Cred::root()) };
         loop {
             let noted = self.retained.noted(file);
             let kept = self.retained.of(file);
-            // What is kept is committed whole: it is dropped whole.
+            // Retained writes are dropped as a whole, so commit the whole file.
             let range = if kept.is_empty() { range } else { ALL };
             let commit = Commit { file, range }.into();
             let committed = self.send(&ctx, &commit, Some(Saying::Noted(noted))).await;
@@ -412,7 +416,7 @@ impl Shared {
                 Ok(_) => return Err(FsError::Io),
                 Err(error) => {
                     if error == FsError::Stale {
-                        // The file is gone, and what was written to it with it.
+                        // The file was removed, and its data with it.
                         let places: Vec<_> = kept.iter().map(|(place, _)| *place).collect();
                         self.retained.drop_all(file, &places);
                     }
@@ -422,7 +426,7 @@ impl Shared {
             if self.drop_durable(file, &kept, reply.verifier) {
                 return Ok(reply);
             }
-            // The daemon has begun a new life meanwhile, and has had the others again.
+            // The daemon restarted meanwhile and the other writes were replayed: commit again.
         }
     }
 
@@ -431,7 +435,7 @@ impl Shared {
         let cuts = size.is_some();
         let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
         let _pause = cuts.then(|| self.behind.pause(target));
-        // The reply says what the file is.
+        // The reply carries the file's attributes, so flush buffered writes first.
         let committing = match target {
             Some(file) => {
                 self.deliver(file).await;
@@ -475,15 +479,15 @@ impl Shared {
         let client = self.present().await?;
         let noting = self.life.clone().read_owned().await;
         let closed = self.opens.remove(request.open)?;
-        // Lost with a restart: there is nothing to close.
+        // The open was lost in a restart: there is nothing to close.
         let Some(open) = closed.there else { return Ok(()) };
         let outcome = once(&client, Ctx { request: None, ..ctx.clone() }, Close { open }.into(), None).await;
         drop(noting);
         match outcome {
             Ok((Ok(_) | Err(FsError::BadOpen), _)) => Ok(()),
             Ok((Err(error), _)) => Err(error),
-            // It is no longer in the table, and so not opened again. Where the daemon lives on, it stays until
-            // the client ends.
+            // The open is no longer in the table, so recovery does not reopen it. If the daemon did not
+            // restart, it keeps the open until the client ends.
             Err(FabricError::Closed | FabricError::TimedOut) => {
                 self.lost(&client);
                 Ok(())
@@ -504,7 +508,7 @@ pub(crate) fn again(file: FileId, kept: &RetainedWrite) -> Request {
     .into()
 }
 
-/// Asks once, over one connection.
+/// Sends a request once, over one connection.
 pub(crate) async fn once(
     client: &Client<Call, Answer>,
     ctx: Ctx,
@@ -524,6 +528,6 @@ pub(crate) async fn once(
             });
             Ok((reply, beside))
         }
-        _ => Err(FabricError::Protocol("something else than a reply")),
+        _ => Err(FabricError::Protocol("unexpected reply type")),
     }
 }

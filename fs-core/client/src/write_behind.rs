@@ -1,8 +1,10 @@
-//! Small writes that are acknowledged here and sent on together, a little later; and locks that are decided on here.
+//! Write-behind: small writes that the mount acknowledges itself and sends in batches shortly afterwards, and
+//! locks that it grants locally.
 //!
-//! The daemon lets a mount do so with a file that nobody else is at, and asks for what is here before others look at the file or change it
-//! ([`types::Delegation::Behind`]). This is the table of such files: who sends what is in it, and asks the daemon, is in [`crate::flush`]. What is
-//! here of a file goes out in the order in which it came. Whatever else the mount asks of a file comes after that.
+//! The daemon delegates a file that no other client is using, and has the mount flush before another client
+//! reads or changes it ([`types::Delegation::Behind`]). This module is the table of such files;
+//! [`crate::flush`] sends their data and talks to the daemon. A file's buffered writes are sent in arrival
+//! order, and before the mount's other requests on that file.
 
 mod file;
 mod locks;
@@ -19,48 +21,48 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{DelegationId, FileId};
 use vfs::{Ctx, FsResult, OpenId, Write, WriteReply};
 
-/// Bytes that are here of all files together, at most; others go to the daemon at once.
+/// The limit on buffered bytes across all files. Beyond it, writes go directly to the daemon.
 const BYTES_MAX: usize = 32 << 20;
-/// How long something may be here before it is sent.
+/// How long a write may stay buffered before it is flushed.
 pub(crate) const FLUSH_AGE: Duration = Duration::from_millis(100);
 
-/// All that is here of one mount.
+/// The write-behind state of one mount.
 #[derive(Default)]
 pub(crate) struct WriteBehind {
     table: Mutex<Table>,
-    /// Files of which something is here.
+    /// The number of files with dirty data.
     waiting: AtomicUsize,
-    /// Something is here that was not before, or is to be sent, or the daemon is to be asked.
+    /// Wakes the flusher: there is new dirty data, something is due to be sent, or a delegation is wanted.
     pub(crate) news: Notify,
-    /// Held by who asks the daemon for a file until the answer is noted.
+    /// Held from requesting a delegation until the reply is recorded.
     pub(crate) asking: AsyncMutex<()>,
 }
 
 #[derive(Default)]
 struct Table {
     files: HashMap<FileId, FileBuffer>,
-    /// Nothing of any file is kept while there are some of these.
+    /// The number of active pauses of all files. No write is buffered while it is above zero.
     pauses: u32,
-    /// Files that the daemon is to be asked for.
+    /// Files whose delegation is to be requested or renewed.
     wanted: Vec<FileId>,
-    /// How much is here.
+    /// The total of buffered bytes.
     bytes: usize,
-    /// The daemon has granted a lock, and so will know after a restart that we may have some.
+    /// The daemon has granted a lock, so after a restart it will know that this mount may hold locks.
     is_locker: bool,
-    /// Something was decided on locks that the daemon does not know, since it was looked for that.
+    /// Since the flusher last checked, a local lock decision was made that the daemon does not know of.
     has_decided: bool,
-    /// It will be looked for that again soon.
+    /// The flusher will soon check for unreported locks again.
     looks_again: bool,
 }
 
-/// While this is there, writes of a file go to the daemon at once.
+/// While this guard exists, writes to a file go directly to the daemon.
 pub(crate) struct Pause<'a> {
     behind: &'a WriteBehind,
-    /// `None`: of all files.
+    /// `None` pauses all files.
     file: Option<FileId>,
 }
 
-/// While this is there, what is here of a file is on its way together with its commit.
+/// While this guard exists, a file's dirty data is in flight together with its commit.
 pub(crate) struct CommitGuard<'a> {
     behind: &'a WriteBehind,
     file: FileId,
@@ -75,7 +77,7 @@ impl Drop for CommitGuard<'_> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let mut table = self.behind.table.lock();
-        // An append may have come before what the pause was for.
+        // An append may have run before the operation that needed the pause.
         match self.file {
             None => {
                 table.pauses -= 1;
@@ -86,7 +88,7 @@ impl Drop for Pause<'_> {
     }
 }
 
-/// A write on its way to the daemon that was not acknowledged before.
+/// Tracks a write in flight to the daemon that the mount has not acknowledged yet.
 pub(crate) struct WriteThroughGuard<'a> {
     behind: &'a WriteBehind,
     file: FileId,
@@ -94,7 +96,7 @@ pub(crate) struct WriteThroughGuard<'a> {
 }
 
 impl WriteThroughGuard<'_> {
-    /// The daemon has taken it.
+    /// Records that the daemon accepted the write.
     pub(crate) fn succeeded(&mut self, reply: &WriteReply) {
         self.passed.reply = Some(reply.clone());
     }
@@ -111,7 +113,7 @@ impl Drop for WriteThroughGuard<'_> {
 }
 
 impl Table {
-    /// Changes what is known of a file, which is forgotten when there is nothing to know.
+    /// Edits a file's state, and removes the entry if it is idle afterwards.
     fn edit<T>(&mut self, file: FileId, edit: impl FnOnce(&mut FileBuffer) -> T) -> T {
         let of = self.files.entry(file).or_default();
         let value = edit(of);
@@ -123,10 +125,10 @@ impl Table {
 }
 
 impl WriteBehind {
-    /// Keeps a write, if it may.
+    /// Buffers a write, if allowed.
     ///
     /// # Errors
-    /// What has become of earlier ones through the same open.
+    /// The failure of an earlier buffered write through the same open.
     pub(crate) fn keep(&self, ctx: &Ctx, write: &Write) -> FsResult<Kept> {
         let mut table = self.table.lock();
         let table = &mut *table;
@@ -150,19 +152,20 @@ impl WriteBehind {
         Ok(kept)
     }
 
-    /// A write goes to the daemon without having been kept.
+    /// Registers a write that goes to the daemon unbuffered.
     pub(crate) fn passes(&self, write: &Write) -> WriteThroughGuard<'_> {
         let mut passed = DirectWrite::of(write);
         self.table.lock().edit(write.file, |of| of.passes(&mut passed));
         WriteThroughGuard { behind: self, file: write.file, passed }
     }
 
-    /// Whether anything of `file` is left to us, or could have been.
+    /// Whether `file` has an entry: it is delegated to this mount, or could have been.
     pub(crate) fn knows(&self, file: FileId) -> bool {
         self.table.lock().files.contains_key(&file)
     }
 
-    /// Keeps nothing of `file`, or of any, until this is dropped. What is here already has to be sent.
+    /// Suspends buffering for `file`, or for all files, until the guard is dropped. The caller must flush the
+    /// data that is already buffered.
     pub(crate) fn pause(&self, file: Option<FileId>) -> Pause<'_> {
         let mut table = self.table.lock();
         match file {
@@ -175,12 +178,12 @@ impl WriteBehind {
         Pause { behind: self, file }
     }
 
-    /// Files of which something is here.
+    /// The files with dirty data.
     pub(crate) fn files(&self) -> Vec<FileId> {
         self.files_where(|_| true)
     }
 
-    /// Of these, those that are being made durable, which takes longer than to be sent.
+    /// The files with dirty data and a commit in progress, which takes longer than a flush.
     pub(crate) fn committing(&self) -> Vec<FileId> {
         self.files_where(|of| of.commits)
     }
@@ -193,13 +196,13 @@ impl WriteBehind {
         table.files.iter().filter(|(_, of)| of.waits() && is_one(of)).map(|(file, _)| *file).collect()
     }
 
-    /// What is here of `file` is sent with its commit.
+    /// Marks the dirty data of `file` as being sent together with a commit.
     pub(crate) fn commits(&self, file: FileId) -> CommitGuard<'_> {
         self.table.lock().edit(file, |of| of.commits = true);
         CommitGuard { behind: self, file }
     }
 
-    /// To be held by who sends what is here of `file`; `None` where nothing is.
+    /// The mutex to hold while flushing `file`; `None` if it has no dirty data.
     pub(crate) fn order(&self, file: FileId) -> Option<Arc<AsyncMutex<()>>> {
         if self.waiting.load(Ordering::Acquire) == 0 {
             return None;
@@ -208,23 +211,23 @@ impl WriteBehind {
         table.files.get(&file).filter(|of| of.waits()).map(|of| of.order.clone())
     }
 
-    /// The number of the last run that is here now: nothing is added to it any more.
+    /// Closes the last buffered run to further writes, and returns its number.
     pub(crate) fn last(&self, file: FileId) -> u64 {
         self.table.lock().files.get_mut(&file).map_or(0, FileBuffer::close)
     }
 
-    /// The next to be sent, up to the one with this number.
+    /// The next run to send, if its number is at most `last`.
     pub(crate) fn next(&self, file: FileId, last: u64) -> Option<Run> {
         let table = self.table.lock();
         table.files.get(&file)?.first().filter(|run| run.number <= last).cloned()
     }
 
-    /// A run has been sent, or cannot be.
+    /// Records that a run was sent, or failed for good.
     pub(crate) fn sent(&self, file: FileId, number: u64, outcome: FsResult<()>) {
         self.drop_runs(file, |of| of.sent(number, outcome));
     }
 
-    /// Edits a file of which less may be here afterwards.
+    /// Applies an edit that may reduce a file's dirty data, and updates the totals.
     fn drop_runs(&self, file: FileId, edit: impl FnOnce(&mut FileBuffer)) {
         let mut table = self.table.lock();
         let gone = table.edit(file, |of| {
@@ -238,13 +241,13 @@ impl WriteBehind {
         table.bytes -= gone;
     }
 
-    /// Files of which something is to be sent now, and whether there is more that will be later.
+    /// The files that are due for a flush now, and whether others will be due later.
     pub(crate) fn due(&self, now: Instant) -> (Vec<FileId>, bool) {
         let table = self.table.lock();
         let waiting = table.files.iter().filter(|(_, of)| of.waits());
         let (mut due, mut more) = (Vec::new(), false);
         for (file, of) in waiting {
-            // Who is sending goes on as long as there is something.
+            // A flush in progress continues for as long as there is data.
             let is_due = of.is_due(now) && of.order.try_lock().is_ok();
             more |= !is_due;
             if is_due {
@@ -254,22 +257,23 @@ impl WriteBehind {
         (due, more)
     }
 
-    /// Files that the daemon is to be asked for.
+    /// Takes the list of files whose delegation is to be requested or renewed.
     pub(crate) fn wanted(&self) -> Vec<FileId> {
         std::mem::take(&mut self.table.lock().wanted)
     }
 
-    /// The daemon has answered. `false`: nobody needs it any more, and it has to be given back.
+    /// Records the reply to a delegation request. `false`: the delegation is no longer needed and must be
+    /// returned.
     pub(crate) fn given(&self, file: FileId, id: Option<DelegationId>, asked: Instant) -> bool {
         self.table.lock().edit(file, |of| of.given(id, asked))
     }
 
-    /// The daemon has said whether a file is still delegated.
+    /// Records the daemon's reply on whether a file is still delegated.
     pub(crate) fn renewed(&self, file: FileId, is_ours: bool, asked: Instant) {
         self.table.lock().edit(file, |of| of.renewed(is_ours, asked));
     }
 
-    /// Under which delegation what is here of `file` is sent.
+    /// The delegation under which the dirty data of `file` is sent.
     pub(crate) fn delegation(&self, file: FileId) -> Option<DelegationId> {
         self.table.lock().files.get(&file)?.delegation()
     }
@@ -280,43 +284,43 @@ impl WriteBehind {
         table.files.iter().filter(|(_, of)| of.delegation().is_some()).map(|(file, _)| *file).collect()
     }
 
-    /// The daemon of a new life has said whether the file is still delegated to this mount. If not, what is here of it is lost.
+    /// Records the outcome of reclaiming a delegation. If the daemon refused, the file's dirty data is lost.
     pub(crate) fn claimed(&self, file: FileId, id: Option<DelegationId>) {
         self.drop_runs(file, |of| of.claimed(id));
     }
 
-    /// Nothing more of `file` is kept.
+    /// Stops buffering writes to `file`.
     pub(crate) fn stop(&self, file: FileId) {
         self.table.lock().edit(file, FileBuffer::stop);
     }
 
-    /// Whether the file is to be given back.
+    /// Whether the file's delegation is to be returned.
     pub(crate) fn is_stopped(&self, file: FileId) -> bool {
         self.table.lock().files.get(&file).is_some_and(FileBuffer::is_stopped)
     }
 
-    /// What is to be given back, as nothing more is kept and nothing is here.
+    /// Takes the delegation to return, once buffering has stopped and nothing is left to send.
     pub(crate) fn finished(&self, file: FileId) -> Option<DelegationId> {
         self.table.lock().edit(file, FileBuffer::finished)
     }
 
-    /// What has become of writes through an open, unless a write or fsync(2) was told.
+    /// The failure of buffered writes through an open, unless a write or fsync(2) has reported it.
     pub(crate) fn failure(&self, file: FileId, open: OpenId) -> FsResult<()> {
         self.table.lock().files.get(&file).and_then(|of| of.failure(open)).map_or(Ok(()), Err)
     }
 
-    /// fsync(2) is told.
+    /// Clears a failure that fsync(2) is reporting.
     pub(crate) fn forget_failure(&self, file: FileId, open: OpenId) {
         self.table.lock().edit(file, |of| of.take_failure(open));
     }
 
-    /// The first failure that nobody was told of.
+    /// The first unreported failure.
     pub(crate) fn failures(&self) -> FsResult<()> {
         let table = self.table.lock();
         table.files.values().find_map(FileBuffer::any_failure).map_or(Ok(()), Err)
     }
 
-    /// An open has ended: what nobody was told of will not be.
+    /// Records that an open was closed. Its unreported failure is discarded.
     pub(crate) fn closed(&self, file: FileId, open: OpenId) {
         self.table.lock().edit(file, |of| of.closed(open));
     }
@@ -329,7 +333,7 @@ mod tests {
     use vfs::{Durability, Verifier, WriteOffset};
 
     #[test]
-    fn an_end_that_was_heard_of_during_a_cut_is_not_appended_at() {
+    fn end_of_file_learned_during_a_pause_is_not_used_for_appends() {
         let (behind, file, durability) =
             (WriteBehind::default(), FileId::root(FsId(1)), Durability::Unstable);
         let append =

@@ -67,8 +67,9 @@ pub fn of(folder: &Path) -> io::Result<Address> {
         }
         Err(error) => return Err(error),
     };
-    parse(&text)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} has an unsupported format")))
+    parse(&text).ok_or_else(|| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} has an unsupported format"))
+    })
 }
 
 fn parse(text: &str) -> Option<Address> {

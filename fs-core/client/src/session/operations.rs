@@ -1,4 +1,4 @@
-//! The contract, each operation after what it must not overtake.
+//! The VFS operations. Each one first waits for the buffered writes that it must not overtake.
 
 use super::{FAREWELL, VfsClient};
 use crate::callbacks;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use types::{ByteRange, FileId, FsError, Leased};
 use vfs::*;
 
-/// Operations that need nothing but to be carried, some of them after what was written behind of a file.
+/// Defines the operations that are simply forwarded, some after flushing a file's buffered writes.
 macro_rules! carry {
     ($($how:ident $method:ident($request:ident) -> $reply:ty $([after $file:ident])?;)*) => {
         $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
@@ -133,7 +133,7 @@ impl Vfs for VfsClient {
                 self.shared.cut(ctx, file, gone, request.into()).await?
             }
             None => {
-                // A time that is set is that of no earlier write.
+                // Flush first, so that no earlier write overrides a time that is set here.
                 self.shared.deliver(file).await;
                 let sets_mtime = request.set.mtime.is_some();
                 let (reply, _noting) = self.shared.change(ctx, request.into()).await?;
@@ -173,7 +173,7 @@ impl Vfs for VfsClient {
     }
 
     async fn allocate(&self, ctx: &Ctx, request: Allocate) -> FsResult<()> {
-        // A reservation leaves the bytes; everything else replaces them.
+        // Reserving space leaves the bytes unchanged; every other mode replaces them.
         let keeps = matches!(request.how, AllocateHow::Reserve | AllocateHow::ReserveKeepSize);
         let (file, range) = (request.file, request.range);
         if keeps {
@@ -205,7 +205,8 @@ impl Vfs for VfsClient {
 
     async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
         let mut link = self.shared.link.subscribe();
-        // While the daemon is away it comes later. Descriptors are closed by whoever starts a program, too, which may be the daemon.
+        // While the daemon is down, the flush is left for later. A process that starts a program also closes
+        // descriptors, and that program may be the daemon.
         tokio::select! {
             biased;
             _ = link.wait_for(Option::is_none) => {}
@@ -241,7 +242,7 @@ impl Vfs for VfsClient {
         if !own {
             return farewell.await.map(drop).and(flushed);
         }
-        // Everything is written: a daemon that is away learns of the end by itself.
+        // All data is flushed, and an unreachable daemon detects the client's end by itself.
         let heard = tokio::time::timeout(FAREWELL, farewell).await;
         heard.unwrap_or(Err(FsError::Delay)).map(drop).and(flushed)
     }

@@ -1,4 +1,4 @@
-//! What is here of one file.
+//! The write-behind buffer and delegation state of one file.
 
 use super::FLUSH_AGE;
 use super::locks::FileLocks;
@@ -11,31 +11,32 @@ use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{DelegationId, FsError};
 use vfs::{Ctx, Durability, OpenId, Verifier, Write, WriteOffset, WriteReply};
 
-/// Writes of more bytes go to the daemon at once: joining them saves less than copying them costs.
+/// Larger writes go directly to the daemon: merging them saves less than copying them costs.
 const SMALL: usize = 128 << 10;
-/// Small writes and locks of a file after which the daemon is asked to leave more of them to us: most files do not see as many.
+/// The number of small writes and locks on a file after which the mount requests a delegation. Most files see
+/// fewer.
 const USES_BEFORE: u32 = 3;
-/// Runs of one file that are here at once, at most, and their bytes.
+/// The limits on one file's buffered runs and, below, on their bytes.
 const RUNS_MAX: usize = 64;
 const BYTES_MAX: usize = 2 * IO_BYTES_MAX;
-/// How long the daemon is not asked again after it has said no, or wanted a file back.
+/// How long the mount waits before it requests a delegation again after a refusal or a recall.
 const CALM: Duration = Duration::from_secs(1);
-/// How long after the daemon was asked nobody else can have gone on with a file that it had delegated then: it waits longer for a mount that does not answer, or is
-/// gone.
+/// How long a delegation is certain to hold, counted from the request that the daemon confirmed. The daemon
+/// waits longer than this before it fences a mount that is unresponsive or gone.
 const SURE: Duration = Duration::from_secs(2);
 
-/// Whether a write was kept.
+/// Whether a write was buffered.
 #[derive(Debug)]
 pub(crate) enum Kept {
-    /// It was.
+    /// The write was buffered.
     Yes(WriteReply),
-    /// It may be, when some of what is here has been sent.
+    /// The write may be buffered after some dirty data is flushed.
     Later,
-    /// It has to go to the daemon, after what is here.
+    /// The write must go to the daemon, after the dirty data.
     No,
 }
 
-/// Bytes that follow one another, written through one open by one caller.
+/// Contiguous bytes, written through one open by one caller.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) number: u64,
@@ -45,20 +46,21 @@ pub(crate) struct Run {
     pub(crate) data: Bytes,
 }
 
-/// A run to which more is added.
+/// A run that still accepts writes.
 struct Growing {
     run: Run,
     data: BytesMut,
     since: Instant,
 }
 
-/// A write that goes to the daemon at once.
+/// A write that goes directly to the daemon.
 pub(crate) struct DirectWrite {
     open: Option<OpenId>,
     bytes: usize,
     is_small: bool,
     appends: bool,
-    /// What was so when it went: whether nothing else was about to change the file, and how often its end may have changed here.
+    /// The state when the write was sent: whether nothing else was about to change the file and, in `turn`,
+    /// the generation of the end of the file.
     alone: bool,
     turn: u64,
     pub(super) reply: Option<WriteReply>,
@@ -68,7 +70,7 @@ pub(crate) struct DirectWrite {
 enum Given {
     #[default]
     No,
-    /// The daemon is not to be asked again before this moment.
+    /// The mount must not request a delegation again before this instant.
     NotBefore(Instant),
     Asked,
     Yes(DelegationId),
@@ -77,31 +79,31 @@ enum Given {
 #[derive(Default)]
 pub(super) struct FileBuffer {
     given: Given,
-    /// Nothing more is kept, and the delegation goes back.
+    /// Buffering has stopped, and the delegation is to be returned.
     stopped: bool,
     pauses: u32,
-    /// What is here is being made durable together with what is sent.
+    /// The dirty data is being sent together with a commit.
     pub(super) commits: bool,
-    /// Until when locks may be decided on here, if so long.
+    /// The latest time at which the mount may grant locks locally.
     sure_until: Option<Instant>,
-    /// The daemon is being asked whether the file is still delegated.
+    /// A renewal of the delegation is in progress.
     renews: bool,
     pub(super) locks: FileLocks,
-    /// Opens through which small writes and locks have come.
+    /// The opens that have made small writes or taken locks.
     users: Vec<OpenId>,
     uses: u32,
-    /// Writes on their way that were not kept.
+    /// The number of unbuffered writes in flight.
     passing: u32,
-    /// Counts what may have changed the end of the file.
+    /// The generation of `end`: incremented by each event that may have moved the end of the file.
     turn: u64,
     end: Option<u64>,
     verifier: Option<Verifier>,
     growing: Option<Growing>,
     runs: VecDeque<Run>,
-    /// Bytes that are here.
+    /// The number of buffered bytes.
     bytes: usize,
     next: u64,
-    /// What could not be written, by open.
+    /// The failures of buffered writes, by open.
     failed: Vec<(OpenId, FsError)>,
     pub(super) order: Arc<AsyncMutex<()>>,
 }
@@ -123,7 +125,7 @@ impl Growing {
         self.run.offset + self.data.len() as u64
     }
 
-    /// Adds a write, if it belongs here. Says how many bytes there are more.
+    /// Merges a write into this run, if it fits. Returns by how many bytes the run grew.
     fn add(&mut self, ctx: &Ctx, open: OpenId, offset: u64, data: &[u8]) -> Option<usize> {
         if self.run.open != open || self.run.ctx.cred != ctx.cred {
             return None;
@@ -143,7 +145,7 @@ impl Growing {
 }
 
 impl FileBuffer {
-    /// Whether nothing has to be known of it.
+    /// Whether the file has no state worth keeping.
     pub(super) fn is_idle(&self) -> bool {
         self.users.is_empty()
             && self.pauses == 0
@@ -154,17 +156,17 @@ impl FileBuffer {
             && matches!(self.given, Given::No | Given::NotBefore(_))
     }
 
-    /// Whether something is here.
+    /// Whether the file has dirty data.
     pub(super) fn waits(&self) -> bool {
         self.growing.is_some() || !self.runs.is_empty()
     }
 
-    /// How much is here.
+    /// The number of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many runs nothing is added to any more.
+    /// The number of runs that accept no more writes.
     pub(super) fn closed_runs(&self) -> usize {
         self.runs.len()
     }
@@ -200,7 +202,7 @@ impl FileBuffer {
         self.bytes += joined.unwrap_or(write.data.len());
         self.end = self.end.map(|known| known.max(end));
         if self.passing > 0 {
-            // An append among them may not have seen this one.
+            // An append among the writes in flight may not have seen this write.
             self.forget_end();
         }
         Kept::Yes(WriteReply { offset, durability: Durability::Unstable, verifier })
@@ -212,7 +214,7 @@ impl FileBuffer {
         }
     }
 
-    /// Adds nothing more to the last run; says which it is.
+    /// Closes the last run to further writes, and returns its number.
     pub(super) fn close(&mut self) -> u64 {
         if let Some(Growing { run, data, .. }) = self.growing.take() {
             self.runs.push_back(Run { data: data.freeze(), ..run });
@@ -224,7 +226,7 @@ impl FileBuffer {
         self.runs.front()
     }
 
-    /// Whether something has to be sent now.
+    /// Whether a flush is due now.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let is_old = |growing: &Growing| now.saturating_duration_since(growing.since) >= FLUSH_AGE;
         !self.runs.is_empty() || self.growing.as_ref().is_some_and(is_old)
@@ -243,18 +245,18 @@ impl FileBuffer {
     }
 
     fn fail(&mut self, open: OpenId, error: FsError) {
-        // Who has closed the file cannot be told.
+        // A closed open cannot receive the error.
         if self.users.contains(&open) && !self.failed.iter().any(|(failed, _)| *failed == open) {
             self.failed.push((open, error));
         }
     }
 
-    /// What has become of writes through `open`.
+    /// The failure of buffered writes through `open`, if any.
     pub(super) fn failure(&self, open: OpenId) -> Option<FsError> {
         self.failed.iter().find(|(failed, _)| *failed == open).map(|(_, error)| *error)
     }
 
-    /// The same, for the last time.
+    /// Like [`Self::failure`], and clears it.
     pub(super) fn take_failure(&mut self, open: OpenId) -> Option<FsError> {
         let at = self.failed.iter().position(|(failed, _)| *failed == open)?;
         Some(self.failed.swap_remove(at).1)
@@ -264,7 +266,7 @@ impl FileBuffer {
         self.failed.first().map(|(_, error)| *error)
     }
 
-    /// A write goes to the daemon at once.
+    /// Registers a write that goes directly to the daemon.
     pub(super) fn passes(&mut self, passed: &mut DirectWrite) {
         self.passing += 1;
         self.forget_end();
@@ -275,7 +277,7 @@ impl FileBuffer {
         }
     }
 
-    /// It has come to its end. Says whether the daemon is to be asked to let others wait.
+    /// Records the end of a direct write. Returns whether to request a delegation.
     pub(super) fn passed(&mut self, passed: &DirectWrite) -> bool {
         self.passing -= 1;
         let Some(reply) = &passed.reply else { return false };
@@ -287,7 +289,7 @@ impl FileBuffer {
         passed.is_small && self.asks()
     }
 
-    /// Whether the daemon is to be asked for the file now.
+    /// Whether to request a delegation now. If so, marks it as requested.
     fn asks(&mut self) -> bool {
         let may_ask = match self.given {
             Given::No => true,
@@ -301,7 +303,7 @@ impl FileBuffer {
         asks
     }
 
-    /// The daemon has decided on a lock. Says whether it is to be asked to leave that to us, or whether it still does.
+    /// Records a lock that the daemon decided. Returns whether to request or renew a delegation.
     pub(super) fn locked(&mut self, open: Option<OpenId>) -> bool {
         let Some(open) = open else { return false };
         self.add_user(open);
@@ -314,17 +316,17 @@ impl FileBuffer {
         self.sure_until.is_some_and(|until| now < until)
     }
 
-    /// Whether something was decided here on locks that the daemon may not know.
+    /// Whether the daemon may not know of a local lock decision.
     pub(super) fn has_to_tell(&self) -> bool {
         self.delegation().is_some() && self.locks.are_untold()
     }
 
-    /// Whether locks of the file are decided on here.
+    /// Whether the mount decides this file's locks locally.
     pub(super) fn decides_on_locks(&self, now: Instant) -> bool {
         self.delegation().is_some() && !self.stopped && self.locks.are_here() && self.is_sure(now)
     }
 
-    /// The end of the file may be another one from now on.
+    /// Invalidates the cached end of the file.
     pub(super) fn forget_end(&mut self) {
         self.turn += 1;
         self.end = None;
@@ -340,7 +342,8 @@ impl FileBuffer {
         self.forget_end();
     }
 
-    /// The daemon has answered what it was asked at this moment; `false`: too late.
+    /// Records the reply to the delegation request sent at `asked`. `false`: the grant came after the last
+    /// user closed the file.
     pub(super) fn given(&mut self, id: Option<DelegationId>, asked: Instant) -> bool {
         self.renews = false;
         match id {
@@ -358,7 +361,8 @@ impl FileBuffer {
         }
     }
 
-    /// The daemon has said whether the file is still delegated, and nobody wants it, as it was asked at this moment.
+    /// Records the reply to the renewal sent at `asked`: whether the file is still delegated, and no other
+    /// client wants it.
     pub(super) fn renewed(&mut self, is_ours: bool, asked: Instant) {
         self.renews = false;
         if is_ours {
@@ -372,7 +376,7 @@ impl FileBuffer {
         if let Given::Yes(id) = self.given { Some(id) } else { None }
     }
 
-    /// A new life of the daemon has answered.
+    /// Records the outcome of reclaiming the delegation.
     pub(super) fn claimed(&mut self, id: Option<DelegationId>) {
         self.forget_end();
         (self.sure_until, self.renews) = (None, false);
@@ -396,7 +400,7 @@ impl FileBuffer {
         self.stopped
     }
 
-    /// The delegation, if it is to go back and can.
+    /// Takes the delegation, if it is to be returned and nothing is left to send.
     pub(super) fn finished(&mut self) -> Option<DelegationId> {
         let is_done = self.stopped && !self.waits() && !self.locks.differ();
         let id = self.delegation().filter(|_| is_done)?;
@@ -405,7 +409,8 @@ impl FileBuffer {
         Some(id)
     }
 
-    /// An open has ended. With the last that has written or locked, the delegation is to go back.
+    /// Records that an open was closed. After the last one that wrote or locked, the delegation is to be
+    /// returned.
     pub(super) fn closed(&mut self, open: OpenId) {
         self.take_failure(open);
         self.users.retain(|user| *user != open);

@@ -1,7 +1,9 @@
-//! Locks of this mount's owners: what they hold, to be claimed again in the daemon's next life, and what the daemon has not heard of it.
+//! The locks that this mount's owners hold, kept to reclaim after a daemon restart, and whether the daemon
+//! knows of them.
 //!
-//! Of a file that nobody else is at, locks are decided on here, by the machine that decides on them in the daemon. Who has to wait does so there, where it is
-//! known who waits for whom: then, and before somebody else takes a lock, the daemon hears what is held.
+//! The mount decides the locks of a delegated file locally, with the same state machine as the daemon. A
+//! request that must block goes to the daemon, which has the wait-for graph. The mount reports its locks
+//! before such a request, and before another client takes a lock.
 
 use super::file::FileBuffer;
 use super::{FLUSH_AGE, WriteBehind};
@@ -21,38 +23,39 @@ const SPACES: [Space; 2] = [Space::Range, Space::Flock];
 #[derive(Default)]
 pub(super) struct FileLocks {
     held: Locks,
-    /// Where the daemon may know something else.
+    /// Set while the daemon's view may differ from `held`.
     told: Option<Invalidation>,
-    /// Requests for the daemon, which decides as long as there are any.
+    /// The number of requests bound for the daemon. The daemon decides as long as there are any.
     asking: u32,
-    /// Those that it may have got already: meanwhile it is not told what is held, which it may be changing.
+    /// How many of those the daemon may have received. The mount does not report its locks meanwhile, because
+    /// the daemon may be changing them.
     sent: u32,
-    /// There has been one.
+    /// Whether any request has ever been bound for the daemon.
     has_asked: bool,
 }
 
-/// What the daemon knows.
+/// The daemon's view of the locks.
 struct Invalidation {
-    /// `None`: that is not known.
+    /// `None`: the daemon's view is unknown.
     locks: Option<Locks>,
     since: Instant,
 }
 
-/// Who decides.
+/// Which side decides a lock request.
 pub(crate) enum LockAuthority<'a, T> {
-    /// It is decided.
+    /// The mount has decided, with this result.
     Here(T),
-    /// The daemon, after it has heard what is held.
+    /// The daemon decides, after the mount has reported its locks.
     Daemon(RemoteLockGuard<'a>),
 }
 
-/// While this is there, the daemon decides on locks of a file.
+/// While this guard exists, the daemon decides the locks of a file.
 pub(crate) struct RemoteLockGuard<'a> {
     behind: &'a WriteBehind,
     file: FileId,
-    /// The daemon may have got the request.
+    /// The daemon may have received the request.
     is_sent: bool,
-    /// Its answer is noted.
+    /// The daemon's reply is recorded.
     is_settled: bool,
 }
 
@@ -69,32 +72,32 @@ impl Drop for RemoteLockGuard<'_> {
 }
 
 fn apply(locks: &mut Locks, event: Event) -> Answer {
-    // Nobody waits here.
+    // No request blocks at the mount.
     locks.apply(event, &mut Waits::new()).answer
 }
 
 impl FileLocks {
-    /// Whether nothing has to be known of them, where the file is not delegated.
+    /// Whether there is no lock state to keep, given that the file is not delegated.
     pub(super) fn is_idle(&self) -> bool {
         self.held.is_empty() && self.asking == 0
     }
 
-    /// Whether the daemon is asked about none of them.
+    /// Whether no lock request is bound for the daemon.
     pub(super) fn are_here(&self) -> bool {
         self.asking == 0
     }
 
-    /// Whether the daemon should be told what is held, and may be.
+    /// Whether the locks need to be reported to the daemon, and may be now.
     pub(super) fn are_untold(&self) -> bool {
         self.told.is_some() && self.sent == 0
     }
 
-    /// Whether something was decided here that the daemon does not know.
+    /// Whether the daemon is known to be missing a local decision.
     pub(super) fn differ(&self) -> bool {
         self.told.as_ref().is_some_and(|told| told.locks.is_some())
     }
 
-    /// Whether the daemon should hear of them now.
+    /// Whether a report to the daemon is due now.
     fn is_due(&self, now: Instant) -> bool {
         self.told.as_ref().is_some_and(|told| now.saturating_duration_since(told.since) >= FLUSH_AGE)
     }
@@ -110,20 +113,20 @@ impl FileLocks {
         answer
     }
 
-    /// The file is delegated anew: what the daemon has may be of before.
+    /// Starts a new delegation. The daemon's view may date from before it.
     pub(super) fn begin(&mut self) {
         if self.has_asked {
             self.doubt();
         }
     }
 
-    /// It is not known what the daemon has of them.
+    /// Marks the daemon's view as unknown.
     fn doubt(&mut self) {
         let since = self.told.as_ref().map_or_else(Instant::now, |told| told.since);
         self.told = Some(Invalidation { locks: None, since });
     }
 
-    /// The daemon has answered. Others that it answers now may have come before.
+    /// Records the daemon's reply. The daemon may have executed other requests in flight before this one.
     fn answered(&mut self, event: Event) {
         self.note(event);
         if self.sent > 1 {
@@ -131,7 +134,8 @@ impl FileLocks {
         }
     }
 
-    /// The daemon has decided so. What seems to be in the way was given up before, of which the answer is on its way.
+    /// Applies the daemon's decision. A lock that seems to conflict was released earlier, by a request whose
+    /// reply is still in flight.
     fn note(&mut self, event: Event) {
         while let (Answer::Denied(other), Event::Lock { request, .. }) = (apply(&mut self.held, event), event)
         {
@@ -141,7 +145,7 @@ impl FileLocks {
         }
     }
 
-    /// The daemon has refused a lock. Who asks for another flock(2) has given up the one that it had.
+    /// Records that the daemon refused a lock. An owner that converts a flock(2) lock loses the one it had.
     fn refused(&mut self, event: Event) {
         let Event::Lock { request, .. } = event else { return };
         let had = |held: &Conflict| held.owner == request.owner && held.mode != request.mode;
@@ -150,7 +154,8 @@ impl FileLocks {
         }
     }
 
-    /// Notes what a request gives up whatever its answer will be: what is unlocked, another flock(2), or to have alone what is to be shared.
+    /// Records what a request releases whatever its reply: an unlocked range, a flock(2) lock that is being
+    /// converted, or exclusive access that is being downgraded to shared.
     fn gives_up(&mut self, event: Event) {
         let Event::Lock { request, .. } = event else { return self.note(event) };
         let ByteRange { offset, end } = request.range;
@@ -171,7 +176,7 @@ impl FileLocks {
 }
 
 impl WriteBehind {
-    /// Decides with the locks of the file, or has the daemon do so.
+    /// Decides locally from the file's locks, or leaves the decision to the daemon.
     fn decide<T>(
         &self,
         file: FileId,
@@ -191,7 +196,7 @@ impl WriteBehind {
         match decided {
             (Some(decided), is_untold) => {
                 table.has_decided |= is_untold;
-                // Who tells the daemon looks again by itself, as long as there is something.
+                // The flusher keeps checking by itself for as long as there are locks to report.
                 if is_untold && !std::mem::replace(&mut table.looks_again, true) {
                     self.news.notify_one();
                 }
@@ -222,8 +227,8 @@ impl WriteBehind {
         })
     }
 
-    /// To be held by who tells the daemon what is held of `file`, together with what keeps that from changing; `None` where the daemon knows, or
-    /// decides.
+    /// The mutex to hold while reporting the locks of `file`, and a guard that keeps them from changing.
+    /// `None` if the daemon already knows them or is deciding a request.
     pub(crate) fn tells(&self, file: FileId) -> Option<(Arc<AsyncMutex<()>>, RemoteLockGuard<'_>)> {
         let mut table = self.table.lock();
         let of = table.files.get_mut(&file).filter(|of| of.has_to_tell())?;
@@ -231,14 +236,14 @@ impl WriteBehind {
         Some((of.order.clone(), RemoteLockGuard::new(self, file)))
     }
 
-    /// Files of whose locks the daemon should hear now, and whether to look again soon.
+    /// The files whose locks are due to be reported, and whether to check again soon.
     pub(crate) fn untold(&self, now: Instant) -> (Vec<FileId>, bool) {
         let mut table = self.table.lock();
         if !table.looks_again {
             return (Vec::new(), false);
         }
         let untold = table.files.iter().filter(|(_, of)| of.has_to_tell());
-        // Who tells, or sends what was written, goes on until it is done.
+        // A lock report or flush in progress continues until it is done.
         let is_due = |of: &FileBuffer| of.locks.is_due(now) && of.order.try_lock().is_ok();
         let (due, later): (Vec<_>, Vec<_>) = untold.partition(|(_, of)| is_due(of));
         let (due, is_later) = (due.into_iter().map(|(file, _)| *file).collect::<Vec<_>>(), !later.is_empty());
@@ -247,7 +252,7 @@ impl WriteBehind {
         (due, table.looks_again)
     }
 
-    /// An owner has nothing any more.
+    /// Drops all locks of an owner on the file.
     pub(crate) fn forget_owner(&self, file: FileId, owner: LockOwner) {
         self.table.lock().edit(file, |of| of.locks.note(Event::ReleaseOwner { owner: owner.into() }));
     }
@@ -260,14 +265,15 @@ impl WriteBehind {
         }
     }
 
-    /// The daemon knows nothing of us, and is about to hear all [`WriteBehind::claims`]. Nothing is decided on here until it has granted a lock.
+    /// Prepares to send all [`WriteBehind::claims`] to a daemon that has no state of this mount. The mount
+    /// decides nothing locally until that daemon has granted a lock.
     pub(crate) fn begin_anew(&self) {
         let mut table = self.table.lock();
         table.is_locker = false;
         table.files.values_mut().for_each(|of| of.locks.told = None);
     }
 
-    /// All that is held.
+    /// All held locks, as reclaim requests.
     pub(crate) fn claims(&self) -> Vec<Lock> {
         let table = self.table.lock();
         let all = table.files.iter().flat_map(|(file, of)| of.locks.all(*file));
@@ -280,7 +286,8 @@ impl<'a> RemoteLockGuard<'a> {
         RemoteLockGuard { behind, file, is_sent: false, is_settled: false }
     }
 
-    /// Whether the request may go to the daemon now, which it will; `false`: first it has to hear what is held.
+    /// Whether the request may go to the daemon now; if so, it counts as sent. `false`: the mount must report
+    /// its locks first.
     pub(crate) fn goes(&mut self) -> bool {
         let may = self.behind.table.lock().edit(self.file, |of| {
             let may = !of.has_to_tell();
@@ -291,7 +298,8 @@ impl<'a> RemoteLockGuard<'a> {
         may
     }
 
-    /// What the daemon has to hear, and under which delegation; `None`: it knows, or it is too late. Until [`RemoteLockGuard::told`] it may have heard it or not.
+    /// The locks to report, and their delegation. `None`: the daemon knows them, or it is too late. The
+    /// daemon's view counts as unknown until [`RemoteLockGuard::told`].
     pub(crate) fn untold(&self) -> Option<(DelegationId, Vec<Lock>)> {
         let mut table = self.behind.table.lock();
         let of = table.files.get_mut(&self.file).filter(|of| of.has_to_tell())?;
@@ -299,12 +307,12 @@ impl<'a> RemoteLockGuard<'a> {
         Some((of.delegation()?, of.locks.all(self.file).collect()))
     }
 
-    /// The daemon has heard it.
+    /// Records that the daemon accepted the report.
     pub(crate) fn told(self) {
         self.behind.table.lock().edit(self.file, |of| of.locks.told = None);
     }
 
-    /// The daemon has not taken it: nothing is held any more, and the file is not delegated.
+    /// Records that the daemon rejected the report: all locks are lost, and so is the delegation.
     pub(crate) fn lost(self) {
         let mut table = self.behind.table.lock();
         table.edit(self.file, |of| {
@@ -315,16 +323,17 @@ impl<'a> RemoteLockGuard<'a> {
         self.behind.news.notify_one();
     }
 
-    /// The daemon is about to be asked. Others may get what is given up before it is answered: a restart in between must not claim that.
+    /// Call before sending a request. Other clients may acquire what it releases before the reply arrives, so
+    /// a restart in between must not reclaim that.
     pub(crate) fn gives_up(&self, lock: &Lock) {
-        // Who is interrupted in its wait counts on the range that it had.
+        // An owner whose wait is interrupted expects to still hold the range it had.
         if lock.wait && lock.space == LockSpace::Range && lock.kind != LockKind::Unlock {
             return;
         }
         self.behind.table.lock().edit(self.file, |of| of.locks.gives_up(lock.event(None)));
     }
 
-    /// The daemon has granted a lock, or heard that one was given up.
+    /// Records that the daemon granted a lock or an unlock.
     pub(crate) fn granted(mut self, lock: &Lock) {
         let mut table = self.behind.table.lock();
         table.is_locker |= lock.kind != LockKind::Unlock;
@@ -339,19 +348,19 @@ impl<'a> RemoteLockGuard<'a> {
         self.is_settled = true;
     }
 
-    /// The daemon has refused a lock.
+    /// Records that the daemon refused a lock.
     pub(crate) fn refused(mut self, lock: &Lock) {
         self.behind.table.lock().edit(self.file, |of| of.locks.refused(lock.event(None)));
         self.is_settled = true;
     }
 
-    /// An owner gives up what it has, which the daemon has still to hear.
+    /// Records that an owner releases all its locks, before the daemon is notified.
     pub(crate) fn released(&self, owner: LockOwner) {
         let event = Event::ReleaseOwner { owner: owner.into() };
         self.behind.table.lock().edit(self.file, |of| of.locks.answered(event));
     }
 
-    /// The daemon has answered what changes nothing here.
+    /// Records a reply that changes no local state.
     pub(crate) fn done(mut self) {
         self.is_settled = true;
     }
@@ -382,7 +391,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whoever_decides_answers_alike_and_the_daemon_comes_to_know_the_same(
+        fn local_and_daemon_decisions_agree_and_converge(
             steps in prop::collection::vec((lock(), any::<bool>()), 1..60),
         ) {
             let (mut all, mut daemon, mut here) = (Locks::new(), Locks::new(), FileLocks::default());
@@ -414,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_is_heard_of_before_what_made_room_for_it_counts() {
+    fn grant_received_before_the_unlock_that_allowed_it_counts() {
         let lock = |owner, kind, offset, end| Lock {
             file: FileId::root(FsId(1)),
             open: None,
