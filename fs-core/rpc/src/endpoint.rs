@@ -67,9 +67,8 @@ pub fn of(folder: &Path) -> io::Result<Address> {
         }
         Err(error) => return Err(error),
     };
-    parse(&text).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} has an unsupported format"))
-    })
+    parse(&text)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME} has an unknown format")))
 }
 
 fn parse(text: &str) -> Option<Address> {
