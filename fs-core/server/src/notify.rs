@@ -1,4 +1,4 @@
-//! Mounts that listen, and what they have to hear.
+//! Callback queues of the mounts that listen for callbacks.
 
 use env::awake;
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use vfs::ClientId;
 
-/// What a mount is told at once, at most.
+/// Maximum number of callbacks delivered in one reply.
 const TOLD_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -25,16 +25,17 @@ struct Questions {
     open: HashMap<u64, (ClientId, oneshot::Sender<()>)>,
 }
 
-/// All that listen.
+/// All mounts that listen for callbacks.
 #[derive(Default)]
 pub(crate) struct Listeners {
     table: Mutex<HashMap<ClientId, Arc<Listener>>>,
-    /// Since when those have something to hear that have not asked for more since, or are not there.
+    /// For each client that has unacknowledged callbacks or is disconnected: since when. The next poll
+    /// acknowledges.
     silent: Mutex<HashMap<ClientId, Instant>>,
     questions: Mutex<Questions>,
 }
 
-/// A question that is forgotten with this.
+/// A callback that awaits its answer. Dropping this unregisters it.
 struct Question<'a> {
     listeners: &'a Listeners,
     number: u64,
@@ -55,7 +56,7 @@ impl Listeners {
         self.table.lock().contains_key(&client)
     }
 
-    /// The client listens from now on; `false`: it did already.
+    /// Subscribes the client. Returns `false` if it was subscribed already.
     pub(crate) fn enter(&self, client: ClientId) -> bool {
         let mut is_new = false;
         self.table.lock().entry(client).or_insert_with(|| {
@@ -65,7 +66,7 @@ impl Listeners {
         is_new
     }
 
-    /// The client listens no more, and answers nothing that it was asked.
+    /// Unsubscribes the client, and fails the callbacks that await its answer.
     pub(crate) fn remove(&self, client: ClientId) {
         if self.table.lock().remove(&client).is_some() {
             self.silent.lock().entry(client).or_insert_with(awake::now);
@@ -73,12 +74,12 @@ impl Listeners {
         self.questions.lock().open.retain(|_, (asked, _)| *asked != client);
     }
 
-    /// Whether the client may not have heard yet what there was for it.
+    /// Whether the client may have callbacks that it has not received yet.
     pub(crate) fn is_silent(&self, client: ClientId) -> bool {
         self.silent.lock().contains_key(&client)
     }
 
-    /// For how long the client has not been heard of although it had something to hear.
+    /// How long the client has been disconnected, or has not polled despite pending callbacks.
     pub(crate) fn silent_for(&self, client: ClientId) -> Duration {
         self.silent
             .lock()
@@ -91,7 +92,7 @@ impl Listeners {
         self.silent.lock().remove(&client);
     }
 
-    /// Says whether there is somebody to hear it.
+    /// Queues a callback. Returns whether the client is listening.
     pub(crate) fn tell(&self, client: ClientId, news: Callback) -> bool {
         let table = self.table.lock();
         let Some(listener) = table.get(&client) else { return false };
@@ -101,7 +102,7 @@ impl Listeners {
         true
     }
 
-    /// Waits for what the client has to hear.
+    /// Waits for the client's next callbacks.
     pub(crate) async fn news(&self, client: ClientId) -> Vec<Callback> {
         let listener = self.table.lock().entry(client).or_default().clone();
         self.silent.lock().remove(&client);
@@ -111,7 +112,7 @@ impl Listeners {
                 let mut told = listener.told.lock();
                 let some = told.len().min(TOLD_MAX);
                 if some > 0 {
-                    // Until it asks again it may not have heard of these.
+                    // Delivery is confirmed only by the client's next poll.
                     self.silent.lock().entry(client).or_insert_with(awake::now);
                     return told.drain(..some).collect();
                 }
@@ -120,7 +121,8 @@ impl Listeners {
         }
     }
 
-    /// Asks a question, given its number, and waits for the answer. `false`: nobody was there to be asked.
+    /// Sends the callback that `news` builds from a new number, and waits for the answer. Returns `false` if
+    /// the client is not listening or disconnects first.
     pub(crate) async fn ask(&self, client: ClientId, news: impl FnOnce(u64) -> Callback) -> bool {
         let (answer, answered) = oneshot::channel();
         let number = {
@@ -134,10 +136,10 @@ impl Listeners {
         self.tell(client, news(question.number)) && answered.await.is_ok()
     }
 
-    /// The client has answered a question.
+    /// The client has answered the callback with this number.
     pub(crate) fn answered(&self, question: u64) {
         if let Some((_, answer)) = self.questions.lock().open.remove(&question) {
-            // Who asked may have gone on.
+            // The caller may have stopped waiting.
             let _ = answer.send(());
         }
     }

@@ -1,5 +1,5 @@
-//! What mounts may trust of the attributes and names that they have heard: everything that changes a file goes through
-//! here, and first has all others told that trust it.
+//! Cache coherence: grants mounts leases on attributes and directory entries. Every change to a file passes
+//! through here and first recalls the conflicting leases and delegations of other clients.
 
 mod extended_leases;
 mod operations;
@@ -34,56 +34,58 @@ use tokio::time::{Instant, timeout_at};
 use types::{Attr, ByteRange, Cred, Delegation, DelegationId, FileId, FileKind, FsError, FsId, Leased, Name};
 use vfs::*;
 
-/// How long a mount that does not answer is waited for, from when it was answered: it trusts no more then.
+/// How long an unresponsive mount is waited for, counted from the reply that granted its lease. The lease has
+/// expired by then.
 const TERM: Duration = Duration::from_secs(3);
 const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
-/// Whose number no client has.
+/// An ID that no client has.
 const NOBODY: ClientId = ClientId(u128::MAX);
-/// How often clients are asked about the file of a name. At the last time others who change that name wait, too.
+/// Attempts to recall from the holders of the file that a name resolves to. The last attempt keeps the name
+/// locks, so other changes to that name wait too.
 const TRIES: usize = 8;
 
-/// The contract over `V`, with leases for clients that listen.
+/// Implements the VFS interface over `V`, with leases for clients that listen for callbacks.
 pub struct Coherent<V> {
     inner: Arc<V>,
     begun: Instant,
     former: Option<LeaseMarker>,
     returning: Option<Arc<MountRegistry>>,
-    /// Nobody is let trust any more.
+    /// Set on shutdown: no more leases are granted.
     closed: Arc<AtomicBool>,
     leases: Arc<Mutex<Leases<ClientId>>>,
     listeners: Arc<Listeners>,
-    /// What is mounted at the other end of each connection.
+    /// The filesystem mounted at the other end of each connection.
     mounted: Mutex<HashMap<u64, FsId>>,
-    /// Folders whose names are not to be trusted for now.
+    /// Contended directories, whose entries are not leased for now.
     shared: ContentionTracker,
-    /// Inodes whose attributes are not.
+    /// Contended inodes, whose attributes are not leased for now.
     contested: ContentionTracker,
-    /// Folders in which it is not to be trusted that there is no such name.
+    /// Contended directories, in which no negative-entry leases are granted for now.
     filling: ContentionTracker,
     sought: FailedLookups,
     naming: NameLocks,
-    /// A lease has been given back.
+    /// Notified when a lease is returned.
     back: Notify,
     delegating: DelegationTable,
     unsynced: Arc<Unsynced>,
 }
 
-/// What a request is about to change.
+/// The objects that a request is about to change.
 struct Touched {
     leased: Vec<Leased>,
-    /// What may be delegated.
+    /// Files that may be delegated, with the access that the request needs.
     used: Vec<(FileId, Need)>,
-    /// Folders of whose names one is about to change.
+    /// Directories in which an existing entry is about to change.
     dirs: Vec<FileId>,
-    /// Where the names lead that change.
+    /// The files that the changing names resolve to.
     led: Vec<Option<FileId>>,
 }
 
-/// A change on its way.
+/// A change in progress.
 struct Changing<'a, V> {
     coherent: &'a Coherent<V>,
     change: Option<Change>,
-    /// It has begun, and its outcome is not known.
+    /// The change has started and its outcome is unknown.
     is_in_doubt: bool,
     using: Option<UseGuard<'a>>,
     replacing: Vec<OverwriteGuard<'a>>,
@@ -112,22 +114,22 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Makes durable what was written to these files.
+/// Makes the data written to these files durable.
 async fn sync<V: Vfs>(vfs: Arc<V>, files: Vec<FileId>) {
     for file in files {
         match vfs.commit(&Ctx::new(Cred::root()), Commit { file, range: ALL }).await {
-            // Removed since: nobody can miss it.
+            // A file that has been removed since needs no commit.
             Ok(_) | Err(FsError::Stale) => {}
             Err(error) => {
-                tracing::warn!(%error, %file, "what a mount has written may be lost with a restart")
+                tracing::warn!(%error, %file, "commit failed: a restart may lose a mount's writes")
             }
         }
     }
 }
 
 impl<V: Vfs> Coherent<V> {
-    /// Over `inner`, of which nobody has heard before `begun`: mounts may trust for a while what a former life of this
-    /// daemon has told them.
+    /// Wraps `inner`, which served no client before `begun`. Mounts may hold leases from the daemon's
+    /// previous run for a while after that.
     #[must_use]
     pub fn new(inner: Arc<V>, begun: std::time::Instant) -> Coherent<V> {
         let leases = Arc::new(Mutex::new(Leases::new(millis(TERM), millis(EXTENDED_LEASE_TTL))));
@@ -164,29 +166,29 @@ impl<V: Vfs> Coherent<V> {
         }
     }
 
-    /// With what is known of the former life, and will be known of this one.
+    /// Adds the marker that records whether the previous run granted leases, and whether this one does.
     #[must_use]
     pub fn after(self, former: LeaseMarker) -> Coherent<V> {
         Coherent { former: Some(former), ..self }
     }
 
-    /// With the mounts of the former life, which everybody else waits for.
+    /// Adds the registry of the previous run's mounts, whose recovery all other clients wait for.
     #[must_use]
     pub fn awaiting(self, returning: MountRegistry) -> Coherent<V> {
         let returning = Some(Arc::new(returning));
         Coherent { delegating: self.delegating.awaiting(returning.clone()), returning, ..self }
     }
 
-    /// With what the former life has delegated, and will be delegated in this one.
+    /// Adds the file that holds the previous run's delegations and records those of this run.
     ///
     /// # Errors
-    /// That it cannot be written down.
+    /// The file cannot be written.
     pub fn with_delegations(self, file: DelegationFile) -> io::Result<Coherent<V>> {
         Ok(Coherent { delegating: self.delegating.after(file)?, ..self })
     }
 
-    /// To be called once: what is known of the former life is forgotten when nobody can trust it any more, or claim what it
-    /// had.
+    /// Drops the previous run's state once its leases have expired and no client can reclaim any more. Call
+    /// once.
     pub async fn outlive(&self) {
         tokio::time::sleep_until(self.begun + LEASE_TTL).await;
         self.clear(|| self.listeners.is_empty()).await;
@@ -195,12 +197,13 @@ impl<V: Vfs> Coherent<V> {
             () = self.end_former_mounts() => self.inner.all_claimed().await,
         }
         while let Err(error) = self.delegating.all_claimed().await {
-            tracing::warn!(%error, "nothing is delegated, and others wait, as it cannot be written down what is");
+            tracing::warn!(%error, "cannot write the delegation file: no delegations are granted, and conflicting requests wait");
             tokio::time::sleep(TERM).await;
         }
     }
 
-    /// Mounts that have ended with the former life, or with the machine, claim nothing: nobody waits for it.
+    /// Ends the mounts that exited with the previous run or with the machine. They reclaim nothing, so no
+    /// client should wait for them.
     async fn end_former_mounts(&self) {
         let Some(returning) = &self.returning else { return };
         let mut former = returning.former();
@@ -208,32 +211,33 @@ impl<V: Vfs> Coherent<V> {
             for (client, _) in former.extract_if(.., |(_, process)| !process.lives()) {
                 self.end_mount(client).await;
             }
-            // Who is back is looked after like everybody else.
+            // A mount that has reconnected is tracked like any other client.
             former.retain(|(client, _)| returning.may_return(*client));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// A mount is gone for good: nobody waits for what it has open or locked, nor does the next life for it.
+    /// Ends a mount that is gone for good: releases its opens and locks, and the next run does not wait for
+    /// it.
     pub(crate) async fn end_mount(&self, client: ClientId) {
         self.leaves(client).await;
         let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
         if let Err(error) = self.end_client(&ctx, EndClient { client }).await {
-            tracing::warn!(%error, "opens and locks of a client that is gone stay");
+            tracing::warn!(%error, "cannot end a departed client: its opens and locks remain");
         }
     }
 
-    /// Lets nobody trust any more, and returns when nobody does.
+    /// Stops granting leases, and returns once all have been returned or have expired.
     pub async fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.distrust(|_| true).await;
         self.clear(|| true).await;
     }
 
-    /// To be called when all heads have ended.
+    /// Call after all heads have stopped.
     pub async fn end(&self) {
         if let Err(error) = self.delegating.close().await {
-            tracing::warn!(%error, "the next start will look for delegations");
+            tracing::warn!(%error, "cannot remove the delegation file: the next run will recover from it");
         }
     }
 
@@ -241,7 +245,7 @@ impl<V: Vfs> Coherent<V> {
         if let Some(former) = &self.former
             && let Err(error) = former.clear(nobody).await
         {
-            tracing::warn!(%error, "the next start will wait for mounts that trust nothing");
+            tracing::warn!(%error, "cannot remove the lease marker: the next run will wait needlessly");
         }
     }
 
@@ -249,17 +253,18 @@ impl<V: Vfs> Coherent<V> {
         millis(self.begun.elapsed())
     }
 
-    /// To be taken before what is read that a lease is asked for.
+    /// Take the mark before reading the data that a lease will be requested for.
     pub(crate) fn mark(&self) -> Mark {
         self.leases.lock().mark()
     }
 
-    /// Whether names in `dir` may be trusted.
+    /// Whether entries of `dir` may be leased.
     pub(crate) fn lets_trust_names(&self, dir: FileId) -> bool {
         !self.shared.has(dir)
     }
 
-    /// Whether `client` may trust what it hears, which was read since `mark`, and as what; `lasts`: for longer, if it may.
+    /// Grants `client` a lease on `what`, which was read after `mark`, if possible, and returns the kind of
+    /// lease. `lasts` asks for an extended lease.
     pub(crate) fn grant(&self, client: ClientId, what: Leased, mark: Mark, lasts: bool) -> Option<Granted> {
         if self.closed.load(Ordering::Acquire)
             || !self.listeners.has(client)
@@ -267,7 +272,7 @@ impl<V: Vfs> Coherent<V> {
         {
             return None;
         }
-        // Who delegates a file looks at its leases afterwards.
+        // Granting a delegation checks the file's leases afterwards, so check delegations under this lock.
         let mut leases = self.leases.lock();
         if self.delegating.may_be_written(client, what.file()) {
             return None;
@@ -275,8 +280,9 @@ impl<V: Vfs> Coherent<V> {
         leases.grant(self.now(), client, what, mark, lasts)
     }
 
-    /// Lets `client` trust that `name` in `dir` leads to `file`, which it has read since `mark`, unless somebody has changed that name
-    /// or is about to. `own`: how often it has done so itself.
+    /// Grants `client` a lease on the entry `name` in `dir`, which resolved to `file` after `mark`, unless
+    /// another request has changed that entry or is about to. `own` is the number of changes that `client`
+    /// made itself.
     pub(crate) fn grant_name(
         &self,
         client: ClientId,
@@ -290,8 +296,9 @@ impl<V: Vfs> Coherent<V> {
         self.grant(client, Leased::Names(file), mark, lasts)
     }
 
-    /// Not what somebody has changed a short while ago while somebody else trusted it: a kernel that is told of a change of attributes
-    /// just when it asks leaves the answer aside, and goes on with what it knew; and two that make names wait for each other.
+    /// Refuses leases on objects that one client recently changed while another held a lease. A kernel that
+    /// receives an attribute invalidation during its own request discards the reply and keeps its old
+    /// attributes, and two clients that create names would wait for each other.
     fn may_be_trusted(&self, client: ClientId, what: Leased) -> bool {
         match what {
             Leased::Attributes(file) => !self.contested.has(file),
@@ -300,21 +307,22 @@ impl<V: Vfs> Coherent<V> {
         }
     }
 
-    /// Whether nobody has gone on yet without what `client` had before this life.
+    /// Whether `client` can still restore its state from before the restart, because no other client has
+    /// proceeded without it.
     fn may_return(&self, client: ClientId) -> bool {
         self.returning.as_ref().is_none_or(|returning| returning.may_return(client))
     }
 
-    /// Whether others have gone on without what `client` had before this life. Who does not listen is not waited for, and comes back at its
-    /// own risk.
+    /// Whether other clients have proceeded without the state that `client` had before the restart. A client
+    /// that does not listen for callbacks is not waited for, and restores at its own risk.
     fn is_too_late(&self, client: ClientId) -> bool {
         self.listeners.has(client) && !self.may_return(client)
     }
 
-    /// Waits until mounts have brought back what they had before this life.
+    /// Waits until the mounts have restored their state from before the restart.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     async fn all_are_back(&self, ctx: &Ctx) -> FsResult<()> {
         match &self.returning {
             Some(returning) => returning.wait(ctx, BRIEF_WAIT).await,
@@ -322,12 +330,12 @@ impl<V: Vfs> Coherent<V> {
         }
     }
 
-    /// The client has not come back: nobody waits for what it has written behind.
+    /// The client has not reconnected: stops waiting for its buffered writes.
     pub(crate) fn away(&self, client: ClientId) {
         self.delegating.give_up(client);
     }
 
-    /// Lets `client` write `file` behind, if nobody is in the way.
+    /// Grants `client` a write-behind delegation on `file`, unless another client conflicts.
     pub(crate) async fn let_write_behind(
         &self,
         client: ClientId,
@@ -338,7 +346,7 @@ impl<V: Vfs> Coherent<V> {
             if !self.may_return(client) {
                 return None;
             }
-            // The answer may have been lost with a connection.
+            // The reply may have been lost with a connection.
             if let Some(held) = self.delegating.held_by(client, file) {
                 return Some(held);
             }
@@ -354,12 +362,13 @@ impl<V: Vfs> Coherent<V> {
         self.delegated(&ctx, wanted, is_in_use).await.ok()
     }
 
-    /// Whether `client` has the delegation, and nobody wants it.
+    /// Whether `client` holds the delegation and it has not been recalled.
     pub(crate) fn is_left_to(&self, client: ClientId, id: DelegationId) -> bool {
         self.delegating.is_left_to(client, id)
     }
 
-    /// What a mount holds of a file, which it has decided on under this delegation. `false`: others have gone on without it.
+    /// Records the locks on `file` that a mount granted locally under this delegation. Returns `false` if the
+    /// mount has lost the delegation.
     pub(crate) fn holds(&self, client: ClientId, file: FileId, id: DelegationId, held: &[Lock]) -> bool {
         let taking = self.delegating.late(client, file, id);
         if taking.is_some() {
@@ -368,18 +377,18 @@ impl<V: Vfs> Coherent<V> {
         taking.is_some()
     }
 
-    /// A mount has done what it was asked for.
+    /// A mount has completed the callback with this number.
     pub(crate) fn answered(&self, question: u64) {
         self.listeners.answered(question);
     }
 
-    /// The client has said farewell: its kernel has nothing of it any more.
+    /// The client has unmounted: its kernel caches nothing any more, so its leases end.
     pub(crate) fn left(&self, client: ClientId) {
         self.leases.lock().end_client(client);
         self.back.notify_waiters();
     }
 
-    /// What is mounted at the other end of a connection.
+    /// Records which filesystem is mounted at the other end of a connection.
     pub(crate) fn mounts(&self, connection: u64, fs: Option<FsId>) {
         let mut mounted = self.mounted.lock();
         match fs {
@@ -394,13 +403,13 @@ impl<V: Vfs> Coherent<V> {
         self.mounted.lock().values().filter(|mounted| **mounted == fs).count()
     }
 
-    /// Asks for all that is delegated of a filesystem, so that only what somebody has open counts as open. Who does not answer soon
-    /// keeps it.
+    /// Recalls all delegations in a filesystem, so that only files that are really open count as open. A
+    /// holder that does not respond soon keeps its delegation.
     pub async fn take_back(&self, fs: FsId) {
         self.delegating.take_back(NOBODY, fs).await;
     }
 
-    /// The filesystem is gone: waits until nobody trusts what was heard of it before.
+    /// The filesystem has been removed: waits until all leases in it have ended.
     pub async fn gone(&self, fs: FsId) {
         self.distrust(|file| file.fs == fs).await;
     }
@@ -408,17 +417,18 @@ impl<V: Vfs> Coherent<V> {
     async fn distrust(&self, which: impl Fn(FileId) -> bool) {
         let all = {
             let mut leases = self.leases.lock();
-            // What was read before and is not answered yet is trusted by nobody.
+            // Reads that started earlier and have not been answered yet get no lease.
             leases.distrust();
             leases.leased(which)
         };
         drop(self.change(NOBODY, all, &[]).await);
     }
 
-    /// Waits until nobody but the client of `ctx` trusts what is known of what `request` touches, or keeps anything of it.
+    /// Waits until no client but that of `ctx` holds a conflicting lease, delegation or unsynced write on the
+    /// objects that `request` touches.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     async fn alone(&self, ctx: &Ctx, request: &impl Modifies) -> FsResult<Changing<'_, V>> {
         self.all_are_back(ctx).await?;
         let places = request.touches();
@@ -439,7 +449,7 @@ impl<V: Vfs> Coherent<V> {
             if tries == TRIES {
                 return Ok(asking.await?.with(names));
             }
-            // A kernel that is changing one of these names itself answers only afterwards.
+            // A kernel that is itself changing one of these names answers the recall only afterwards.
             drop(names);
             let changing = asking.await?;
             names = hold_names().await;
@@ -474,7 +484,7 @@ impl<V: Vfs> Coherent<V> {
                     touched.leased.push(Leased::missing(dir, name));
                     let found = self.found(dir, name.clone()).await;
                     touched.led.push(found.as_ref().map(|attr| attr.file));
-                    // Otherwise there is nothing of that name to be changed.
+                    // Without such an entry there is no file to change.
                     if let Some(Attr { file, kind, .. }) = found {
                         touched.leased.extend([Leased::Attributes(file), Leased::Names(file)]);
                         match kind {
@@ -490,7 +500,7 @@ impl<V: Vfs> Coherent<V> {
         touched
     }
 
-    /// Where the names among these lead.
+    /// Resolves the directory entries among `places`.
     async fn lead(&self, places: &[Target]) -> Vec<Option<FileId>> {
         let mut lead = Vec::new();
         for place in places {
@@ -501,19 +511,20 @@ impl<V: Vfs> Coherent<V> {
         lead
     }
 
-    /// What `name` in `dir` leads to.
+    /// Looks up `name` in `dir`.
     async fn found(&self, dir: FileId, name: Name) -> Option<Attr> {
         let found = self.inner.lookup(&Ctx::new(Cred::root()), Lookup { dir, name }).await;
         found.ok().map(|found| found.attr)
     }
 
-    /// Waits until nobody but `client` trusts any of these; names in `dirs`, if any.
+    /// Begins a change, and waits until no client but `client` holds a lease on any of `of`. `dirs` are the
+    /// directories of the entries among them, if any.
     async fn change(&self, client: ClientId, of: Vec<Leased>, dirs: &[FileId]) -> Changing<'_, V> {
         let former = self.begun + LEASE_TTL;
         let trusted = self.former.as_ref().is_none_or(LeaseMarker::is_trusted);
         let may_be_trusted = trusted && !of.is_empty() && Instant::now() < former;
         let (change, holders) = self.leases.lock().begin(self.now(), client, of);
-        // What is only remembered is in nobody's way.
+        // A lease that is held only in its extended term does not count as contention.
         let trusting = || holders.iter().filter(|holder| !holder.only_lasts);
         if trusting().any(|holder| matches!(holder.what, Leased::Names(_))) {
             dirs.iter().for_each(|dir| self.shared.note(*dir));
@@ -532,7 +543,7 @@ impl<V: Vfs> Coherent<V> {
         }
         for holder in &holders {
             let told = Invalidation { what: holder.what, lease: holder.lease.0 };
-            // Who does not listen any more trusts until that ends.
+            // If the holder no longer listens, its lease has to expire.
             let _ = self.listeners.tell(holder.client, Callback::Changes(told));
         }
         for holder in holders {

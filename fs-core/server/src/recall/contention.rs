@@ -1,8 +1,9 @@
-//! Folders in which several mounts are at work at once, whose names are not to be trusted for a while; and files that several
-//! mounts use while somebody writes them, whose attributes are not.
+//! Tracks contended inodes, which are not leased for a while: the entries of directories that several mounts
+//! work in at once, and the attributes of files that several mounts use while one client writes them.
 //!
-//! A kernel forgets a name only under the lock of its folder. Two mounts that remove or rename in one folder what the
-//! other has just looked up would each wait for the other's kernel, until what they trust ends: once, not at every name.
+//! A kernel invalidates an entry only under its directory's lock. Two mounts that each remove or rename an
+//! entry that the other has just looked up in the same directory wait for each other's kernel until the
+//! leases expire. With this tracking that happens once, not for every name.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -10,16 +11,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::FileId;
 
-/// For how long after somebody has changed what somebody else trusted.
+/// How long an inode counts as contended after a change conflicted with another client's lease.
 const CALM: Duration = Duration::from_secs(10);
-/// At once, at most; others are trusted, and waited for.
+/// Maximum number of tracked inodes. Further ones are still leased, and changes wait for their recall.
 const INODES_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct ContentionTracker(Mutex<HashMap<FileId, Instant>>);
 
 impl ContentionTracker {
-    /// Somebody changes in `file` what somebody else trusts.
+    /// Records that a change to `file` conflicts with another client's lease.
     pub(crate) fn note(&self, file: FileId) {
         let now = Instant::now();
         let mut until = self.0.lock();
@@ -31,7 +32,7 @@ impl ContentionTracker {
         }
     }
 
-    /// Whether that was a short while ago.
+    /// Whether `file` had such a conflict within `CALM`.
     pub(crate) fn has(&self, file: FileId) -> bool {
         self.0.lock().get(&file).is_some_and(|until| *until > Instant::now())
     }
@@ -43,7 +44,7 @@ mod tests {
     use types::{FsId, InodeId};
 
     #[tokio::test(start_paused = true)]
-    async fn a_folder_calms_down() {
+    async fn contention_on_a_directory_expires() {
         let shared = ContentionTracker::default();
         let dir = |number| FileId { fs: FsId(1), ino: InodeId(number) };
         shared.note(dir(1));

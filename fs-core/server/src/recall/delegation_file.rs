@@ -1,10 +1,10 @@
-//! What is delegated, in a file that outlives the process: the next life of the daemon keeps others away until holders have claimed
-//! what they had, or can no more.
+//! Records delegations in a file that outlives the process. The next run of the daemon blocks conflicting
+//! requests until the holders have reclaimed their delegations or no longer can.
 //!
-//! What mounts write behind is not in it: everybody waits for mounts ([`crate::sessions::mounts`]).
+//! Write-behind delegations are not recorded: all clients wait for mounts anyway (`crate::sessions::mounts`).
 //!
-//! Records are appended and not synced: they outlive the process, not the machine's memory. After a power cut it is known only that something may
-//! have been delegated. The format is in `docs/formats/folder.md`.
+//! Records are appended without a sync, so they survive a process crash but not a power loss. After a power
+//! loss it is known only that something may have been delegated. The format is in `docs/formats/folder.md`.
 
 use crate::recall::lease_marker::off_runtime;
 use env::durable;
@@ -19,39 +19,39 @@ use types::{Delegation, DelegationId, FileId, FsId, InodeId};
 use vfs::ClientId;
 
 const MAGIC: &str = "plexus-delegated 1 ";
-/// The extension of an empty file beside it, which says that directories may be among what is delegated.
+/// Extension of an empty sibling file, which marks that directories may have been delegated.
 const DIRECTORIES: &str = "directories";
-/// In the place of a boot, while it is not known what was delegated.
+/// Replaces the boot ID while the set of delegations is unknown.
 const NO_BOOT: &str = "-";
-/// Number, kind, client, filesystem, inode.
+/// Delegation ID, kind, client, filesystem, inode.
 const RECORD_BYTES: usize = 8 + 1 + 16 + 4 + 8;
 const READ: u8 = 1;
 const WRITE: u8 = 2;
 const GONE: u8 = 3;
-/// Records of what is gone that are kept at least.
+/// Obsolete records that may accumulate, at least, before the file is compacted.
 const SPARE: usize = 8192;
 
 type Held = locking::Delegated<ClientId>;
 
-/// What a former life has left.
+/// The delegations that a previous run left.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Recovered {
     /// Nothing was delegated.
     Nothing,
-    /// This.
+    /// Exactly these were delegated.
     AttrCache(Vec<Held>),
-    /// Something may have been: the machine has lost its memory since.
+    /// Anything may have been delegated: unsynced records may have been lost since, as in a reboot.
     Unknown,
 }
 
-/// The file.
+/// The on-disk record of delegations.
 pub struct DelegationFile {
     path: PathBuf,
     boot: String,
     left: Recovered,
-    /// Whether it is there: made before the first delegation, durably.
+    /// Whether the file exists. It is created durably before the first delegation.
     there: AsyncMutex<bool>,
-    /// Whether the one for directories is.
+    /// Whether the marker file for directories exists.
     directories: AtomicBool,
     writing: Mutex<Option<Writing>>,
 }
@@ -62,10 +62,11 @@ struct Writing {
 }
 
 impl DelegationFile {
-    /// Looks at `path`; the file itself is made when something is delegated. `boot` names this start of the machine.
+    /// Reads `path` if it exists; the file is created with the first delegation. `boot` is the machine's boot
+    /// ID.
     ///
     /// # Errors
-    /// That it cannot be read, or is of an unknown version.
+    /// The file cannot be read, or has an unknown version.
     pub fn open(path: PathBuf, boot: &str) -> io::Result<DelegationFile> {
         let left = match fs::read(&path) {
             Ok(bytes) => parse(&bytes, boot)?,
@@ -88,16 +89,17 @@ impl DelegationFile {
         &self.left
     }
 
-    /// Whether directories may be among what this life or a former one has delegated.
+    /// Whether this run or a previous one may have delegated directories.
     pub(crate) fn has_directories(&self) -> bool {
         self.directories.load(Ordering::Acquire)
     }
 
-    /// Writes down what there is in this life; `None`: that it is not known yet. Durable when this returns.
+    /// Rewrites the file with this run's delegations; `None` records that they are not known yet. Durable on
+    /// return.
     pub(crate) fn begin(&self, all: Option<&[Held]>) -> io::Result<()> {
         let mut writing = self.writing.lock();
         durable::replace(&self.path, &content(all.map_or(NO_BOOT, |_| &self.boot), all.unwrap_or_default()))?;
-        // What is not known is not written down: the next life would take it for all there is.
+        // Append nothing while the set is unknown: the next run would take the records for the full set.
         *writing = match all {
             Some(all) => Some(Writing { file: append(&self.path)?, records: all.len() }),
             None => None,
@@ -105,7 +107,7 @@ impl DelegationFile {
         Ok(())
     }
 
-    /// Before a delegation of this kind.
+    /// Creates the files needed before a delegation of this kind is granted.
     pub(crate) async fn prepare(self: &std::sync::Arc<Self>, kind: Delegation) -> io::Result<()> {
         let mut there = self.there.lock().await;
         if !*there {
@@ -121,7 +123,7 @@ impl DelegationFile {
         Ok(())
     }
 
-    /// Something is about to be delegated; `all` says what is, with it.
+    /// Records a delegation that is about to be granted. `all` lists all delegations, including this one.
     pub(crate) fn given(&self, held: &Held, all: impl FnOnce() -> Vec<Held>) -> io::Result<()> {
         let mut at = self.writing.lock();
         let Some(writing) = at.as_mut().filter(|_| is_written(held)) else { return Ok(()) };
@@ -140,17 +142,17 @@ impl DelegationFile {
         Ok(())
     }
 
-    /// Something is delegated no more.
+    /// Records that a delegation has ended.
     pub(crate) fn gone(&self, held: &Held) {
         if let Some(writing) = self.writing.lock().as_mut().filter(|_| is_written(held)) {
             writing.records += 1;
             if let Err(error) = writing.file.write_all(&record(held.id, None)) {
-                tracing::warn!(%error, "the next life will wait for a delegation that is gone");
+                tracing::warn!(%error, "cannot record the end of a delegation: the next run will wait for it");
             }
         }
     }
 
-    /// Nothing is delegated at the end of this life.
+    /// Removes the files. Call on shutdown, when nothing is delegated.
     pub(crate) async fn clear(&self) -> io::Result<()> {
         let mut there = self.there.lock().await;
         if *there {
@@ -181,13 +183,13 @@ fn is_written(held: &Held) -> bool {
     held.kind != Delegation::Behind
 }
 
-/// Big end first; a record of what is gone has nothing but its number.
+/// Encodes a record, big-endian. The record of an ended delegation holds only its ID and `GONE`.
 fn record(id: DelegationId, held: Option<&Held>) -> [u8; RECORD_BYTES] {
     let mut bytes = [0; RECORD_BYTES];
     bytes[..8].copy_from_slice(&id.0.to_be_bytes());
     bytes[8] = GONE;
     if let Some(held) = held {
-        // To a next life a directory is like a file that its reader does not claim.
+        // The next run treats a directory delegation as a read delegation that is never reclaimed.
         bytes[8] = if held.kind.is_alone() { WRITE } else { READ };
         bytes[9..25].copy_from_slice(&held.client.0.to_be_bytes());
         bytes[25..29].copy_from_slice(&held.file.fs.0.to_be_bytes());
@@ -198,7 +200,7 @@ fn record(id: DelegationId, held: Option<&Held>) -> [u8; RECORD_BYTES] {
 
 fn parse(bytes: &[u8], boot: &str) -> io::Result<Recovered> {
     let other = || io::Error::new(ErrorKind::InvalidData, "not a list of delegations of a known version");
-    // A power cut may have left nothing of its beginning, or a part.
+    // A power loss may have destroyed all or part of the header.
     let head = &bytes[..bytes.len().min(MAGIC.len())];
     if head.contains(&0) || head.len() < MAGIC.len() && MAGIC.as_bytes().starts_with(head) {
         return Ok(Recovered::Unknown);
@@ -215,7 +217,7 @@ fn parse(bytes: &[u8], boot: &str) -> io::Result<Recovered> {
         match held {
             Some(held) => all.insert(id, held),
             None if record[8] == GONE => all.remove(&id),
-            // The machine has lost the disk, and found it again with what had come to it.
+            // The disk was disconnected, and came back with only the writes that had reached it.
             None if record[8] == 0 => return Ok(Recovered::Unknown),
             None => return Err(other()),
         };
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_life_knows_what_was_delegated_and_after_a_power_cut_that_something_was() {
+    async fn delegations_survive_a_restart_and_are_unknown_after_power_loss() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("delegated");
         let open = |boot: &str| DelegationFile::open(path.clone(), boot).unwrap();
@@ -269,7 +271,7 @@ mod tests {
 
         next.begin(None).unwrap();
         next.given(&one, Vec::new).unwrap();
-        assert_eq!(open("a").left(), &Recovered::Unknown, "this life did not know itself");
+        assert_eq!(open("a").left(), &Recovered::Unknown, "the set was unknown to this run too");
         next.begin(Some(&[two])).unwrap();
         for _ in 0..SPARE + 5 {
             next.given(&one, || vec![one, two]).unwrap();
@@ -284,16 +286,16 @@ mod tests {
     }
 
     #[test]
-    fn records_are_frozen_and_what_is_none_is_refused() {
+    fn the_format_is_frozen_and_invalid_files_are_refused() {
         let bytes = b"plexus-delegated 1 boot\n\0\0\0\0\0\0\0\x07\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xfe\
             \0\0\0\x02\0\0\x07\0\0\0\0\0";
         assert_eq!(content("boot", &[held(7, Delegation::Write)]), bytes);
         assert_eq!(parse(bytes, "boot").unwrap(), Recovered::AttrCache(vec![held(7, Delegation::Write)]));
         for end in 0..bytes.len() {
-            // Without its only record it is whole, too.
+            // The header alone is a valid file too.
             let left = if end == 24 { Recovered::Nothing } else { Recovered::Unknown };
             assert_eq!(parse(&bytes[..end], "boot").unwrap(), left);
-            // What a power cut takes may be in the midst, too.
+            // A power loss may also zero bytes before the end of the file.
             let mut torn = bytes.to_vec();
             torn[..end].fill(0);
             assert_eq!(

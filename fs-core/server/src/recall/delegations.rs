@@ -1,4 +1,4 @@
-//! Files that are delegated to clients of heads and to mounts, and who waits until they are given back.
+//! Delegations of files to clients of heads and to mounts: granting, recalling, and waiting for their return.
 
 mod write_behind;
 
@@ -20,11 +20,11 @@ use tokio::time::{Instant, timeout_at};
 use types::{Cred, Delegation, DelegationId, FileId, FsError, FsId};
 use vfs::{AskHolder, ClientId, Ctx, Delegate, HolderQuestion, Lock, LockKind, NotDelegated};
 
-/// For how long those are waited for who ask again by themselves: most holders answer sooner.
+/// How long a request waits for a recall if its client retries by itself. Most holders respond sooner.
 pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
-/// How long a holder may take to say whether it keeps anything, before it is asked to give it back.
+/// How long a holder may take to report whether it has local changes, before its delegation is recalled.
 const SAYS_WITHIN: Duration = Duration::from_secs(1);
-/// How long those are waited for whose filesystem is to be removed.
+/// How long holders are waited for when their filesystem is to be removed.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 type Held = locking::Delegated<ClientId>;
@@ -33,28 +33,28 @@ type Asked = Box<dyn Fn(AskHolder) -> Answer + Send + Sync>;
 type MayClaim = Box<dyn Fn(ClientId) -> bool + Send + Sync>;
 type Syncs = Arc<dyn Fn(ClientId) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// All delegations, and the head that answers for their holders.
+/// All delegations, and the head that relays callbacks to their holders.
 pub(crate) struct DelegationTable {
     begun: Instant,
     table: Mutex<Delegations<ClientId>>,
     asked: OnceLock<Asked>,
-    /// Some delegation has gone.
+    /// Notified when a delegation ends.
     gone: Notify,
-    /// Whether a client may claim what it had in a former life.
+    /// Whether a client may reclaim its state from a previous run.
     may_claim: MayClaim,
-    /// Makes durable what a mount has written and keeps.
+    /// Makes a mount's unsynced writes durable.
     syncs: Syncs,
-    /// Mounts, which answer for themselves.
+    /// Mounts, which receive their callbacks directly.
     listeners: Arc<Listeners>,
-    /// This life is about to end, and gives no mount up.
+    /// The daemon is shutting down and fences no mount.
     closed: Arc<AtomicBool>,
     returning: Option<Arc<MountRegistry>>,
     file: Option<Arc<DelegationFile>>,
-    /// A former life may have delegated anything to those who may claim.
+    /// A previous run may have delegated any file to the clients that may reclaim.
     unknown: AtomicBool,
 }
 
-/// A use that is under way: nothing is delegated to others that it would be in the way of.
+/// An access in progress: no conflicting delegation is granted to other clients meanwhile.
 pub(crate) struct UseGuard<'a> {
     delegating: &'a DelegationTable,
     used: Option<Use<ClientId>>,
@@ -94,12 +94,12 @@ impl DelegationTable {
         }
     }
 
-    /// With the list of mounts that the next life will have.
+    /// Adds the mount registry that the next run will read.
     pub(crate) fn awaiting(self, returning: Option<Arc<MountRegistry>>) -> DelegationTable {
         DelegationTable { returning, ..self }
     }
 
-    /// With what a former life has delegated, and what this one will have.
+    /// Restores the previous run's delegations from `file`, and records those of this run in it.
     pub(crate) fn after(mut self, file: DelegationFile) -> io::Result<DelegationTable> {
         match file.left() {
             Recovered::Nothing => {}
@@ -117,14 +117,14 @@ impl DelegationTable {
         Ok(self)
     }
 
-    /// Nobody may claim anything any more.
+    /// The grace period is over: drops the delegations that were not reclaimed.
     pub(crate) async fn all_claimed(self: &DelegationTable) -> io::Result<()> {
         let gone = self.table.lock().settle(None);
         self.note_gone(&gone);
         if self.unknown.load(Ordering::Acquire)
             && let Some(file) = self.file.clone()
         {
-            // First it is written down what was claimed.
+            // Persist the reclaimed delegations first.
             let all = self.table.lock().all();
             off_runtime(move || file.begin(Some(&all))).await?;
             self.unknown.store(false, Ordering::Release);
@@ -133,13 +133,13 @@ impl DelegationTable {
         Ok(())
     }
 
-    /// The client claims nothing more.
+    /// The client has finished reclaiming.
     pub(crate) fn claimed(&self, client: ClientId) {
         let gone = self.table.lock().settle(Some(client));
         self.note_gone(&gone);
     }
 
-    /// At the end of this life: the next need not wait, if nothing is delegated.
+    /// On shutdown, removes the delegation file if nothing is delegated, so that the next run need not wait.
     pub(crate) async fn close(&self) -> io::Result<()> {
         match &self.file {
             Some(file) if self.table.lock().is_empty() && !self.unknown.load(Ordering::Acquire) => {
@@ -158,7 +158,7 @@ impl DelegationTable {
         }
     }
 
-    /// Who answers for the holders, and how long they have to give back what is wanted.
+    /// Registers the head's callback to holders, and how long they have to return a recalled delegation.
     pub(crate) fn answered_by<F, R>(&self, term: Duration, asked: F)
     where
         F: Fn(AskHolder) -> R + Send + Sync + 'static,
@@ -167,7 +167,7 @@ impl DelegationTable {
         self.table.lock().set_term(millis(term));
         let asked: Asked = Box::new(move |question| Box::pin(asked(question)));
         if self.asked.set(asked).is_err() {
-            tracing::error!("two heads want to answer for delegations");
+            tracing::error!("a second head registered for delegation callbacks: ignored");
         }
     }
 
@@ -175,10 +175,10 @@ impl DelegationTable {
         millis(awake::now().saturating_duration_since(self.begun))
     }
 
-    /// Begins a use of files by the client of `ctx`, and waits until no delegation is in its way.
+    /// Begins an access to files by the client of `ctx`, and waits until no delegation conflicts with it.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     pub(crate) async fn begin(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<UseGuard<'_>, FsError> {
         let used = self.table.lock().begin(ctx.client, of.to_vec());
         let using = UseGuard { delegating: self, used: Some(used) };
@@ -186,24 +186,24 @@ impl DelegationTable {
         Ok(using)
     }
 
-    /// Waits until no delegation is in the way.
+    /// Recalls conflicting delegations, and waits until none is left.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     pub(crate) async fn clear(&self, ctx: &Ctx, of: &[(FileId, Need)]) -> Result<(), FsError> {
-        // What is brought back after a restart was there together with all that is delegated. Who wants a first answer changes nothing, and
-        // has yet to hear of the restart, which others may wait for.
+        // State restored after a restart coexisted with all delegations. A request for a cached reply changes
+        // nothing, and its client has yet to learn of the restart, which other clients may be waiting for.
         if ctx.restores || ctx.again {
             return Ok(());
         }
         let patience = awake::now() + BRIEF_WAIT;
         loop {
             let gone = self.gone.notified();
-            // Whoever waits may go away at any moment: from here to the end of the questions nothing waits.
+            // The caller may be cancelled at any await: nothing may suspend until the callbacks are sent.
             let may_pass = |client| self.returning.as_ref().is_none_or(|mounts| mounts.may_pass(client));
             let found = self.table.lock().in_way(self.now(), ctx.client, of, may_pass);
             for lost in &found.lost {
-                tracing::warn!(file = %lost.file, client = format!("{:032x}", lost.client.0), "a delegation was not given back in time: it is taken away");
+                tracing::warn!(file = %lost.file, client = format!("{:032x}", lost.client.0), "delegation not returned in time: revoked");
                 Box::pin(self.ask(lost, HolderQuestion::Lost)).await;
             }
             self.note_gone(&found.lost);
@@ -231,10 +231,10 @@ impl DelegationTable {
         }
     }
 
-    /// Waits until what is known here of `file` is all that there is to know.
+    /// Waits until the server's state of `file` is current: no delegation holder has unsent changes.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     pub(crate) async fn look(&self, ctx: &Ctx, file: FileId) -> Result<(), FsError> {
         if ctx.restores {
             return Ok(());
@@ -246,7 +246,7 @@ impl DelegationTable {
                 return Ok(());
             }
         }
-        // Looking leaves it to who writes behind, as long as that answers.
+        // A read leaves a write-behind delegation in place only while its holder responds.
         let need = if held.kind == Delegation::Behind { Need::Change } else { Need::Look };
         Box::pin(self.clear(ctx, &[(file, need)])).await
     }
@@ -255,27 +255,27 @@ impl DelegationTable {
         self.table.lock().ends()
     }
 
-    /// Whether somebody else may have known more of `file` than was read `since`.
+    /// Whether another client may have held newer state of `file` than the server at any time after `since`.
     pub(crate) fn was_written(&self, since: Ends, client: ClientId, file: FileId) -> bool {
         self.table.lock().was_written(since, client, file)
     }
 
-    /// Whether somebody else may change `file` without anybody being told, now or once it has claimed that.
+    /// Whether another client may change `file` without notifying the server, now or after a reclaim.
     pub(crate) fn may_be_written(&self, client: ClientId, file: FileId) -> bool {
         self.table.lock().may_be_written(client, file) || self.unknown.load(Ordering::Acquire)
     }
 
-    /// Whether `client` has a delegation by which it can have taken such a lock without asking.
+    /// Whether `client` holds a delegation under which it could have granted this lock locally.
     pub(crate) fn covers(&self, client: ClientId, lock: &Lock) -> bool {
         match self.table.lock().kind_held_by(client, lock.file) {
             Some(Delegation::Write) => true,
             Some(Delegation::Read) => lock.kind == LockKind::Shared,
-            // Mounts tell their locks in another way.
+            // Mounts report their locks with a separate call.
             Some(Delegation::Behind | Delegation::Directory) | None => false,
         }
     }
 
-    /// Whether anything may be in the way of `client`: it is not known what a former life has delegated.
+    /// Whether `client` may conflict with a delegation of a previous run whose record was lost.
     fn is_unknown(&self, client: ClientId, of: &[(FileId, Need)]) -> bool {
         let may_meet = |need| match need {
             Need::Look => false,
@@ -297,8 +297,8 @@ impl DelegationTable {
         }
     }
 
-    /// Delegates a file, unless `in_way` says that something is in the way that is not known here. That is asked after
-    /// the delegation is in force: what begins meanwhile finds it.
+    /// Delegates a file, unless `in_way` reports a conflict that this table does not track. `in_way` is
+    /// called once the delegation is in force, so that an access that begins meanwhile sees the delegation.
     pub(crate) async fn delegate(
         &self,
         ctx: &Ctx,
@@ -309,7 +309,7 @@ impl DelegationTable {
         if kind != Delegation::Behind && self.asked.get().is_none() {
             return Err(NotDelegated::NotSupported);
         }
-        // It would not be written down.
+        // The delegation would not be recorded in the delegation file.
         if !reclaim && self.unknown.load(Ordering::Acquire) {
             return Err(NotDelegated::Contended);
         }
@@ -345,31 +345,31 @@ impl DelegationTable {
         }
         tracing::debug!(%file, client = format!("{:032x}", ctx.client.0), ?kind, reclaim, "delegated");
         if reclaim {
-            // Who waits for it has it asked back from who can be asked now.
+            // Wake the waiters: the holder is reachable now, so they can recall the delegation.
             self.gone.notify_waiters();
         }
         if in_way {
-            // Somebody has opened the file meanwhile, which it could before this was claimed.
+            // Another client opened the file before this delegation was reclaimed.
             self.table.lock().ask(self.now(), id);
             self.ask(&held, HolderQuestion::GiveBack).await;
         }
         Ok(id)
     }
 
-    /// Asks for all that is delegated of a filesystem, and waits for it, but not for long.
+    /// Recalls all delegations in a filesystem, and waits at most `TAKEN_WITHIN` for their return.
     pub(crate) async fn take_back(&self, client: ClientId, fs: FsId) {
         let all = self.table.lock().all();
         let of: Vec<_> =
             all.iter().filter(|held| held.file.fs == fs).map(|held| (held.file, Need::Change)).collect();
         let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
-        // Whether all were given back shows to whoever asked for it.
+        // The caller finds out by itself whether all were returned.
         let _ = timeout_at(Instant::now() + TAKEN_WITHIN, self.clear(&ctx, &of)).await;
     }
 
     pub(crate) fn give_back(&self, id: DelegationId) {
         let gone = self.table.lock().give_back(id);
         if let Some(held) = &gone {
-            tracing::debug!(file = %held.file, client = format!("{:032x}", held.client.0), kind = ?held.kind, "given back");
+            tracing::debug!(file = %held.file, client = format!("{:032x}", held.client.0), kind = ?held.kind, "delegation returned");
         }
         self.note_gone(gone.as_slice());
     }
@@ -381,7 +381,7 @@ impl DelegationTable {
 }
 
 fn not_written(error: &io::Error) -> NotDelegated {
-    tracing::warn!(%error, "nothing is delegated, as the next life would not know of it");
+    tracing::warn!(%error, "cannot write the delegation file: delegation refused");
     NotDelegated::Full
 }
 

@@ -1,7 +1,8 @@
-//! Names that clients have looked for in vain. Only who looks for one again is let trust that there is none.
+//! Tracks failed lookups. A client gets a negative-entry lease only on its second miss.
 //!
-//! Whoever makes a name has looked for it just before, under a lock of its folder that it keeps until the name is made. Two clients that make the
-//! same name, as they do with files that stand for a lock, would otherwise each wait for the other to let go of what it has just heard.
+//! A kernel looks a name up just before it creates it, and holds the directory's lock until the create is
+//! done. Two clients that create the same name, as with lock files, would otherwise each wait for the other
+//! to return the lease that it has just received.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use types::Leased;
 use vfs::ClientId;
 
-/// Names that are remembered at once, at most; of two that share a place the later.
+/// Size of the hash table. When two names collide, the later one replaces the earlier.
 const PLACES: usize = 1 << 14;
 
 pub(crate) struct FailedLookups {
@@ -29,13 +30,13 @@ impl FailedLookups {
         (&self.places[number as usize % PLACES], number)
     }
 
-    /// Whether `client` has looked for it before; from now on it has.
+    /// Records a miss, and returns whether `client` has missed this name before.
     pub(crate) fn again(&self, client: ClientId, missing: Leased) -> bool {
         let (place, number) = self.place(client, missing);
         place.swap(number, Ordering::Relaxed) == number
     }
 
-    /// `client` makes that name.
+    /// Clears the recorded miss when `client` creates that name.
     pub(crate) fn made(&self, client: ClientId, missing: Leased) {
         let (place, number) = self.place(client, missing);
         let _ = place.compare_exchange(number, 0, Ordering::Relaxed, Ordering::Relaxed);
@@ -48,12 +49,12 @@ mod tests {
     use types::{FileId, FsId};
 
     #[test]
-    fn who_looks_again_and_has_not_made_it_is_known() {
+    fn a_second_miss_is_recognized_unless_the_client_created_the_name() {
         let sought = FailedLookups::default();
         let missing = |number| Leased::Missing(FileId::root(FsId(1)), number);
         let [one, two] = [1, 2].map(ClientId);
         assert!(!sought.again(one, missing(1)) && sought.again(one, missing(1)));
-        assert!(!sought.again(two, missing(1)), "another has looked");
+        assert!(!sought.again(two, missing(1)), "the miss was another client's");
         sought.made(one, missing(1));
         assert!(!sought.again(one, missing(1)));
         let known = || (0..2 * PLACES as u64).filter(|number| sought.again(one, missing(*number))).count();

@@ -1,11 +1,11 @@
-//! Whether a former life of the daemon has let anybody trust what it said: a file that outlives it.
+//! A marker file that tells the next run of the daemon whether clients may still hold leases.
 
 use env::durable;
 use std::path::PathBuf;
 use std::{fs, io};
 use tokio::sync::Mutex;
 
-/// A file that is there while somebody may trust.
+/// A file that exists while any client may hold a lease.
 pub struct LeaseMarker {
     path: PathBuf,
     trusted: bool,
@@ -13,21 +13,22 @@ pub struct LeaseMarker {
 }
 
 impl LeaseMarker {
-    /// Looks at `path`; the file itself is made when somebody comes who may be let trust.
+    /// Checks whether `path` exists. The file is created when the first client that may get leases
+    /// subscribes.
     ///
     /// # Errors
-    /// That it cannot be known whether the file is there.
+    /// The file's existence cannot be determined.
     pub fn open(path: PathBuf) -> io::Result<LeaseMarker> {
         let trusted = path.try_exists()?;
         Ok(LeaseMarker { path, trusted, there: Mutex::new(trusted) })
     }
 
-    /// Whether somebody may trust what a former life has said.
+    /// Whether clients may hold leases from a previous run.
     pub(crate) fn is_trusted(&self) -> bool {
         self.trusted
     }
 
-    /// From now on somebody may trust what this life says: durable when this returns.
+    /// Records that this run may grant leases. Durable on return.
     pub(crate) async fn note(&self) -> io::Result<()> {
         let mut there = self.there.lock().await;
         if !*there {
@@ -38,7 +39,7 @@ impl LeaseMarker {
         Ok(())
     }
 
-    /// Nobody trusts anything, if `nobody` says so.
+    /// Removes the marker if `nobody` confirms that no client holds a lease.
     pub(crate) async fn clear(&self, nobody: impl FnOnce() -> bool) -> io::Result<()> {
         let mut there = self.there.lock().await;
         if *there && nobody() {
@@ -50,7 +51,7 @@ impl LeaseMarker {
     }
 }
 
-/// Does what blocks on a disk.
+/// Runs blocking disk I/O off the async runtime.
 pub(crate) async fn off_runtime(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_next_life_knows() {
+    async fn the_marker_survives_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let open = || LeaseMarker::open(folder.path().join("trusted")).unwrap();
         let life = open();
@@ -69,10 +70,10 @@ mod tests {
         life.note().await.unwrap();
         assert!(open().is_trusted());
         life.clear(|| false).await.unwrap();
-        assert!(open().is_trusted(), "somebody does still");
+        assert!(open().is_trusted(), "a client still holds a lease");
         life.clear(|| true).await.unwrap();
         assert!(!open().is_trusted());
         life.note().await.unwrap();
-        assert!(open().is_trusted(), "somebody came again");
+        assert!(open().is_trusted(), "a client subscribed again");
     }
 }

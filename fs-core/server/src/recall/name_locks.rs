@@ -1,4 +1,5 @@
-//! One change of a name at a time: who has looked where a name leads, to ask those who have that file, changes that file and no other.
+//! Serializes changes to a directory entry. A request that resolves a name to recall the leases on its file
+//! then changes that same file and no other.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -6,14 +7,14 @@ use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use types::Leased;
 
-/// Those who change one name or wait to, and how many they are.
+/// The lock of one name, and the number of requests that hold or wait for it.
 #[derive(Default)]
 struct Queue {
     first: Arc<AsyncMutex<()>>,
     length: usize,
 }
 
-/// The names that are being changed, each as [`Leased::missing`] has it.
+/// The names that are being changed, keyed as by [`Leased::missing`].
 #[derive(Default)]
 pub(crate) struct NameLocks(Mutex<HashMap<Leased, Queue>>);
 
@@ -35,9 +36,9 @@ impl Drop for NameGuard<'_> {
 }
 
 impl NameLocks {
-    /// Waits until nobody else changes any of these names.
+    /// Locks these names, waiting for other changes to them to finish.
     pub(crate) async fn hold(&self, mut names: Vec<Leased>) -> Vec<NameGuard<'_>> {
-        // In one order, so that no two wait for each other.
+        // A fixed order prevents deadlock.
         names.sort_unstable();
         names.dedup();
         let mut all = Vec::with_capacity(names.len());
@@ -63,7 +64,7 @@ mod tests {
     use types::{FileId, FsId};
 
     #[test]
-    fn only_the_same_name_waits_and_who_gives_up_leaves_nothing() {
+    fn only_the_same_name_blocks_and_cancelled_waiters_leave_no_entry() {
         let naming = NameLocks::default();
         let [a, b, c] = [1, 2, 3].map(|name| Leased::Missing(FileId::root(FsId(1)), name));
         let held = naming.hold(vec![b, b]).now_or_never().unwrap();

@@ -1,5 +1,7 @@
-//! What mounts have written and keep until it is durable. After a restart they write it again: so whoever else replaces such bytes has them
-//! forgotten first, and what two write at the same moment is made durable before either hears that it is written.
+//! Tracks unsynced writes, which mounts keep until they are durable and replay after a restart of the daemon.
+//!
+//! A client that overwrites such bytes therefore first makes the mount drop its replay data. Concurrent
+//! overlapping writes of two clients are made durable before either is acknowledged.
 
 use parking_lot::Mutex;
 use rpc::callback::WriteSeq;
@@ -8,12 +10,12 @@ use std::collections::{BTreeMap, HashMap};
 use types::{ByteRange, FileId};
 use vfs::ClientId;
 
-/// Files at once, at most; what is written to others is made durable at once.
+/// Maximum number of tracked files. Beyond it, writes are made durable immediately.
 const FILES_MAX: usize = 1 << 16;
-/// Runs of bytes that one client has written to one file and that are told apart.
+/// Maximum number of separate byte ranges tracked per client and file.
 const RUNS_MAX: usize = 4096;
 
-/// Runs that do not touch each other, by their offset: their end, and when the last of each was written.
+/// Disjoint, non-adjacent byte ranges by offset: the end of each, and the sequence number of its last write.
 #[derive(Default)]
 struct Runs(BTreeMap<u64, (u64, WriteSeq)>);
 
@@ -32,7 +34,7 @@ impl Runs {
         }
         self.0.insert(offset, (end, turn));
         if self.0.len() > RUNS_MAX {
-            // All are taken for one, with what is between them.
+            // Merge all ranges into one, including the gaps.
             let (first, last) = (self.0.keys().next().copied(), self.0.values().next_back().copied());
             if let (Some(first), Some((end, _))) = (first, last) {
                 self.0 = BTreeMap::from([(first, (end, turn))]);
@@ -59,7 +61,7 @@ struct Change {
     number: u64,
     client: ClientId,
     bytes: Overwrite,
-    /// Somebody else has replaced some of the same meanwhile.
+    /// Another client has concurrently overwritten some of the same bytes.
     met: bool,
 }
 
@@ -75,11 +77,11 @@ struct Table {
     files: HashMap<FileId, OfFile>,
 }
 
-/// The table.
+/// The unsynced writes of all mounts, and the overwrites in progress, by file.
 #[derive(Default)]
 pub(crate) struct Unsynced(Mutex<Table>);
 
-/// Bytes of a file are being replaced.
+/// An overwrite in progress.
 pub(crate) struct OverwriteGuard<'a> {
     unsynced: &'a Unsynced,
     file: FileId,
@@ -88,7 +90,7 @@ pub(crate) struct OverwriteGuard<'a> {
 }
 
 impl OverwriteGuard<'_> {
-    /// What is cut off which file, if that is what happens.
+    /// The file and the range that it loses, if this is a truncate.
     pub(crate) fn cuts(&self) -> Option<(FileId, ByteRange)> {
         match self.bytes {
             Overwrite::Of(range) if range.end == u64::MAX => Some((self.file, range)),
@@ -96,7 +98,7 @@ impl OverwriteGuard<'_> {
         }
     }
 
-    /// They are durable now, and `client` keeps nothing of what it had written there before.
+    /// The new bytes are durable, and `client` no longer keeps its earlier writes to that range.
     pub(crate) fn done(&self, client: ClientId) {
         if let Overwrite::Of(range) = self.bytes {
             self.unsynced.forgotten(client, self.file, range);
@@ -123,7 +125,7 @@ impl Table {
 }
 
 impl Unsynced {
-    /// Begins to replace bytes. `None` where there are none to replace.
+    /// Begins an overwrite. Returns `None` if it replaces no bytes.
     pub(crate) fn replace(
         &self,
         client: ClientId,
@@ -147,7 +149,7 @@ impl Unsynced {
         Some(OverwriteGuard { unsynced: self, file, bytes, number })
     }
 
-    /// Who else keeps any of these bytes, as it has written them.
+    /// The other clients that keep unsynced writes to any of these bytes.
     pub(crate) fn kept_by_others(&self, client: ClientId, file: FileId, bytes: Overwrite) -> Vec<ClientId> {
         let Overwrite::Of(range) = bytes else { return Vec::new() };
         let table = self.0.lock();
@@ -158,20 +160,20 @@ impl Unsynced {
         others
     }
 
-    /// Files of which the client keeps something.
+    /// The files in which the client has unsynced writes.
     pub(crate) fn files_of(&self, client: ClientId) -> Vec<FileId> {
         let table = self.0.lock();
         table.files.iter().filter(|(_, of)| of.written.contains_key(&client)).map(|(file, _)| *file).collect()
     }
 
-    /// What is written from now on comes after this.
+    /// Returns a sequence number that precedes all later writes.
     pub(crate) fn turn(&self) -> WriteSeq {
         let mut table = self.0.lock();
         table.turn += 1;
         table.turn
     }
 
-    /// The client keeps nothing of these bytes any more.
+    /// The client has dropped its replay data for these bytes.
     pub(crate) fn forgotten(&self, client: ClientId, file: FileId, range: ByteRange) {
         self.0.lock().edit(file, |of| {
             if let Some(runs) = of.written.get_mut(&client) {
@@ -180,7 +182,8 @@ impl Unsynced {
         });
     }
 
-    /// The client has written these bytes, and keeps them. `None`: it must not, and they have to be made durable.
+    /// Records that the client has written these bytes and keeps them for replay. `None`: it must not keep
+    /// them, and they have to be made durable now.
     pub(crate) fn written(&self, replacing: &OverwriteGuard<'_>, range: ByteRange) -> Option<WriteSeq> {
         let mut table = self.0.lock();
         if table.files.len() > FILES_MAX {
@@ -191,7 +194,8 @@ impl Unsynced {
         let of = table.files.get_mut(&replacing.file)?;
         let change = of.changes.iter().find(|one| one.number == replacing.number)?;
         let (client, met) = (change.client, change.met);
-        // What is before it may never be written there again: its mount may not hear of it, or die with the daemon.
+        // The data before this append may never be replayed: its mount may miss the restart, or die with the
+        // daemon.
         let follows_others =
             change.bytes == Overwrite::AtEnd && of.written.keys().any(|other| *other != client);
         if met || follows_others {
@@ -201,7 +205,7 @@ impl Unsynced {
         Some(turn)
     }
 
-    /// What the client had written to the file up to this turn is durable.
+    /// The client's writes to the file up to sequence number `turn` are durable.
     pub(crate) fn synced(&self, client: ClientId, file: FileId, turn: WriteSeq) {
         let mut table = self.0.lock();
         if table.files.contains_key(&file) {
@@ -213,7 +217,7 @@ impl Unsynced {
         }
     }
 
-    /// The client is gone, with all that it kept.
+    /// Drops all records of a client that is gone.
     pub(crate) fn end_client(&self, client: ClientId) {
         self.0.lock().files.retain(|_, of| {
             of.written.remove(&client);
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn who_replaces_bytes_learns_who_else_keeps_them() {
+    fn an_overwrite_finds_other_clients_unsynced_writes() {
         let unsynced = Unsynced::default();
         let others = |offset, end| unsynced.kept_by_others(TWO, FILE, Overwrite::Of(range(offset, end)));
         write(&unsynced, ONE, range(0, 10)).unwrap();
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_write_at_once_is_kept_by_neither() {
+    fn concurrent_overlapping_writes_are_kept_by_neither_client() {
         let unsynced = Unsynced::default();
         let begin = |client, bytes| unsynced.replace(client, FILE, bytes).unwrap();
         for (one, other, together) in [
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn tracked_ranges_are_bounded() {
         let unsynced = Unsynced::default();
         for at in 0..RUNS_MAX as u64 * 3 {
             write(&unsynced, ONE, range(at * 10, at * 10 + 1)).unwrap();
@@ -291,7 +295,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against bytes that are each written or not.
+        /// Compares with a model that has one flag per byte.
         #[test]
         fn runs_are_the_bytes_that_were_written(steps in proptest::collection::vec((0..40u64, 1..9u64, any::<bool>()), 1..60)) {
             let (mut runs, mut bytes) = (Runs::default(), [false; 50]);

@@ -1,4 +1,5 @@
-//! Who has something here: remembered before it gets it, owed it after a restart.
+//! Durable client records. A client is recorded before it gets an open or a lock, so that it may reclaim them
+//! after a restart.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Shards, ShardsView, Stripes};
@@ -17,34 +18,34 @@ use types::limits::{CLIENTS_MAX, COMMAND_KEYS_MAX};
 use types::{Cred, FsError, FsId};
 use vfs::ClientId;
 
-/// Filesystem 0, of whose slot 0 the records of clients are.
+/// Filesystem 0, whose slot 0 holds the client records.
 const CLUSTER: FsId = FsId(0);
-/// Changes of what is remembered that may be under way at once.
+/// Maximum number of concurrent updates to client records.
 const LOCKS: usize = 64;
 
-/// All clients that are remembered, and what they are owed.
+/// All recorded clients, and what they may reclaim.
 pub(crate) struct Clients {
     table: Mutex<Table>,
-    /// Of each client one change of what is remembered at a time, so that the table and the map agree.
+    /// Serializes updates to each client's record, so that the table and the metadata store agree.
     changing: [AsyncMutex<()>; LOCKS],
-    /// Set until the time of grace is over, so that nobody needs the table afterwards.
+    /// Set until the grace period ends, so that later requests need not lock the table.
     in_grace: AtomicBool,
     over: Notify,
 }
 
 #[derive(Default)]
 struct Table {
-    /// What is remembered of each.
+    /// The kinds of state recorded for each client.
     holds: HashMap<ClientId, Holds>,
-    /// What those have got since the start who were owed something, until they say that they claim no more.
+    /// The state acquired in this run by clients entitled to reclaim, until they finish reclaiming.
     regained: HashMap<ClientId, Holds>,
-    /// When somebody has claimed something that it was owed.
+    /// The time of the last valid reclaim.
     claimed: Option<Instant>,
     grace: Grace,
 }
 
 impl Clients {
-    /// With what a former life has left.
+    /// Loads the records that the previous run left.
     pub(crate) async fn recall(view: &impl ShardsView) -> Result<Clients, FsError> {
         let all = |map: &dyn OrderedMap| {
             let mut holds = HashMap::new();
@@ -64,13 +65,14 @@ impl Clients {
         })
     }
 
-    /// Held by who changes what is remembered of the client.
+    /// The lock to hold while updating the client's record.
     async fn changing(&self, client: ClientId) -> AsyncMutexGuard<'_, ()> {
         // Clients differ in their low bits, be they drawn at random or counted.
         self.changing[client.0 as usize % LOCKS].lock().await
     }
 
-    /// A claim has to be of somebody who is owed something; everything else must not be in a claim's way.
+    /// A reclaim must come from a client entitled to it; any other request must not conflict with a possible
+    /// reclaim.
     fn may(&self, client: ClientId, reclaim: bool, delays: impl Fn(&Grace) -> bool) -> Result<(), FsError> {
         if !self.in_grace.load(Ordering::Acquire) {
             return if reclaim { Err(FsError::NoGrace) } else { Ok(()) };
@@ -100,12 +102,12 @@ impl Clients {
         self.may(client, false, |grace| grace.delays_use(Client(client.0)))
     }
 
-    /// Whether inodes without a name may be claimed yet.
+    /// Whether orphan inodes may still be reclaimed.
     pub(crate) fn keep_orphans(&self) -> bool {
         self.in_grace.load(Ordering::Acquire) && self.table.lock().grace.keeps_orphans()
     }
 
-    /// What a client is going to have that it is not known for yet.
+    /// The client's updated record if it acquires `gets`, or `None` if the current record covers that.
     fn new_holds(&self, client: ClientId, gets: Holds) -> Result<Option<Holds>, FsError> {
         let mut table = self.table.lock();
         if gets != Holds::NOTHING && table.grace.owes(Client(client.0)) {
@@ -120,17 +122,17 @@ impl Clients {
         Ok((known != Some(all)).then_some(all))
     }
 
-    /// Whether somebody may still claim what it had.
+    /// Whether any client may still reclaim.
     pub(crate) fn in_grace(&self) -> bool {
         self.in_grace.load(Ordering::Acquire)
     }
 
-    /// Whether the client may still claim what it had.
+    /// Whether the client may still reclaim.
     pub(crate) fn owes(&self, client: ClientId) -> bool {
         self.table.lock().grace.owes(Client(client.0))
     }
 
-    /// Waits for the end of the time of grace.
+    /// Waits for the end of the grace period.
     pub(crate) async fn grace_is_over(&self) {
         let over = self.over.notified();
         tokio::pin!(over);
@@ -140,12 +142,12 @@ impl Clients {
         }
     }
 
-    /// When somebody has last claimed something that it was owed.
+    /// The time of the last valid reclaim.
     pub(crate) fn claimed(&self) -> Option<Instant> {
         self.table.lock().claimed
     }
 
-    /// Ends the claims of a client. Says whether the time of grace is over with it.
+    /// Ends a client's reclaims. Returns whether that ends the grace period.
     fn settle(&self, client: ClientId) -> bool {
         let mut table = self.table.lock();
         let over = table.grace.settle(Client(client.0));
@@ -158,7 +160,7 @@ impl Clients {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Before a client gets something: durable when it comes back.
+    /// Records that a client is about to acquire `gets`. Durable on return.
     pub(crate) async fn note_holds(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         let clients = &self.0.clients;
         if client == ClientId(0) || clients.new_holds(client, gets)?.is_none() {
@@ -184,8 +186,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// The client can claim nothing after a restart. Says whether anything was remembered of it; then it is, until its
-    /// replies are forgotten, that it has ended.
+    /// Ends the client's record, so that it can reclaim nothing after a restart. Returns whether it had a
+    /// record; if so, it stays recorded as ended until its cached replies have been deleted.
     pub(crate) async fn end_remembered(&self, client: ClientId) -> Result<bool, FsError> {
         let clients = &self.0.clients;
         let _one = clients.changing(client).await;
@@ -200,11 +202,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(remembered)
     }
 
-    /// The client says that it claims nothing more. Where that is too late, it knows now what it has lost, and is remembered again for the rest.
+    /// The client reports that it has finished reclaiming. If the grace period ended first, the client now
+    /// knows what it lost, and is recorded again for the state that it regained.
     pub(crate) async fn end_claims(&self, client: ClientId) -> Result<(), FsError> {
         let clients = &self.0.clients;
         let regained = {
-            // Wholly before the end of the time of grace, or after it.
+            // Entirely before or entirely after the end of the grace period.
             let _one = clients.changing(client).await;
             self.settle_client(client);
             clients.table.lock().regained.get(&client).copied()
@@ -216,15 +219,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// The client claims nothing more.
+    /// The client reclaims nothing more.
     pub(crate) fn settle_client(&self, client: ClientId) {
         if self.0.clients.settle(client) {
-            tracing::info!("every client has reclaimed what it had");
+            tracing::info!("all clients have finished reclaiming: grace period over");
         }
     }
 
-    /// Whoever is not through with its claims has none any more, also not after a crash at any moment of this: first it is
-    /// written down, then others may have what it had (RFC 8881 section 8.4.3).
+    /// Ends the grace period. Clients that have not finished reclaiming lose the right to, even after a crash
+    /// at any point here: that is persisted before other clients may take their state (RFC 8881 section
+    /// 8.4.3).
     pub(crate) async fn end_grace(&self) -> Result<(), FsError> {
         let clients = &self.0.clients;
         let mut all = Vec::with_capacity(LOCKS);

@@ -1,4 +1,4 @@
-//! The end of the time of grace, and of the inodes without a name that nobody has claimed in it.
+//! Ends the grace period, and deletes the orphan inodes that no client reclaimed during it.
 
 use crate::metadata_read::read;
 use crate::sessions::clients::Clients;
@@ -11,15 +11,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use types::{FileId, FsError};
 
-/// Pause before the end is tried again.
+/// Delay before retrying to end the grace period.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Who has claimed something so long ago may have more to claim.
+/// A client that reclaimed something this recently may have more to reclaim.
 const CLAIMING: Duration = Duration::from_secs(2);
 /// Inodes dropped at the same time.
 const CONCURRENT_FILES: usize = 32;
 
-/// Sees to it that the time of grace ends after `limit`, or when nobody is claiming anything any more, at twice the
-/// limit at the latest; and clears up.
+/// Ends the grace period after `limit`, extended to at most twice `limit` while clients keep reclaiming. Then
+/// deletes the unclaimed orphans.
 pub(crate) async fn run<S: Shards, D: Stripes>(
     weak: Weak<Inner<S, D>>,
     clients: Arc<Clients>,
@@ -28,19 +28,19 @@ pub(crate) async fn run<S: Shards, D: Stripes>(
     if !ends_by_itself(&clients, limit).await {
         while let Some(inner) = weak.upgrade() {
             let Err(error) = Frontend(inner).end_grace().await else { break };
-            tracing::error!(%error, "the time of grace cannot end yet");
+            tracing::error!(%error, "cannot end the grace period: retrying");
             tokio::time::sleep(PAUSE).await;
         }
     }
     let Some(inner) = weak.upgrade() else { return };
     let this = Frontend(inner);
     if let Err(error) = this.drop_unclaimed().await {
-        tracing::warn!(%error, "inodes without a name are left; they are looked for again");
+        tracing::warn!(%error, "cannot delete unclaimed orphan inodes: will scan for them again");
         this.0.missed.store(true, Ordering::Relaxed);
     }
 }
 
-/// Waits for the last claim, but not for ever. Says whether it has come.
+/// Waits, with a timeout, until all clients have finished reclaiming. Returns whether they have.
 async fn ends_by_itself(clients: &Clients, limit: Duration) -> bool {
     let begin = awake::now();
     let mut end = begin + limit;
@@ -55,13 +55,13 @@ async fn ends_by_itself(clients: &Clients, limit: Duration) -> bool {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Inodes without a name that nobody has open go, once nobody can claim them any more.
+    /// Deletes the orphan inodes that are not open, once no client can reclaim them.
     pub(crate) async fn drop_unclaimed(&self) -> Result<(), FsError> {
         if self.0.clients.keep_orphans() {
             return Ok(());
         }
         let mut orphans: Vec<FileId> = Vec::new();
-        // The command that took the last name may still be on its way to the inode's shard.
+        // The command that removed the last link may still be in flight to the inode's shard.
         self.0.shards.settled().await;
         {
             let view = self.past_view();
@@ -78,10 +78,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             dropping.spawn(async move {
                 let node = this.0.nodes.get(file);
                 let _still = node.gate.write().await;
-                // With the gate held, nobody is between having taken the last name and knowing of it.
+                // With the gate held, no request is between removing the last link and recording that.
                 match this.inode(file).await {
                     Ok(inode) if inode.links == 0 => node.state.lock().orphan = true,
-                    // An upload has got its name since.
+                    // An upload has been linked since, or the inode is gone.
                     Ok(_) | Err(FsError::Stale) => return,
                     Err(_) => return this.0.missed.store(true, Ordering::Relaxed),
                 }

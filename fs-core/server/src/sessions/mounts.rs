@@ -1,11 +1,11 @@
-//! Mounts that a former life of the daemon has left. They bring back what it had acknowledged and is not durable, and nobody else sees the
-//! files before that.
+//! Registry of mounts, kept across restarts of the daemon. After a restart the previous run's mounts replay
+//! the writes that were acknowledged but not durable, and no other client sees the files before that.
 //!
-//! Others may also have gone on without a mount that lives, as it did not answer. The next life takes nothing of it, until it has said that
-//! it has nothing left of before.
+//! A live mount that does not respond is fenced: other clients proceed without it. The next run accepts no
+//! replay from it until it has reported that it has no state left from before the fence.
 //!
-//! The file has a line `plexus-mounts 1`, and one for each mount: its client in 32 hexadecimal digits, and, where its process is on this machine, the
-//! process and when it began, as the kernel counts.
+//! The file has the line `plexus-mounts 1`, then one line per mount: its client ID as 32 hexadecimal digits
+//! and, if its process is on this machine, the process ID and the start time that the kernel reports.
 
 use crate::recall::lease_marker::off_runtime;
 use env::{ProcessState, awake, durable};
@@ -24,12 +24,12 @@ use types::FsError;
 use vfs::{ClientId, Ctx};
 
 const FIRST_LINE: &str = "plexus-mounts 1";
-/// How long mounts that may still live are waited for, from when this life has begun to serve.
+/// How long mounts that may still be alive are waited for, from when this run starts to serve.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often it is looked whether they live.
+/// Interval between checks that their processes are alive.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A process of this machine: its number, and when it began.
+/// A local process: its ID and start time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Process {
     number: u32,
@@ -37,20 +37,20 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The process of this number that there is now.
+    /// The process that has this ID now.
     pub(crate) fn of(number: u32) -> Option<Process> {
-        // One that was killed may be there until who began it has asked for it.
+        // A killed process may remain as a zombie until its parent reaps it.
         let state = ProcessState::of(number).filter(|state| !state.headless)?;
         Some(Process { number, began: state.started })
     }
 
-    /// Also where that cannot be known.
+    /// Whether the process is alive; `true` if that cannot be determined.
     pub(crate) fn lives(self) -> bool {
         ProcessState::read(self.number)
             .map_or(true, |state| state.is_some_and(|state| !state.headless && state.started == self.began))
     }
 
-    /// Waits until then, as this process counts its own time, or until `process` has ended, where that is known.
+    /// Waits until `until` on the `awake` clock, or until `process`, if known, has exited.
     pub(crate) async fn ends_before(until: Instant, process: Option<Process>) {
         loop {
             let left = until.saturating_duration_since(awake::now());
@@ -64,18 +64,18 @@ impl Process {
 
 type Mounts = BTreeMap<ClientId, Option<Process>>;
 
-/// Others go on without a mount.
+/// The state of a fenced mount: other clients proceed without it.
 struct Passed {
-    /// When they did last.
+    /// The epoch of the latest fence.
     last: FenceEpoch,
-    /// The next life will know.
+    /// The fence has been written for the next run.
     is_written: bool,
 }
 
-/// Who is waited for, and the file that tells the next life.
+/// The mounts that requests wait for after a restart, and the file that lists mounts for the next run.
 pub struct MountRegistry {
     path: PathBuf,
-    /// Those that are there or may come back; held while it is written down.
+    /// Mounts that are connected or may reconnect. Locked while the file is written.
     known: Arc<AsyncMutex<Mounts>>,
     missing: Mutex<Mounts>,
     passed: Mutex<BTreeMap<ClientId, Passed>>,
@@ -86,10 +86,10 @@ pub struct MountRegistry {
 }
 
 impl MountRegistry {
-    /// Looks at `path`, to be called when this life is about to serve.
+    /// Reads `path`. Call just before this run starts to serve.
     ///
     /// # Errors
-    /// That it cannot be read, or is of an unknown version.
+    /// The file cannot be read, or has an unknown version.
     pub fn open(path: PathBuf) -> io::Result<MountRegistry> {
         let known = match std::fs::read_to_string(&path) {
             Ok(text) => parse(&text).ok_or_else(|| {
@@ -115,7 +115,7 @@ impl MountRegistry {
         })
     }
 
-    /// A mount is there: the next life will wait for it. `is_new`: it has nothing yet that it could bring back.
+    /// Registers a mount, so that the next run waits for it. `is_new`: it has no state to restore yet.
     pub(crate) async fn enter(
         &self,
         client: ClientId,
@@ -125,7 +125,7 @@ impl MountRegistry {
         self.edit(|known| {
             let mut passed = self.passed.lock();
             if !is_new && !known.contains_key(&client) {
-                // The list has it no more, or never had.
+                // The registry has dropped this mount or never listed it: treat it as fenced.
                 passed.entry(client).or_insert(Passed { last: self.next_passing(), is_written: true });
             }
             !passed.contains_key(&client) && known.insert(client, process) != Some(process)
@@ -133,7 +133,7 @@ impl MountRegistry {
         .await
     }
 
-    /// It will not come back.
+    /// Unregisters a mount that will not reconnect.
     pub(crate) async fn leave(&self, client: ClientId) -> io::Result<()> {
         let written = self
             .edit(|known| {
@@ -145,7 +145,8 @@ impl MountRegistry {
         written
     }
 
-    /// Others are about to go on without what a mount has that may live: returns when the next life will take nothing of it.
+    /// Fences a mount that may be alive, before other clients proceed without its state. Returns once the
+    /// next run would accept no replay from it.
     pub(crate) async fn pass(&self, client: ClientId) -> io::Result<()> {
         self.pass_if(client, || true).await
     }
@@ -168,7 +169,8 @@ impl MountRegistry {
         written
     }
 
-    /// Whether others may go on without what `client` has, which they do then.
+    /// Whether `client` is fenced, so that other clients may proceed without it. If so, advances its fence
+    /// epoch.
     pub(crate) fn may_pass(&self, client: ClientId) -> bool {
         let mut passed = self.passed.lock();
         let Some(passed) = passed.get_mut(&client).filter(|passed| passed.is_written) else { return false };
@@ -176,12 +178,12 @@ impl MountRegistry {
         true
     }
 
-    /// When others have last gone on without a mount that may still have something of before.
+    /// The latest fence epoch of a mount that may still have state from before the fence.
     pub(crate) fn passed(&self, client: ClientId) -> Option<FenceEpoch> {
         self.passed.lock().get(&client).map(|passed| passed.last)
     }
 
-    /// The mount has nothing left of before `passing`.
+    /// The mount has no state left from before epoch `passing`. Lifts the fence if that is its latest epoch.
     pub(crate) async fn caught_up(
         &self,
         client: ClientId,
@@ -206,22 +208,22 @@ impl MountRegistry {
             return Ok(());
         }
         let path = self.path.clone();
-        // The lock goes with the work: who asks for it may go away.
+        // The lock moves into the blocking task, because the caller may be cancelled.
         off_runtime(move || durable::replace(&path, content(&known).as_bytes())).await
     }
 
-    /// The mounts of the former life that are on this machine.
+    /// The previous run's local mounts that have not recovered yet.
     pub(crate) fn former(&self) -> Vec<(ClientId, Process)> {
         let missing = self.missing.lock();
         missing.iter().filter_map(|(client, process)| Some((*client, (*process)?))).collect()
     }
 
-    /// Whether `client` may still bring back what it had.
+    /// Whether `client` may still restore its state.
     pub(crate) fn may_return(&self, client: ClientId) -> bool {
         self.missing.lock().contains_key(&client)
     }
 
-    /// The mount has brought back what it had, or never will.
+    /// The mount has restored its state, or never will.
     pub(crate) fn came_back(&self, client: ClientId) {
         let mut missing = self.missing.lock();
         missing.remove(&client);
@@ -235,10 +237,11 @@ impl MountRegistry {
         }
     }
 
-    /// Waits until all are back that live, but not for ever. Those who are coming back do not wait for one another.
+    /// Waits, with a timeout, until all live mounts have recovered. Recovering mounts do not wait for each
+    /// other.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again by themselves.
+    /// [`FsError::Delay`] for clients that retry by themselves.
     pub(crate) async fn wait(&self, ctx: &Ctx, moment: Duration) -> Result<(), FsError> {
         if self.all_back.load(Ordering::Acquire) || ctx.restores {
             return Ok(());
@@ -257,8 +260,8 @@ impl MountRegistry {
         }
     }
 
-    /// Those that do not come back any more are not waited for by the next life either: what they had would be older than what
-    /// others do from now on.
+    /// Gives up on mounts that have exited or missed the timeout. The next run does not wait for them either:
+    /// their state would be older than what other clients do from now on.
     async fn look(&self) {
         let too_late = awake::now() >= self.until;
         let gone: Vec<(ClientId, bool)> = {
@@ -267,16 +270,16 @@ impl MountRegistry {
             known.filter(|(_, lives)| too_late || !lives).collect()
         };
         for (client, lives) in gone {
-            // One that lives may be bringing back what it had at this moment. It is told when it has come to the end of that.
+            // A live mount may be replaying right now. It is notified of the fence when it finishes.
             let written = match lives {
                 true => self.pass_if(client, || self.may_return(client)).await,
                 false => self.leave(client).await,
             };
             self.came_back(client);
             if let Err(error) = written {
-                tracing::warn!(%error, "the next life may wait for a mount that is gone");
+                tracing::warn!(%error, "cannot unregister a missing mount: the next run may wait for it");
             }
-            tracing::warn!(client = format!("{:032x}", client.0), "a mount has not come back: others go on");
+            tracing::warn!(client = format!("{:032x}", client.0), "mount did not recover: giving up on it");
         }
     }
 }
@@ -325,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everybody_waits_for_mounts_that_live() {
+    async fn requests_wait_for_live_mounts() {
         let folder = tempfile::tempdir().unwrap();
         let open = || MountRegistry::open(folder.path().join("mounts")).unwrap();
         let life = open();
@@ -350,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_was_passed_brings_nothing_back_until_it_has_nothing_of_before() {
+    async fn a_fenced_mount_cannot_replay_until_it_has_caught_up() {
         let folder = tempfile::tempdir().unwrap();
         let open = || MountRegistry::open(folder.path().join("mounts")).unwrap();
         let (life, one) = (open(), ClientId(1));
@@ -359,15 +362,15 @@ mod tests {
         life.pass(one).await.unwrap();
         assert!(!open().may_return(one));
         life.enter(one, None, false).await.unwrap();
-        assert!(!open().may_return(one), "it may still have something");
+        assert!(!open().may_return(one), "it may still have state from before the fence");
         let first = life.passed(one).unwrap();
         assert!(life.may_pass(one));
         life.caught_up(one, None, first).await.unwrap();
-        assert!(!open().may_return(one), "others have gone on again since");
+        assert!(!open().may_return(one), "it has been fenced again since");
         life.caught_up(one, None, life.passed(one).unwrap()).await.unwrap();
         assert!(!life.may_pass(one) && open().may_return(one));
 
-        // A life that does not know it any more.
+        // A run whose registry no longer lists the mount.
         life.leave(one).await.unwrap();
         let next = open();
         next.enter(one, None, false).await.unwrap();
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_is_frozen_and_what_is_none_is_refused() {
+    fn the_format_is_frozen_and_invalid_files_are_refused() {
         let text =
             "plexus-mounts 1\n00000000000000000000000000000007 12 345\nffffffffffffffffffffffffffffffff\n";
         let process = Process { number: 12, began: 345 };

@@ -1,8 +1,8 @@
-//! Forgetting the replies to clients that will not ask for them again.
+//! Deletes the cached replies to requests that their clients will not retry.
 //!
-//! They are in every slot that the client has changed anything in. So they are not looked for client by client: those of
-//! all who have ended meanwhile go in one pass over the slots that are used. Until then a request of such a client waits,
-//! so that nobody sees a difference.
+//! A client's replies are in every slot in which it changed anything. So they are not deleted client by
+//! client: one pass over the used slots deletes those of all clients that have ended meanwhile. Until then a
+//! request from such a client waits, so the delay makes no visible difference.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Inner, Shards, Stripes};
@@ -17,41 +17,41 @@ use tokio::sync::Notify;
 use types::limits::{CLIENTS_MAX, COMMAND_KEYS_MAX};
 use types::{Cred, FsError, FsId, InodeId, RequestId, Slot};
 
-/// Filesystem 0, of whose slot 0 the records of clients are.
+/// Filesystem 0, whose slot 0 holds the client records.
 const CLUSTER: FsId = FsId(0);
-/// Others that end at about the same time go in the same pass.
+/// Delay that batches clients ending at about the same time into one pass.
 const GATHER: Duration = Duration::from_millis(100);
 /// Pause before a pass that failed is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Slots looked at before others get their turn.
+/// Slots scanned before yielding to other tasks.
 const SLOTS_AT_ONCE: usize = 64;
-/// How long a request waits for what its client had before to be forgotten.
+/// How long a request waits for its client's old replies to be deleted.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Ranges of channels that may wait; who adds more waits for a pass.
+/// Maximum number of queued channel ranges. Adding more waits for a pass.
 const WAITING_MAX: usize = CLIENTS_MAX;
 
-/// What is to be forgotten.
+/// The queue of channel ranges whose cached replies are to be deleted.
 #[derive(Default)]
 pub(crate) struct ReplyExpiry {
     waiting: Mutex<BTreeMap<(u128, u32), Waiting>>,
-    /// Of these, so that nobody needs the table when it is empty.
+    /// The length of `waiting`, so that requests need not lock it when it is empty.
     count: AtomicUsize,
-    /// There is something to do.
+    /// Notified when there is work.
     more: Notify,
-    /// Something has been done.
+    /// Notified when a pass completes.
     less: Notify,
 }
 
-/// Beside client and first channel.
+/// A queued range, keyed by client and first channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Waiting {
     last: u32,
-    /// That the client has ended is on drives, and goes with its replies.
+    /// The client is durably recorded as ended; that record is deleted with its replies.
     ended: bool,
 }
 
 impl ReplyExpiry {
-    /// Goes on with clients that ended in a former life.
+    /// Resumes with the clients that ended in a previous run.
     pub(crate) fn recall(ended: Vec<u128>) -> ReplyExpiry {
         let all = |client| ((client, 0), Waiting { last: u32::MAX, ended: true });
         let waiting: BTreeMap<_, _> = ended.into_iter().map(all).collect();
@@ -61,7 +61,7 @@ impl ReplyExpiry {
         this
     }
 
-    /// Adds channels; waits when too many wait already.
+    /// Queues a range of channels. Waits while the queue is full.
     pub(crate) async fn add(&self, channels: Channels, ended: bool) {
         loop {
             let less = self.less.notified();
@@ -88,7 +88,7 @@ impl ReplyExpiry {
         true
     }
 
-    /// Waits until nothing is remembered of what the client sent before it ended.
+    /// Waits until the replies to the client's requests from before it ended have been deleted.
     ///
     /// # Errors
     /// [`FsError::Delay`] when that takes too long.
@@ -122,7 +122,7 @@ impl ReplyExpiry {
         self.waiting.lock().iter().map(channels).collect()
     }
 
-    /// What has not grown since goes.
+    /// Dequeues the ranges that have not changed since the pass began.
     fn done(&self, all: &[(Channels, Waiting)]) {
         let mut waiting = self.waiting.lock();
         for (Channels { client, first, .. }, done) in all {
@@ -138,7 +138,7 @@ impl ReplyExpiry {
     }
 }
 
-/// Forgets what is added, for as long as the frontend lives.
+/// Deletes the replies of queued ranges for as long as the frontend exists.
 pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, forgetting: Arc<ReplyExpiry>) {
     loop {
         forgetting.more.notified().await;
@@ -149,7 +149,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, forgetti
             match Frontend(inner).forget_all(&all).await {
                 Ok(()) => break,
                 Err(error) => {
-                    tracing::warn!(%error, "replies to clients that have ended are not forgotten yet")
+                    tracing::warn!(%error, "cannot delete the cached replies of ended clients: retrying")
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -159,7 +159,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, forgetti
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Waits until nothing is remembered of what the request's client sent before it ended.
+    /// Waits until the replies to this client's requests from before it ended have been deleted.
     pub(crate) async fn settled(&self, request: &RequestId) -> Result<(), FsError> {
         self.0.forgetting.settled(request.client, request.channel).await
     }
@@ -183,7 +183,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// What is remembered in some slots from `from` on, and where to go on.
+    /// Finds the channels with cached replies in a batch of slots starting at `from`, and the slot to resume
+    /// at.
     async fn replays_in_slots(
         &self,
         from: Slot,
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_those_whose_channels_are_to_be_forgotten_wait() {
+    async fn only_requests_on_queued_channels_wait() {
         let forgetting = ReplyExpiry::default();
         forgetting.add(of(7, 64, 127), false).await;
         for (client, channel) in [(7, 63), (7, 128), (6, 64), (8, 64)] {
@@ -234,7 +235,7 @@ mod tests {
         }
         assert_eq!(forgetting.settled(7, 127).await, Err(FsError::Delay));
         let all = forgetting.all();
-        // What is added while a pass is under way needs another one.
+        // A range that grows during a pass needs another pass.
         forgetting.add(of(7, 64, 200), true).await;
         forgetting.done(&all);
         assert!(forgetting.covers(7, 64) && forgetting.covers(7, 200));
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_adds_too_much_waits() {
+    async fn adding_to_a_full_queue_waits() {
         let forgetting = ReplyExpiry::default();
         for client in 0..WAITING_MAX {
             forgetting.add(of(client as u128, 0, 1), false).await;

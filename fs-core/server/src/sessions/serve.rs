@@ -1,4 +1,4 @@
-//! The daemon's end: answers requests, and ends clients that have gone for good.
+//! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
 use crate::recall::coherent::Coherent;
 use crate::sessions::mounts::Process;
@@ -22,17 +22,17 @@ use vfs::{
     OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
 };
 
-/// How long a client whose connection has ended is waited for by those who want what it has written behind: if it lives it comes
-/// back at once.
+/// How long requests that need a disconnected client's buffered writes wait for it. A live client reconnects
+/// immediately.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
-/// Seconds after which what was written to a file has long been written back.
+/// Seconds after which a file's dirty data has long been written back.
 const SETTLED: i64 = 10;
 
-/// How the daemon serves.
+/// Options of the RPC service.
 #[derive(Clone, Debug)]
 pub struct ServeOptions {
-    /// This life of the daemon: another number in each.
+    /// Identifies this run of the daemon; differs after each restart.
     pub instance: u64,
     /// How long opens and locks of a client without connection are kept.
     pub client_lease: Duration,
@@ -49,7 +49,7 @@ pub async fn serve_unix<V: Vfs>(
     fabric::serve_unix(listener, wire::SERVICE, service, wire::limits(), shutdown).await;
 }
 
-/// Serves `vfs` to whoever knows `token` until `shutdown`.
+/// Serves `vfs` to clients that present `token` until `shutdown`.
 pub async fn serve_tcp<V: Vfs>(
     vfs: Arc<Coherent<V>>,
     listener: TcpListener,
@@ -72,11 +72,11 @@ struct Service<V> {
 struct Clients {
     /// The connections of each client that has opens or locks here.
     of: HashMap<ClientId, HashSet<u64>>,
-    /// Farewells that have been cancelled by a return differ in this.
+    /// Counts disconnects, so that a cleanup task can tell that a reconnect has cancelled it.
     turn: u64,
-    /// The turn in which a client was left without connection.
+    /// The value of `turn` when each client lost its last connection.
     left: HashMap<ClientId, u64>,
-    /// Those of clients on this machine.
+    /// The processes of clients on this machine.
     processes: HashMap<ClientId, Process>,
 }
 
@@ -85,8 +85,8 @@ impl<V: Vfs> Service<V> {
         Arc::new(Service { vfs, options, clients: Arc::default() })
     }
 
-    /// Says for how long `client` may trust what it hears, that was read since `mark`. Comes back: whether all of it lasts for longer, while the client is
-    /// heard of.
+    /// Grants `client` leases on the contents of a reply, read after `mark`, and sets their TTLs in it.
+    /// Returns whether all are extended leases, which stay valid while the client sends heartbeats.
     fn let_trust(&self, client: ClientId, asked: &Asked, heard: &mut Reply, mark: Mark) -> bool {
         let trusted = |granted: Option<Granted>| if granted.is_some() { LEASE_TTL } else { Duration::ZERO };
         let attributes = |file, lasts| self.vfs.grant(client, Leased::Attributes(file), mark, lasts);
@@ -128,7 +128,8 @@ impl<V: Vfs> Service<V> {
         false
     }
 
-    /// What a folder is after a change in it, if that may be trusted, and what has got the name `renamed` there.
+    /// The piggyback after a change in `dir`: its attributes, if they can be leased, and the file now named
+    /// `renamed` in it.
     async fn beside(&self, ctx: &Ctx, dir: FileId, renamed: Option<Name>) -> Option<Piggyback> {
         let mark = self.vfs.mark();
         let GetAttrReply { attr, .. } = Box::pin(self.vfs.getattr(ctx, GetAttr { file: dir })).await.ok()?;
@@ -140,7 +141,7 @@ impl<V: Vfs> Service<V> {
         Some(Piggyback::Directory(GetAttrReply { attr, trust: LEASE_TTL }, named))
     }
 
-    /// What has `name` in `dir`, if the client may remember that.
+    /// Looks up `name` in `dir`, and returns the entry if the client gets extended leases on it.
     async fn lasting(&self, ctx: &Ctx, dir: FileId, name: Name) -> Option<Box<(Name, Attr)>> {
         let mark = self.vfs.mark();
         let found = self.vfs.lookup(ctx, Lookup { dir, name: name.clone() }).await.ok()?;
@@ -150,7 +151,7 @@ impl<V: Vfs> Service<V> {
         lasts.then(|| Box::new((name, attr)))
     }
 
-    /// The outcome of a request, and what comes beside it.
+    /// Runs a request, and returns its outcome and piggyback.
     async fn answer(
         &self,
         peer: &Peer,
@@ -174,7 +175,7 @@ impl<V: Vfs> Service<V> {
         let (asked, folder) = (Asked::of(&request), effects::folder(&request));
         let renamed =
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
-        // Who speaks for another client goes on trusting.
+        // A client that ends another client keeps its own leases.
         let leaves = matches!(&request, Request::EndClient(end) if end.client == ctx.client);
         let mut reply = request.run(&*self.vfs, ctx).await;
         match &reply {
@@ -186,7 +187,7 @@ impl<V: Vfs> Service<V> {
             _ => {}
         }
         let mut beside = None;
-        // What is said again may be of long ago.
+        // A cached reply may be stale, so it carries no lease.
         if let Ok(heard) = &mut reply
             && !ctx.again
         {
@@ -227,8 +228,9 @@ fn process_of(peer: &Peer) -> Option<u32> {
     if let Who::Unix { process, .. } = peer.who { process } else { None }
 }
 
-/// Whether it may be remembered what a file is: it has one name, by which that is done, and what it takes on drives will not change by itself, which
-/// nobody is told of. Write-back and the draining of a cut bring that to the file's size, at most.
+/// Whether a file may get an extended lease. It must have a single name, by which the mount caches it, and
+/// its space usage must not change in the background, because that sends no invalidation. Write-back and
+/// draining after a truncate bring the usage at most to the file's size.
 fn may_last(attr: &Attr) -> bool {
     if attr.kind != FileKind::Directory && attr.links != 1 {
         return false;
@@ -237,11 +239,11 @@ fn may_last(attr: &Attr) -> bool {
     is_counted || attr.ctime.seconds.saturating_add(SETTLED) < SystemClock::new().now().seconds
 }
 
-/// What a request asks for, as far as that may be trusted.
+/// The parts of a request that its leases depend on.
 struct Asked {
-    /// Where names are looked for.
+    /// The directory in which names are looked up.
     dir: Option<FileId>,
-    /// The name, if it is one.
+    /// The name, if the request is for a single one.
     name: Option<Name>,
 }
 
@@ -344,7 +346,7 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
                 }
                 vfs.end_mount(client).await;
                 if process.is_some_and(|process| !process.lives()) {
-                    // What it had asked for before its end is carried out, and may have come to something since.
+                    // Requests sent before the process exited still run, and may have acquired state since.
                     Process::ends_before(left + lease, None).await;
                     vfs.end_mount(client).await;
                 }
@@ -359,7 +361,7 @@ mod tests {
     use rpc::example;
 
     #[test]
-    fn a_file_that_has_just_changed_lasts_only_where_write_back_adds_nothing_to_what_it_takes() {
+    fn a_recently_changed_file_gets_an_extended_lease_only_if_its_usage_is_final() {
         let now = SystemClock::new().now();
         let file = Attr { ctime: now, size: 100, used: 100, ..example::attr(FileId::root(FsId(1))) };
         assert!(may_last(&file));

@@ -1,4 +1,5 @@
-//! What mounts may remember for longer than their kernels trust it: for as long as they are heard of.
+//! Extended leases: a mount may cache an item for longer than its kernel does, as long as it keeps sending
+//! heartbeats.
 
 use super::{Changing, Coherent};
 use locking::Leases;
@@ -11,12 +12,12 @@ use tokio::runtime::Handle;
 use types::{DelegationId, FileId, FsError, Leased};
 use vfs::{ClientId, Ctx, Delegate, FsResult, NotDelegated, Vfs};
 
-/// For how long a change may still come that nobody waits for any more, or whose outcome is not known.
+/// How long a change may still take effect after it was cancelled or ended with an unknown outcome.
 const DOUBT: Duration = Duration::from_secs(30);
 
 impl<V> Changing<'_, V> {
-    /// Makes the change. Where its outcome is not heard it may come later: so nobody is let trust for a while what it touches.
-    /// `work` is begun here, as a future that is handed in would be kept twice.
+    /// Runs the change. If its outcome is unknown it may take effect later, so the objects it touches are not
+    /// leased for a while. `work` is a closure because a future passed as an argument would be stored twice.
     pub(super) async fn make<T, F>(&mut self, work: impl FnOnce() -> F) -> FsResult<T>
     where
         F: Future<Output = FsResult<T>>,
@@ -29,7 +30,7 @@ impl<V> Changing<'_, V> {
     }
 }
 
-/// Ends a change when it can come no more.
+/// Ends a change once it can no longer take effect.
 pub(super) fn end_later(leases: &Arc<Mutex<Leases<ClientId>>>, change: locking::Change) {
     let leases = leases.clone();
     // Outside a runtime the process is ending.
@@ -42,8 +43,8 @@ pub(super) fn end_later(leases: &Arc<Mutex<Leases<ClientId>>>, change: locking::
 }
 
 impl<V: Vfs> Coherent<V> {
-    /// The client is there. `false`: it has not been heard of all the time, and nothing lasts that it trusts. `None`: it has to hear first
-    /// what there is.
+    /// Handles a heartbeat of `client`. `Some(false)`: its heartbeats had a gap, and it has no extended
+    /// leases left. `None`: it must first receive its pending callbacks.
     pub(crate) fn hear(&self, client: ClientId) -> Option<bool> {
         if self.closed.load(Ordering::Acquire) || !self.listeners.has(client) {
             return Some(false);
@@ -51,12 +52,13 @@ impl<V: Vfs> Coherent<V> {
         (!self.listeners.is_silent(client)).then(|| self.leases.lock().hear(self.now(), client))
     }
 
-    /// Whether `client` remembers by which name it has found `file`.
+    /// Whether `client` holds an extended lease on the name by which it found `file`.
     pub(crate) fn remembers_name(&self, client: ClientId, file: FileId) -> bool {
         self.leases.lock().lasts(self.now(), client, Leased::Names(file))
     }
 
-    /// Delegates a file if nobody is in the way. Who changes it without being asked from then on gets it when nobody else remembers its attributes.
+    /// Delegates a file unless another client conflicts. A delegation that lets its holder change the file
+    /// locally is returned only after other clients' extended leases on the attributes have been recalled.
     pub(super) async fn delegated(
         &self,
         ctx: &Ctx,

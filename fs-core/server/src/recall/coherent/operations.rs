@@ -1,4 +1,5 @@
-//! The contract, each operation after whoever is in its way has been asked.
+//! The VFS interface of `Coherent`: each operation runs after conflicting leases and delegations are
+//! recalled.
 
 use super::Coherent;
 use locking::{Ends, Need};
@@ -9,7 +10,8 @@ use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
 impl<V: Vfs> Coherent<V> {
-    /// The attributes as they are now, of a file that somebody else may have known more of than was read `since`.
+    /// Refreshes `attr` if another client may have held newer state of the file, under a delegation, after
+    /// `since`.
     async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
         if !self.delegating.was_written(since, ctx.client, attr.file) {
             return Ok(());
@@ -24,7 +26,8 @@ impl<V: Vfs> Coherent<V> {
         Ok(())
     }
 
-    /// Opens what is opened by name without being changed: which file that is shows only then.
+    /// Opens a file by name without changing it. The file is known only after the open, so the recall follows
+    /// it.
     async fn open_by_name(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let need = request.need();
         let since = self.delegating.ends();
@@ -43,14 +46,14 @@ impl<V: Vfs> Coherent<V> {
         Ok(reply)
     }
 
-    /// Whether something is in the way of a delegation that the table of delegations does not know of.
+    /// Whether a delegation would conflict with state that the delegation table does not track.
     fn is_in_use(&self, client: ClientId, Delegate { file, kind, reclaim }: Delegate) -> bool {
         if kind == Delegation::Directory {
-            // A change whose outcome nobody has heard may still come.
+            // A change with an unknown outcome may still take effect.
             let leases = self.leases.lock();
             return leases.changes_since(Leased::Attributes(file), leases.mark()).is_none();
         }
-        // What others may still claim cannot be in the way of what is claimed, too.
+        // State that other clients may still reclaim cannot conflict with another reclaim.
         !reclaim && self.inner.may_claim(None)
             || self.inner.open_elsewhere(file, client).is_in_way_of(kind)
             || kind == Delegation::Write
@@ -58,7 +61,7 @@ impl<V: Vfs> Coherent<V> {
     }
 }
 
-/// What a request looks at of a file.
+/// The file that a read-only request accesses, and the access that it needs.
 trait Looks {
     fn looks(&self) -> (FileId, Need);
 }
@@ -74,7 +77,7 @@ macro_rules! look {
     };
 }
 
-/// Whoever holds a delegation keeps locks to itself that others would have to see.
+/// The access that a lock needs. A delegation holder grants locks locally, and other clients must see them.
 fn of_lock(kind: LockKind) -> Need {
     if kind == LockKind::Exclusive { Need::Change } else { Need::Lock }
 }
@@ -85,7 +88,8 @@ look! {
     TestLock(file, |test| of_lock(test.kind));
 }
 
-/// Operations that have nothing to do with what clients trust or keep, those that look at a file, and those that change one.
+/// Generates three groups of operations: `same` is independent of client caches, `look` reads a file, and
+/// `change` modifies one.
 macro_rules! operations {
     (same { $($same:ident($same_request:ident) -> $same_reply:ty;)* }
      look { $($look:ident($look_request:ident) -> $look_reply:ty;)* }
@@ -160,9 +164,10 @@ operations! {
         if ctx.restores && self.is_too_late(ctx.client) {
             return Err(FsError::Io);
         }
-        // Nobody begins to decide on locks of the file alone meanwhile.
+        // Prevents a new delegation, whose holder would grant locks locally, during this request.
         let _using = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
-        // Nobody can claim a lock in its way, and who had to wait for the grace to end would give the delegation back too late.
+        // No client can reclaim a conflicting lock, and a holder that had to wait for the end of the grace
+        // period would return the delegation too late.
         if self.inner.may_claim(None) && self.delegating.covers(ctx.client, &request) {
             return self.inner.lock(&Ctx { restores: true, ..ctx.clone() }, request).await;
         }

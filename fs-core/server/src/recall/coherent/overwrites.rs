@@ -1,4 +1,4 @@
-//! Bytes that are replaced while somebody else would write them again after a restart.
+//! Overwrites of bytes that another mount would replay after a restart of the daemon.
 
 use super::{Changing, Coherent};
 use crate::recall::delegations::BRIEF_WAIT;
@@ -13,13 +13,14 @@ use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, FsError};
 use vfs::*;
 
-/// How long a mount that lives may take to forget.
+/// How long a live mount may take to drop its replay data.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How soon one is asked again that was not there to be asked.
+/// Retry interval for a callback to a mount that is disconnected.
 const AGAIN: Duration = Duration::from_millis(20);
 
 impl<V: Vfs> Changing<'_, V> {
-    /// The bytes have been replaced durably: the client of `ctx` keeps nothing of them either, nor do those for whose there was no room.
+    /// Call once the bytes have been replaced durably. Drops the replay data for them: that of the client of
+    /// `ctx` and, after a truncate, that of mounts whose writes could not be committed for lack of space.
     pub(super) async fn replaced(&self, ctx: &Ctx) {
         for replacing in &self.replacing {
             replacing.done(ctx.client);
@@ -28,7 +29,7 @@ impl<V: Vfs> Changing<'_, V> {
                 let patient = Ctx { impatient: false, ..ctx.clone() };
                 if let Err(error) = Box::pin(self.coherent.has_forgotten(&patient, other, file, range)).await
                 {
-                    tracing::warn!(%error, %file, "a restart may bring back what was cut off");
+                    tracing::warn!(%error, %file, "recall failed: a restart may bring back truncated data");
                 }
             }
         }
@@ -36,10 +37,12 @@ impl<V: Vfs> Changing<'_, V> {
 }
 
 impl<V: Vfs> Coherent<V> {
-    /// Begins to replace bytes of the files among these: others that keep what they have written of them forget it first.
+    /// Begins an overwrite of the files in `used`. Other mounts with unsynced writes to those bytes first
+    /// drop their replay data.
     ///
     /// # Errors
-    /// [`FsError::Delay`] for those who ask again by themselves; that what others keep cannot be made durable.
+    /// [`FsError::Delay`] for clients that retry by themselves; the commit's error if the other mounts'
+    /// writes cannot be made durable.
     pub(super) async fn replace(
         &self,
         ctx: &Ctx,
@@ -53,15 +56,15 @@ impl<V: Vfs> Coherent<V> {
         for (file, _) in used.iter().filter(|(_, need)| *need != Need::Names) {
             replacing.extend(self.unsynced.replace(ctx.client, *file, bytes));
             let Overwrite::Of(range) = bytes else { continue };
-            // What is brought back was there together with what others bring back.
+            // A replayed write coexisted with the writes that other mounts replay.
             let others = self.unsynced.kept_by_others(ctx.client, *file, bytes);
             if others.is_empty() || ctx.restores {
                 continue;
             }
-            // Who forgets them must have nothing to lose, should they not be replaced in the end.
+            // Commit first, so that a mount that drops its replay data loses nothing if the overwrite fails.
             match Box::pin(self.inner.commit(ctx, Commit { file: *file, range })).await {
                 Ok(_) | Err(FsError::Stale) => {}
-                // Cutting files is how a full drive is relieved: they forget once that is done.
+                // Truncating is how space is freed on a full drive: the mounts drop their data afterwards.
                 Err(FsError::NoSpace) if range.end == u64::MAX => continue,
                 Err(error) => return Err(error),
             }
@@ -87,16 +90,16 @@ impl<V: Vfs> Coherent<V> {
                 self.listeners.ask(other, |question| Callback::Forget { file, range, before, question });
             match awake::timeout_at(until, asked).await {
                 Ok(true) => break,
-                // It has lost its connection: it comes back, or is gone.
+                // The mount has lost its connection: it either reconnects or is gone.
                 Ok(false) if awake::now() < until.min(begun + RECONNECT_GRACE) => {
                     tokio::time::sleep(AGAIN).await;
                 }
-                // Who asks again each time has waited for long, too.
+                // For a client that retries, the timeout runs from when the mount fell silent.
                 _ if ctx.impatient && self.listeners.silent_for(other) < RECONNECT_TIMEOUT => {
                     return Err(FsError::Delay);
                 }
                 _ => {
-                    tracing::warn!(%file, client = format!("{:032x}", other.0), "a mount does not answer: others go on without it");
+                    tracing::warn!(%file, client = format!("{:032x}", other.0), "mount does not answer a callback: fencing it so that other clients can proceed");
                     self.delegating.pass(other).await?;
                     break;
                 }
@@ -106,11 +109,12 @@ impl<V: Vfs> Coherent<V> {
         Ok(())
     }
 
-    /// A write of a mount; `late`: that it has acknowledged before, under this delegation. Where it is durable then, the mount keeps nothing
-    /// of what it had written to the file up to that turn.
+    /// Handles a mount's write. `late` marks a write-behind write, which the mount has already acknowledged
+    /// under this delegation. If such a write ends up durable, the mount keeps no replay data for the file up
+    /// to that sequence number.
     ///
     /// # Errors
-    /// [`FsError::Io`] also where others have gone on without what was acknowledged.
+    /// Also [`FsError::Io`] if other clients have proceeded without the acknowledged write.
     pub(crate) async fn write_of_mount(
         &self,
         ctx: &Ctx,
@@ -132,12 +136,12 @@ impl<V: Vfs> Coherent<V> {
         Ok((reply, turn))
     }
 
-    /// A write, and the turn of what its client has to keep until it is durable.
+    /// Writes, and returns the sequence number under which the client must keep the data until it is durable.
     pub(super) async fn write_noted(&self, ctx: &Ctx, request: Write) -> FsResult<(WriteReply, WriteSeq)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone(ctx, &request).await?;
         let mut reply = alone.make(|| self.inner.write(ctx, request)).await?;
-        // Who cannot be told keeps it at its own risk.
+        // A client that cannot receive callbacks keeps replay data at its own risk.
         let is_told = self.listeners.has(ctx.client);
         let Some(replacing) = alone.replacing.first().filter(|_| is_told) else { return Ok((reply, 0)) };
         if reply.durability != Durability::Unstable {
@@ -154,7 +158,8 @@ impl<V: Vfs> Coherent<V> {
         Ok((reply, 0))
     }
 
-    /// A commit by a client that has noted all that it has written to the file up to this turn, and keeps it no longer then.
+    /// Commits for a client that has recorded all its writes to the file up to sequence number `noted`, and
+    /// drops their replay data afterwards.
     pub(crate) async fn commit_noted(
         &self,
         ctx: &Ctx,

@@ -1,4 +1,4 @@
-//! Mounts that listen: from when they can be told of changes until they are gone.
+//! Tracks the mounts that listen for callbacks, from their subscription until they are gone.
 
 use super::{Coherent, Invalidation};
 use crate::sessions::mounts::Process;
@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering;
 use vfs::{ClientId, Vfs};
 
 impl<V: Vfs> Coherent<V> {
-    /// From now on there is somebody to be told, in this process: `false` where it must not be let trust anything.
+    /// Subscribes `client`, which runs in `process`, to callbacks. Returns `false` if it must not be granted
+    /// leases.
     async fn listens(&self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {
         if !self.is_noted().await {
             return false;
         }
         if self.listeners.enter(client) {
-            // Who saw that nobody was there may have taken that back.
+            // A task that saw no listeners may have removed the lease marker meanwhile.
             if !self.is_noted().await {
                 self.listeners.remove(client);
                 return false;
@@ -27,22 +28,22 @@ impl<V: Vfs> Coherent<V> {
         true
     }
 
-    /// Whether the next life will know that somebody was let trust.
+    /// Writes the lease marker. Returns whether the next run will know that leases were granted.
     async fn is_noted(&self) -> bool {
         let Some(former) = self.former.as_ref().filter(|_| !self.closed.load(Ordering::Acquire)) else {
             return true;
         };
         let noted = former.note().await;
-        noted.inspect_err(|error| tracing::warn!(%error, "mounts are let trust nothing, as the next life would not know of it")).is_ok()
+        noted.inspect_err(|error| tracing::warn!(%error, "cannot write the lease marker for the next run: mounts are granted no leases")).is_ok()
     }
 
-    /// The client has come back through a new connection: what it was told and asked through the last may be lost.
+    /// The client has reconnected: callbacks sent on its previous connection may be lost.
     pub(crate) async fn listens_again(&self, client: ClientId, process: Option<u32>) {
         self.listeners.remove(client);
         self.listens(client, process, false).await;
     }
 
-    /// Waits for what `client` has to hear.
+    /// Waits for the next callbacks for `client`.
     pub(crate) async fn news(&self, client: ClientId, process: Option<u32>) -> Vec<Callback> {
         if !self.listens(client, process, true).await {
             return std::future::pending().await;
@@ -50,7 +51,7 @@ impl<V: Vfs> Coherent<V> {
         self.listeners.news(client).await
     }
 
-    /// The client trusts these no more.
+    /// The client has applied these invalidations, which returns their leases.
     pub(crate) fn forgotten(&self, told: &[Invalidation]) {
         let mut leases = self.leases.lock();
         told.iter().for_each(|told| leases.give_back(told.what, LeaseId(told.lease)));
@@ -58,35 +59,35 @@ impl<V: Vfs> Coherent<V> {
         self.back.notify_waiters();
     }
 
-    /// The client listens no more: what it trusts ends by itself.
+    /// The client no longer listens: its leases are left to expire.
     pub(crate) fn deaf(&self, client: ClientId) {
         self.listeners.remove(client);
     }
 
-    /// A mount is there, and will be waited for by the next life.
+    /// Registers a mount, so that the next run waits for it.
     async fn enters(&self, client: ClientId, process: Option<Process>, is_new: bool) {
         if let Some(returning) = &self.returning
             && let Err(error) = returning.enter(client, process, is_new).await
         {
-            tracing::warn!(%error, "the next life will not wait for what a mount brings back");
+            tracing::warn!(%error, "cannot register a mount: the next run will not wait for its recovery");
         }
     }
 
-    /// The mount has nothing left of before others went on without it.
+    /// The mount has no state left from before it was fenced at epoch `passing`.
     pub(crate) async fn caught_up(&self, client: ClientId, process: Option<u32>, passing: FenceEpoch) {
         if let Some(returning) = &self.returning
             && let Err(error) = returning.caught_up(client, process.and_then(Process::of), passing).await
         {
-            tracing::warn!(%error, "the next life will take nothing that a mount brings back");
+            tracing::warn!(%error, "cannot register a fenced mount again: the next run will refuse its replay");
         }
     }
 
-    /// A mount is gone for good.
+    /// Unregisters a mount that is gone for good.
     pub(crate) async fn leaves(&self, client: ClientId) {
         if let Some(returning) = &self.returning
             && let Err(error) = returning.leave(client).await
         {
-            tracing::warn!(%error, "the next life may wait for a mount that is gone");
+            tracing::warn!(%error, "cannot unregister a departed mount: the next run may wait for it");
         }
     }
 }

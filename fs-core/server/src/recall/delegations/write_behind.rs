@@ -1,4 +1,5 @@
-//! What mounts write behind: they are asked for it before others look, and it is refused where it comes too late.
+//! Write-behind delegations: a mount flushes its buffered writes before other clients read the file, and
+//! writes that arrive after it has lost the delegation are refused.
 
 use super::{DelegationTable, Held};
 use crate::notify::Listeners;
@@ -9,7 +10,8 @@ use std::sync::atomic::Ordering;
 use types::{Delegation, DelegationId, FileId, FsError};
 use vfs::{ClientId, Ctx, HolderQuestion};
 
-/// A write that its mount has acknowledged before, or a lock that it has decided on, while it is being taken: nobody gets past it.
+/// Guard held while the server applies a write that its mount has already acknowledged, or a lock that the
+/// mount granted locally. No conflicting request overtakes it.
 pub(crate) struct Late<'a> {
     delegating: &'a DelegationTable,
     id: DelegationId,
@@ -28,12 +30,13 @@ fn tell(returning: &MountRegistry, listeners: &Listeners, client: ClientId) -> b
 }
 
 impl DelegationTable {
-    /// As [`DelegationTable::clear`] for one file; who writes it behind is asked to send what it has, and goes on.
+    /// Like [`DelegationTable::clear`] for one file, except that for a read a write-behind holder only
+    /// flushes and keeps its delegation.
     pub(crate) async fn see(&self, ctx: &Ctx, file: FileId, need: Need) -> Result<(), FsError> {
         if need == Need::Look {
             let written = self.table.lock().written_by(ctx.client, file);
             match written {
-                // Only who writes is in the way of a look.
+                // Only a writer conflicts with a read.
                 None => return Ok(()),
                 Some((held, _)) if held.kind == Delegation::Behind => return self.look(ctx, file).await,
                 Some(_) => {}
@@ -48,60 +51,62 @@ impl DelegationTable {
             HolderQuestion::IsUnchanged => {
                 self.listeners.ask(client, |question| Callback::Send { file, question }).await
             }
-            // Who does not listen now is asked when it comes back.
+            // A mount that is not listening now gets the recall when it reconnects.
             HolderQuestion::GiveBack => self.listeners.tell(client, Callback::GiveBack { file, id }),
-            // What it sends is refused from now on.
+            // Its buffered writes are refused from now on.
             HolderQuestion::Lost => self.tell_passed(client),
         }
     }
 
-    /// Returns when others may go on without what `client` has and has not sent, also after a restart.
+    /// Fences `client`. Returns once other clients may proceed without its unsent data, even across a
+    /// restart.
     ///
     /// # Errors
-    /// [`FsError::Delay`] while this life of the daemon ends: the mount comes to the next with all that it has.
+    /// [`FsError::Delay`] during shutdown: the mount brings all its state to the next run.
     pub(crate) async fn pass(&self, client: ClientId) -> Result<(), FsError> {
         let Some(returning) = &self.returning else { return Ok(()) };
         if self.closed.load(Ordering::Acquire) {
             return Err(FsError::Delay);
         }
         let (syncs, returning, listeners) = (self.syncs.clone(), returning.clone(), self.listeners.clone());
-        // Whoever waits may go away at any moment: the mount has to be told all the same.
+        // The caller may be cancelled at any await, and the mount must be notified regardless.
         let passing = tokio::spawn(async move {
-            // Others have seen what it has sent, and it will not bring that back.
+            // Other clients have seen the writes that it sent, and it will not replay them.
             syncs(client).await;
             if let Err(error) = returning.pass(client).await {
-                tracing::warn!(%error, client = format!("{:032x}", client.0), "others go on without a mount, and the next life does not know");
+                tracing::warn!(%error, client = format!("{:032x}", client.0), "cannot record that a mount is fenced: the next run will not know");
             }
             tell(&returning, &listeners, client);
         });
-        // It fails only with the runtime.
+        // Fails only when the runtime shuts down.
         let _ = passing.await;
         Ok(())
     }
 
-    /// Has the mount find out what others have gone on without, if they have. Says whether there was somebody to hear it.
+    /// Notifies the mount if it has been fenced, so that it finds out what it lost. Returns whether a
+    /// callback was queued.
     pub(crate) fn tell_passed(&self, client: ClientId) -> bool {
         self.returning.as_ref().is_some_and(|returning| tell(returning, &self.listeners, client))
     }
 
-    /// What the client holds of the file.
+    /// The client's delegation on the file.
     pub(crate) fn held_by(&self, client: ClientId, file: FileId) -> Option<DelegationId> {
         self.table.lock().held_by(client, file)
     }
 
-    /// Whether the client has the delegation, and was not asked to give it back.
+    /// Whether the client holds the delegation and it has not been recalled.
     pub(crate) fn is_left_to(&self, client: ClientId, id: DelegationId) -> bool {
         self.table.lock().is_left_to(client, id)
     }
 
-    /// The client listens again, and may not have heard what it was asked for.
+    /// Resends the pending recalls to a client that has reconnected and may have missed them.
     pub(crate) fn ask_again(&self, client: ClientId) {
         for Held { file, id, .. } in self.table.lock().asked_of(client) {
             let _ = self.listeners.tell(client, Callback::GiveBack { file, id });
         }
     }
 
-    /// The client is gone: nobody waits for what it has not sent.
+    /// The client is gone: stops waiting for its unsent writes.
     pub(crate) fn give_up(&self, client: ClientId) {
         self.table.lock().give_up(client);
         self.gone.notify_waiters();
@@ -124,7 +129,7 @@ mod tests {
 
     const MOUNT: ClientId = ClientId(1);
 
-    /// With a file that is written behind, and has just been asked back.
+    /// A table with one write-behind delegation, which has just been recalled.
     fn asked() -> (DelegationTable, FileId, DelegationId) {
         let (may_claim, file) = (Box::new(|_| false), FileId::root(FsId(1)));
         let all = DelegationTable::new(
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_time_that_a_write_takes_here_is_not_held_against_its_mount() {
+    async fn server_write_time_does_not_count_against_the_recall_timeout() {
         let (all, file, id) = asked();
         let slow = all.late(MOUNT, file, id).unwrap();
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_a_write_that_was_refused() {
+    async fn a_refused_write_blocks_no_request() {
         let (all, file, id) = asked();
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(all.late(MOUNT, file, id).is_none());
