@@ -1,4 +1,4 @@
-//! One operation, one file.
+//! The VFS operations, one per file.
 
 mod access;
 mod allocate;

@@ -1,4 +1,4 @@
-//! Inodes in use: what is known of them beyond the map.
+//! Active inodes: their in-memory state beyond the metadata store.
 
 use crate::writeback::dirty::Dirty;
 use parking_lot::Mutex;
@@ -11,11 +11,11 @@ use types::{FileId, FsError, FsId, RequestId, Time};
 
 const TABLES: usize = 64;
 
-/// A file that is open or has data that wait.
+/// A file that is open or has dirty data.
 pub(crate) struct Node {
     pub(crate) file: FileId,
-    /// Shared by writes and opens; exclusive for what must see the file stand still: truncation,
-    /// removal of the last name, changes of its extents.
+    /// Shared by writes and opens; exclusive for operations that need the file unchanged: truncation, removal
+    /// of the last link, changes to its extents.
     pub(crate) gate: Arc<RwLock<()>>,
     /// One write-back at a time.
     pub(crate) flushing: Arc<AsyncMutex<()>>,
@@ -26,42 +26,43 @@ pub(crate) struct Node {
 pub(crate) struct State {
     /// Written since the last write-back began.
     pub(crate) dirty: Dirty,
-    /// What the write-back that is under way took.
+    /// The data that the write-back in progress is writing.
     pub(crate) in_flight: Option<Dirty>,
-    /// Bytes on drives that both have been promised.
+    /// Bytes of drive space reserved for `dirty` and `in_flight`.
     pub(crate) promised: u64,
     /// When the oldest of `dirty` was written, on the monotonic clock.
     pub(crate) dirty_since: Option<Duration>,
-    /// Write-backs that have failed since the last that did not.
+    /// Consecutive failed write-backs.
     pub(crate) failures: u32,
     /// A write-back is in the queue.
     pub(crate) queued: bool,
-    /// The change attribute that readers of data that wait have seen.
+    /// The change attribute that readers of dirty data have seen.
     pub(crate) change_seen: u64,
-    /// The change attribute that the last write-back left in the map.
+    /// The change attribute that the last write-back left in the metadata store.
     pub(crate) change_kept: u64,
-    /// Counts what was added to what waits, or cut off it.
+    /// Counts additions to and truncations of the dirty data.
     pub(crate) changes: u64,
-    /// Counts the ends of write-backs: what waited may be in the map since.
+    /// Counts finished write-backs: after each, dirty data may have moved to the metadata store.
     pub(crate) left: u64,
-    /// Requests for a new size or time whose outcome nobody has heard, one of a channel. What waited then may be written back over it.
+    /// Requests for a new size or time whose outcome is unknown, at most one per channel. Data that was dirty
+    /// at the time may be written back over their effect.
     pub(crate) doubted: Vec<RequestId>,
     /// Opens that hold the inode.
     pub(crate) opens: u32,
-    /// It has lost its last name, and goes with its last open.
+    /// The inode has lost its last link, and is deleted on its last close.
     pub(crate) orphan: bool,
 }
 
 impl State {
-    /// The end of what waits.
+    /// The end offset of the dirty data, including data in flight.
     pub(crate) fn end(&self) -> u64 {
         self.dirty.end.max(self.in_flight.as_ref().map_or(0, |dirty| dirty.end))
     }
 
-    /// Where an append that waits went.
+    /// The offset of an append that is still buffered.
     ///
     /// # Errors
-    /// [`FsError::StaleRequest`] when its channel has gone on since.
+    /// [`FsError::StaleRequest`] if its channel has sent a newer request since.
     pub(crate) fn offset_of(&self, request: &RequestId) -> Result<Option<u64>, FsError> {
         match (self.dirty.offset_of(request)?, &self.in_flight) {
             (None, Some(taken)) => taken.offset_of(request),
@@ -69,29 +70,31 @@ impl State {
         }
     }
 
-    /// Changes with what waits.
+    /// A generation that changes whenever the dirty data does.
     pub(crate) fn turn(&self) -> u64 {
         self.changes + self.left
     }
 
-    /// Changes when what waited may have gone.
+    /// A generation that changes whenever dirty data may have left memory.
     pub(crate) fn turn_of_write_backs(&self) -> u64 {
         self.left
     }
 
-    /// Whether nothing waits to be written back.
+    /// Whether there is nothing to write back.
     pub(crate) fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.in_flight.is_none() && self.change_seen <= self.change_kept
     }
 
-    /// What waits has changed now, of a file that has the change attribute `kept` in the map.
+    /// Records a change to the dirty data at `now`. `kept` is the file's change attribute in the metadata
+    /// store.
     pub(crate) fn changes_at(&mut self, now: Time, kept: u64) {
         self.changes += 1;
         self.change_seen = now.next_change(self.change_seen.max(kept));
     }
 
-    /// The inode has been changed in the map, and has the change attribute `now` there: readers of data that wait, or waited a moment ago, must
-    /// see it move too, and not once more when the data are written back. What they saw before and see now comes back.
+    /// Records that the inode changed in the metadata store, where its change attribute is `now`. Readers of
+    /// dirty or just flushed data must see the attribute advance too, and not again when the data is written
+    /// back. Returns the values that they see before and after.
     pub(crate) fn note_change(&mut self, now: u64) -> (u64, u64) {
         let before = self.change_seen;
         if before >= now || !self.dirty.is_empty() || self.in_flight.is_some() {
@@ -104,7 +107,7 @@ impl State {
     pub(crate) fn note_change_before(&mut self, now: u64) {
         if self.change_seen > 0 {
             self.change_seen = self.change_seen.max(now) + 1;
-            // It goes to the map soon, so that the node can be forgotten.
+            // Schedule it for write-back, so that the node can be evicted.
             self.dirty_since.get_or_insert_default();
         }
     }
@@ -131,8 +134,8 @@ impl Default for Nodes {
     }
 }
 
-/// A node in use; the table forgets it with the last of these when nothing is left to know. Must not be
-/// dropped while the node's state is locked.
+/// A reference to an active node. Dropping the last one evicts the node if it is idle. Must not be dropped
+/// while the node's state is locked.
 pub(crate) struct Held {
     /// Only [`Drop`] takes it.
     node: Option<Arc<Node>>,
@@ -158,11 +161,11 @@ impl Drop for Held {
     fn drop(&mut self) {
         let Some(node) = self.node.take() else { return };
         let mut table = self.table.lock();
-        // The table's and this: nobody else can get one while the table is locked.
+        // The table's reference and this one: no other can be taken while the table is locked.
         if Arc::strong_count(&node) == 2 && node.state.lock().idle() {
             table.remove(&node.file);
         }
-        // Before the table is unlocked, so that the next to drop its own counts right.
+        // Before the table is unlocked, so that the next drop sees the right count.
         drop(node);
     }
 }
@@ -180,7 +183,7 @@ impl Nodes {
         Some(Held { node: Some(node), table: table.clone() })
     }
 
-    /// The node, made if need be.
+    /// The node, created if necessary.
     pub(crate) fn get(&self, file: FileId) -> Held {
         let make = || Node { file, gate: Arc::default(), flushing: Arc::default(), state: Mutex::default() };
         let table = self.table(file);
@@ -196,7 +199,7 @@ impl Nodes {
                 chosen.push(Held { node: Some(node.clone()), table: table.clone() });
             }
         }
-        // Not in the tables' order, which no seed repeats.
+        // Sorted, because hash order is not reproducible from a seed.
         chosen.sort_unstable_by_key(|held| held.file);
         chosen
     }
@@ -222,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_goes_with_its_last_holder_when_nothing_is_left_to_know() {
+    fn an_idle_node_is_evicted_with_its_last_reference() {
         let nodes = Nodes::default();
         let file = FileId::root(FsId(1));
         let (one, two) = (nodes.get(file), nodes.get(file));

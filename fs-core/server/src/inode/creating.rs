@@ -1,6 +1,8 @@
-//! Files that are being made and opened: between the command that gives a file its name and its open, others see the name
-//! and may remove it. Who removes a name or moves it away waits until those have opened it who may have made what it saw; of a file that
-//! is linked in that instant, and then loses both names, its maker makes another one.
+//! Tracks opens that create a file. Between the command that creates the entry and the open, other clients
+//! can see the name and remove it.
+//!
+//! So a remove or rename of a name first waits for the opens that may have created the file that it saw. If
+//! the file is hard-linked in that window and then loses both names, its creator creates another file.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -9,11 +11,11 @@ use types::{FileId, Name};
 
 type Place = (FileId, Name);
 
-/// All names that are being made, and by which opens.
+/// All names that are being created, and by which opens.
 #[derive(Default)]
 pub(crate) struct PendingCreates {
     table: Mutex<Table>,
-    /// One has ended.
+    /// Notified when a create ends.
     ended: Notify,
 }
 
@@ -23,7 +25,7 @@ struct Table {
     places: HashMap<Place, Vec<u64>>,
 }
 
-/// An open that may make a file.
+/// An open that may create a file.
 pub(crate) struct CreateGuard<'a> {
     making: &'a PendingCreates,
     place: Place,
@@ -31,7 +33,7 @@ pub(crate) struct CreateGuard<'a> {
 }
 
 impl PendingCreates {
-    /// To be held from before the command until the open is known.
+    /// Hold the guard from before the create command until the open is registered.
     pub(crate) fn begin(&self, dir: FileId, name: &Name) -> CreateGuard<'_> {
         let place = (dir, name.clone());
         let mut table = self.table.lock();
@@ -41,7 +43,8 @@ impl PendingCreates {
         CreateGuard { making: self, place, number }
     }
 
-    /// Waits for those that have begun until now: what was seen there before was made by none of those that begin later.
+    /// Waits for the creates of this name that have begun so far. Later ones cannot have created a file that
+    /// the caller has already seen.
     pub(crate) async fn settled(&self, dir: FileId, name: &Name) {
         let place = (dir, name.clone());
         let until = self.table.lock().next;

@@ -1,4 +1,4 @@
-//! The locks of all inodes, and who waits for them.
+//! The locks of all inodes, and the requests that wait for them.
 
 use locking::{
     Answer, Client, Event, Locks, OpenKey, Others, Owner, Request, Share, ShareAccess, Space, WaitId, Waits,
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use types::{ByteRange, FileId, FsError};
 use vfs::{ClientId, LockKind, LockOwner, OpenAccess, OpenElsewhere, OpenId, ReleaseOwner, decided, in_way};
 
-/// A request that waits.
+/// A blocked lock request.
 struct Waiting {
     file: FileId,
     owner: Owner,
@@ -24,7 +24,7 @@ struct Table {
     next_wait: u64,
 }
 
-/// The machine of every inode that has locks.
+/// The lock state machine of every inode that has locks.
 #[derive(Default)]
 pub(crate) struct LockTable(Mutex<Table>);
 
@@ -42,14 +42,14 @@ impl Table {
         }
         for (wait, answer) in woken {
             if let Some(waiting) = self.waiting.remove(&wait) {
-                // A waiter that is gone has cancelled; its guard gives the lock up again.
+                // A waiter that is gone has cancelled; its guard releases the lock.
                 let _ = waiting.sender.send(answer);
             }
         }
     }
 }
 
-/// Takes a wait back when its request is dropped.
+/// Cancels a wait when its request is dropped.
 struct Waiter<'a> {
     table: &'a LockTable,
     file: FileId,
@@ -98,7 +98,7 @@ impl LockTable {
         };
         let answer = (&mut waiter.receiver).await;
         waiter.done = true;
-        // The sender only goes with its client.
+        // The sender is dropped only when the client ends or the inode is deleted.
         answer.map_or(Err(FsError::Interrupted), decided)
     }
 
@@ -130,7 +130,7 @@ impl LockTable {
         table.waiting.retain(|_, waiting| waiting.owner.client != Client(client.0));
     }
 
-    /// Forgets the locks of an inode that is gone; who waits for one is interrupted.
+    /// Drops the locks of a deleted inode, and interrupts the requests that wait for them.
     pub(crate) fn forget(&self, file: FileId) {
         let mut table = self.0.lock();
         if !table.inodes.contains_key(&file) {
@@ -162,14 +162,14 @@ impl LockTable {
         decided(self.0.lock().apply(file, Event::Open { open: OpenKey(open.0), share }))
     }
 
-    /// What an open denies to others.
+    /// The access that an open denies to other opens.
     pub(crate) fn denied_by(&self, file: FileId, open: OpenId) -> ShareAccess {
         let table = self.0.lock();
         let share = table.inodes.get(&file).and_then(|locks| locks.share(OpenKey(open.0)));
         share.map_or(ShareAccess::NONE, |share| share.deny)
     }
 
-    /// What others than `client` do with a file.
+    /// The opens and locks that clients other than `client` have on a file.
     pub(crate) fn elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere {
         let (table, client) = (self.0.lock(), Client(client.0));
         let Others { access, deny, locks } =
@@ -182,7 +182,7 @@ impl LockTable {
         self.0.lock().apply(file, Event::Close { open: OpenKey(open.0) });
     }
 
-    /// Whether some open denies this to those who have none.
+    /// Whether any open denies this access to requests without an open.
     pub(crate) fn denies(&self, file: FileId, access: OpenAccess) -> bool {
         self.0.lock().inodes.get(&file).is_some_and(|locks| locks.denies(share(access), None))
     }

@@ -1,4 +1,4 @@
-//! Opens: who may do what with which file.
+//! The table of opens: which client has which file open, with what access.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -27,7 +27,7 @@ impl Default for Opens {
 }
 
 impl Opens {
-    /// A name for an open that is about to be.
+    /// Allocates the ID for a new open.
     pub(crate) fn next(&self) -> OpenId {
         OpenId(self.next.fetch_add(1, Ordering::Relaxed))
     }
@@ -55,17 +55,17 @@ impl Opens {
         }
     }
 
-    /// How many are of files of a filesystem.
+    /// The number of opens in a filesystem.
     pub(crate) fn count_of(&self, fs: FsId) -> usize {
         self.table.lock().values().filter(|opened| opened.file.fs == fs).count()
     }
 
-    /// All of a client.
+    /// All opens of a client.
     pub(crate) fn of_client(&self, client: ClientId) -> Vec<OpenId> {
         let table = self.table.lock();
         let of_client = table.iter().filter(|(_, opened)| opened.client == client);
         let mut ids: Vec<OpenId> = of_client.map(|(id, _)| *id).collect();
-        // Not in the table's order, which no seed repeats.
+        // Sorted, because hash order is not reproducible from a seed.
         ids.sort_unstable();
         ids
     }

@@ -1,4 +1,4 @@
-//! The present of a file: what the map says, with what waits laid over it.
+//! The current state of a file: the metadata store's record with dirty data overlaid.
 
 use crate::inode::active::{Node, State};
 use crate::metadata_read::Stop;
@@ -9,16 +9,16 @@ use namespace::records::Inode;
 use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FsError, Time};
 
-/// Looks before a caller is asked to come again.
+/// Read attempts before the caller gets [`FsError::Delay`].
 const LOOKS_MAX: usize = 1000;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// The inode as the map has it.
+    /// The inode as it is in the metadata store.
     pub(crate) async fn seen_inode(&self, file: FileId) -> Result<Inode, Stop> {
         self.look(|map| inode(map, file)).await
     }
 
-    /// The inode as the map has it, when no transaction holds it.
+    /// The inode as it is in the metadata store, once no transaction holds it.
     pub(crate) async fn inode(&self, file: FileId) -> Result<Inode, FsError> {
         self.unlocked(|| self.seen_inode(file)).await
     }
@@ -29,7 +29,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     async fn seen_attr(&self, file: FileId) -> Result<Attr, Stop> {
-        // The node first: data that leave it are in the map that is viewed afterwards.
+        // Find the node first: data that leaves it is in the metadata view taken afterwards.
         let node = self.0.nodes.find(file);
         match node {
             Some(node) => self.attr_with(&node).await,
@@ -46,8 +46,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.look_with(node, State::turn, |map, _| inode(map, node.file), present).await
     }
 
-    /// The same attributes with what waits laid over them. What was read before may have been written back
-    /// meanwhile: [`Self::steady`] looks again then.
+    /// Overlays dirty data on `attr`. A write-back may have finished since `attr` was read; [`Self::steady`]
+    /// retries the read in that case.
     pub(crate) fn laid_over(&self, mut attr: Attr) -> Attr {
         if let Some(node) = self.0.nodes.find(attr.file) {
             lay_over(&mut attr, &node.state.lock());
@@ -55,8 +55,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         attr
     }
 
-    /// Looks until no write-back has ended during the look, so that data are seen in the map or in
-    /// memory, and never in neither; and until no transaction holds what is looked at.
+    /// Repeats a read until no write-back has finished during it, so that data is seen in the metadata store
+    /// or in memory and never missed in both, and until no transaction holds the records that it reads.
     pub(crate) async fn steady<T, F>(&self, look: impl Fn() -> F) -> Result<T, FsError>
     where
         F: Future<Output = Result<T, Stop>>,
@@ -78,14 +78,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::Delay.into())
     }
 
-    /// The inode was changed in the map, and has the change attribute `now` there.
+    /// Records that the inode changed in the metadata store, where its change attribute is `now`.
     pub(crate) fn note_change(&self, file: FileId, now: u64) {
         if let Some(node) = self.0.nodes.find(file) {
             node.state.lock().note_change(now);
         }
     }
 
-    /// The inode was changed in the map a moment ago.
+    /// Records that the inode has just changed in the metadata store.
     pub(crate) fn note_some_change(&self, file: FileId) {
         if let Some(node) = self.0.nodes.find(file) {
             node.state.lock().note_change_before(self.next_change());
@@ -98,8 +98,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// Sizes, times and change only grow here, so that it does not matter whether the write-back that is under
-/// way has reached the map already.
+/// Overlays dirty data on `attr`. Sizes, times and the change attribute only grow here, so it does not matter
+/// whether the write-back in progress has reached the metadata store yet.
 pub(crate) fn lay_over(attr: &mut Attr, state: &State) {
     attr.size = attr.size.max(state.end());
     attr.change = attr.change.max(state.change_seen);

@@ -1,4 +1,4 @@
-//! Asking for rights.
+//! Checking access rights.
 
 use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode;

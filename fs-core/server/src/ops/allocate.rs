@@ -10,7 +10,7 @@ use types::limits::FILE_BYTES_MAX;
 use types::{ByteRange, FileId, FsError};
 use vfs::{Allocate, AllocateHow, Ctx, OpenAccess};
 
-/// Extents looked at in one step.
+/// Extents scanned in one step.
 const EXTENTS: usize = 1024;
 
 pub(crate) async fn allocate<S: Shards, D: Stripes>(
@@ -39,12 +39,12 @@ pub(crate) async fn allocate<S: Shards, D: Stripes>(
     fe.flush_held(&node).await?;
     let _aside = set_aside(fe, file, range, space).await?;
     let reserved = reserve(fe, ctx, file, (range, space, extend)).await;
-    // What is reserved counts before what was taken for it is let go.
+    // Count the preallocated space in the ledger before releasing the temporary reservation.
     let counted = fe.with_ledger(|_| ()).await;
     reserved.and(counted)
 }
 
-/// Takes space for what is about to be reserved.
+/// Takes a temporary reservation for the space that is about to be preallocated.
 async fn set_aside<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     file: FileId,
@@ -58,7 +58,7 @@ async fn set_aside<S: Shards, D: Stripes>(
     while !left.is_empty() {
         let here = fe.unlocked(|| fe.look(|map| held(map, file, left, EXTENTS))).await?;
         let told = ByteRange { offset: left.offset, end: here.told };
-        // Zeros take the place of what was written, which may be freed later.
+        // Zeros replace written data, whose space may be freed only later.
         let has = if space == Space::Zero { here.reserved } else { here.reserved + here.written };
         more += told.len().saturating_sub(has);
         left.offset = here.told;
@@ -67,7 +67,7 @@ async fn set_aside<S: Shards, D: Stripes>(
     if let Some(taking) = fe.room_to_reserve(more) {
         return Ok(Some(taking));
     }
-    // Who makes room by writing back would wait for this file: only what has been freed meanwhile is looked for.
+    // Flushing to free space would block on this file, so only check for space freed meanwhile.
     fe.0.stripes.look_at_usage().await;
     fe.with_ledger(|_| ()).await?;
     fe.room_to_reserve(more).map(Some).ok_or(FsError::NoSpace)
@@ -79,7 +79,7 @@ async fn reserve<S: Shards, D: Stripes>(
     file: FileId,
     (range, space, extend): (ByteRange, Space, bool),
 ) -> Result<(), FsError> {
-    // Done twice it does no harm.
+    // Idempotent, so it needs no request ID.
     let ctx = Ctx { request: None, ..ctx.clone() };
     let mut left = range;
     for _ in 0..TRIES * 1024 {

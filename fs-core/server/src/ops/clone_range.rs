@@ -42,7 +42,7 @@ pub(crate) async fn clone_range<S: Shards, D: Stripes>(
     if length == 0 {
         return Ok(());
     }
-    // Done twice it does no harm.
+    // Idempotent, so it needs no request ID.
     let ctx = Ctx { request: None, ..ctx.clone() };
     let mut pace = Pace { bytes: length, kept: 0 };
     let (mut done, mut in_vain) = (0, 0);
@@ -76,10 +76,11 @@ pub(crate) async fn clone_range<S: Shards, D: Stripes>(
     Err(FsError::Delay)
 }
 
-/// How much is tried at once: what was too much for one command is so for the next ones, mostly.
+/// The bytes to clone per command. A size that was too large for one command usually is for the next ones
+/// too.
 struct Pace {
     bytes: u64,
-    /// Commands that it was right for.
+    /// Commands that succeeded since the last split.
     kept: u32,
 }
 

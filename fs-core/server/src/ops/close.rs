@@ -1,4 +1,4 @@
-//! Ending an open.
+//! Closing files.
 
 use crate::{Frontend, Shards, Stripes};
 use types::FsError;
@@ -12,7 +12,7 @@ pub(crate) async fn close<S: Shards, D: Stripes>(
     close_open(fe, request.open).await
 }
 
-/// Ends an open; an orphan goes with its last one.
+/// Closes an open. An orphan is deleted on its last close.
 pub(crate) async fn close_open<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     open: OpenId,

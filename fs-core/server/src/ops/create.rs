@@ -1,4 +1,4 @@
-//! Making directories, symbolic links and nodes.
+//! Creating directories, symbolic links and nodes.
 
 use crate::propose::unexpected;
 use crate::{Frontend, Shards, Stripes};
@@ -6,8 +6,8 @@ use namespace::{Action, Create, Exists, NodeSpec, Reply};
 use types::{FileId, FsError, Mode};
 use vfs::{CreateReply, Ctx, DirChange, Mkdir, Mknod, NodeKind, Symlink};
 
-/// Slots that new directories near the root share, for each shard. With fewer of them files written at the same time find
-/// others to share a stripe with, with more a shard can give more away.
+/// Slots per shard that new directories near the root share. Fewer slots let concurrently written files share
+/// stripes more often; more slots let a shard hand over more of its load.
 const SLOTS_OF_SHARD: usize = 16;
 
 pub(crate) async fn mkdir<S: Shards, D: Stripes>(
@@ -68,7 +68,7 @@ async fn make<S: Shards, D: Stripes>(
     }
 }
 
-/// The contract's form of a directory's change.
+/// Converts a directory's change to the type of the VFS interface.
 pub(crate) fn change(change: namespace::DirChange) -> DirChange {
     DirChange { before: change.before, after: change.after, atomic: !change.with_others }
 }

@@ -11,13 +11,13 @@ pub(crate) async fn end_client<S: Shards, D: Stripes>(
     _: &Ctx,
     request: EndClient,
 ) -> Result<(), FsError> {
-    // Before anybody else can have what it had: after a crash it must not claim that again.
+    // Before another client can take its state: after a crash it must not reclaim that state.
     let ended = fe.end_remembered(request.client).await?;
     let mut closed = Ok(());
     for open in fe.0.opens.of_client(request.client) {
         match close_open(fe, open).await {
             Ok(()) | Err(FsError::BadOpen) => {}
-            // The others go all the same: nobody asks for them any more.
+            // Close the rest regardless: no request will close them later.
             Err(error) => closed = Err(error),
         }
     }

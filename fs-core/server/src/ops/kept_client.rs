@@ -1,4 +1,4 @@
-//! What heads keep of their clients, and the end of claims.
+//! Client records that heads store, the end of a client's reclaims, and expiry of its cached replies.
 
 use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use types::FsError;
 use types::limits::CLIENT_RECORD_BYTES_MAX;
 use vfs::{ClientId, Ctx, ForgetRequests, Head, KeepClient, KeptClients, KeptClientsReply, Reclaimed};
 
-/// Bytes of records in one listing, about.
+/// Approximate limit on the bytes of records in one listing.
 const LISTED_BYTES_MAX: usize = 256 * 1024;
 
-/// As it stands in records.
+/// The head's number in stored records.
 fn number(head: Head) -> u8 {
     match head {
         Head::Nfs => 0,

@@ -1,4 +1,4 @@
-//! Another name for an inode.
+//! Creating hard links.
 
 use super::create::change;
 use crate::propose::unexpected;
@@ -16,7 +16,7 @@ pub(crate) async fn link<S: Shards, D: Stripes>(
     if file.fs != dir.fs {
         return Err(FsError::CrossFilesystem);
     }
-    // What the command says of the file's size is older than a write-back that ends meanwhile.
+    // Block write-back: one that finished meanwhile would make the size in the command's reply stale.
     let node = fe.0.nodes.find(file);
     let _one = match &node {
         Some(node) => Some(node.flushing.lock().await),

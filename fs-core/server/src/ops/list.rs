@@ -46,7 +46,7 @@ pub(crate) async fn list<S: Shards, D: Stripes>(
             };
             entries.extend(entry);
         }
-        // A page whose entries have all gone meanwhile must not look like the end.
+        // A page whose entries have all been removed meanwhile must not look like the end.
         match next {
             Some(next) if !end && entries.is_empty() => (from, past) = (next, true),
             _ => return Ok(ListReply { entries, end }),
@@ -65,8 +65,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         ListEntry { name, attr, value }
     }
 
-    /// An entry whose inode is in another shard. A name that has gone since gives none; one that was replaced names what
-    /// it names now.
+    /// Reads an entry whose inode is in another shard. Returns `None` if the name has been removed since, and
+    /// the new file if it has been replaced.
     async fn far(
         &self,
         dir: FileId,
@@ -92,7 +92,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// As the contract has it, of a file with this content.
+/// Converts a system value to the type of the VFS interface, for a file whose content version is `content`.
 pub(crate) fn seen_value(value: SystemValue, content: u64) -> vfs::SystemValue {
     vfs::SystemValue { fresh: value.content == content, value: value.value }
 }

@@ -1,4 +1,4 @@
-//! The right to use the data of a file.
+//! Permission checks for access to a file's data.
 
 use crate::metadata_read::answer;
 use crate::{Frontend, Shards, Stripes};
@@ -17,8 +17,8 @@ pub(crate) fn must_be_file(kind: FileKind) -> Result<(), FsError> {
     }
 }
 
-/// The caller may use the file's data in this way: through its open or by its rights, unless an open denies
-/// it.
+/// Checks that the caller may access the file's data in this way: through its open, or else by its
+/// permissions if no open denies the access.
 pub(crate) async fn may_use<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -26,7 +26,7 @@ pub(crate) async fn may_use<S: Shards, D: Stripes>(
     open: Option<OpenId>,
     access: OpenAccess,
 ) -> Result<(), FsError> {
-    // Only files that are there are open.
+    // An open file exists, so the inode need not be read.
     if let Some(open) = open
         && allows(fe, open, file, access)
     {
@@ -46,7 +46,7 @@ fn allows<S: Shards, D: Stripes>(
         .is_ok_and(|opened| (opened.access.read || !access.read) && (opened.access.write || !access.write))
 }
 
-/// As [`may_use`], of an inode that was read before.
+/// Like [`may_use`], for an inode that has already been read.
 pub(crate) fn may_use_inode<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,

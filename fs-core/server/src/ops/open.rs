@@ -38,8 +38,8 @@ pub(crate) async fn open<S: Shards, D: Stripes>(
     for _ in 0..TRIES {
         let found = find(fe, &ctx, &request).await?;
         match open_found(fe, &ctx, &request, found, &mut making).await {
-            // What stood at the name has gone meanwhile: look at the name again. The first answer to
-            // the request is of no more use.
+            // The file at that name has been removed meanwhile: look the name up again. The request's cached
+            // reply is of no more use.
             Err(FsError::Stale) if ctx.again => return Err(FsError::NotDone),
             Err(FsError::Stale) if matches!(request.target, OpenTarget::Entry { .. }) => ctx.request = None,
             result => return result,
@@ -61,7 +61,7 @@ async fn open_found<S: Shards, D: Stripes>(
     let node = fe.0.nodes.get(file);
     let open = fe.0.opens.next();
     {
-        // While the gate is held, the last name cannot go, nor the last open of an orphan.
+        // While the gate is held, the last link cannot be removed, nor an orphan deleted by its last close.
         let _pass = node.gate.read().await;
         let inode = fe.inode(file).await?;
         if !created {
@@ -74,12 +74,12 @@ async fn open_found<S: Shards, D: Stripes>(
         fe.0.opens.add(open, Opened { file, client: ctx.client, access: request.access });
         let mut state = node.state.lock();
         state.opens += 1;
-        // Claimed: who looks for those that nobody has claimed may come to it only after its last close.
+        // A reclaimed orphan: the scan for unclaimed orphans may reach it only after its last close.
         state.orphan |= inode.links == 0;
-        // Whoever removes the name sees the open from here on.
+        // From here on, a request that removes the name sees the open.
         *making = None;
     }
-    // Who removes the filesystem has seen this open, or this sees that it goes.
+    // Either the filesystem's removal has seen this open, or this check sees the removal.
     if let Err(error) = fe.0.removals.present(file.fs).await {
         Box::pin(super::close::close_open(fe, open)).await?;
         return Err(error);
@@ -134,7 +134,7 @@ async fn find<S: Shards, D: Stripes>(
     let Some(create) = &request.create else {
         return there_is().await;
     };
-    // Who empties a file by opening it must not be refused what a new one would be.
+    // When metadata space is low a create is refused, but truncating an existing file on open must work.
     if fe.0.stripes.metadata_room() != Room::Ample
         && !ctx.again
         && create.how == CreateHow::Unchecked
@@ -157,7 +157,7 @@ async fn find<S: Shards, D: Stripes>(
         verifier,
     };
     let outcome = fe.propose(ctx, dir.fs, || Ok(Action::Create(action.clone()))).await;
-    // Where room was scarce, only the cut has a first answer.
+    // If space was low, the first attempt skipped the create, and only the truncate has a cached reply.
     if matches!(outcome, Err(FsError::NotDone)) && request.truncate && create.how == CreateHow::Unchecked {
         return there_is().await.map_err(|_| FsError::NotDone);
     }

@@ -1,4 +1,4 @@
-//! Giving a name to a whole file.
+//! Linking a complete file under a name.
 
 use super::close::close_open;
 use super::remove::Victim;
@@ -42,14 +42,14 @@ async fn put_staged<S: Shards, D: Stripes>(
         return Err(FsError::CrossFilesystem);
     }
     let node = fe.0.nodes.get(file);
-    // All that was written to it is in the map, and stays what it is, when it gets its name.
+    // All its data is flushed, and cannot change, by the time it gets its name.
     let _gate = node.gate.write().await;
     let _flushing = node.flushing.lock().await;
     fe.flush_held(&node).await?;
     put_source(fe, ctx, request, namespace::PutSource::Staged(file.ino), Some(&node)).await
 }
 
-/// Makes content durable that is too long for an inode, and then puts it in one command.
+/// Makes content that is too large to inline durable, and then puts it in one command.
 async fn put_content<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -60,7 +60,7 @@ async fn put_content<S: Shards, D: Stripes>(
     if data.len() > IO_BYTES_MAX {
         return Err(FsError::Invalid);
     }
-    // Errors of the look are those of the command too.
+    // If this read fails, the command reports the same error.
     let near = fe.past(|map| route::near(map, request.dir, &request.name)).await.unwrap_or(request.dir);
     let Some(whole) = fe.lay_out(near, data.clone()).await? else {
         return put_in_steps(fe, ctx, request, data, mode).await;
@@ -75,7 +75,7 @@ async fn put_content<S: Shards, D: Stripes>(
     put
 }
 
-/// As [`put_content`], where free space is in such small pieces that one command does not bring them all.
+/// Like [`put_content`], for when free space is too fragmented for one command to carry all the extents.
 async fn put_in_steps<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -109,11 +109,11 @@ async fn put_source<S: Shards, D: Stripes>(
         PutIf::Is { file, content } => (namespace::PutIf::Is { ino: file.ino, content }, Some(file)),
     };
     for _ in 0..TRIES {
-        // Errors of the look are those of the command too.
+        // If this lookup fails, the command reports the same error.
         let look = || fe.look_far(|map| directory::lookup(map, &ctx.cred, dir, &name));
         let seen = fe.unlocked(look).await.ok();
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..dir }, &inode));
-        // What waits to be written to the file in question is of its content.
+        // Dirty data counts as content of the file that the condition names.
         if let Some(node) = of.and_then(|file| fe.0.nodes.find(file)) {
             fe.flush(&node).await?;
         }

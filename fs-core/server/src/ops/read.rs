@@ -19,7 +19,7 @@ use vfs::{Ctx, OpenAccess, Read, ReadReply};
 
 /// Runs of one part of a read.
 const RUNS_MAX: usize = 1024;
-/// Times that a part is looked up anew because its stripe went away.
+/// Attempts to locate and read a part whose stripe may have been freed.
 const TRIES: usize = 4;
 
 pub(crate) async fn read<S: Shards, D: Stripes>(
@@ -52,7 +52,7 @@ struct Part {
     size: u64,
 }
 
-/// Where a part of the file is, as one moment has it.
+/// A snapshot of where a part of the file is stored.
 struct Looked {
     size: u64,
     range: ByteRange,
@@ -94,7 +94,7 @@ async fn read_part<S: Shards, D: Stripes>(
         if range.is_empty() {
             return Ok(Part { data: Bytes::new(), size });
         }
-        // A stripe that was freed since the look may look like one whose drives are away.
+        // A stripe freed since it was located can fail like one whose drives are offline.
         if let Some((error, before)) = failed.take()
             && !matches!(error, StripeError::Gone(_))
             && before == located

@@ -30,15 +30,15 @@ pub(crate) async fn readdir<S: Shards, D: Stripes>(
         let (listed, end) = fe.steady(list).await?;
         after = listed.last().map_or(after, |last| last.cookie);
         let entries = with_attributes(fe, request.dir, listed, request.attrs).await?;
-        // A page whose entries have all gone meanwhile must not look like the end.
+        // A page whose entries have all been removed meanwhile must not look like the end.
         if end || !entries.is_empty() {
             return Ok(ReadDirReply { entries, end });
         }
     }
 }
 
-/// Adds the attributes of what is in other shards than the directory. A name that has gone since is left out; one
-/// that was replaced names what it names now.
+/// Adds the attributes of entries whose inodes are in another shard than the directory. A name that has been
+/// removed since is left out; one that has been replaced gives the new file.
 async fn with_attributes<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     dir: FileId,
@@ -63,7 +63,7 @@ async fn with_attributes<S: Shards, D: Stripes>(
     Ok(entries)
 }
 
-/// What a name names now, to whoever may list the directory.
+/// The attributes of the file that `name` resolves to now, for a caller that may list the directory.
 async fn named_now<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     dir: FileId,

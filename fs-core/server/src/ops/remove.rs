@@ -37,7 +37,7 @@ async fn remove<S: Shards, D: Stripes>(
     directory: bool,
 ) -> Result<RemoveReply, FsError> {
     for _ in 0..TRIES {
-        // A retry of what has taken effect finds nothing here, and its first reply in the shard.
+        // A retry of a completed remove finds no entry here, and gets its cached reply from the shard.
         let look = || fe.look(|map| directory::lookup(map, &ctx.cred, dir, &name));
         let seen = match fe.unlocked(look).await {
             Ok((ino, inode)) => Some(attr_of(FileId { ino, ..dir }, &inode)),
@@ -62,13 +62,13 @@ async fn remove<S: Shards, D: Stripes>(
     Err(FsError::Delay)
 }
 
-/// The directory that was seen, when it is gone.
+/// The attributes of the directory that was looked up, if the command removed it.
 pub(crate) fn gone_directory(seen: Option<Attr>, removed: &Removed) -> Option<Attr> {
     let gone = seen.filter(|attr| attr.file == removed.file && attr.kind == FileKind::Directory)?;
     Some(Attr { links: 0, ..gone })
 }
 
-/// An inode that is about to lose a name: nobody opens it meanwhile.
+/// An inode that is about to lose a link. It cannot be opened meanwhile.
 pub(crate) struct Victim(Option<(tokio::sync::OwnedRwLockWriteGuard<()>, Held)>);
 
 impl Victim {
@@ -88,7 +88,7 @@ impl Victim {
         }
     }
 
-    /// Whether it lives on without a name: somebody has it open, or may claim it.
+    /// Whether the inode must be kept as an orphan: a client has it open or may reclaim it.
     pub(crate) fn keeps<S: Shards, D: Stripes>(&self, fe: &Frontend<S, D>) -> bool {
         let open = |node: &Held| node.state.lock().opens > 0;
         self.0.as_ref().is_some_and(|(_, node)| open(node) || fe.0.clients.keep_orphans())
@@ -105,7 +105,7 @@ impl Victim {
             fe.0.locks.forget(removed.file);
         }
         let Some((_guard, node)) = self.0.filter(|(_, node)| node.file == removed.file) else {
-            // A first answer: nobody has taken note of the orphan then.
+            // A cached reply: the orphan has not been noted, so a scan must find it.
             fe.0.missed.fetch_or(removed.kept, Ordering::Relaxed);
             return;
         };
@@ -116,7 +116,7 @@ impl Victim {
             return fe.discard(&node);
         }
         if fe.0.clients.keep_orphans() {
-            // Found at the end of the time of grace: until then it need not be known here.
+            // The scan at the end of the grace period finds it, so it need not be tracked until then.
             node.state.lock().note_change_before(fe.next_change());
             return;
         }

@@ -25,17 +25,17 @@ pub(crate) async fn rename<S: Shards, D: Stripes>(
         RenameHow::Exchange => Exists::Exchange,
         RenameHow::Restore => Exists::Restore,
     };
-    // Under another name, too, it is nobody's yet.
+    // Wait for pending creates: under its new name the file would not be open yet either.
     fe.0.making.settled(from_dir, &from_name).await;
     if how == RenameHow::Exchange {
         fe.0.making.settled(to_dir, &to_name).await;
     }
     let source = || fe.look(|map| directory::lookup(map, &ctx.cred, from_dir, &from_name));
     let source = fe.unlocked(source).await.ok();
-    // Held, so that what readers have seen of what moves is still known afterwards.
+    // Held, so that the change attribute that readers have seen of the moved file is still known afterwards.
     let _source = source.map(|(ino, _)| fe.0.nodes.get(FileId { ino, ..from_dir }));
     for _ in 0..TRIES {
-        // Errors of the look are those of the command too, which finds them in their right order.
+        // If this lookup fails the command fails too, and it reports errors in the right order.
         let look = || fe.look(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
         let seen = fe.unlocked(look).await.ok();
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..to_dir }, &inode));

@@ -1,4 +1,4 @@
-//! Keeping files as they are.
+//! Retention: protecting files from change.
 
 use crate::{Frontend, Shards, Stripes};
 use namespace::Action;
@@ -12,7 +12,7 @@ pub(crate) async fn retain<S: Shards, D: Stripes>(
 ) -> Result<GetAttrReply, FsError> {
     let Retain { file, retention, bypass, seen } = request;
     let node = fe.0.nodes.get(file);
-    // What was taken before is in the map, and nothing more is taken until it is retained.
+    // Earlier writes are flushed, and no more are accepted until the retention is set.
     let _still = node.gate.write().await;
     let _one = node.flushing.lock().await;
     fe.flush_held(&node).await?;

@@ -7,7 +7,7 @@ use namespace::queries::inode;
 use types::{ByteRange, FileKind, FsError};
 use vfs::{Ctx, Seek, SeekReply, SeekWhat};
 
-/// Runs looked at in one step.
+/// Runs scanned in one step.
 const RUNS_MAX: usize = 256;
 
 pub(crate) async fn seek<S: Shards, D: Stripes>(

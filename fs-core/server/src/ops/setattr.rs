@@ -29,7 +29,7 @@ pub(crate) async fn setattr<S: Shards, D: Stripes>(
     Ok(GetAttrReply::untrusted(attr))
 }
 
-/// What the first try was answered with. What it did was done then.
+/// Returns the cached reply to the first attempt, without applying the change again.
 async fn first_answer<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -43,7 +43,7 @@ async fn first_answer<S: Shards, D: Stripes>(
     }
 }
 
-/// Cuts or extends a file that is being opened by who may.
+/// Truncates or extends a file during an open whose permissions have been checked.
 pub(crate) async fn resize<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -63,7 +63,7 @@ async fn change<S: Shards, D: Stripes>(
     may_write: bool,
     if_ctime: Option<Time>,
 ) -> Result<Attr, FsError> {
-    // A write is wholly before a new size or time of modification, or wholly after it.
+    // A write is ordered entirely before or entirely after a change of size or mtime.
     let (size, orders_writes) = (set.size, set.size.is_some() || set.mtime.is_some());
     let _still = if orders_writes { Some(node.gate.write().await) } else { None };
     let _one = node.flushing.lock().await;
@@ -82,9 +82,9 @@ async fn change<S: Shards, D: Stripes>(
     if let Some(request) = over_writes {
         match first_answer(fe, &ctx, node.file, set.clone()).await {
             Err(FsError::NotDone) => {}
-            // What waited at the first try is still there, or in the map by now: it is done once more.
+            // Data that was dirty at the first attempt is still dirty or has been flushed: apply again.
             Ok(_) if node.state.lock().doubted.contains(&request) => ctx.request = None,
-            // What waits was written after it.
+            // The dirty data was written after the first attempt.
             first => return first.map(|first| fe.laid_over(first.attr)),
         }
     }
@@ -103,15 +103,15 @@ async fn change<S: Shards, D: Stripes>(
             }
             let mut state = node.state.lock();
             if changes {
-                // An answer that was repeated is of before.
+                // A cached reply may be older than `touched`.
                 if state.dirty.touched.take_if(|touched| *touched <= attr.ctime).is_some() {
-                    // Who has looked at the map before now has neither the one time nor the other.
+                    // A reader that has already read the metadata store has neither ctime, and must retry.
                     fe.has_left(&mut state);
                 }
-                // Before what waits is cut: it may have been seen beside the new change attribute.
+                // Before dirty data is truncated: it may have been seen with the new change attribute.
                 state.note_change(attr.change);
             }
-            // What waits need not go out first, so that a full drive can be relieved.
+            // Dirty data is not flushed first, so that a truncate can free space on a full drive.
             if let Some(size) = size {
                 fe.resize_waiting(&mut state, size);
             }
@@ -125,8 +125,9 @@ async fn change<S: Shards, D: Stripes>(
     }
 }
 
-/// Whether a file of which data wait has already what `set` says, as when tar gives it to who made it. The time of its last change moves
-/// then, and is written with the data, as that of a write is: nobody waits for the disk. For who holds `flushing`.
+/// Whether a file with dirty data already has the attributes in `set`, as when tar changes the owner to the
+/// file's creator. If so, ctime advances in memory and is written back with the data, as for a write, so the
+/// request does not wait for the disk. The caller holds `flushing`.
 async fn has_already<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -141,7 +142,7 @@ async fn has_already<S: Shards, D: Stripes>(
         return Ok(false);
     }
     let mut state = node.state.lock();
-    // They may have been cut off meanwhile.
+    // The dirty data may have been truncated meanwhile.
     if state.dirty.bytes() == 0 {
         return Ok(false);
     }

@@ -1,4 +1,4 @@
-//! Making a file that has no name yet, and opening it.
+//! Creating and opening a file that has no name yet.
 
 use crate::inode::opens::Opened;
 use crate::propose::{TRIES, unexpected};
@@ -17,7 +17,7 @@ pub(crate) async fn stage<S: Shards, D: Stripes>(
     request: Stage,
 ) -> Result<OpenReply, FsError> {
     let Stage { near, mode } = request;
-    // A retry would find no name to recognise it by: whoever asks again gets another file.
+    // There is no name to recognise a retry by, so a retry creates another file.
     let ctx = Ctx { request: None, ..ctx.clone() };
     for _ in 0..TRIES {
         let action = Action::Stage { near: near.ino, mode };
@@ -27,7 +27,7 @@ pub(crate) async fn stage<S: Shards, D: Stripes>(
         };
         let node = fe.0.nodes.get(file);
         let _pass = node.gate.read().await;
-        // The time of grace may end just now, and take all that nobody has open with it.
+        // The grace period may end right now and delete all orphans that are not open.
         if let Err(FsError::Stale) = fe.inode(file).await {
             continue;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use types::{FsError, FsId, InodeId, Slot};
 use vfs::{Ctx, StatFs, StatFsReply};
 
-/// What the files of a filesystem are in all.
+/// The total usage of a filesystem's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FilesystemUsage {
     /// Inodes.
@@ -17,16 +17,16 @@ pub struct FilesystemUsage {
     pub used: u64,
 }
 
-/// A sum over slots, and how long it is good for: summing looks into every slot.
+/// Cached usage totals and their expiry. They are cached because summing reads every slot.
 pub(crate) struct Counted {
     /// With bytes on drives.
     usage: BTreeMap<FsId, (FilesystemUsage, u64)>,
     until: Duration,
 }
 
-/// Slots looked into in one step.
+/// Slots read in one step.
 const SLOTS: usize = 64;
-/// A count is kept for at least this long, and for so many times as long as it took.
+/// Totals are cached for at least `KEPT_MIN`, and for `KEPT_TIMES` times as long as summing took.
 const KEPT_MIN: Duration = Duration::from_millis(100);
 const KEPT_TIMES: u32 = 100;
 
@@ -54,7 +54,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Inodes of a filesystem and what they use, as of a moment ago.
     ///
     /// # Errors
-    /// [`FsError::Stale`] when there is no such filesystem; those of reading the metadata.
+    /// [`FsError::Stale`] when there is no such filesystem; any error from reading the metadata.
     pub async fn usage_of(&self, fs: FsId) -> Result<FilesystemUsage, FsError> {
         if self.0.removals.of(fs).is_some() {
             return Err(FsError::Stale);

@@ -1,4 +1,4 @@
-//! What heads keep: the system directory and system attributes.
+//! Storage for heads: the system directory and system attributes.
 
 use super::list::seen_value;
 use crate::propose::unexpected;
@@ -46,7 +46,7 @@ pub(crate) async fn setsystem<S: Shards, D: Stripes>(
 ) -> Result<GetAttrReply, FsError> {
     let SetSystem { file, name, value, if_content, if_value } = request;
     if let Some(node) = fe.0.nodes.find(file) {
-        // What the attribute is said to be of must be in the map.
+        // The content that the attribute describes must be in the metadata store.
         fe.flush(&node).await?;
     }
     let action = Action::SetSystem { ino: file.ino, name, value, if_content, if_value };

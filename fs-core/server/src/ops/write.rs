@@ -31,7 +31,7 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
     let node = fe.0.nodes.get(file);
     let room = match make_room(fe, &node, &request).await {
         Ok(room) => room,
-        // What was done before it was full is done.
+        // A retried append that completed before space ran out still succeeds.
         Err(error) => match Box::pin(known(fe, &node, append_of(ctx, &request))).await? {
             Some(Appended { offset, whole: true, .. }) => {
                 return Box::pin(done_before(fe, &node, offset)).await;
@@ -55,12 +55,12 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
     Ok(WriteReply { offset, durability, verifier: fe.0.verifier })
 }
 
-/// The request, if it is an append that may come again.
+/// The request ID, if this is an append that may be retried.
 fn append_of(ctx: &Ctx, request: &Write) -> Option<RequestId> {
     ctx.request.filter(|_| request.offset == WriteOffset::End)
 }
 
-/// How far an append has come at an earlier try.
+/// How far an earlier attempt of an append got.
 async fn known<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     node: &Held,
@@ -81,13 +81,14 @@ fn known_now(
 ) -> Answer<Option<Appended>> {
     let Some(append) = append else { return Ok(None) };
     match state.offset_of(&append)? {
-        // All of it waits.
+        // All of it is buffered.
         Some(offset) => Ok(Some(Appended { offset, bytes: 0, whole: true })),
         None => namespace::appended(map, file, &append),
     }
 }
 
-/// An append was done at an earlier try. Whoever hears of it now must not take it for newer than what was written since.
+/// Replies to an append that an earlier attempt completed. Flushes first, so that the client does not treat
+/// it as newer than the writes made since.
 async fn done_before<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     node: &Held,
@@ -97,14 +98,14 @@ async fn done_before<S: Shards, D: Stripes>(
     Ok(WriteReply { offset, durability: Durability::File, verifier: fe.0.verifier })
 }
 
-/// Extents of a reserved range that are looked at.
+/// Maximum number of extents checked in a preallocated range.
 const EXTENTS: usize = 1024;
 const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 
-/// Room in memory and on the drives.
+/// Reservations of memory and of drive space.
 type Room<'a> = (CounterGuard<'a>, CounterGuard<'a>);
 
-/// Waits until what is to be written has room in memory and, later, on the drives.
+/// Reserves memory for the write, and drive space for its later write-back, waiting if necessary.
 async fn make_room<'a, S: Shards, D: Stripes>(
     fe: &'a Frontend<S, D>,
     node: &Held,
@@ -114,7 +115,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
     let counter = &fe.0.dirty_bytes;
     let max = fe.0.options.dirty_bytes_max;
     let reserve = || {
-        // One write has room when nothing else waits, however small the bound is.
+        // With no other dirty data one write is always admitted, however small the limit is.
         let grown = |now: u64| (now == 0 || now + bytes <= max).then_some(now + bytes);
         counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok()
     };
@@ -141,14 +142,14 @@ async fn make_room<'a, S: Shards, D: Stripes>(
         result?;
         let is_under_way = || node.state.lock().in_flight.is_some();
         result = if attempt == 0 && is_under_way() {
-            // What was written since goes on filling up beside the next one.
+            // Wait instead of flushing: data written since keeps accumulating for the next write-back.
             ended.await;
             Ok(())
         } else if attempt <= 1 {
             Box::pin(fe.flush(node)).await
         } else {
             let _one = fe.0.making_room.lock().await;
-            // Somebody else may have made room meanwhile.
+            // Another writer may have freed memory meanwhile.
             if reserve() {
                 counter.fetch_sub(bytes, Ordering::Relaxed);
                 Ok(())
@@ -163,25 +164,25 @@ async fn make_room<'a, S: Shards, D: Stripes>(
     Err(FsError::Delay)
 }
 
-/// Whether all of what is to be written was reserved, and not written since.
+/// Whether the whole range to be written is preallocated and still unwritten.
 async fn is_reserved<S: Shards, D: Stripes>(fe: &Frontend<S, D>, request: &Write) -> bool {
     let WriteOffset::At(offset) = request.offset else { return false };
     let range = ByteRange::new(offset, request.data.len() as u64);
     let look = || fe.look(|map| held(map, request.file, range, EXTENTS));
-    // What else is wrong is told by the write itself.
+    // The write itself reports any other error.
     fe.unlocked(look).await.is_ok_and(|held| held.reserved == range.len())
 }
 
 enum Taken {
-    /// The bytes are in memory, and went here.
+    /// The bytes are buffered, at this offset.
     At(u64),
-    /// An earlier try of the same append put them here.
+    /// An earlier attempt of the same append wrote them at this offset.
     Before(u64),
-    /// Setuid, setgid or capabilities have to fall first.
+    /// Setuid, setgid or capabilities must be cleared first.
     HasPrivileges,
 }
 
-/// Takes the bytes into memory.
+/// Buffers the bytes in memory.
 async fn take<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
@@ -209,15 +210,15 @@ async fn take_now<S: Shards, D: Stripes>(
         Ok(Seen { inode, has_privileges, append, appended })
     };
     let take = |seen, state: &mut State| take_seen(fe, ctx, request, seen, state);
-    // What others write meanwhile does no harm; the gate keeps away what cuts the file.
+    // Concurrent writes do no harm, and the gate excludes truncation.
     fe.look_with(node, State::turn_of_write_backs, look, take).await
 }
 
-/// What is known of the file when bytes are taken.
+/// The state of the file when the bytes are buffered.
 struct Seen {
     inode: Inode,
     has_privileges: bool,
-    /// The request, if it is an append that may come again, and how far it has come at an earlier try.
+    /// The request ID, if this is an append that may be retried, and how far an earlier attempt got.
     append: Option<RequestId>,
     appended: Option<Appended>,
 }
@@ -238,7 +239,7 @@ fn take_seen<S: Shards, D: Stripes>(
     let at_end = inode.size.max(state.end());
     let offset = match (request.offset, appended) {
         (WriteOffset::At(offset), _) => offset,
-        // A crash has left its beginning, and nobody has come after it.
+        // A crash left only the start of this append, and nothing has been appended after it.
         (WriteOffset::End, Some(part)) if part.offset + part.bytes == at_end => part.offset,
         (WriteOffset::End, _) => at_end,
     };
@@ -257,7 +258,7 @@ fn take_seen<S: Shards, D: Stripes>(
     }
     let before = state.dirty.cost();
     state.dirty.insert(offset, request.data.clone());
-    // Rewriting may also take less: the counter wraps back.
+    // An overwrite may also lower the cost: the wrapping add then subtracts.
     fe.0.dirty_bytes.fetch_add(state.dirty.cost().wrapping_sub(before), Ordering::Relaxed);
     fe.0.users.written.fetch_add(request.data.len() as u64, Ordering::Relaxed);
     fe.promise(state);
@@ -268,7 +269,7 @@ fn take_seen<S: Shards, D: Stripes>(
     Ok(Taken::At(offset))
 }
 
-/// Lets fall what a write of the caller takes from a program.
+/// Clears the setuid and setgid bits and capabilities that a write by this caller removes from a program.
 async fn drop_privileges<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,

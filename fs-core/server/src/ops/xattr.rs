@@ -59,7 +59,7 @@ async fn change<S: Shards, D: Stripes>(
     must_exist: Option<bool>,
 ) -> Result<SetXattrReply, FsError> {
     let action = Action::SetXattr { ino: file.ino, name, value, must_exist };
-    // Held, so that what readers have seen is still known afterwards.
+    // Held, so that the change attribute that readers have seen is still known afterwards.
     let node = fe.0.nodes.get(file);
     match fe.propose(ctx, file.fs, || Ok(action.clone())).await? {
         Reply::Attr { attr, before, .. } => {
