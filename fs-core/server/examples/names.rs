@@ -1,4 +1,5 @@
-//! Measures names on this machine's disk: operations of many clients through a frontend, on a drive without data.
+//! Benchmarks metadata operations on the local disk: many clients, one frontend, and one drive that stores no
+//! file data.
 //!
 //! `cargo run --release -p server --example names -- DIR [SHARDS] [CLIENTS] [SECONDS]`
 
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 use types::{Cred, FileId, FsId, Mode, Name, SetAttr, StripeId};
 use vfs::*;
 
-/// No data are written here.
+/// A data plane that stores nothing.
 struct NoStripes;
 
 impl Stripes for NoStripes {
@@ -126,16 +127,16 @@ fn name(text: String) -> Result<Name, Failure> {
 
 #[derive(Clone, Copy, Debug)]
 enum Work {
-    /// A file in a directory of one's own.
+    /// A file in the client's own directory.
     Create,
-    /// A file in a directory that all share.
+    /// A file in a directory that all clients share.
     CreateTogether,
     Lookup,
-    /// A directory below a directory of one's own near the root, and its removal.
+    /// A directory in the client's own directory near the root, and its removal.
     MkdirNear,
-    /// The same in the root, all together.
+    /// The same in the root, shared by all clients.
     MkdirInRoot,
-    /// The same further down, where directories stay with their parents.
+    /// The same further down, where directories stay on their parent's shard.
     MkdirDeep,
     RenameHere,
     /// A file from one directory to another and back.

@@ -1,4 +1,4 @@
-//! The frontend's stripes: those of the data plane, over all drives.
+//! Implements [`Stripes`] on the data plane, over all drives.
 
 use crate::{
     ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
@@ -15,10 +15,10 @@ use tokio::sync::Mutex as AsyncMutex;
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
 use types::{FsId, StripeId};
 
-/// How old what is known of the capacity may be.
+/// Interval at which the cached capacity is refreshed.
 const CAPACITY_PERIOD: Duration = Duration::from_millis(500);
 
-/// Says what room logs and maps have now.
+/// Reports how much free space the metadata logs and stores have now.
 pub type AskRoom = Arc<dyn Fn() -> Room + Send + Sync>;
 
 /// The data plane as a frontend sees it.
@@ -27,17 +27,17 @@ pub struct DataPlane {
     store: StripeStore,
     room: AskRoom,
     usage: Arc<Mutex<Usage>>,
-    /// Bytes on drives of stripes that were written.
+    /// Total bytes on drives of the stripes written so far.
     written: Arc<AtomicU64>,
-    /// What was taken at most when drives were away a moment ago.
+    /// Temporary limit on stripe length, set when a recent write found drives unavailable.
     narrow: Arc<AtomicU32>,
-    /// How often drives have been asked for their capacity; held while they are.
+    /// Held while the drives are queried for their capacity; `asked` counts the queries.
     asks: Arc<AsyncMutex<()>>,
     asked: Arc<AtomicU64>,
 }
 
 impl DataPlane {
-    /// Over `store`; keeps count of its capacity for as long as somebody holds this.
+    /// Wraps `store`, and refreshes its capacity periodically until the last clone is dropped.
     pub async fn start(store: StripeStore, room: AskRoom) -> DataPlane {
         let usage = Arc::new(Mutex::new(usage_of(&store).await));
         let narrow = Arc::new(AtomicU32::new(u32::MAX));
@@ -57,19 +57,19 @@ impl DataPlane {
         plane
     }
 
-    /// Asks the drives, once for all who want to know at the same time.
+    /// Queries the drives for their capacity. Concurrent callers share one query.
     async fn ask(&self) {
         let asked = self.asked.load(Ordering::Relaxed);
         let _one = self.asks.lock().await;
         if self.asked.load(Ordering::Relaxed) > asked {
-            // By one who began after this was called, and has come to the end.
+            // Another query began after this call and has finished.
             return;
         }
         self.asked.fetch_add(1, Ordering::Relaxed);
         let before = self.written.load(Ordering::Relaxed);
         let now = usage_of(&self.store).await;
         let mut usage = self.usage.lock();
-        // What was written while the drives were asked may not be in their answers; it is in the next.
+        // The replies may omit stripes written during the query; the next query includes them.
         let meanwhile = self.written.load(Ordering::Relaxed) - before;
         let (room, unused) = (now.room.saturating_sub(meanwhile), now.unused.saturating_sub(meanwhile));
         *usage = Usage { room, unused, ..now };
@@ -93,10 +93,10 @@ fn placed(place: StripePlace) -> PlacedStripe {
     }
 }
 
-/// A stripe as the data plane knows it.
+/// Converts a stripe's placement to the data plane's type.
 ///
 /// # Errors
-/// [`StripeError::Failed`] for a scheme that cannot be.
+/// [`StripeError::Failed`] for an invalid scheme.
 pub fn stripe_place(placed: PlacedStripe) -> Result<StripePlace, StripeError> {
     let PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length } = placed;
     let scheme = Scheme::new(data_chunks, parity_chunks).map_err(|e| StripeError::Failed(e.to_string()))?;
@@ -107,7 +107,7 @@ fn failed(stripe: StripeId, error: DataError) -> StripeError {
     match error {
         DataError::NoSpace => StripeError::NoSpace,
         DataError::Narrow { length_max } => StripeError::Narrow { bytes_max: length_max as usize },
-        // Every chunk gone is what a stripe looks like that was freed since its extent was read.
+        // A stripe that was freed after its extent was read looks the same: all chunks are gone.
         DataError::Lost(_) => StripeError::Gone(stripe),
         error => StripeError::Failed(error.to_string()),
     }

@@ -1,4 +1,4 @@
-//! Where data are: for people who ask, and for rebuilding.
+//! Queries for where data is stored, used by operators and by rebuild.
 
 use crate::{Frontend, PlacedStripe, Shards, Stripes};
 use namespace::queries::content::{Place, locate};
@@ -6,14 +6,14 @@ use namespace::queries::inode;
 use namespace::queries::pending;
 use types::{ByteRange, FileId, FsError, FsId, StripeId};
 
-/// Runs looked at in one step.
+/// Maximum number of runs read in one step.
 const RUNS_MAX: usize = 1024;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// The stripes that hold the data of a file, each once; none for content kept with the metadata.
+    /// The stripes that hold a file's data, each listed once. Content stored inline in the metadata has none.
     ///
     /// # Errors
-    /// Those of writing back what waits, and of reading the metadata.
+    /// Any error from writing back dirty data or reading the metadata.
     pub async fn stripes_of(&self, file: FileId) -> Result<Vec<PlacedStripe>, FsError> {
         if let Some(node) = self.0.nodes.find(file) {
             self.flush(&node).await?;
@@ -42,10 +42,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(stripes)
     }
 
-    /// Stripes that files of a filesystem need, in order from `from` on; fewer than `limit` only at the end.
+    /// A filesystem's live stripes, in order, starting at `from`. Returns fewer than `limit` only at the end.
     ///
     /// # Errors
-    /// Those of reading the metadata.
+    /// Any error from reading the metadata.
     pub async fn live_stripes(
         &self,
         fs: FsId,
@@ -56,10 +56,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(found.iter().map(|(stripe, record)| PlacedStripe::of(*stripe, record)).collect())
     }
 
-    /// Whether metadata know a stripe still, be it only to free it.
+    /// Whether the metadata still has a record of the stripe, even if only as garbage to be freed.
     ///
     /// # Errors
-    /// Those of reading the metadata.
+    /// Any error from reading the metadata.
     pub async fn knows_stripe(&self, fs: FsId, stripe: StripeId) -> Result<bool, FsError> {
         self.past(|map| pending::knows_stripe(map, fs, stripe)).await
     }

@@ -1,9 +1,20 @@
-//! Implements the contract of the heads out of namespace, metadata, data and locks.
+//! The file server: implements the VFS interface for the heads on top of the namespace, the metadata shards,
+//! the data plane and locking.
 //!
-//! Names and attributes are commands to the inode's shard, durable when they are acknowledged. Written
-//! data wait in memory, bounded, until somebody asks for durability, the bound is reached or
-//! they are old enough; then they go to stripes, and a command makes them part of the file (law 2). What
-//! waits is overlaid on everything that is read meanwhile.
+//! Changes to directory entries and attributes are commands to the inode's shard and are durable when
+//! acknowledged. Written data is buffered in memory, up to a limit, until a client asks for durability, the
+//! limit is reached or the data is old enough. It is then written to stripes, and a command makes it part of
+//! the file (law 2). Until then, dirty data is overlaid on every read.
+//!
+//! The main module groups:
+//!
+//! - `ops`: the VFS operations.
+//! - `inode`: in-memory state of inodes in use: opens, locks, pending creates and the dirty-data overlay.
+//! - `sessions`: clients and mounts, their connections and reclaim records, and the grace period.
+//! - `recall`: cache coherence: leases, delegations and their recall before a conflicting operation.
+//! - `writeback`: dirty data, its space reservations and its write-back to stripes.
+//! - `notify`: change notifications.
+//! - `maintenance`: background work such as garbage collection, destaging, compaction and scrubbing.
 
 #![forbid(unsafe_code)]
 
@@ -63,30 +74,30 @@ use vfs::{Verifier, Vfs};
 use writeback::in_flight::InFlightStripes;
 use writeback::stripe_ids::StripeIds;
 
-/// What a frontend may use, and when it writes back.
+/// A frontend's resource limits and its thresholds for write-back and background work.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Bytes written but not yet durable, over all files; writers wait beyond.
+    /// Limit on bytes written but not yet durable, over all files. Writers block above it.
     pub dirty_bytes_max: u64,
-    /// Memory for data that were read, for who reads them again; 0: nothing is kept.
+    /// Size of the read cache in bytes; 0 disables it.
     pub read_cache_bytes: u64,
-    /// Bytes of one file that start write-back.
+    /// Dirty bytes in one file that trigger write-back.
     pub dirty_file_bytes: u64,
-    /// Age that starts write-back.
+    /// Age of dirty data that triggers write-back.
     pub dirty_age: Duration,
-    /// How long clients of a former life may take to claim again what they had.
+    /// How long clients of the previous run have to reclaim their state.
     pub grace: Duration,
-    /// How long a file must not have changed before its small writes are folded into stripes.
+    /// How long a file must be unchanged before its small writes are destaged to stripes.
     pub fold_age: Duration,
-    /// Bytes of small writes in one slot of which none is too young to be folded.
+    /// Bytes of small writes in one slot at which they are destaged regardless of age.
     pub fold_bytes: u64,
-    /// Time between two looks for slots in which much is dead.
+    /// Interval between checks for slots with enough dead data to compact.
     pub clean_period: Duration,
-    /// Within which everything is read again from the drives; zero: never.
+    /// Period within which all data is scrubbed; zero disables scrubbing.
     pub scrub_period: Duration,
-    /// Entries from which on a directory is split over shards; zero: never.
+    /// Number of entries at which a directory is split over shards; zero disables splitting.
     pub split_entries: u64,
-    /// Where the work is done that no user waits for.
+    /// The threads that run background work.
     pub workers: Workers,
 }
 
@@ -130,38 +141,38 @@ struct Inner<S, D> {
     removals: Arc<Removals>,
     stripe_ids: StripeIds,
     read_cache: ReadCache,
-    /// Memory of what waits in all files, about.
+    /// Approximate memory used by dirty data in all files.
     dirty_bytes: AtomicU64,
-    /// Bytes on drives that what waits has been promised.
+    /// Bytes on drives reserved for dirty data.
     promised: AtomicU64,
-    /// Held by who makes room for all.
+    /// Held by the task that flushes and rechecks free space on behalf of all writers.
     making_room: AsyncMutex<()>,
-    /// Held by who splits a directory.
+    /// Held while a directory is being split.
     splitting: AsyncMutex<()>,
-    /// Write-backs that have ended.
+    /// Number of write-backs that have ended.
     written_back: AtomicU64,
-    /// A write-back has ended, and what it took no longer counts.
+    /// Signalled when a write-back has ended and the data it wrote no longer counts as dirty.
     write_back_ended: Notify,
-    /// Work did not fit the queue: look for it.
+    /// Set when work did not fit the queue or failed, so a scan must find it again.
     missed: AtomicBool,
     clients: Arc<Clients>,
     forgetting: Arc<ReplyExpiry>,
     counted: AsyncMutex<Option<ops::Counted>>,
-    /// What files take.
+    /// Space usage of files.
     ledger: Ledger,
     users: Arc<Activity>,
     progress: Progress,
     laying: InFlightStripes,
-    /// The key of digests in commands of this life.
+    /// The key for digests in this run's commands.
     fold_key: [u8; 16],
     work: mpsc::Sender<Work>,
-    /// Whether what was not committed yet is freed. That it is is a bug which tests plant.
+    /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
     hasty: bool,
-    /// Goes with the frontend, and with it the work that no user waits for.
+    /// Dropped with the frontend, which stops the background work.
     _life: oneshot::Sender<Infallible>,
 }
 
-/// What a frontend is started with.
+/// The components a frontend is started with.
 struct Parts<S, D> {
     shards: S,
     stripes: D,
@@ -170,8 +181,8 @@ struct Parts<S, D> {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Starts on what is there: goes on with what a former life left to do, and frees stripes that it
-    /// wrote but never committed.
+    /// Starts on the existing state: resumes the work that the previous run left unfinished, and frees
+    /// stripes that it wrote but never committed.
     ///
     /// # Errors
     /// [`FsError::Io`] when shards or drives cannot be read.
@@ -231,16 +242,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             _life: life,
         };
         let frontend = Frontend(Arc::new(inner));
-        // So that what is kept with the metadata and what is reserved counts from the first write on.
+        // Load the usage counters now, so that inline and preallocated bytes count from the first write.
         frontend.with_ledger(|_| ()).await?;
         maintenance::start(&frontend, receiver, ended).await?;
         Ok(frontend)
     }
 
-    /// Finds the filesystem `name`, or makes it with a root that belongs to the superuser.
+    /// Finds the filesystem `name`, or creates it with a root owned by the superuser.
     ///
     /// # Errors
-    /// Those of the shard.
+    /// Any error from the shard.
     pub async fn make_filesystem(&self, name: &str, random: &dyn Random) -> Result<types::FsId, FsError> {
         self.make_filesystem_for(types::Cred::root(), name, random).await
     }
@@ -276,16 +287,17 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(found.into_iter().map(|fs| (fs.name, fs.id)).collect())
     }
 
-    /// What the cache of data has done since the start.
+    /// Read cache statistics since startup.
     #[must_use]
     pub fn read_cache(&self) -> ReadCacheUse {
         self.0.read_cache.usage()
     }
 
-    /// Writes back everything that waits.
+    /// Writes back all dirty data.
     ///
     /// # Errors
-    /// The first that a file met, or that a change may yet take effect; the others are tried all the same.
+    /// The first error of any file; an error that means a change may still take effect takes precedence. The
+    /// remaining files are flushed regardless.
     pub async fn flush_all(&self) -> Result<(), FsError> {
         let (mut result, mut under_way) = (Ok(()), JoinSet::new());
         for party in self.parties(self.0.nodes.chosen(|state| !state.is_clean())) {
@@ -346,8 +358,8 @@ macro_rules! implement {
     };
 }
 
-// Whole are those that have something to do here after their command has taken effect; unremembered are changes
-// whose replies are not kept.
+// `whole` operations run to completion even if the caller is cancelled, because they have work to do here
+// after their command takes effect. `unremembered` operations are changes whose replies are not cached.
 implement! {
     may_end_early filesystem(Filesystem) -> vfs::FilesystemReply;
     may_end_early statfs(StatFs) -> vfs::StatFsReply;

@@ -1,4 +1,5 @@
-//! Reading metadata: over several shards at one moment, and never what a transaction is about to change; but see [`crowded`].
+//! Metadata reads. A read is consistent across shards and never returns a record that a transaction is about
+//! to change; `split_directory` has the exception.
 
 mod split_directory;
 
@@ -13,25 +14,25 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::FsError;
 
-/// Looks at several shards before a caller is asked to come again.
+/// Maximum attempts at a cross-shard read before the caller is asked to retry.
 const LOOKS_MAX: usize = 1000;
 /// How long a caller waits for transactions.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a caller waits for a shard that cannot be read: another copy of its map takes the place of one that has
-/// failed.
+/// How long a caller waits for an unreadable shard, while another replica of its metadata store replaces the
+/// failed one.
 const ABSENCE: Duration = Duration::from_secs(1);
-/// Pause between two looks meanwhile.
+/// Pause between attempts during that wait.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Why there is no answer now.
+/// Why a read has no result now.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stop {
-    /// For the caller.
+    /// An error to return to the caller.
     Fs(FsError),
-    /// A transaction holds what is asked for: [`Frontend::unlocked`] waits for it.
+    /// A transaction has locked the record: [`Frontend::unlocked`] waits for it.
     Locked(Locked),
-    /// A shard cannot be read: [`Frontend::unlocked`] waits a moment.
+    /// A shard cannot be read: [`Frontend::unlocked`] waits briefly.
     Away,
 }
 
@@ -51,13 +52,13 @@ impl From<FsError> for Stop {
     }
 }
 
-/// What only the log should know is logged here.
+/// Converts a query error, and logs the details that the caller does not get.
 fn stop(error: QueryError) -> Stop {
     match error {
         QueryError::Fs(error) => Stop::Fs(error),
         QueryError::Map(MapError::Locked(locked)) => Stop::Locked(locked),
         QueryError::Map(MapError::Away(why)) => {
-            // Why it stopped it has said itself, and this comes again and again.
+            // Debug level: the shard has already logged why it stopped, and this repeats often.
             tracing::debug!(%why, "shard cannot be read");
             Stop::Away
         }
@@ -68,22 +69,22 @@ fn stop(error: QueryError) -> Stop {
     }
 }
 
-/// The error for a caller of a question that no transaction can be in the way of.
+/// Converts the result of a query that no transaction can block.
 pub(crate) fn answer<T>(answer: Answer<T>) -> Result<T, FsError> {
     answer.map_err(|error| stop(error).into_error())
 }
 
-/// A look at shards that may take several tries, all over the same views.
+/// A read of the shards that may take several tries, all on the same views.
 pub(crate) struct ReadAttempt<V> {
     views: V,
-    /// Several shards are asked one after the other: the later views, in which what was read first must still be so.
+    /// Shards are read one after another, so the earlier reads are validated against these later views.
     far: Option<V>,
     recorded: bool,
-    /// What is missing is missing of the later ones.
+    /// The record to fetch is missing from `far`.
     missing_far: bool,
-    /// Where parts of directories are read, if without regard to locks.
+    /// Views that ignore locks, if the parts of split directories are read that way.
     past: Option<V>,
-    /// What is missing is missing of that.
+    /// The record to fetch is missing from `past`.
     missing_past: bool,
 }
 
@@ -92,7 +93,8 @@ impl<V: ShardsView> ReadAttempt<V> {
         ReadAttempt { views, far: None, recorded, missing_far: false, past: None, missing_past: false }
     }
 
-    /// Of `reads`, those that must be true later, too, after so many looks that were `torn`; `None` where one shard was asked.
+    /// The subset of `reads` that must still hold in the later views, given that `torn` attempts were
+    /// inconsistent. `None` if only one shard was read.
     fn to_compare(&self, mut reads: Reads, torn: usize) -> Option<Reads> {
         let (mut of_split, mut has_entries) = (Vec::new(), false);
         reads.gets.retain(|key, value| {
@@ -104,14 +106,15 @@ impl<V: ShardsView> ReadAttempt<V> {
             false
         });
         let mut older = self.views.older(reads).or_else(|| self.past.is_some().then(Reads::default))?;
-        // All of them, as parts are fetched side by side and none is the last. That a directory is empty is always exact.
+        // Validate all of them: parts are fetched concurrently, so none is the last read. A result that the
+        // directory is empty is always exact.
         if torn < EXACT_READ_TRIES || !has_entries {
             older.gets.extend(of_split);
         }
         Some(older)
     }
 
-    /// Fetches what was missing.
+    /// Fetches the missing records.
     async fn fetch(&self) -> Result<(), Stop> {
         let past = self.past.as_ref().filter(|_| self.missing_past);
         let missing = self.far.as_ref().filter(|_| self.missing_far).or(past).unwrap_or(&self.views);
@@ -119,17 +122,17 @@ impl<V: ShardsView> ReadAttempt<V> {
     }
 }
 
-/// What one try has shown.
+/// The result of one try.
 enum Glance<T> {
     Found(T),
-    /// Something has to be fetched first.
+    /// A record must be fetched first.
     Missing,
-    /// What was read is of no one moment.
+    /// The reads do not form a consistent snapshot.
     Torn,
 }
 
-/// Asks a view until nothing of what is read has to be fetched any more. No lock is in the way, as views of
-/// [`Locking::Nobody`] have none.
+/// Runs `query` on a view, fetching missing records until it completes. No lock can block it, because
+/// [`Locking::Nobody`] views have none.
 pub(crate) async fn read<T>(
     view: &impl ShardsView,
     query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -137,7 +140,7 @@ pub(crate) async fn read<T>(
     fetching(view, query).await.map_err(Stop::into_error)
 }
 
-/// As [`read`], of a view that has locks.
+/// Like [`read`], for a view that observes locks.
 async fn fetching<T>(
     view: &impl ShardsView,
     query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -151,7 +154,7 @@ async fn fetching<T>(
     }
 }
 
-/// What waits of a file has changed when this has.
+/// Returns a generation number that changes whenever a file's dirty data does.
 pub(crate) type Turn = fn(&State) -> u64;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
@@ -159,7 +162,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         ReadAttempt::new(self.0.shards.view(Locking::AllOthers(None)), recorded)
     }
 
-    /// One try after so many that were `torn`, without waiting. An error of the query counts as an answer.
+    /// One non-blocking try, after `torn` inconsistent ones. An error from the query counts as a result.
     fn glance<T>(
         &self,
         eyes: &mut ReadAttempt<S::View>,
@@ -212,7 +215,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Asks all shards as they are at one moment, the newest that there is.
+    /// Runs `query` on the latest consistent snapshot of all shards.
     pub(crate) fn look<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -220,7 +223,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.look_patiently(false, query)
     }
 
-    /// As [`Self::look`], for what need not be of one moment: each shard is as it was when it was first asked.
+    /// Like [`Self::look`], for queries that need no cross-shard consistency: each shard is seen as it was
+    /// when first read.
     pub(crate) async fn look_at_each<T>(
         &self,
         locking: Locking,
@@ -234,7 +238,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         fetching(&self.0.shards.view(locking), look).await?.ok_or(Stop::Away)
     }
 
-    /// As [`Self::look_at_each`], and what filesystems have that are being removed is seen too.
+    /// Like [`Self::look_at_each`], but also sees the records of filesystems that are being removed.
     pub(crate) async fn look_behind<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -242,8 +246,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         fetching(&self.0.shards.view(Locking::AllOthers(None)), query).await
     }
 
-    /// As [`Self::look`], for what is likely to need several shards: they are asked one after the other, and what
-    /// was read of the first must still be so when the last is asked, also where it led to an error.
+    /// Like [`Self::look`], for queries that probably need several shards. The shards are read one after
+    /// another, and the reads from the first must still hold when the last is read, even if they led to an
+    /// error.
     pub(crate) fn look_far<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -272,9 +277,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::Delay.into())
     }
 
-    /// As [`Self::look`], together with what waits of the file: what is done with both is done while that stands
-    /// still. Where something had to be fetched, and `turn` tells that what waits is not any more as it was before
-    /// the look, it is in vain.
+    /// Like [`Self::look`], combined with the file's dirty data: `query` and `then` run with the file's state
+    /// locked. If a record had to be fetched and `turn` shows that the dirty data changed meanwhile, the read
+    /// starts over.
     pub(crate) async fn look_with<T, U>(
         &self,
         node: &Node,
@@ -307,17 +312,18 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::Delay.into())
     }
 
-    /// A view for counting and for looking for work: what it shows was true a moment ago, each shard for itself.
+    /// A view for counting and for finding work. It may be slightly stale and is not consistent across
+    /// shards.
     pub(crate) fn past_view(&self) -> S::View {
         self.0.shards.view(Locking::Nobody)
     }
 
-    /// Asks a [past view](Self::past_view).
+    /// Runs `query` on a [past view](Self::past_view).
     pub(crate) async fn past<T>(&self, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<T, FsError> {
         read(&self.past_view(), query).await
     }
 
-    /// As [`Self::past_view`], of all shards as they are now, and not when they are first asked.
+    /// Like [`Self::past_view`], but takes every shard's snapshot now instead of on first read.
     pub(crate) async fn view_of_all(&self) -> Result<S::View, FsError> {
         let view = self.past_view();
         match view.ask_all().await {
@@ -329,7 +335,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Looks until nothing of what is looked at is held by a transaction, nor away for a moment.
+    /// Retries `look` until it meets no record locked by a transaction and no briefly unavailable shard.
     pub(crate) async fn unlocked<T, F>(&self, look: impl Fn() -> F) -> Result<T, FsError>
     where
         F: Future<Output = Result<T, Stop>>,

@@ -1,4 +1,4 @@
-//! What a frontend is built on: the shards of the metadata and the stripes of the data.
+//! The interfaces a frontend is built on: metadata shards and data stripes.
 
 use bytes::Bytes;
 use map::{Locked, MapError, OrderedMap, Reads};
@@ -7,9 +7,9 @@ use std::future::Future;
 use std::ops::Range;
 use types::{FsId, GroupId, ShardId, Slot, StripeId};
 
-/// The shards that hold the namespace, each some of the slots.
+/// The shards that hold the namespace. Each owns some of the slots.
 pub trait Shards: Send + Sync + 'static {
-    /// A view of all of them.
+    /// A view of all shards.
     type View: ShardsView;
 
     /// See [`ShardSet::submit`].
@@ -35,25 +35,25 @@ pub trait Shards: Send + Sync + 'static {
     /// The shard of a slot.
     fn shard_of(&self, slot: Slot) -> ShardId;
 
-    /// How many there are.
+    /// The number of shards.
     fn count(&self) -> usize;
 
-    /// Slots in which a transaction is about to write, also one that was acknowledged.
+    /// Slots that a transaction is about to write to, including transactions already acknowledged.
     ///
     /// # Errors
-    /// Those of the shards.
+    /// Any error from the shards.
     fn held(&self) -> impl Future<Output = Result<Vec<Slot>, MetadataError>> + Send;
 }
 
-/// A view of all shards, each as it is when it is first asked.
+/// A view of all shards. Each shard's snapshot is taken when the view first reads from it.
 pub trait ShardsView: OrderedMap + Send + Sync + Sized + 'static {
-    /// How many shards were asked.
+    /// The number of shards read so far.
     fn asked(&self) -> usize;
 
-    /// Asks all shards now.
+    /// Takes the snapshot of every shard now.
     ///
     /// # Errors
-    /// Those of the shards.
+    /// Any error from the shards.
     fn ask_all(&self) -> impl Future<Output = Result<(), MetadataError>> + Send;
 
     /// See [`Views::fetch`].
@@ -131,10 +131,10 @@ impl<M: Member> ShardsView for Views<M> {
     }
 }
 
-/// A stripe as metadata know it.
+/// A stripe as the metadata records it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlacedStripe {
-    /// Which.
+    /// The stripe's ID.
     pub stripe: StripeId,
     /// The row of the group table.
     pub group: GroupId,
@@ -148,118 +148,122 @@ pub struct PlacedStripe {
     pub length: u32,
 }
 
-/// Where a listing of stripes goes on.
+/// The position at which a stripe listing resumes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ListFrom {
     /// The group.
     pub group: GroupId,
-    /// The first stripe of it.
+    /// The first stripe to list in that group.
     pub stripe: StripeId,
 }
 
-/// A stripe that drives have chunks of.
+/// A stripe that has chunks on the drives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListedStripe {
-    /// As its chunks describe it.
+    /// Its placement according to its chunks.
     pub place: PlacedStripe,
-    /// The chunks that are where they belong, one bit for each index.
+    /// The chunks that are in their proper place, one bit per index.
     pub present: u32,
-    /// Chunks of it that are elsewhere.
+    /// The number of its chunks found elsewhere.
     pub strays: u32,
 }
 
-/// A part of a listing.
+/// One page of a stripe listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StripePage {
-    /// In order of group and stripe; one that was begun at several places stands there several times.
+    /// Ordered by group and stripe. A stripe whose write was started in several places is listed once for
+    /// each.
     pub stripes: Vec<ListedStripe>,
-    /// Where to go on; `None` at the end.
+    /// Where to resume; `None` at the end.
     pub next: Option<ListFrom>,
 }
 
 /// Why stripes could not be written, read or freed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StripeError {
-    /// No room.
+    /// Not enough free space.
     #[error("no space")]
     NoSpace,
-    /// The stripe is not on its drives: freed meanwhile, if the extent has changed.
-    #[error("stripe {0:?} is not there")]
+    /// The stripe is not on its drives. If the extent has changed, it was freed concurrently.
+    #[error("stripe {0:?} not found on its drives")]
     Gone(StripeId),
-    /// Only shorter stripes can be written now, because drives are away or their free space is scattered.
+    /// Only shorter stripes can be written now, because drives are unavailable or their free space is
+    /// fragmented.
     #[error("stripes of up to {bytes_max} bytes are possible now")]
     Narrow {
-        /// Bytes of data; shorter than what was refused.
+        /// Maximum bytes of data; less than the refused stripe had.
         bytes_max: usize,
     },
-    /// Anything else; the line is for the log.
+    /// Any other error; the text is for the log.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What looking at all chunks of a stripe found.
+/// The result of verifying all chunks of a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Verified {
-    /// Chunks that were whole.
+    /// Chunks that were intact.
     pub whole: u8,
-    /// Chunks that were damaged or not there, and were written anew.
+    /// Chunks that were damaged or missing and have been rewritten.
     pub repaired: u8,
-    /// Chunks whose drives do not answer now; not those that are lost for good, and made anew elsewhere.
+    /// Chunks whose drives do not respond now. Excludes chunks that are permanently lost and are rebuilt
+    /// elsewhere.
     pub away: u8,
 }
 
 /// Capacity, net of protection, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// In all.
+    /// Total capacity.
     pub total: u64,
-    /// Unused.
+    /// Free capacity.
     pub free: u64,
-    /// Unused, in bytes on drives, as [`Stripes::stored_bytes`] counts them; a stripe that was written is not in it.
+    /// Free space in bytes on drives, as [`Stripes::stored_bytes`] counts them. Stripes already written have
+    /// been subtracted.
     pub room: u64,
-    /// As `room`, with what drives hold back.
+    /// Like `room`, but including the drives' headroom.
     pub unused: u64,
-    /// What drives hold back, in bytes on them.
+    /// The headroom that drives hold back, in bytes on drives.
     pub held_back: u64,
 }
 
-/// What may be done, by the space that is left for logs and maps.
+/// Which changes are allowed, given the free space for the metadata logs and stores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Room {
-    /// Nothing: a log that is full cannot go on.
+    /// None: a full log cannot continue.
     None,
-    /// What frees space, or was promised.
+    /// Changes that free space or already have a reservation.
     Freeing,
-    /// What needs no new space.
+    /// Changes that need no new space.
     Scarce,
-    /// Everything.
+    /// All changes.
     Ample,
 }
 
-/// What a stripe is written for.
+/// Why a stripe is written, which decides how much headroom it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Something that may be refused.
+    /// A write that may be refused.
     Ordinary,
-    /// Data that were acknowledged on the promise that they fit: may use some of what is held back.
+    /// Data acknowledged against a reservation: may use part of the headroom.
     Promised,
-    /// What makes room: may use all of it.
+    /// A write that frees space: may use all of the headroom.
     Essential,
 }
 
 /// The stripes of the data plane.
 pub trait Stripes: Send + Sync + 'static {
-    /// Bytes of the largest stripe that is likely to be taken now.
+    /// Length in bytes of the largest stripe that is likely to be accepted now.
     fn stripe_bytes_max(&self) -> usize;
 
-    /// Bytes of the shortest stripe that has a block in each of its data chunks: shorter ones take more space
-    /// than they hold.
+    /// Length in bytes of the shortest stripe that has a block in each data chunk. Shorter stripes waste
+    /// space on padding.
     fn stripe_bytes_full(&self) -> usize;
 
-    /// Bytes on drives that a run of so many bytes takes as stripes.
+    /// Bytes on drives that `bytes` of contiguous data occupy as stripes.
     fn stored_bytes(&self, bytes: u64) -> u64;
 
-    /// Writes a stripe; durable when it comes back. `fs` is kept with it. An id is for one call.
+    /// Writes a stripe, which is durable on return. `fs` is stored with it. Use each ID for one call only.
     ///
     /// # Errors
     /// [`StripeError`]; after `Narrow` the same data may be written as several shorter stripes.
@@ -281,31 +285,32 @@ pub trait Stripes: Send + Sync + 'static {
         range: Range<u32>,
     ) -> impl Future<Output = Result<Bytes, StripeError>> + Send;
 
-    /// Reads all chunks of a stripe from their devices, and writes anew what is damaged or missing.
+    /// Reads all chunks of a stripe from their devices and rewrites those that are damaged or missing.
     ///
     /// # Errors
     /// [`StripeError::Gone`] when too few chunks are left.
     fn verify(&self, place: PlacedStripe) -> impl Future<Output = Result<Verified, StripeError>> + Send;
 
-    /// Frees stripes; one that is not there is fine. What came of each comes back in their order.
+    /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order.
     fn free(&self, places: &[PlacedStripe]) -> impl Future<Output = Vec<Result<(), StripeError>>> + Send;
 
-    /// Stripes that drives have chunks of, in order, from `from` or the beginning on; about as many as `limit`.
+    /// Lists about `limit` stripes that have chunks on the drives, in order, starting at `from` or at the
+    /// beginning.
     ///
     /// # Errors
-    /// [`StripeError`]: a drive cannot be asked, and nothing must be concluded.
+    /// [`StripeError`] if a drive cannot be queried; the caller must then draw no conclusions.
     fn list(
         &self,
         from: Option<ListFrom>,
         limit: usize,
     ) -> impl Future<Output = Result<StripePage, StripeError>> + Send;
 
-    /// Capacity, as of a moment ago.
+    /// The most recently cached capacity.
     fn usage(&self) -> Usage;
 
-    /// What the drives still take for metadata; cheap.
+    /// The free space that the drives have for metadata. Cheap to call.
     fn metadata_room(&self) -> Room;
 
-    /// Looks at the drives again, so that [`Stripes::usage`] is what it is now.
+    /// Queries the drives again, so that [`Stripes::usage`] is current.
     fn look_at_usage(&self) -> impl Future<Output = ()> + Send;
 }

@@ -1,4 +1,4 @@
-//! Commands and queries, and what becomes of their failures.
+//! Proposes commands to the shards and handles their failures and retries.
 
 use crate::{Frontend, Room, Shards, Stripes};
 use env::start_here;
@@ -12,42 +12,42 @@ use tokio::sync::oneshot;
 use types::{Cred, FileId, FsError, FsId};
 use vfs::{Ctx, GetAttrReply};
 
-/// Most times that a command is proposed again because the world moved under it.
+/// Maximum number of times a command is proposed when concurrent changes invalidate it.
 pub(crate) const TRIES: usize = 64;
 
-/// How long what makes room waits for room.
+/// Poll interval and number of polls while a command waits for metadata space.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 50;
 
 pub(crate) fn unexpected(reply: &Reply) -> FsError {
-    tracing::error!(?reply, "a command gave a reply that is not its own");
+    tracing::error!(?reply, "unexpected reply type for command");
     FsError::Io
 }
 
-/// Runs to the end, also when the caller gives up: what follows from a command that may have taken effect
-/// must be done.
+/// Runs `task` to completion even if the caller is cancelled: the follow-up work of a command that may have
+/// taken effect must be done.
 pub(crate) fn whole<T: Send + 'static>(
     task: impl Future<Output = Result<T, FsError>> + Send + 'static,
 ) -> impl Future<Output = Result<T, FsError>> + Send {
-    // Kilobytes, which every caller up to the heads would have in itself and move along.
+    // The future is kilobytes large. Unboxed, every caller up to the heads would embed and move it.
     let task = Box::pin(task);
     async move {
         let (done, heard) = oneshot::channel();
         start_here(&Handle::current(), async move { drop(done.send(task.await)) });
         heard.await.unwrap_or_else(|_| {
-            tracing::error!("an operation ended early");
+            tracing::error!("operation task ended without a result");
             Err(FsError::Io)
         })
     }
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Proposes once, or finds the first answer where only that is wanted.
+    /// Proposes a command once or, if `ctx.again` is set, only looks up its original reply.
     pub(crate) async fn outcome(&self, ctx: &Ctx, fs: FsId, action: Action) -> Result<Outcome, FsError> {
         self.outcome_with(ctx, fs, action, Vec::new()).await
     }
 
-    /// As [`Self::outcome`], for a command that does appends, too.
+    /// Like [`Self::outcome`], for a command that also records appends.
     pub(crate) async fn outcome_with(
         &self,
         ctx: &Ctx,
@@ -69,7 +69,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Hands a command to its shard; `again`: finds its first answer.
+    /// Submits a command to its shard. With `again`, only looks up its original reply.
     pub(crate) async fn submit(&self, command: &Command, again: bool) -> Result<Outcome, FsError> {
         let may = if again { Err(FsError::NotDone) } else { self.room_to_change(&command.action).await };
         if let Err(refusal) = may {
@@ -79,30 +79,31 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let (home, course) = (command.home(), course(command));
         let submitted = self.0.shards.submit(home, command.encode()?, course).await;
         let encoded = submitted.map_err(|error| match error {
-            // Over several shards: a directory is moved to where too many stand above it.
+            // A cross-shard command that moves a directory to a place with too many ancestors.
             MetadataError::TooLarge(_) => FsError::NameTooLong,
             error @ (MetadataError::Busy | MetadataError::Refused(_)) => {
-                tracing::warn!(%error, "shards do not take a command");
+                tracing::warn!(%error, "shards busy or refused the command");
                 FsError::Delay
             }
             error => {
-                tracing::error!(%error, "shard does not answer");
+                tracing::error!(%error, "shard did not reply; outcome unknown");
                 self.0.ledger.mark_all();
-                // It may have left an orphan, or something to drain.
+                // The command may have left an orphan, or an intent to drain.
                 self.0.missed.store(true, Ordering::Relaxed);
                 FsError::Uncertain
             }
         })?;
         let Applied { outcome, accounts } = namespace::applied(&encoded).map_err(|error| {
-            tracing::error!(%error, "shard answers in an unknown tongue");
+            tracing::error!(%error, "cannot decode shard reply");
             FsError::Io
         })?;
         self.0.ledger.mark(&accounts);
         Ok(outcome)
     }
 
-    /// Refuses what is new where logs and maps have little room, and all but what makes room where they have very little;
-    /// waits a while, before that is refused too.
+    /// Refuses commands that need new space when the metadata logs and stores are low on space, and all but
+    /// space-freeing commands when they are very low. With no space at all, waits a while before it refuses
+    /// those too.
     async fn room_to_change(&self, action: &Action) -> Result<(), FsError> {
         let claim = action.claim();
         for _ in 0..LOOKS {
@@ -118,8 +119,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::NoSpace)
     }
 
-    /// Proposes on a caller's behalf until the command neither meets another inode than `action` saw nor
-    /// work that has to be drained first. `action` is asked anew each time.
+    /// Proposes on a caller's behalf. Retries while the command finds a different inode than `action` saw, or
+    /// pending work that must be drained first. Calls `action` again for each attempt.
     pub(crate) async fn propose(
         &self,
         ctx: &Ctx,
@@ -143,20 +144,20 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::Delay)
     }
 
-    /// Proposes what cannot move or split.
+    /// Proposes a fixed action, one that cannot fail with `Moved` or `Split`.
     pub(crate) async fn propose_as(&self, cred: Cred, fs: FsId, action: Action) -> Result<Reply, FsError> {
         let ctx = Ctx::new(cred);
         self.propose(&ctx, fs, || Ok(action.clone())).await
     }
 
-    /// Proposes what changes an inode, for who will hear what it says of itself then.
+    /// Proposes a change to an inode and returns the inode's resulting attributes.
     pub(crate) async fn propose_change(
         &self,
         ctx: &Ctx,
         file: FileId,
         action: Action,
     ) -> Result<GetAttrReply, FsError> {
-        // Held, so that what readers have seen is still known afterwards.
+        // Hold the node, so that the change attribute that readers have seen is still known afterwards.
         let node = self.0.nodes.get(file);
         match self.propose(ctx, file.fs, || Ok(action.clone())).await? {
             Reply::Attr { attr, .. } => {
@@ -167,12 +168,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Does what is left to be done about an inode, to the end.
+    /// Completes all pending work on an inode.
     pub(crate) async fn drain(&self, file: FileId) -> Result<(), FsError> {
         loop {
             let drained =
                 self.outcome(&Ctx::new(Cred::root()), file.fs, Action::Drain { ino: file.ino }).await;
-            // Of a filesystem that is being removed all goes together.
+            // If the filesystem is being removed, the pending work is removed with it.
             if drained == Err(FsError::Stale) {
                 return Ok(());
             }
@@ -188,19 +189,19 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
 fn course(command: &Command) -> Course {
     match command.action {
-        // What is folded, cleaned or freed; whoever does that goes on with the next then.
+        // Destaging, compaction or garbage collection, which issues its next command when this one is done.
         Action::Relocate { .. } | Action::ForgetStripes { .. } => Course::Aside,
         _ if command.crosses() => Course::Across,
         _ => Course::Home,
     }
 }
 
-/// Whether an action is for filesystems that are being removed, too.
+/// Whether an action is also allowed on a filesystem that is being removed.
 fn gives_back(action: &Action) -> bool {
     matches!(action, Action::EmptySlot { .. } | Action::ForgetStripes { .. } | Action::ForgetReplays { .. })
 }
 
-/// The inodes whose pending work may stand in the way of an action.
+/// The inodes whose pending work may block an action.
 fn drained_by(action: &Action, fs: FsId) -> Vec<FileId> {
     let inodes = match action {
         Action::Commit { ino, .. } | Action::Space { ino, .. } | Action::SetAttr { ino, .. } => vec![*ino],

@@ -1,5 +1,5 @@
-//! What was read of stripes, kept for who reads it again. A stripe never changes and its number is never given to
-//! another, so nothing here is ever stale, and nobody has to be told when a file changes: it has other stripes then.
+//! Cache of data read from stripes. Stripes are immutable and their IDs are never reused, so entries are
+//! never stale and need no invalidation: a file that changes refers to other stripes.
 
 use bytes::Bytes;
 use env::aligned::joined;
@@ -10,22 +10,22 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::StripeId;
 
-/// What is kept and dropped together: what large reads ask for at a time.
+/// The unit of caching and eviction; also the size of a typical large read.
 const WINDOW: u32 = 1 << 20;
-/// Windows up to this are copied out of the buffer that they came in; of larger ones that are all of their buffer, this much of
-/// it may be beside them.
+/// Windows up to this size are copied out of their source buffer. A larger window that is its whole buffer is
+/// not copied, and may keep up to this many extra bytes allocated.
 const COPIED: usize = 128 << 10;
-/// What a window costs beside its bytes, about.
+/// Approximate overhead per window.
 const WINDOW_COST: u64 = 256;
-/// Of which size windows are taken to be when the table is laid out; it grows.
+/// Window size assumed when the table is first sized; the table can grow.
 const WINDOW_BYTES_LIKELY: u64 = 256 << 10;
-/// Most that large windows take that were read only once. Whoever streams through more than this uses the same memory again and
-/// again: to get as much from the kernel costs more than half of what reading takes.
+/// Memory limit for large windows that were read only once. A longer streaming read reuses the same memory,
+/// because getting fresh memory from the kernel costs more than half as much as the read itself.
 const ONCE_BYTES_MAX: u64 = 64 << 20;
-/// How often the budget can be read through until it is forgotten what was read once.
+/// How many times the budget can be read through before the cache forgets that a window was read once.
 const REMEMBERED: u64 = 4;
 
-/// Which window of a stripe.
+/// A stripe and the index of a window in it.
 type Key = (StripeId, u32);
 
 #[derive(Clone)]
@@ -38,37 +38,37 @@ impl Weighter<Key, Bytes> for Weight {
     }
 }
 
-/// The same in each run; who chooses the numbers of stripes is us.
+/// Deterministic hashing, which is safe because the server chooses the stripe IDs.
 type Hashing = BuildHasherDefault<DefaultHasher>;
 type Windows = Cache<Key, Bytes, Weight, Hashing>;
 
 /// Windows of stripes, up to a budget.
 pub(crate) struct ReadCache {
-    /// `None` where nothing is kept.
+    /// `None` if the cache is disabled.
     kept: Option<Kept>,
     budget: u64,
     found: AtomicU64,
     missed: AtomicU64,
 }
 
-/// What the cache of data has done since the start.
+/// Read cache statistics since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReadCacheUse {
-    /// Bytes that it may take.
+    /// Capacity in bytes.
     pub budget: u64,
-    /// Bytes that it has.
+    /// Bytes in use.
     pub used: u64,
-    /// Bytes that were read from it.
+    /// Bytes served from the cache.
     pub found: u64,
-    /// Bytes that were read from drives, as it did not have them.
+    /// Bytes read from drives because of cache misses.
     pub missed: u64,
 }
 
-/// What is read once has a small part for itself; the rest is for what is read again.
+/// Two segments: a small one for windows read once, and the rest for windows read again.
 struct Kept {
     once: Windows,
     again: Windows,
-    /// What was in `once`, or is.
+    /// The windows that are or were in `once`.
     seen: Cache<Key, ()>,
 }
 
@@ -92,7 +92,7 @@ impl Kept {
         Some(window)
     }
 
-    /// A large window that was never read before may soon go.
+    /// A large window that was never read before goes into `once`, where it may be evicted soon.
     fn put(&self, key: Key, window: Bytes) {
         let is_first = window.len() > COPIED && self.seen.get(&key).is_none();
         if is_first {
@@ -109,13 +109,13 @@ impl Kept {
 }
 
 impl ReadCache {
-    /// Of at most `budget` bytes; 0 for nothing at all.
+    /// Creates a cache of at most `budget` bytes; 0 disables it.
     pub(crate) fn new(budget: u64) -> ReadCache {
         let kept = (budget > 0).then(|| Kept::new(budget));
         ReadCache { kept, budget, found: AtomicU64::new(0), missed: AtomicU64::new(0) }
     }
 
-    /// Those bytes of a stripe, if all of them are here.
+    /// Returns `range` of a stripe if all of it is cached.
     pub(crate) fn get(&self, stripe: StripeId, range: Range<u32>) -> Option<Bytes> {
         let kept = self.kept.as_ref()?;
         let part = |index: u32| {
@@ -131,7 +131,7 @@ impl ReadCache {
         Some(data)
     }
 
-    /// `data` was read of a stripe of `length` bytes, from `at` on: what of it are whole windows is kept.
+    /// Caches the whole windows in `data`, which was read at offset `at` of a stripe of `length` bytes.
     pub(crate) fn put(&self, stripe: StripeId, length: u32, at: u32, data: &Bytes) {
         self.missed.fetch_add(data.len() as u64, Ordering::Relaxed);
         let Some(kept) = &self.kept else { return };
@@ -148,7 +148,7 @@ impl ReadCache {
         }
     }
 
-    /// What it has done.
+    /// Returns the statistics.
     pub(crate) fn usage(&self) -> ReadCacheUse {
         ReadCacheUse {
             budget: self.budget,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_holds_and_what_is_read_again_stays() {
+    fn the_budget_holds_and_reread_windows_stay_cached() {
         let budget = 8 << 20;
         let cache = ReadCache::new(budget);
         let hot = StripeId(1);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn who_streams_takes_little_and_what_is_streamed_again_is_kept() {
+    fn streaming_uses_little_memory_and_a_second_pass_is_cached() {
         let cache = ReadCache::new(1 << 30);
         let window = content(1, 0..WINDOW);
         let stream = || {
@@ -229,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_comes_back_is_what_the_stripe_has(
+        fn cached_bytes_match_the_stripe(
             steps in prop::collection::vec((0u64..4, 0..5 * WINDOW / 2, 0..WINDOW + 9, any::<bool>()), 1..40),
         ) {
             let (cache, length) = (ReadCache::new(6 << 20), 5 * WINDOW / 2);

@@ -1,7 +1,7 @@
-//! Filesystems that are being removed, as this frontend knows them: nobody finds anything of theirs any more.
+//! Tracks the filesystems that are being removed and hides their records from reads.
 //!
-//! Until the command that removes one has been acknowledged, whoever asks for it waits: an answer that a crash could
-//! take back must not be given.
+//! Until the removal command is acknowledged, operations on the filesystem wait: the server must not give a
+//! reply that a crash could undo.
 
 use crate::inode::active::Held;
 use crate::metadata_read::read;
@@ -20,42 +20,42 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 use types::{Cred, FsError, FsId, Time};
 
-/// Pause between two tries, and between two looks of who waits.
+/// Poll interval while an operation waits for a removal to be decided.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Pause before a shard that did not answer is asked again.
+/// Pause before retrying a shard that did not reply.
 const SILENCE: Duration = Duration::from_millis(100);
-/// How long an operation waits for it to be decided whether its filesystem is there.
+/// How long an operation waits for the removal of its filesystem to be decided.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How far the removal of a filesystem has come.
+/// The state of a filesystem's removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RemovalProgress {
-    /// It is not known yet whether it is there.
+    /// The outcome of the removal command is not known yet.
     Deciding,
-    /// It is not there any more.
+    /// The filesystem has been removed.
     Gone,
 }
 
-/// All of them. Bounded by the number of filesystems.
+/// All removals in progress. Bounded by the number of filesystems.
 #[derive(Default)]
 pub(crate) struct Removals {
     table: Mutex<BTreeMap<FsId, RemovalProgress>>,
-    /// Of these, so that nobody needs the table while it is empty.
+    /// The length of `table`, so that readers need not lock it while it is empty.
     count: AtomicUsize,
-    /// Held by who removes a filesystem.
+    /// Held by the task that removes a filesystem.
     removing: AsyncMutex<()>,
-    /// There is something to remove.
+    /// Signalled when there is a removed filesystem to reclaim.
     pub(crate) more: Notify,
 }
 
 /// A filesystem that is being removed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FilesystemRemoval {
-    /// Which.
+    /// The filesystem's ID.
     pub fs: FsId,
-    /// The name that it had.
+    /// Its former name.
     pub name: String,
-    /// When it lost it.
+    /// When it was removed.
     pub since: Time,
     /// Inodes left.
     pub inodes: u64,
@@ -63,22 +63,22 @@ pub struct FilesystemRemoval {
     pub stored: u64,
 }
 
-/// Why a filesystem is not removed.
+/// Why a filesystem was not removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoveError {
-    /// Files of it are open.
+    /// Some of its files are open.
     #[error("{0} of its files are open")]
     Open(usize),
-    /// Objects in it are retained.
+    /// Some of its objects are under retention.
     #[error("objects in it are retained")]
     Retained,
-    /// Anything else.
+    /// Any other error.
     #[error(transparent)]
     Fs(#[from] FsError),
 }
 
 impl Removals {
-    /// Those that a former life has left.
+    /// Loads the removals that the previous run left unfinished.
     pub(crate) async fn recall(view: &impl ShardsView) -> Result<Removals, FsError> {
         let found = read(view, removal::removals).await?;
         let table: BTreeMap<FsId, RemovalProgress> =
@@ -104,22 +104,22 @@ impl Removals {
         self.table.lock().get(&fs).copied()
     }
 
-    /// All that are gone and have something left.
+    /// The removed filesystems that still have records.
     pub(crate) fn gone(&self) -> Vec<FsId> {
         let table = self.table.lock();
         table.iter().filter(|(_, going)| **going == RemovalProgress::Gone).map(|(fs, _)| *fs).collect()
     }
 
-    /// The same map without what is going, where anything is.
+    /// Wraps `map` so that it hides the filesystems being removed, if there are any.
     pub(crate) fn hide<'a>(&'a self, map: &'a dyn OrderedMap) -> HidingMap<'a> {
         let any = self.count.load(Ordering::SeqCst) > 0;
         HidingMap { map, removals: any.then_some(self), undecided: Cell::new(false) }
     }
 
-    /// Waits until it is known whether the filesystem is there.
+    /// Waits until it is known whether the filesystem exists.
     ///
     /// # Errors
-    /// [`FsError::Stale`] when it is not, [`FsError::Delay`] when that takes too long.
+    /// [`FsError::Stale`] if it does not, [`FsError::Delay`] on timeout.
     pub(crate) async fn present(&self, fs: FsId) -> Result<(), FsError> {
         let end = Instant::now() + PATIENCE;
         loop {
@@ -133,12 +133,12 @@ impl Removals {
     }
 }
 
-/// A map in which filesystems that are going have no records.
+/// A view of the metadata store in which filesystems being removed have no records.
 pub(crate) struct HidingMap<'a> {
     map: &'a dyn OrderedMap,
-    /// `None` where there is nothing to hide.
+    /// `None` if there is nothing to hide.
     removals: Option<&'a Removals>,
-    /// Something was asked of one that is not decided: no answer counts.
+    /// The query touched a filesystem whose removal is undecided, so its result is invalid.
     undecided: Cell<bool>,
 }
 
@@ -199,15 +199,15 @@ impl OrderedMap for HidingMap<'_> {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Removes a filesystem: when this comes back its name is free, nobody finds anything of it any more, also through
-    /// what was opened before, and that stays so. What it takes is given back in the background.
+    /// Removes a filesystem. On return, and permanently, its name is free and none of its content is
+    /// reachable, even through files opened earlier. Its space is reclaimed in the background.
     ///
     /// # Errors
-    /// [`RemoveError::Open`] while files of it are open, unless `force`; [`RemoveError::Retained`] while something in it
-    /// is, unless `retained`; [`FsError::NotFound`]; those of the shards.
+    /// [`RemoveError::Open`] if it has open files, unless `force`; [`RemoveError::Retained`] if it has
+    /// retained objects, unless `retained`; [`FsError::NotFound`]; any error from the shards.
     pub async fn remove_filesystem(&self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
         let this = self.clone();
-        // It is decided, also when who asked goes away.
+        // Reach a decision even if the caller is cancelled.
         whole(async move { Ok(this.remove_whole(fs, force, retained).await) }).await?
     }
 
@@ -231,13 +231,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             });
         }
         removals.set(fs, Some(RemovalProgress::Gone));
-        // What waits to be written nobody can read any more.
+        // Its dirty data can no longer be read.
         self.0.nodes.of(fs).iter().for_each(|node: &Held| self.discard(node));
         removals.more.notify_one();
         Ok(())
     }
 
-    /// Proposes until it is known what came of it.
+    /// Proposes the removal until its outcome is known.
     async fn decide(&self, fs: FsId, retained: bool) -> Result<(), FsError> {
         let mut may_be_done = false;
         loop {
@@ -248,7 +248,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 Err(FsError::NotFound) => return Ok(()),
                 Err(error) if error != FsError::Uncertain && !may_be_done => return Err(error),
                 Err(error) => {
-                    tracing::warn!(fs = fs.0, %error, "it is not known whether a filesystem is removed; it is tried again");
+                    tracing::warn!(fs = fs.0, %error, "outcome of filesystem removal unknown; retrying");
                     may_be_done = true;
                     tokio::time::sleep(SILENCE).await;
                 }
@@ -256,10 +256,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Filesystems that are being removed, and what is left of them.
+    /// The filesystems being removed, with their remaining inodes and bytes.
     ///
     /// # Errors
-    /// Those of reading the metadata.
+    /// Any error from reading the metadata.
     pub async fn removals(&self) -> Result<Vec<FilesystemRemoval>, FsError> {
         let mut all = Vec::new();
         for (fs, record) in self.past(removal::removals).await? {

@@ -1,4 +1,5 @@
-//! Commands that change names go to the part of a directory that has them; a directory that has grown large is split on the way.
+//! Routes commands that change directory entries to the part of the directory that holds them, and splits a
+//! directory that has grown too large.
 
 use crate::{Frontend, Shards, Stripes};
 use map::{MapError, OrderedMap};
@@ -8,12 +9,13 @@ use namespace::queries::{Answer, QueryError, inode};
 use namespace::{Action, Command, DirChange, Outcome, Place, Reply};
 use types::{Cred, FileId, FsError};
 
-/// The change attributes of the directories of a command's names, of those that are split and can be read at once: nobody waits for
-/// parts that the command does not need.
+/// The change attributes of a command's directories, for those that are split and can be read without
+/// waiting: a command never waits for parts that it does not need.
 type Changes = [Option<u64>; 2];
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Proposes a command that changes names once; `again`: finds its first answer.
+    /// Proposes, once, a command that changes directory entries. With `again`, only looks up its original
+    /// reply.
     pub(crate) async fn routed(&self, mut command: Command, again: bool) -> Result<Outcome, FsError> {
         let (mut route, mut before) = self.route(&command, again).await?;
         if let Some(ino) = route.outgrown {
@@ -43,24 +45,26 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let route = route(map, command, again, entries_max)?;
             Ok((route, changes(map, command, route.places)?))
         };
-        // Locks are for the command to queue at: no transaction brings a name back to the base, and all else the shard checks.
+        // Ignore locks; the command itself queues for them. No transaction moves an entry back to the base,
+        // and the shard checks everything else.
         self.unlocked(|| self.look_at_each(Locking::Nobody, look)).await
     }
 
-    /// One at a time; others go on meanwhile, and the next name tries again where this fails.
+    /// Splits one directory at a time; other commands continue meanwhile. If the split fails, the next new
+    /// entry retries it.
     async fn split(&self, dir: FileId) {
         let Ok(_alone) = self.0.splitting.try_lock() else { return };
         let action = Action::SplitDirectory { dir: dir.ino };
         match self.submit(&Command::new(self.0.clock.now(), Cred::root(), dir.fs, action), false).await {
             Ok(Ok(_)) => tracing::info!(%dir, "a directory is split over shards"),
-            outcome => tracing::debug!(%dir, ?outcome, "a directory is not split yet"),
+            outcome => tracing::debug!(%dir, ?outcome, "directory not split yet"),
         }
     }
 }
 
 fn changes(map: &dyn OrderedMap, command: &Command, places: [Place; 2]) -> Answer<Changes> {
     let mut changes = Changes::default();
-    // Its reply says nothing of the directory.
+    // The reply to a put does not describe the directory.
     if matches!(command.action, Action::Put(_)) {
         return Ok(changes);
     }
@@ -75,9 +79,9 @@ fn changes(map: &dyn OrderedMap, command: &Command, places: [Place; 2]) -> Answe
     Ok(changes)
 }
 
-/// Makes of what a reply says of parts what it is for the whole directories. The change attribute of one is the sum of those of its
-/// parts: where it has grown by what the command has added, nothing else has come between. `is_sure`: it has added that
-/// now, and `after` is exact.
+/// Converts the change attributes in a reply from those of parts to those of the whole directories. A
+/// directory's change attribute is the sum over its parts, so if it grew by exactly what the command added,
+/// no other change intervened. `is_sure`: the command took effect just now, and `after` is exact.
 fn of_whole(reply: &mut Reply, command: &Command, [before, after]: [Changes; 2], is_sure: bool) {
     let grown = |change: &DirChange| change.after.saturating_sub(change.before);
     let whole = |at: usize, own: u64, change: &mut DirChange| {
@@ -87,8 +91,8 @@ fn of_whole(reply: &mut Reply, command: &Command, [before, after]: [Changes; 2],
         let alone = before[at].map(|before| before.saturating_add(own));
         let with_others = !is_sure || after[at] != alone;
         let after = after[at].unwrap_or(0);
-        // What a transaction has not written yet is not in what was read; more than is true must never be said.
-        // Where nothing was changed both are the same: Linux tells by that whether an open has made the file.
+        // The read omits what a transaction has not written yet; never report more than the true value. If
+        // nothing changed, both values are equal: Linux uses that to tell whether an open created the file.
         let before = before[at].filter(|_| own > 0).unwrap_or(after).min(after.saturating_sub(own));
         *change = DirChange { before, after, with_others };
     };

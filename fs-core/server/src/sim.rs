@@ -1,12 +1,12 @@
-//! For simulations: what is wrong on purpose.
+//! Deliberate bugs for simulations.
 
 use crate::{Frontend, Options, Parts, Shards, Stripes};
 use env::{Clock, Random};
 use std::sync::Arc;
 use types::FsError;
 
-/// [`Frontend::start`] with a bug that tests must find: the search for what a former life left takes stripes that
-/// this life is about to commit for some of those, and frees them.
+/// [`Frontend::start`] with a bug that tests must find: the scan for the previous run's leftovers also frees
+/// stripes that this run is about to commit.
 ///
 /// # Errors
 /// Those of [`Frontend::start`].

@@ -1,4 +1,5 @@
-//! What files take, summed over all slots: read once, and from then on only where it has changed.
+//! Space usage of files, summed over all slots. All counters are read once; after that, only those of slots
+//! that changed.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Shards, Stripes};
@@ -11,36 +12,36 @@ use tokio::sync::Mutex as AsyncMutex;
 use types::{FsError, Slot};
 
 const WORDS: usize = 65_536 / 64;
-/// Slots looked into in one step.
+/// Slots read in one step.
 const SLOTS: usize = 64;
 
-/// The sums of this frontend. Bounded by the number of slots.
+/// This frontend's cached usage counters. Bounded by the number of slots.
 pub(crate) struct Ledger {
     stale: Mutex<Stale>,
-    /// Held while they are brought up to date.
+    /// Locked while the sums are refreshed.
     sums: AsyncMutex<Sums>,
     /// Bytes of small writes in `sums`.
     unfolded: AtomicU64,
-    /// Those of commits since.
+    /// Bytes of small writes committed since `sums` was refreshed.
     unfolded_since: AtomicU64,
-    /// Bytes in `sums` that are reserved.
+    /// Preallocated bytes in `sums`.
     reserved: AtomicU64,
 }
 
-/// Slots whose accounts may have changed since they were read, one bit each.
+/// Slots whose usage counters may have changed since they were read, one bit each.
 struct Stale {
     any: bool,
-    /// What is known may be wrong anywhere.
+    /// Any slot's cached counters may be wrong.
     all: bool,
     bits: Vec<u64>,
 }
 
-/// Accounts as they were read.
+/// The usage counters as last read.
 #[derive(Default)]
 pub(crate) struct Sums {
     /// Over all slots.
     pub(crate) total: Account,
-    /// By slot, where there is any.
+    /// Per slot, for slots with any usage.
     pub(crate) slots: BTreeMap<Slot, Account>,
 }
 
@@ -62,7 +63,7 @@ impl Stale {
         self.bits[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64);
     }
 
-    /// All that are marked; none is afterwards.
+    /// Returns the marked slots and clears all marks.
     fn take(&mut self) -> Vec<Slot> {
         let mut slots = Vec::new();
         for (at, word) in self.bits.iter_mut().enumerate().filter(|(_, word)| **word != 0) {
@@ -88,7 +89,7 @@ impl Sums {
 }
 
 impl Ledger {
-    /// The accounts of these slots have changed.
+    /// Marks the usage counters of these slots as stale.
     pub(crate) fn mark(&self, slots: &[Slot]) {
         if !slots.is_empty() {
             let mut stale = self.stale.lock();
@@ -96,15 +97,15 @@ impl Ledger {
         }
     }
 
-    /// Nobody knows what has changed.
+    /// Marks all slots as stale, for when it is unknown which have changed.
     pub(crate) fn mark_all(&self) {
         let mut stale = self.stale.lock();
         (stale.any, stale.all) = (true, true);
     }
 }
 
-/// Marks were taken off. Where what they stood for is not read, also because nobody waits for it any more, nobody
-/// knows what has changed.
+/// Guards a refresh after the marks were cleared. If the refresh fails or is cancelled, it is unknown which
+/// slots have changed, so dropping the guard marks them all.
 struct Unread<'a> {
     ledger: &'a Ledger,
     done: bool,
@@ -125,31 +126,33 @@ impl Drop for Unread<'_> {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// A commit was acknowledged that keeps so many bytes with the metadata.
+    /// Records an acknowledged commit that stores `bytes` inline in the metadata.
     pub(crate) fn kept(&self, bytes: u64) {
         self.0.ledger.unfolded_since.fetch_add(bytes, Ordering::AcqRel);
         self.0.users.kept.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes of small writes that are kept with the metadata until they are folded; not less than there are, and no
-    /// more once [`Self::with_ledger`] has looked, as a start does.
+    /// Bytes of small writes stored inline in the metadata until they are destaged. An upper bound, which is
+    /// exact after [`Self::with_ledger`] has refreshed it, as startup does.
     pub(crate) fn unfolded(&self) -> u64 {
         let ledger = &self.0.ledger;
         ledger.unfolded.load(Ordering::Acquire).saturating_add(ledger.unfolded_since.load(Ordering::Acquire))
     }
 
-    /// Bytes of files that are reserved and were never written; not less than there are, as who reserves looks.
+    /// Bytes of files that are preallocated and were never written. An upper bound, because every
+    /// preallocation refreshes the sums.
     pub(crate) fn reserved(&self) -> u64 {
         self.0.ledger.reserved.load(Ordering::Acquire)
     }
 
-    /// Looks at the sums, which have in them every command that was acknowledged before; of a transaction the parts
-    /// that have been finished.
+    /// Refreshes the sums and passes them to `look`. They include every command acknowledged before the call,
+    /// but only the finished parts of a transaction.
     pub(crate) async fn with_ledger<T>(&self, look: impl FnOnce(&Sums) -> T) -> Result<T, FsError> {
         let ledger = &self.0.ledger;
         let mut sums = ledger.sums.lock().await;
-        // First the marks and then the view: what changes in between is in the view, and marked again.
-        // A commit marks its slots before it counts beside them: what counts now is in the view, or marked.
+        // Take the marks before the view: a change in between is in the view and is marked again. A commit
+        // marks its slots before it adds to `unfolded_since`, so everything counted there now is in the view
+        // or marked.
         let in_view = ledger.unfolded_since.load(Ordering::Acquire);
         let (all, slots) = {
             let mut stale = ledger.stale.lock();
@@ -160,7 +163,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             (stale.all, stale.take())
         };
         let unread = Unread { ledger, done: false };
-        // What is acknowledged and not finished yet is not in the view.
+        // Transactions that are acknowledged but not finished are not in the view.
         let held = self.0.shards.held().await.map_err(|error| {
             tracing::warn!(%error, "a shard cannot be read");
             FsError::Delay
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_marked_is_taken_once() {
+    fn marked_slots_are_taken_once() {
         let mut stale = Stale { any: false, all: false, bits: vec![0; WORDS] };
         let slots = [0, 63, 64, 1000, u16::MAX].map(Slot);
         slots.iter().chain(&slots).for_each(|slot| stale.mark(*slot));

@@ -1,4 +1,4 @@
-//! Dirty data: its space reservations, its buffers, and its way into stripes.
+//! Dirty data: its space reservations, its buffers, and its write-back to stripes.
 
 pub(crate) mod dirty;
 pub(crate) mod flush;

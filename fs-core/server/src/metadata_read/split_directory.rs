@@ -1,7 +1,9 @@
-//! Looking at a split directory that many change: its parts never stand still together, and of so many one is always locked.
+//! Reads of a split directory under heavy change: its parts are never all idle at once, and one of them is
+//! always locked.
 //!
-//! Who has looked in vain a few times waits once for all transactions that are under way. Those that hold something after that have
-//! begun later than the look, and need not be seen: counts and times of parts, and pages of listings, are read past their locks then.
+//! After a few failed attempts, the reader waits once for all transactions in progress. Any transaction that
+//! holds a lock after that began later than the read and need not be visible to it. The reader then ignores
+//! locks when it reads the parts' counts and times, and pages of listings.
 
 use super::Stop;
 use crate::{Frontend, Shards, Stripes};
@@ -12,7 +14,7 @@ use namespace::keys::{self, kind};
 use namespace::queries::Answer;
 use std::cell::Cell;
 
-/// Looks in vain, after which base and parts of a split directory count each as it was when it was read.
+/// Failed attempts after which a split directory's base and parts are each accepted as they were when read.
 pub(super) const EXACT_READ_TRIES: usize = 4;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
@@ -24,7 +26,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.patiently(|passes| self.look_through(far, passes, &query)).await
     }
 
-    /// As [`Self::look_at_each`], for a page of a listing.
+    /// Like [`Self::look_at_each`], for a page of a listing.
     pub(crate) async fn look_at_page<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
@@ -33,7 +35,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.patiently(|passes| self.look_at_each(locking(passes), &query)).await
     }
 
-    /// `look` is told whether it may pass locks.
+    /// The argument to `look` says whether it may ignore locks.
     async fn patiently<T, F>(&self, look: impl Fn(bool) -> F) -> Result<T, Stop>
     where
         F: Future<Output = Result<T, Stop>>,
@@ -49,7 +51,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// Views, with the parts of directories out of `past` ones, if there are any.
+/// Views that read the parts of split directories from the `past` views, if there are any.
 pub(super) struct RelaxedViews<'a, V> {
     views: &'a V,
     past: Option<&'a V>,
@@ -61,7 +63,7 @@ impl<'a, V> RelaxedViews<'a, V> {
         RelaxedViews { views, past, missed: Cell::new(false) }
     }
 
-    /// Whether something has to be fetched for the past ones.
+    /// Whether a record must be fetched for the `past` views.
     pub(super) fn has_missed(&self) -> bool {
         self.missed.get()
     }
@@ -71,7 +73,7 @@ impl<V: OrderedMap> OrderedMap for RelaxedViews<'_, V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
         let past = self.past.filter(|_| matches!(keys::parse_kind(key), Some((_, kind::PART))));
         match past.map(|past| past.get(key)) {
-            // One that is not there may be about to be made.
+            // A missing part may be about to be created.
             None | Some(Ok(None)) => self.views.get(key),
             Some(found) => {
                 self.missed.set(self.missed.get() || found == Err(MapError::Absent));
