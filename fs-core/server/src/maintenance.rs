@@ -1,5 +1,6 @@
-//! What goes on without being asked: write-back by age, drained intents, a former life's leftovers, garbage,
-//! folding, cleaning, counting again and freeing what nobody knows, scrubbing, removing filesystems.
+//! Background work: write-back by age, draining intents, cleaning up after the previous run, garbage
+//! collection, destaging, compaction, the usage audit and freeing orphan chunks, scrubbing, and filesystem
+//! removal.
 
 mod compaction;
 mod destage;
@@ -33,19 +34,19 @@ use tokio::time::MissedTickBehavior;
 use types::limits::BLOCK_BYTES;
 use types::{Cred, FileId, FsError, StripeId};
 
-/// Work that may wait its turn; what does not fit is found again by the next full look.
+/// Capacity of the work queue. The next full scan finds any work that did not fit.
 pub(crate) const QUEUE: usize = 4096;
-/// Files worked on at the same time.
+/// Files processed concurrently.
 pub(crate) const CONCURRENT_FILES: usize = 8;
 
-/// Doublings of the patience with a file whose write-back fails.
+/// Maximum doublings of the retry delay for a file whose write-back fails.
 const BACK_OFF_MAX: u32 = 6;
 
-/// Something to do soon.
+/// An item in the work queue.
 pub(crate) enum Work {
-    /// Write back what waits of these, see [`Frontend::parties`].
+    /// Write back the dirty data of these files; see [`Frontend::parties`].
     Flush(Vec<Held>),
-    /// Go on with an intent.
+    /// Continue an intent.
     Drain(FileId),
 }
 
@@ -63,13 +64,13 @@ pub(crate) async fn start<S: Shards, D: Stripes>(
     tokio::spawn(grace::run(weak.clone(), frontend.0.clients.clone(), options.grace));
     let upkeep = upkeep(weak, frontend.0.users.clone(), options.clone(), ended);
     options.workers.start_with_sockets("upkeep", upkeep).map_err(|error| {
-        tracing::error!(%error, "no thread for background work");
+        tracing::error!(%error, "cannot start the background work thread");
         FsError::Io
     })?;
     Ok(())
 }
 
-/// What no user waits for, until the frontend has ended.
+/// Runs the background tasks until the frontend is dropped.
 async fn upkeep<S: Shards, D: Stripes>(
     weak: Weak<Inner<S, D>>,
     users: Arc<Activity>,
@@ -87,7 +88,7 @@ async fn upkeep<S: Shards, D: Stripes>(
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Puts work into the queue; when it is full, a later look finds the work again.
+    /// Queues work. If the queue is full, a later scan finds the work again.
     pub(crate) fn later(&self, work: Work) {
         if let Err(full) = self.0.work.try_send(work) {
             tracing::debug!("background queue is full");
@@ -98,15 +99,15 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// The inode has lost its last open; another may have come since.
+    /// Deletes an orphan inode after its last close, unless it has been opened again since.
     pub(crate) async fn drop_orphan(&self, node: &Held) {
         let _still = node.gate.write().await;
         self.drop_orphan_held(node).await;
     }
 
-    /// As [`Self::drop_orphan`], for who holds the gate.
+    /// Like [`Self::drop_orphan`], for a caller that holds the gate.
     pub(crate) async fn drop_orphan_held(&self, node: &Node) {
-        // It is found at the end of the time of grace.
+        // The scan at the end of the grace period finds it.
         if self.0.clients.keep_orphans() {
             return;
         }
@@ -121,7 +122,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let file = node.file;
         self.0.locks.forget(file);
         if self.0.removals.of(file.fs).is_some() {
-            // It goes with its filesystem; where that stays after all, it is found again.
+            // It is removed with its filesystem. If that removal fails, the next scan finds it.
             self.0.missed.store(true, Ordering::Relaxed);
             return;
         }
@@ -129,13 +130,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             Ok(Reply::Drained { more: true }) => self.later(Work::Drain(file)),
             Ok(_) => {}
             Err(error) => {
-                tracing::warn!(%file, %error, "an orphan is left; it is looked for again");
+                tracing::warn!(%file, %error, "cannot delete orphan inode; will retry");
                 self.0.missed.store(true, Ordering::Relaxed);
             }
         }
     }
 
-    /// Looks for work that did not fit the queue or failed.
+    /// Scans for work that did not fit the queue or failed.
     async fn find_missed(&self) -> Result<(), FsError> {
         self.drop_unclaimed().await?;
         let mut intents = Vec::new();
@@ -161,10 +162,10 @@ async fn work<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, mut receiver: mpsc
         let this = Frontend(inner);
         tokio::spawn(async move {
             let _ = match work {
-                // Its error is logged there; the data wait on.
+                // The flush logs its own error; the data stays dirty.
                 Work::Flush(party) => this.flush_together(party).await,
                 Work::Drain(file) => this.drain(file).await.inspect_err(|error| {
-                    tracing::warn!(%file, %error, "work is left; it is looked for again");
+                    tracing::warn!(%file, %error, "cannot drain intent; will retry");
                     this.0.missed.store(true, Ordering::Relaxed);
                 }),
             };
@@ -193,7 +194,7 @@ async fn age<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, limit: Duration) {
     }
 }
 
-/// What became of a task.
+/// The result of a joined task.
 pub(crate) fn ended(
     task: Option<Result<Result<(), FsError>, tokio::task::JoinError>>,
 ) -> Result<(), FsError> {
@@ -211,13 +212,13 @@ impl PlacedStripe {
         PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
     }
 
-    /// A stripe that a command brings.
+    /// A new stripe as a command describes it.
     pub(crate) fn of_new(new: &NewStripe) -> PlacedStripe {
         let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length } = new;
         PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
     }
 
-    /// As a command brings it.
+    /// Converts to the form used in commands.
     pub(crate) fn as_new(&self) -> NewStripe {
         let &PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length } = self;
         NewStripe { stripe, group, data_chunks, parity_chunks, cells, length }
@@ -228,7 +229,7 @@ impl PlacedStripe {
         u64::from(self.data_chunks) + u64::from(self.parity_chunks)
     }
 
-    /// Bytes that each of its chunks takes on its drive: a header block, and the data filled up to blocks.
+    /// Bytes that each chunk occupies on its drive: a header block, plus the data padded to whole blocks.
     pub(crate) fn chunk_stored_bytes(&self) -> u64 {
         let block = BLOCK_BYTES as u64;
         (u64::from(self.length).div_ceil(u64::from(self.data_chunks.max(1)) * block) + 1) * block

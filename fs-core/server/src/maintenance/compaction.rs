@@ -1,8 +1,8 @@
-//! Cleaning: what is needed still of stripes that are less than half needed goes into other stripes.
+//! Compaction: moves the live data of stripes that are less than half live into new stripes.
 //!
-//! It looks at slots in which much is dead, and goes by the extents there: of a piece, too, only some bytes may be
-//! needed still. A stripe is freed as a whole, so one is left alone of which anything would have to stay. As with
-//! folding, nobody waits for it: what is not any more as it was seen stays where it is.
+//! It picks slots with much dead data and scans their extents, because even a piece may be only partly live.
+//! A stripe is freed as a whole, so it is skipped if any of its data would have to stay. As with destaging,
+//! no operation waits for compaction: an extent that changed after it was read is not moved.
 
 use super::destage::moves_of_one;
 use super::pace::{Activity, Pace};
@@ -21,21 +21,22 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use types::{Cred, FileId, FsError, FsId, Slot, StripeId};
 
-/// A slot is looked at when one part in so many of its data is dead, and again when it has changed by half of that.
+/// A slot is scanned when 1/`DEAD` of its data is dead, and again when the dead amount has changed by half of
+/// that.
 const DEAD: u64 = 4;
-/// Stripes counted together, in some 16 MiB of memory: each time, all extents of the slot are looked through.
+/// Stripes counted per batch, in about 16 MiB of memory. Each batch scans all extents of the slot.
 const STRIPES: usize = 1 << 17;
-/// Records in one step; others may wait for the processor as long.
+/// Records per step; other tasks may have to wait that long for the CPU.
 const LOOK: usize = 64;
-/// Seconds in which as much is moved as is dead, when nobody reads or writes.
+/// Seconds in which to move as many bytes as are dead, when no client reads or writes.
 const CLEANED: f64 = 180.0;
-/// Nothing is spread over time where one part in so many is dead of the data, or less than one in so many is free of the drives.
+/// Pacing is off when 1/`DEAD_MANY` of the data is dead, or less than 1/`FREE_FEW` of the capacity is free.
 const DEAD_MANY: u64 = 2;
 const FREE_FEW: u64 = 16;
-/// How often and how long it waits for space: garbage is freed within two of its looks.
+/// Number and length of waits for free space. Garbage collection frees a stripe within two of its scans.
 const WAITS: u32 = 10;
 const WAIT: Duration = Duration::from_millis(500);
-/// Doublings of the time after which a slot is tried again that could not be cleaned.
+/// Maximum doublings of the retry delay for a slot whose compaction failed.
 const BACK_OFF_MAX: u32 = 6;
 
 pub(super) async fn run<S: Shards, D: Stripes>(
@@ -50,33 +51,34 @@ pub(super) async fn run<S: Shards, D: Stripes>(
         ticks.tick().await;
         let Some(inner) = weak.upgrade() else { return };
         if let Err(error) = Frontend(inner).clean_due(&mut looked, &mut pace, period).await {
-            tracing::warn!(%error, "not cleaned; it is tried again");
+            tracing::warn!(%error, "compaction failed; will retry");
         }
     }
 }
 
-/// Stripes are cleaned that are less than half needed: faster than others overwrite.
+/// Bytes of compaction work that clients have caused. Compacted stripes are less than half live, so this rate
+/// outruns overwrites.
 fn made(users: &Activity) -> u64 {
     2 * users.written.load(Ordering::Relaxed)
 }
 
-/// What is remembered of a slot from one look to the next.
+/// Per-slot state kept between scans.
 #[derive(Clone, Copy, Default)]
 struct Looked {
-    /// Bytes that were dead when all was done that could be done.
+    /// Dead bytes that remained after the last successful compaction.
     dead: u64,
-    /// How often it could not be cleaned since it was the last time.
+    /// Failures since the last successful compaction.
     failures: u32,
-    /// It is left alone until then, on the monotonic clock.
+    /// The slot is skipped until this time, on the monotonic clock.
     until: Duration,
 }
 
-/// What is known of a stripe that may be cleaned.
+/// Statistics of a stripe that is a candidate for compaction.
 struct Counted {
     record: Stripe,
-    /// Bytes that files of its slot need.
+    /// Bytes that files in its slot refer to.
     needed: u64,
-    /// Extents of its slot that can be moved, and the longest of them.
+    /// The number of movable extents in its slot, and the length of the longest.
     extents: u64,
     longest: u32,
 }
@@ -89,20 +91,21 @@ impl Counted {
     }
 }
 
-/// What is to be moved of a slot, by the stripe that it leaves.
+/// The data to move in a slot, by source stripe.
 type Leaving = BTreeMap<StripeId, Counted>;
 
-/// Bytes in stripes that no file needs, at least: those in no live piece, or those that files have less.
+/// A lower bound on the dead bytes in stripes: those in no live piece, or the excess over the bytes that
+/// files hold, whichever is more.
 fn dead(account: &Account) -> u64 {
     let in_files = account.used.saturating_sub(account.unfolded_bytes).saturating_sub(account.reserved);
     account.data.saturating_sub(account.live.min(in_files))
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Cleans every slot now. It is also done without being asked, where it is worth while.
+    /// Compacts every slot now. Compaction also runs in the background where it is worthwhile.
     ///
     /// # Errors
-    /// Those of reading the metadata, and of reading and writing stripes; what was cleaned before stays so.
+    /// Any error from reading the metadata, or from reading or writing stripes. Earlier progress is kept.
     pub async fn clean(&self) -> Result<(), FsError> {
         for slot in self.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
             self.clean_slot(slot, &mut Pace::awaited()).await?;
@@ -110,7 +113,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Cleans the slots whose turn it is; one that cannot be cleaned does not keep it from others.
+    /// Compacts the slots that are due. A failure in one slot does not block the others.
     async fn clean_due(
         &self,
         looked: &mut HashMap<Slot, Looked>,
@@ -138,7 +141,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let known = looked.entry(slot).or_default();
             match result {
                 Ok(gained) => {
-                    // What has died meanwhile was not looked at.
+                    // Data that died during the compaction has not been scanned.
                     let dead = dead_now().await?.min(before.saturating_sub(gained));
                     *known = Looked { dead, ..Looked::default() };
                 }
@@ -146,8 +149,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     known.until = self.0.clock.monotonic() + period * ((1 << known.failures) - 1);
                     known.failures = (known.failures + 1).min(BACK_OFF_MAX);
                     match error {
-                        FsError::NoSpace => tracing::debug!(slot = slot.0, "no room to clean"),
-                        error => tracing::warn!(slot = slot.0, %error, "not cleaned; it is tried again"),
+                        FsError::NoSpace => tracing::debug!(slot = slot.0, "no free space for compaction"),
+                        error => tracing::warn!(slot = slot.0, %error, "compaction failed; will retry"),
                     }
                 }
             }
@@ -165,7 +168,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Says how many bytes were dead of the stripes that it has chosen.
+    /// Compacts a slot. Returns the number of dead bytes in the stripes it chose.
     async fn clean_slot(&self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
         let mut gained = 0;
         let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
@@ -185,7 +188,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(gained)
     }
 
-    /// Stripes of a filesystem in a slot, and where to go on.
+    /// A batch of a filesystem's live stripes in a slot, and the position to resume from.
     async fn live_after(
         &self,
         fs: FsId,
@@ -197,7 +200,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let page = self.past(|map| pending::live_in(map, slot, after, LOOK)).await?;
             let Some((last, _)) = page.last() else { return Ok((found, None)) };
             after = Some(*last);
-            // One that is not being laid now, after the view, has all the pieces that it will ever have.
+            // A stripe that is not in flight now, after the view was taken, will get no more pieces.
             let still = |stripe: &StripeId| !self.0.laying.has(*stripe);
             let here = page.into_iter().filter(|(at, _)| at.fs == fs && still(&at.stripe));
             let counted = |record| Counted { record, needed: 0, extents: 0, longest: 0 };
@@ -207,7 +210,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok((found, after))
     }
 
-    /// Cleans those of the stripes that are worth it, and says how many bytes of them were dead.
+    /// Compacts those of `stripes` that are worth it. Returns the number of dead bytes in them.
     async fn clean_stripes(
         &self,
         fs: FsId,
@@ -234,7 +237,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let mut leaving = self.can_leave(fs, stripes, most).await?;
         let needed = leaving.values().map(|counted| counted.needed).sum();
         let taken = leaving.values().map(|counted| counted.record.stored_bytes()).sum();
-        // Short stripes may take no less when they are moved.
+        // Moving short stripes may save no space.
         if self.0.stripes.stored_bytes(needed) >= taken {
             return Ok(0);
         }
@@ -245,7 +248,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let took = self.0.clock.monotonic().saturating_sub(start);
             for part in found {
                 let length = part.length as usize;
-                // Also one that has come since is left out.
+                // This also skips an overlong extent that appeared after the count.
                 if length > most || !leaving.contains_key(&part.stripe) {
                     continue;
                 }
@@ -265,11 +268,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Those of the stripes that are worth it, and of which nothing would have to stay: neither what a file of
-    /// another slot needs too, nor what cannot be moved now.
+    /// Selects the stripes that are worth compacting and can be emptied completely: no file in another slot
+    /// refers to them, and all their extents can be moved now.
     async fn can_leave(&self, fs: FsId, stripes: Leaving, most: usize) -> Result<Leaving, FsError> {
         let mut leaving = Leaving::new();
-        // One without any is garbage by now, or only files of other slots need it.
+        // A stripe with no live bytes here is garbage by now, or is used only by files in other slots.
         let worth = |it: &Counted| it.needed > 0 && it.needed * 2 < u64::from(it.record.length);
         let chosen = stripes.into_iter().filter(|(_, it)| worth(it) && it.longest as usize <= most);
         for (n, (stripe, counted)) in chosen.enumerate() {
@@ -283,7 +286,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(leaving)
     }
 
-    /// Puts parts of stripes into a new one, or into several where only shorter ones are taken.
+    /// Copies parts of stripes into a new stripe, or into several if only shorter ones are accepted.
     async fn clean_parts(
         &self,
         fs: FsId,
@@ -302,7 +305,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Puts parts of stripes into a new one; comes back with how long one may be where this would be too long.
+    /// Copies parts of stripes into one new stripe. If that would be too long, returns the maximum length.
     async fn clean_together(
         &self,
         fs: FsId,
@@ -324,7 +327,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     data.extend_from_slice(&bytes);
                     pace.step(bytes.len() / 2).await;
                 }
-                // Freed meanwhile, or lost: nothing is gained by it.
+                // Freed concurrently, or lost: compacting it gains nothing.
                 Err(StripeError::Gone(_)) => drop(leaving.remove(&part.stripe)),
                 Err(error) => return Err(crate::writeback::flush::data_error(error)),
             }
@@ -346,7 +349,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(None)
     }
 
-    /// Takes space for a stripe; waits a while for what was cleaned before to be freed.
+    /// Reserves space for a stripe, waiting a while for previously compacted stripes to be freed.
     async fn wait_to_clean(&self, bytes: usize) -> Result<CounterGuard<'_>, FsError> {
         for _ in 0..WAITS {
             if let Some(taking) = self.room_to_clean(bytes) {
@@ -358,8 +361,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Err(FsError::NoSpace)
     }
 
-    /// Lets extents point into a stripe that was laid and written for them, and frees it when none does. `moved` counts
-    /// their bytes.
+    /// Repoints extents to a new in-flight stripe that was written for them, and frees the stripe if no
+    /// extent moved. Adds the bytes moved to `moved`.
     pub(super) async fn relocate(
         &self,
         fs: FsId,
@@ -381,7 +384,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     }
                 }
                 Ok(reply) => result = Err(crate::propose::unexpected(&reply)),
-                // It may yet take effect: the stripe must stay.
+                // The command may still take effect, so the stripe must stay.
                 Err(error @ (FsError::Delay | FsError::Uncertain)) => return Err(error),
                 Err(error) => result = Err(error),
             }
@@ -397,7 +400,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// The same parts in groups of at most `most` bytes; none of them is longer.
+/// Splits `parts` into groups of at most `most` bytes. No single part may be longer than that.
 fn cut(parts: impl Iterator<Item = Part>, most: usize) -> Vec<Vec<Part>> {
     let (mut groups, mut bytes): (Vec<Vec<Part>>, _) = (Vec::new(), 0);
     for part in parts {

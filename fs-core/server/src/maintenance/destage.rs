@@ -1,7 +1,7 @@
-//! Folding: small writes that are kept with the metadata go into stripes, many of them into one.
+//! Destaging: moves small writes stored inline in the metadata into stripes, many per stripe.
 //!
-//! A stripe is written first; the command that lets extents point into it moves only what is still as it was
-//! seen, so that nobody has to wait for this and this waits for nobody.
+//! The stripe is written first. The command that repoints the extents moves only those unchanged since they
+//! were read, so destaging and client operations never wait for each other.
 
 use super::pace::{Activity, Pace};
 use crate::{Frontend, Inner, Purpose, Room, Shards, StripeError, Stripes};
@@ -16,17 +16,20 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use types::{FileId, FsError, FsId, Slot, Time};
 
-/// Time between two looks for slots with enough to fold: what is folded soon is in no table of the map.
+/// Interval between checks for slots with enough to destage. Data destaged early never reaches an on-disk
+/// table of the metadata store.
 const PERIOD: Duration = Duration::from_millis(250);
-/// With so many bytes to be folded in all, none is too young; and with so many nothing is spread over time.
+/// At `UNFOLDED_MAX` inline bytes in total, data is destaged regardless of age. At `UNFOLDED_MANY`, pacing is
+/// off.
 const UNFOLDED_MAX: u64 = 256 << 20;
 const UNFOLDED_MANY: u64 = 64 << 20;
-/// Extents looked at in one step: others may wait for the processor as long.
+/// Extents read per step; other tasks may have to wait that long for the CPU.
 const LOOK: usize = 4;
-/// Seconds in which what waits goes when nobody reads or writes.
+/// Seconds in which to destage the backlog when no client reads or writes.
 const DRAINED: f64 = 3.0;
-/// Moves of one command, and extents that they replace. A machine accepts ten times as many; but for 5 ms, which that takes,
-/// everybody else would wait. Fewer where nothing hurries: a shard does one command after the other, and a write waits for the one before it.
+/// Limits on the moves in one command and on the extents they replace. The state machine accepts ten times as
+/// many, but that takes 5 ms, during which all other commands wait. Paced work uses fewer moves still: a
+/// shard applies commands one at a time, so a write waits for the command before it.
 const MOVES: usize = 12;
 const MOVES_ASIDE: usize = 5;
 const EXTENTS: usize = 320;
@@ -43,31 +46,31 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, users: A
     loop {
         ticks.tick().await;
         let Some(inner) = weak.upgrade() else { return };
-        // Ends before the pause: nobody could close a frontend that waits here.
+        // Drop the frontend before the pause: a reference held while sleeping would keep it from closing.
         let folded = Frontend(inner).fold_due(&mut looked, &mut pace).await;
         if let Err(error) = folded {
             match error {
-                FsError::NoSpace => tracing::debug!("no room to fold small writes into stripes"),
-                error => tracing::warn!(%error, "small writes not folded; it is tried again"),
+                FsError::NoSpace => tracing::debug!("no free space to destage small writes"),
+                error => tracing::warn!(%error, "destaging small writes failed; will retry"),
             }
             tokio::time::sleep(PATIENCE).await;
         }
     }
 }
 
-/// What became of an attempt to fold.
+/// The outcome of an attempt to destage.
 enum Folded {
     Done,
-    /// Only shorter stripes are taken now.
+    /// Only stripes up to this length are accepted now.
     Narrow(usize),
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Folds what has not changed for `age`, in every slot that has enough of it for a stripe. It is also done
-    /// without being asked.
+    /// Destages data unchanged for `age`, in every slot that has enough of it for a stripe. Destaging also
+    /// runs in the background.
     ///
     /// # Errors
-    /// Those of reading the metadata and of writing stripes; what was folded before stays so.
+    /// Any error from reading the metadata or writing stripes. Earlier progress is kept.
     pub async fn fold(&self, age: Duration) -> Result<(), FsError> {
         for slot in self.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
             self.fold_slot(slot, age, &mut Pace::awaited()).await?;
@@ -75,7 +78,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Folds in the slots whose turn it is: where much waits at once, else when it was not looked at for a while.
+    /// Destages the slots that are due: at once if a slot has a large backlog, otherwise if it has not been
+    /// scanned for a while.
     async fn fold_due(&self, looked: &mut HashMap<Slot, Duration>, pace: &mut Pace) -> Result<(), FsError> {
         if self.0.stripes.metadata_room() < Room::Scarce {
             return Ok(());
@@ -131,7 +135,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             pace.step(length / 2).await;
             bytes += length;
             found.into_iter().for_each(|run| take(&mut taken, run));
-            // Not even one more fits.
+            // No further extent fits.
             let full = next.is_some() && next == from;
             if (full || next.is_none()) && bytes >= enough {
                 match self.fold_runs(fs, &taken, pace).await? {
@@ -155,11 +159,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Writes a stripe of the runs and lets their files point into it.
+    /// Writes the runs as one stripe and repoints their files' extents to it.
     async fn fold_runs(&self, fs: FsId, runs: &[Run], pace: &mut Pace) -> Result<Folded, FsError> {
         let Some(first) = runs.first() else { return Ok(Folded::Done) };
         let laid = self.stripe_id(FileId { fs, ino: first.ino }).await?;
-        // What waits in memory goes first.
+        // Dirty data in memory has priority for free space.
         let length = runs.iter().map(Run::length).sum();
         let _taking = self.room_to_fold(length).ok_or(FsError::NoSpace)?;
         let data = joined(runs, pace).await;
@@ -173,7 +177,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(Folded::Done)
     }
 
-    /// The foreground has the drives for as long as this had them, and for longer when it is busy.
+    /// Leaves the drives to foreground I/O for as long as this step used them, or longer under heavy writes.
     pub(super) async fn rest(&self, took: Duration) {
         let busy = self.0.dirty_bytes.load(Ordering::Relaxed) > self.0.options.dirty_bytes_max / 2;
         match took * if busy { 4 } else { 1 } {
@@ -191,7 +195,7 @@ fn before(now: Time, age: Duration) -> Time {
     Time { seconds: now.seconds.saturating_sub(seconds).saturating_sub(borrow), nanoseconds }
 }
 
-/// Puts a run behind those that were found before, or makes the last of them longer.
+/// Appends a run to those found so far, or extends the last one if they are contiguous.
 fn take(taken: &mut Vec<Run>, run: Run) {
     match taken.last_mut() {
         Some(last)
@@ -205,7 +209,7 @@ fn take(taken: &mut Vec<Run>, run: Run) {
     }
 }
 
-/// Moves of one command, at most.
+/// The maximum number of moves in one command.
 pub(super) fn moves_of_one(pace: &Pace) -> usize {
     if pace.hurries() { MOVES } else { MOVES_ASIDE }
 }
@@ -219,7 +223,8 @@ async fn joined(runs: &[Run], pace: &mut Pace) -> Bytes {
     data.freeze()
 }
 
-/// The moves of runs that lie one after the other in a stripe, as many as fit one command together.
+/// Builds the moves for runs laid out consecutively in a stripe, grouped into as few commands as the limits
+/// allow.
 async fn commands(runs: &[Run], key: &[u8; 16], pace: &mut Pace) -> Vec<Vec<Move>> {
     let most = moves_of_one(pace);
     let mut commands: Vec<Vec<Move>> = Vec::new();
@@ -256,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_one_another_is_one_run_as_long_as_one_command_replaces_it() {
+    fn contiguous_runs_merge_up_to_the_extent_limit() {
         let run = |ino, offset, parts| Run {
             ino: InodeId(ino),
             offset,
@@ -270,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn commands_take_what_a_machine_accepts_and_nothing_is_left_out() {
+    async fn commands_stay_within_limits_and_cover_all_runs() {
         let run = |n: usize| {
             let parts = vec![Bytes::from_static(b"ab"); n];
             Run { ino: InodeId(n as u64), offset: 7, parts }

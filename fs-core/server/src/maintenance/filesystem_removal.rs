@@ -1,8 +1,9 @@
-//! Giving back what filesystems take that are being removed.
+//! Reclaims the space of removed filesystems.
 //!
-//! In steps over all slots: first every slot is closed and loses its inodes, until none is anywhere, so that no command
-//! that is on its way can change anything; then goes the rest. Stripes become garbage and are freed as any other. A
-//! restart begins again, and finds what was done.
+//! It works in phases over all slots. First every slot is closed and its inodes are deleted, until none is
+//! left anywhere, so that no command in flight can change anything. Then the remaining records are deleted.
+//! Stripes become garbage and are freed as usual. After a restart it begins again and skips the finished
+//! work.
 
 use crate::metadata_read::read;
 use crate::propose::unexpected;
@@ -17,15 +18,15 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use types::{Cred, FsError, FsId, Slot};
 
-/// Time between two looks, while something waits for chunks to be freed.
+/// Poll interval while a removal waits for chunks to be freed.
 const PERIOD: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_secs(3600);
-/// Slots worked on at the same time.
+/// Slots processed concurrently.
 const CONCURRENT_FILES: usize = 4;
-/// Slots looked at before others get their turn.
+/// Slots checked before yielding to other tasks.
 const LOOK: usize = 64;
 
-/// How far a filesystem has come: the slots in which only garbage is left, once that is so in all.
+/// The progress of a removal: once only garbage is left anywhere, the slots that hold it.
 type Waiting = Option<Vec<Slot>>;
 
 pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
@@ -38,12 +39,12 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
         for fs in gone {
             match this.give_back(fs, under_way.entry(fs).or_default()).await {
                 Ok(true) => {
-                    tracing::info!(fs = fs.0, "nothing is left of a filesystem that was removed");
+                    tracing::info!(fs = fs.0, "removed filesystem fully reclaimed");
                     this.forget_removal(fs);
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(fs = fs.0, %error, "a filesystem is not removed yet; it is tried again")
+                    tracing::warn!(fs = fs.0, %error, "cannot reclaim removed filesystem; will retry")
                 }
             }
         }
@@ -55,7 +56,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Removes what can be removed now; whether nothing is left.
+    /// Deletes whatever can be deleted now. Returns whether nothing is left.
     async fn give_back(&self, fs: FsId, waiting: &mut Waiting) -> Result<bool, FsError> {
         match waiting {
             None => self.empty(fs).await?,
@@ -67,7 +68,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
             Some(_) => {}
         }
-        // All slots are looked at only before the first garbage is waited for, and after the last.
+        // Scan all slots only before the first wait for garbage collection and after the last.
         let left = self.slots_left(fs, |_| true).await?;
         let done = left.is_empty();
         *waiting = Some(left);
@@ -77,7 +78,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(done)
     }
 
-    /// Removes all but garbage.
+    /// Deletes everything except garbage.
     async fn empty(&self, fs: FsId) -> Result<(), FsError> {
         loop {
             let open = self.slots_open(fs).await?;
@@ -90,7 +91,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.empty_slots(fs, full, false).await
     }
 
-    /// Removes what is left in slots whose garbage has been freed; those of which anything is left stay in the list.
+    /// Deletes the remaining records in slots whose garbage has been freed. Slots that still have garbage
+    /// stay in the list.
     async fn look_again(&self, fs: FsId, slots: &mut Vec<Slot>) -> Result<(), FsError> {
         let mut freed = Vec::new();
         for part in slots.chunks(LOOK) {
@@ -105,10 +107,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Slots in which an inode is, or could be made. None, and there never will be: an inode is made in a directory.
+    /// Slots that have an inode or could get one. Once there are none, there never will be, because an inode
+    /// is created in a directory.
     async fn slots_open(&self, fs: FsId) -> Result<Vec<Slot>, FsError> {
         self.0.shards.settled().await;
-        // What a transaction has not written yet is not in the view.
+        // The view omits what a transaction has not written yet.
         let held = self.0.shards.held().await.map_err(|error| {
             tracing::warn!(%error, "a shard cannot be read");
             FsError::Delay

@@ -1,7 +1,7 @@
-//! Freeing stripes that no file needs any more.
+//! Garbage collection: frees stripes that no file refers to any more.
 //!
-//! What one look finds is freed by the next, when readers that saw the old extents are done. A look takes more
-//! where more waits.
+//! Stripes found by one scan are freed by the next, when readers that saw the old extents have finished. The
+//! larger the backlog, the more a scan takes.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Inner, PlacedStripe, Shards, Stripes};
@@ -15,22 +15,22 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
 
-/// Time between two looks.
+/// Interval between scans.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Stripes of one look, at least and at most, and the part of what waits that it takes.
+/// Minimum and maximum stripes per scan. Between these, a scan takes 1/`LOOK_PART` of the backlog.
 const LOOK_MIN: u64 = 512;
 const LOOK_MAX: u64 = 16_384;
 const LOOK_PART: u64 = 4;
 /// Stripes freed at once.
 const FREE_AT_ONCE: usize = 256;
-/// Stripes of one command; a machine accepts somewhat more.
+/// Stripes per command; the state machine accepts somewhat more.
 const FORGET_AT_ONCE: usize = 256;
-/// Doublings of the time between two looks while nothing can be freed.
+/// Maximum doublings of the scan interval while nothing can be freed.
 const REST_MAX: u32 = 4;
-/// Commands on their way at the same time.
+/// Commands in flight concurrently.
 const COMMANDS: usize = 8;
 
-/// A stripe that was garbage at the last look.
+/// A stripe that the last scan found to be garbage.
 struct Found {
     at: StripeAt,
     place: PlacedStripe,
@@ -38,16 +38,16 @@ struct Found {
     stored: u64,
 }
 
-/// What is remembered from one look to the next.
+/// State kept between scans.
 #[derive(Default)]
 struct Looks {
     found: Vec<Found>,
-    /// The last one that was found: the next look goes on behind it, so that none that cannot be freed stands
-    /// in the way of others.
+    /// The last stripe found. The next scan resumes after it, so that stripes that cannot be freed do not
+    /// block others.
     last: Option<StripeAt>,
-    /// Looks since the last that could free anything, while there was something to free.
+    /// Consecutive scans that had stripes to free but freed none.
     vain: u32,
-    /// Looks to leave out.
+    /// Scans to skip.
     rest: u32,
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
         if this.0.missed.swap(false, Ordering::Relaxed)
             && let Err(error) = this.find_missed().await
         {
-            tracing::warn!(%error, "work is left; it is looked for again");
+            tracing::warn!(%error, "scan for missed background work failed; will retry");
             this.0.missed.store(true, Ordering::Relaxed);
         }
         if looks.rest > 0 {
@@ -98,7 +98,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
         }
         if let Some(error) = why {
-            tracing::warn!(stripes = failed, %error, "stripes not freed; it is tried again");
+            tracing::warn!(stripes = failed, %error, "cannot free stripes; will retry");
         }
         looks.vain = if failed > 0 && freed.is_empty() { (looks.vain + 1).min(REST_MAX) } else { 0 };
         looks.rest = (1 << looks.vain) - 1;
@@ -106,7 +106,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.look_for_garbage(looks).await
     }
 
-    /// The chunks of these are gone.
+    /// Deletes the records of stripes whose chunks have been freed.
     async fn forget(&self, freed: BTreeMap<(FsId, Slot), Vec<StripeId>>) -> Result<(), FsError> {
         let mut commands = JoinSet::new();
         let mut result = Ok(());
@@ -141,7 +141,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// Finds up to `most` behind the last, and remembers where it stopped; nowhere at the end.
+    /// Finds up to `most` stripes after the cursor and advances it. Clears the cursor at the end.
     async fn look_from(&self, looks: &mut Looks, slots: &[Slot], most: usize) -> Result<(), FsError> {
         let view = self.past_view();
         let slot_of = |at: &StripeAt| InodeId(at.stripe.0).slot();

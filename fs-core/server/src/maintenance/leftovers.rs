@@ -1,4 +1,5 @@
-//! What a former life left: intents, and stripes that nobody committed. Its orphans go at the end of grace.
+//! Cleans up after the previous run: its intents and its uncommitted stripes. Its orphan inodes are deleted
+//! at the end of the grace period.
 
 use super::Work;
 use crate::metadata_read::read;
@@ -9,10 +10,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::FsError;
 
-/// Stripes of one step.
+/// Stripes per step.
 const PAGE: usize = 4096;
-/// How long what a former life left is looked for while a drive does not answer, and the time between two tries. Then
-/// it is found by who compares what drives have with the map.
+/// How long to retry the scan for leftovers while a drive does not respond, and the pause between tries.
+/// After that, the usage audit finds them when it compares the drives with the metadata store.
 const PATIENCE: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -27,21 +28,21 @@ pub(super) async fn take_over<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) 
     Ok(())
 }
 
-/// Frees what drives have and was never committed. `born` is the map from before this life granted anything: a
-/// stripe that was granted then and is not known now cannot be committed any more.
+/// Frees stripes that are on the drives but were never committed. `born` is a view from before this run
+/// granted any stripe ID: a stripe that was granted by then and has no record now can no longer be committed.
 async fn uncommitted<S: Shards, D: Stripes>(frontend: Frontend<S, D>, born: S::View) {
     let weak = std::sync::Arc::downgrade(&frontend.0);
     drop(frontend);
     let (mut from, begun) = (None, Instant::now());
     loop {
         let Some(inner) = weak.upgrade() else { return };
-        // Ends before the pause, as folding does.
+        // Drop the frontend before the pause, as destaging does.
         let freed = free_uncommitted(&Frontend(inner), &born, from).await;
         match freed {
             Ok(Some(next)) => from = Some(next),
             Ok(None) => break,
             Err(error) if begun.elapsed() < PATIENCE => {
-                tracing::debug!(%error, "stripes that were never committed are looked for again");
+                tracing::debug!(%error, "scan for uncommitted stripes failed; will retry");
                 tokio::time::sleep(AGAIN).await;
             }
             Err(error) => {
@@ -57,11 +58,11 @@ async fn uncommitted<S: Shards, D: Stripes>(frontend: Frontend<S, D>, born: S::V
     let this = Frontend(inner);
     let unburied = async { this.unbury(buried?).await }.await;
     if let Err(error) = unburied {
-        tracing::warn!(%error, "what was buried stays so until the next start");
+        tracing::warn!(%error, "cannot delete stripe tombstones; they stay until the next start");
     }
 }
 
-/// One page of the drives' listing; where to go on comes back.
+/// Processes one page of the drives' listing. Returns the position to resume from.
 async fn free_uncommitted<S: Shards, D: Stripes>(
     frontend: &Frontend<S, D>,
     born: &S::View,
@@ -70,15 +71,15 @@ async fn free_uncommitted<S: Shards, D: Stripes>(
     let page = frontend.0.stripes.list(from, PAGE).await.map_err(|error| error.to_string())?;
     let mut unknown = Vec::new();
     {
-        // Taken after the listing, so that what is committed is in it.
+        // Taken after the listing, so that it includes the listed stripes that are committed.
         let view = frontend.past_view();
         for ListedStripe { place, .. } in &page.stripes {
             let old = read(born, |map| pending::was_granted(map, place.stripe)).await;
             let old = old.map_err(|error| error.to_string())?;
             let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
             let known = known.map_err(|error| error.to_string())?;
-            // A write that went elsewhere in the end may have left chunks where it was tried first. Those
-            // of one group have the same names wherever they are, and stay.
+            // A write that ended up elsewhere may have left chunks where it was first tried. Within one
+            // group, chunks have the same names wherever they are, so those are kept.
             if (old || frontend.0.hasty) && known.is_none_or(|known| known.record.group != place.group) {
                 unknown.push(*place);
             }

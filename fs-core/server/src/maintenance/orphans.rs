@@ -1,7 +1,8 @@
-//! Chunks that no map knows: of writes that never came to an end. Counting again finds them; here they are freed.
+//! Frees orphan chunks: those that unfinished writes left and no metadata refers to. The usage audit finds
+//! them.
 //!
-//! Whoever wrote them may be about to commit them, however long it takes. So the shard is asked first: a stripe
-//! that it has buried is refused when it is committed, and its writer, if there is one, writes another.
+//! Their writer may still commit them, after any delay. So the shard first records a tombstone
+//! (`Action::Bury`): it refuses to commit such a stripe, and the writer, if there is one, writes another.
 
 use crate::propose::unexpected;
 use crate::{Frontend, PlacedStripe, Shards, Stripes};
@@ -9,12 +10,12 @@ use namespace::{Action, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
 
-/// Stripes of one command.
+/// Stripes per command.
 const STRIPES: usize = 256;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Frees those of the stripes that no filesystem knows, and those that their writer has written elsewhere in the
-    /// end: `elsewhere`.
+    /// Frees those stripes in `unknown` that no filesystem has a record of, and those in `elsewhere`, which
+    /// their writer ended up writing to another group.
     pub(super) async fn free_orphans(
         &self,
         unknown: &[PlacedStripe],
@@ -45,7 +46,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(())
     }
 
-    /// What a former life buried nobody can commit any more.
+    /// Deletes tombstones of a previous run, whose stripes can no longer be committed.
     pub(super) async fn unbury(&self, buried: Vec<StripeId>) -> Result<(), FsError> {
         let mut by_slot: BTreeMap<Slot, Vec<StripeId>> = BTreeMap::new();
         for stripe in buried {

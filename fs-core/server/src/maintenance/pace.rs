@@ -1,58 +1,58 @@
-//! How fast work goes on that nobody waits for.
+//! Rate limiting for background work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Shorter pauses are put off, and made together.
+/// Shorter pauses are deferred and combined.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// None is longer: a frontend that is closed waits for the step after it.
+/// The longest pause, because closing a frontend waits for the step after it.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Work that falls behind makes up for no more than this.
+/// Work that falls behind schedule catches up by at most this much.
 const BEHIND_MAX: Duration = Duration::from_millis(200);
 
-/// Time over which it is measured how fast bytes come.
+/// The interval over which the rate of incoming work is measured.
 const MEASURED: Duration = Duration::from_millis(250);
-/// Bytes in a second, at least, when nobody reads; and from when on nothing is spread over time.
+/// In bytes per second: the minimum rate when no client reads, and the rate at which pacing is off.
 const RATE_MIN: f64 = 1e6;
 const RATE_MAX: f64 = 64e6;
-/// Bytes copied or hashed in one step: others may wait for the processor as long.
+/// Bytes copied or hashed per step; other tasks may have to wait that long for the CPU.
 const STEP: usize = 64 << 10;
-/// So many times slower goes what is left over while somebody reads.
+/// The factor by which work on the backlog slows down while clients read.
 const BESIDE_READERS: f64 = 20.0;
 
-/// What users do, counted since the start.
+/// Counters of client activity since startup.
 #[derive(Default)]
 pub(crate) struct Activity {
     /// Bytes that were written.
     pub(crate) written: AtomicU64,
-    /// Those of them that are kept with the metadata until they are folded.
+    /// The written bytes that are stored inline in the metadata until they are destaged.
     pub(crate) kept: AtomicU64,
     pub(crate) reads: AtomicU64,
 }
 
-/// Spreads steps over time, as fast as others make work for them.
+/// Spreads steps over time, to match the rate at which clients create work.
 pub(super) struct Pace {
-    /// `None` when somebody waits for the work: it goes as fast as it can.
+    /// `None` if a caller waits for the work, which then runs at full speed.
     beside: Option<Beside>,
-    /// Bytes in a second that what is left over is worth when nobody reads; infinite when nothing is spread over time.
+    /// Bytes per second spent on the backlog when no client reads; infinite when pacing is off.
     left_over: f64,
     /// When the steps made so far should have ended.
     due: Instant,
-    /// Bytes copied or hashed since the last step of such.
+    /// Bytes copied or hashed since `worked` last made a step.
     worked: usize,
 }
 
-/// What users do beside the work.
+/// Measures the client activity that is concurrent with the work.
 struct Beside {
     users: Arc<Activity>,
-    /// Bytes of work that they have made.
+    /// Returns the bytes of work that clients have created.
     made: fn(&Activity) -> u64,
-    /// When it was last looked at, and what they had made and read by then.
+    /// The time of the last sample, and the work and read counters at that time.
     looked: Instant,
     then: (u64, u64),
-    /// Bytes of work made in a second, and whether there were reads, up to then.
+    /// Bytes of work created per second, and whether there were reads, in the last sample.
     coming: f64,
     reading: bool,
 }
@@ -75,27 +75,27 @@ impl Beside {
 }
 
 impl Pace {
-    /// Of work that nobody waits for: as fast as users make it, and some more.
+    /// Pace for background work: somewhat faster than clients create it.
     pub(super) fn beside(users: Arc<Activity>, made: fn(&Activity) -> u64) -> Pace {
         Pace { beside: Some(Beside::new(users, made)), left_over: RATE_MIN, due: Instant::now(), worked: 0 }
     }
 
-    /// Of work that somebody waits for: as fast as it goes.
+    /// Pace for work that a caller waits for: full speed.
     pub(super) fn awaited() -> Pace {
         Pace { beside: None, left_over: f64::INFINITY, due: Instant::now(), worked: 0 }
     }
 
-    /// So many bytes in a second faster than they come, where nobody reads.
+    /// Runs `left_over` bytes per second faster than work arrives, when no client reads.
     pub(super) fn catch_up(&mut self, left_over: f64) {
         self.left_over = left_over.max(RATE_MIN);
     }
 
-    /// As fast as it goes, until it catches up again.
+    /// Runs at full speed until the next call to `catch_up`.
     pub(super) fn hurry(&mut self) {
         self.left_over = f64::INFINITY;
     }
 
-    /// Bytes in a second; infinite when nothing is spread over time.
+    /// Bytes per second; infinite when pacing is off.
     fn rate(&self) -> f64 {
         let Some(beside) = &self.beside else { return f64::INFINITY };
         let rate = beside.coming + self.left_over / if beside.reading { BESIDE_READERS } else { 1.0 };
@@ -106,7 +106,7 @@ impl Pace {
         self.rate().is_infinite()
     }
 
-    /// After a step that has dealt with so many bytes. Steps are short: who waits for the processor waits for them.
+    /// Call after a step that processed `bytes`. Keep steps short: other tasks wait for the CPU meanwhile.
     pub(super) async fn step(&mut self, bytes: usize) {
         std::thread::yield_now();
         let now = Instant::now();
@@ -121,7 +121,7 @@ impl Pace {
         }
     }
 
-    /// After so many bytes were copied or hashed, of which many make a step.
+    /// Call after copying or hashing `bytes`. Makes a step once enough bytes have accumulated.
     pub(super) async fn worked(&mut self, bytes: usize) {
         self.worked += bytes;
         if self.worked >= STEP {
@@ -135,7 +135,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// How long so many steps take.
+    /// The time that `steps` steps take.
     async fn took(pace: &mut Pace, steps: u32, bytes: usize) -> Duration {
         let begun = Instant::now();
         for _ in 0..steps {
@@ -144,7 +144,7 @@ mod tests {
         begun.elapsed()
     }
 
-    /// Beside users who write so many bytes in a second, and read so often.
+    /// A pace with clients that write `written` bytes and make `reads` reads per second.
     fn beside(written: u64, reads: u64) -> Pace {
         const PART: u64 = 100;
         let users = Arc::new(Activity::default());
@@ -159,7 +159,7 @@ mod tests {
         pace
     }
 
-    /// After a while in which it has seen what users do.
+    /// Returns the pace after it has sampled client activity.
     async fn settled(mut pace: Pace) -> Pace {
         tokio::time::sleep(MEASURED * 2).await;
         pace.step(0).await;
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_as_fast_as_bytes_come_however_short_the_steps_are() {
+    async fn matches_the_incoming_rate_for_any_step_size() {
         for (steps, bytes) in [(100_000, 100), (1000, 10_000)] {
             let mut pace = settled(beside(10_000_000, 100)).await;
             let took = took(&mut pace, steps, bytes).await;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_left_over_goes_slower_beside_readers() {
+    async fn backlog_slows_down_while_clients_read() {
         for (reads, seconds) in [(0, 1), (100, 20)] {
             let mut pace = settled(beside(0, reads)).await;
             let took = took(&mut pace, 100, RATE_MIN as usize / 100).await;
@@ -189,9 +189,9 @@ mod tests {
         }
     }
 
-    /// One stripe of small writes is megabytes of work: it must not end as slowly as it began.
+    /// One stripe of small writes is megabytes of work, so the rate must adapt in the middle of it.
     #[tokio::test(start_paused = true)]
-    async fn it_sees_in_the_midst_of_work_that_users_have_begun_or_ended() {
+    async fn adapts_to_client_activity_during_work() {
         let users = Arc::new(Activity::default());
         let pace = Pace::beside(users.clone(), |users| users.written.load(Ordering::Relaxed));
         users.reads.fetch_add(1, Ordering::Relaxed);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_fell_behind_is_made_up_for_in_part() {
+    async fn catches_up_only_partly_after_falling_behind() {
         let mut pace = settled(beside(0, 0)).await;
         tokio::time::advance(BEHIND_MAX * 10).await;
         let took = took(&mut pace, 300, 1000).await;
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_step_waits_long_and_who_hurries_or_is_awaited_not_at_all() {
+    async fn pauses_are_bounded_and_unpaced_work_has_none() {
         let mut pace = beside(0, 0);
         assert!(took(&mut pace, 1, 1 << 30).await <= PAUSE_MAX + PAUSE_MIN);
         pace.hurry();

@@ -1,4 +1,4 @@
-//! What background work has done since the start, and what is left of it.
+//! Statistics of background work: progress since startup and the remaining backlog.
 
 use super::OnDrives;
 use super::scrub::{ScrubReport, Scrubbed};
@@ -17,50 +17,51 @@ pub(crate) struct Progress {
     pub(crate) scrubbed: Mutex<Scrubbed>,
 }
 
-/// What counting again has found since the start.
+/// Results of the usage audit since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Checks {
-    /// Passes over everything.
+    /// Completed passes.
     pub passes: u64,
-    /// Accounts that were wrong, in all of them.
+    /// Wrong usage counters found, over all passes.
     pub differences: u64,
-    /// What drives had beside and too little in the last one; `None` when they could not be asked.
+    /// Orphan and missing chunks found in the last pass; `None` if the drives could not be queried.
     pub drives: Option<OnDrives>,
 }
 
-/// What files take; bytes on drives count headers, padding and parity, as if no drive were away.
+/// Space usage of files. Bytes on drives include headers, padding and parity, as if all drives were
+/// available.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Taken {
-    /// Bytes on drives of stripes that files need.
+    /// Bytes on drives of live stripes.
     pub live: u64,
-    /// Bytes of data in these stripes that no file needs.
+    /// Bytes of data in these stripes that no file refers to.
     pub dead: u64,
     /// Bytes on drives of stripes that are to be freed.
     pub garbage: u64,
-    /// Bytes of files that are kept with the metadata and are to be folded into stripes.
+    /// Bytes of file data stored inline in the metadata and waiting to be destaged.
     pub unfolded: u64,
 }
 
-/// What background work has done since the start; bytes where nothing else is said.
+/// Background work done since startup, in bytes unless stated otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Background {
     /// Bytes on drives of stripes that were freed.
     pub freed: u64,
-    /// Bytes of files that were folded into stripes.
+    /// Bytes of file data destaged to stripes.
     pub folded: u64,
-    /// Bytes moved out of stripes that few files needed still.
+    /// Bytes that compaction moved out of mostly dead stripes.
     pub cleaned: u64,
-    /// What counting again has found.
+    /// Results of the usage audit.
     pub checks: Checks,
-    /// What reading again has found.
+    /// Results of scrubbing.
     pub scrubbed: ScrubReport,
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// What files take, with every change that was acknowledged before.
+    /// Space usage of files, including every change acknowledged before the call.
     ///
     /// # Errors
-    /// Those of reading the metadata.
+    /// Any error from reading the metadata.
     pub async fn taken(&self) -> Result<Taken, FsError> {
         self.with_ledger(|sums| {
             let total = &sums.total;
@@ -74,7 +75,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         .await
     }
 
-    /// What background work has done.
+    /// Statistics of background work.
     #[must_use]
     pub fn background(&self) -> Background {
         let progress = &self.0.progress;

@@ -1,7 +1,8 @@
-//! Scrubbing: every chunk of every stripe is read again within a period, and what is damaged or missing is made good.
+//! Scrubbing: reads every chunk of every stripe once per period, and repairs those that are damaged or
+//! missing.
 //!
-//! It goes by the map and not by what drives list, so that a chunk that a drive has lost, or never wrote, is missed.
-//! How far it has come is noted with each slot: a restart goes on there.
+//! It walks the metadata store rather than the drives' listings, so that it detects a chunk that a drive lost
+//! or never wrote. Progress is checkpointed per slot, and a restart resumes from there.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Inner, PlacedStripe, Shards, StripeError, Stripes};
@@ -14,36 +15,36 @@ use std::sync::Weak;
 use std::time::Duration;
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId, Time};
 
-/// Bytes of chunks read in a second, at least.
+/// Minimum scrub rate, in bytes of chunks per second.
 const RATE_MIN: u64 = 256 << 10;
-/// Time before the first look.
+/// Delay before the first pass.
 const FIRST: Duration = Duration::from_secs(60);
-/// The longest time between two looks.
+/// The longest interval between passes.
 const LOOK_MAX: Duration = Duration::from_secs(3600);
-/// The part of the period after which a slot is read again of which not everything could be read, and how often that
-/// doubles.
+/// A slot that could not be read completely is retried after 1/`AGAIN_PART` of the period. That delay doubles
+/// up to `AGAIN_MAX` times.
 const AGAIN_PART: u32 = 16;
 const AGAIN_MAX: u32 = 3;
 /// Stripes looked up in one step.
 const PAGE: usize = 64;
-/// How seldom it is noted how far a slot has been read.
+/// The longest interval between checkpoints of a slot's progress.
 const NOTE_MAX: Duration = Duration::from_secs(60);
 
-/// What scrubbing has done since the start, and what it has found.
+/// Scrub progress and findings since startup.
 #[derive(Default)]
 pub(crate) struct Scrubbed {
     bytes: u64,
-    /// Bytes of chunks to be read in the slots whose turn it is.
+    /// Bytes of chunks still to read in the slots that are due.
     left: u64,
-    /// Stripes of each slot that could not be read when they were looked at last.
+    /// Per slot, the number of stripes that were unreadable when last scrubbed.
     lost: BTreeMap<Slot, u64>,
-    /// Slots of which not everything could be read, and when their turn comes again.
+    /// Slots that could not be read completely, and when to retry them.
     again: BTreeMap<Slot, Again>,
-    /// Of the slot that was read the longest time ago; `None` while one has never been.
+    /// Start of the last complete scrub of the least recently scrubbed slot; `None` if a slot has had none.
     whole: Option<Time>,
 }
 
-/// When something is tried again.
+/// A scheduled retry.
 #[derive(Clone, Copy, Default)]
 struct Again {
     /// On the monotonic clock.
@@ -51,16 +52,16 @@ struct Again {
     times: u32,
 }
 
-/// A look at everything.
+/// A summary of scrubbing over all slots.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ScrubReport {
-    /// Bytes of chunks read since the start.
+    /// Bytes of chunks read since startup.
     pub bytes: u64,
-    /// Bytes of chunks whose turn it is and that have not been read yet.
+    /// Bytes of chunks that are due and have not been read yet.
     pub left: u64,
-    /// Stripes with too few chunks left, when they were looked at last.
+    /// Stripes that had too few chunks left when last scrubbed.
     pub lost: u64,
-    /// Everything that was written before has been read since; `None` while something never was.
+    /// All data written before this time has been scrubbed since; `None` if some has never been scrubbed.
     pub whole: Option<Time>,
 }
 
@@ -80,15 +81,15 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, period: 
         match pass(&weak, period / 2, NOTE_MAX.min(period / 64)).await {
             Ok(true) => {}
             Ok(false) => return,
-            Err(error) => tracing::warn!(%error, "scrubbing is interrupted; it goes on later"),
+            Err(error) => tracing::warn!(%error, "scrub interrupted; will resume later"),
         }
         tokio::time::sleep((period / 16).min(LOOK_MAX)).await;
     }
 }
 
-/// Reads all slots that have not been read for `age`, in about as long; false when the frontend is gone. The other
-/// half of the period is for times in which nobody reads. At most what was read in the time `note` is read again
-/// after a crash.
+/// Scrubs all slots that have not been scrubbed for `age`, taking about that long. Returns false if the
+/// frontend is gone. The other half of the period is slack for times when scrubbing does not run. After a
+/// crash, at most `note` worth of scrubbing is repeated.
 async fn pass<S: Shards, D: Stripes>(
     weak: &Weak<Inner<S, D>>,
     age: Duration,
@@ -125,18 +126,18 @@ async fn pass<S: Shards, D: Stripes>(
     Ok(true)
 }
 
-/// How far a slot has been read.
+/// Scrub progress within a slot.
 struct Reading {
     slot: Slot,
     begun: Time,
-    /// When an earlier pass began that came to its end.
+    /// Start time of the last complete pass.
     whole: Option<Time>,
     after: Option<StripeAt>,
-    /// Stripes that could not be read, and those that could not be looked at, or not at all of their chunks.
+    /// Stripes that are lost, that could not be verified, and that had chunks on unavailable drives.
     lost: u64,
     failed: u64,
     away: u64,
-    /// When it was noted last, on the monotonic clock.
+    /// Time of the last checkpoint, on the monotonic clock.
     noted: Duration,
 }
 
@@ -148,15 +149,15 @@ impl Reading {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Reads everything again now. It is also done without being asked, slowly.
+    /// Scrubs everything now. Scrubbing also runs slowly in the background.
     ///
     /// # Errors
-    /// Those of reading and changing the metadata.
+    /// Any error from reading or updating the metadata.
     pub async fn scrub(&self) -> Result<(), FsError> {
         pass(&std::sync::Arc::downgrade(&self.0), Duration::ZERO, NOTE_MAX).await.map(drop)
     }
 
-    /// The slots whose turn it is, those first that were read the longest time ago, and the bytes to read in a second.
+    /// The slots that are due, least recently scrubbed first, and the rate in bytes per second.
     async fn scrub_due(&self, age: Duration) -> Result<(Vec<(Slot, Scrub)>, f64), FsError> {
         let (now, monotonic) = (self.0.clock.now(), self.0.clock.monotonic());
         let again = self.0.progress.scrubbed.lock().again.clone();
@@ -171,7 +172,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             for &(slot, stored) in &slots {
                 let at = read(&view, |map| pending::scrub(map, slot)).await?;
                 oldest = oldest.min(at.whole);
-                // A clock that has been set back must not keep anything from being read.
+                // A clock that was set back must not prevent scrubbing.
                 let fresh = at.whole.is_some_and(|whole| whole <= now && now < after(whole, age));
                 let put_off = !age.is_zero() && again.get(&slot).is_some_and(|again| monotonic < again.at);
                 if !fresh && !put_off {
@@ -183,7 +184,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         due.sort_by_key(|(_, at)| (at.now.is_none(), at.whole));
         let mut scrubbed = self.0.progress.scrubbed.lock();
         (scrubbed.left, scrubbed.whole) = (left, oldest);
-        // Where no stripe is left, none is lost; in order of slots, as the accounts are.
+        // A slot without stripes has no lost ones. `slots` is sorted, like the usage counters.
         scrubbed.again.retain(|slot, _| slots.binary_search_by_key(slot, |(with, _)| *with).is_ok());
         scrubbed.lost.retain(|slot, _| slots.binary_search_by_key(slot, |(with, _)| *with).is_ok());
         let seconds = age.as_secs_f64();
@@ -199,8 +200,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     async fn scrub_stripe(&self, fs: FsId, place: PlacedStripe, at: &mut Reading) {
-        // It may be long since the page was read, and what was freed meanwhile is no damage. What is live now is not
-        // freed before it has been garbage for a while.
+        // The page may have been read long ago, and a stripe freed since then is not damage. A stripe that is
+        // live now is freed only after it has been garbage for a while.
         let result = match self.lives(fs, place.stripe).await {
             Ok(true) => self.0.stripes.verify(place).await,
             Ok(false) => Err(StripeError::Gone(place.stripe)),
@@ -214,11 +215,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         at.away += result.as_ref().map_or(0, |verified| u64::from(verified.away > 0));
         match result {
-            // Where the stripe was freed meanwhile, the search for orphans frees what was made again: it asks the shard.
+            // If the stripe was freed meanwhile, the orphan scan asks the shard and frees the rewritten
+            // chunks.
             Ok(verified) if verified.repaired > 0 => tracing::warn!(
                 stripe = place.stripe.0,
                 chunks = verified.repaired,
-                "scrubbing found damage and made it good"
+                "scrub found and repaired damaged chunks"
             ),
             Ok(_) => {}
             Err(StripeError::Gone(_)) => match self.lives(fs, place.stripe).await {
@@ -241,17 +243,17 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Whether files need a stripe; one that they do not need, they never will again.
+    /// Whether any file refers to a stripe. A dead stripe never becomes live again.
     async fn lives(&self, fs: FsId, stripe: StripeId) -> Result<bool, FsError> {
         let known = self.past(|map| accounts::find_stripe(map, stripe)).await?;
         Ok(known.is_some_and(|known| known.live) && self.0.removals.of(fs).is_none())
     }
 
-    /// Frees chunks that nobody needs; what cannot be freed is found by the search for orphans.
+    /// Frees the chunks of unreferenced stripes. The orphan scan finds any that cannot be freed now.
     pub(crate) async fn free_unneeded(&self, places: &[PlacedStripe]) {
         for result in self.0.stripes.free(places).await {
             if let Err(error) = result {
-                tracing::warn!(%error, "a stripe that nobody needs is left to the search for orphans");
+                tracing::warn!(%error, "cannot free unused stripe; left to the orphan scan");
             }
         }
     }
@@ -278,7 +280,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.note(at.slot, Scrub { whole, now: None }).await
     }
 
-    /// A slot that was not read as a whole comes again soon, and then more and more seldom.
+    /// Schedules a retry, with exponential backoff, for a slot that was not read completely.
     fn put_off(&self, at: &Reading) {
         let mut scrubbed = self.0.progress.scrubbed.lock();
         if at.failed + at.away == 0 {
@@ -289,7 +291,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             tracing::info!(
                 slot = at.slot.0,
                 stripes = at.away,
-                "drives were away while a slot was scrubbed; it is read again"
+                "drives were unavailable while a slot was scrubbed; will retry"
             );
         }
         let Again { times, .. } = scrubbed.again.get(&at.slot).copied().unwrap_or_default();

@@ -1,7 +1,9 @@
-//! Counting again: whether the accounts are right, and whether drives have what the map says they have, and no more.
+//! Usage audit: checks that the usage counters are right, and that the drives hold exactly the chunks that
+//! the metadata store lists.
 //!
-//! Slow on purpose. Each slot is counted in a view of its own, so that what is found wrong is wrong, whatever
-//! goes on meanwhile. What drives have is compared stripe by stripe, and what is in doubt is looked at again.
+//! It is deliberately slow. Each slot is recounted in a snapshot of its own, so concurrent changes cannot
+//! cause false findings. The drives are compared stripe by stripe, and suspect stripes are checked again
+//! later.
 
 use crate::metadata_read::read;
 use crate::parts::{ListFrom, ListedStripe};
@@ -13,38 +15,38 @@ use std::time::Duration;
 use tokio::time::Instant;
 use types::{FsError, Slot};
 
-/// The first pass, and the time between two.
+/// Delay before the first pass, and the interval between passes.
 const FIRST: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(3600);
-/// The time between two tries to compare what drives have while one of them is away.
+/// Interval between attempts to compare the drives while one of them is unavailable.
 const AWAY: Duration = Duration::from_secs(60);
-/// Records, slots or stripes of one step, and the pause after it.
+/// Records, slots or stripes per step, and the pause after each step.
 const STEP: usize = 512;
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a view is held with pauses: it keeps from going away what it sees.
+/// How long to keep pausing while a view is held, because a view pins the records it sees.
 const HELD: Duration = Duration::from_secs(5);
-/// Stripes in doubt at the same time.
+/// Suspect stripes to collect before they are rechecked.
 const DOUBTS: usize = 1024;
 /// How long a stripe may take from its first chunk to its commit.
 const COMMITTED: Duration = Duration::from_secs(30);
-/// Stripes of a listing that is only about one of them.
+/// Page size of a listing that looks for a single stripe.
 const FEW: usize = 32;
 
-/// What a pass found.
+/// The findings of one audit pass.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Check {
-    /// Accounts of filesystems in slots that were wrong.
+    /// Usage counters, one per filesystem and slot, that were wrong.
     pub differences: u64,
-    /// What drives have; `None` when one of them could not be asked.
+    /// The result of comparing the drives; `None` if one of them could not be queried.
     pub drives: Option<OnDrives>,
 }
 
-/// What drives have beside what they should, and what they lack, in bytes with headers.
+/// Orphan and missing chunks on the drives, in bytes including headers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct OnDrives {
-    /// Chunks that no map knows in their place.
+    /// Chunks that no metadata refers to at their location.
     pub orphan: u64,
-    /// Chunks that stripes with live pieces should have, of stripes that have any.
+    /// Chunks missing from stripes with live pieces. Covers only stripes that still have at least one chunk.
     pub missing: u64,
 }
 
@@ -67,7 +69,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
                 }
             }
             Ok(None) => return,
-            Err(error) => tracing::warn!(%error, "not counted again; it is tried again"),
+            Err(error) => tracing::warn!(%error, "usage audit failed; will retry"),
         }
         let end = begun + PERIOD;
         if compare_late(&weak, end).await.is_none() {
@@ -77,7 +79,8 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-/// Compares as soon as all drives answer, if that is before `end`; `None` when the frontend is gone.
+/// Compares the drives as soon as all respond, if that is before `end`. Returns `None` if the frontend is
+/// gone.
 async fn compare_late<S: Shards, D: Stripes>(weak: &Weak<Inner<S, D>>, end: Instant) -> Option<()> {
     while Instant::now() < end {
         tokio::time::sleep(AWAY).await;
@@ -86,23 +89,23 @@ async fn compare_late<S: Shards, D: Stripes>(weak: &Weak<Inner<S, D>>, end: Inst
                 weak.upgrade()?.progress.check.lock().drives = drives;
                 break;
             }
-            Err(error) => tracing::debug!(%error, "what drives have could not be compared yet"),
+            Err(error) => tracing::debug!(%error, "cannot compare drives with metadata yet"),
         }
     }
     Some(())
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Counts everything again now. It is also done without being asked, slowly.
+    /// Runs a full usage audit now. The audit also runs slowly in the background.
     ///
     /// # Errors
-    /// Those of reading the metadata.
+    /// Any error from reading the metadata.
     pub async fn check_accounts(&self) -> Result<Check, FsError> {
         let weak = std::sync::Arc::downgrade(&self.0);
         Ok(pass(&weak, Duration::ZERO).await?.unwrap_or_default())
     }
 
-    /// Counts up to [`STEP`] records of what is being counted, or looks at as many slots.
+    /// Recounts up to [`STEP`] records of the current slot, or up to as many slots.
     async fn recount_step(&self, at: &mut Counting<S::View>) -> Result<Option<u64>, FsError> {
         let mut left = STEP;
         loop {
@@ -127,10 +130,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             view.forget();
             let Some(found) = found else { return Ok(None) };
             for difference in found {
-                tracing::error!(?difference, "an account is wrong");
+                tracing::error!(?difference, "usage counter is wrong");
                 at.differences += 1;
             }
-            // Also where a command took effect that nobody heard of.
+            // Refresh the cached counters too, in case a command took effect but its reply was lost.
             self.0.ledger.mark(&[recount.slot()]);
             at.now = None;
             left -= 1;
@@ -156,7 +159,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// How far the counting of slots has come.
+/// Progress of the recount over slots.
 struct Counting<V> {
     now: Option<(V, Recount)>,
     /// When the view was taken.
@@ -185,14 +188,14 @@ async fn pass<S: Shards, D: Stripes>(
         Ok(Some(drives)) => Some(drives),
         Ok(None) => return Ok(None),
         Err(error) => {
-            tracing::info!(%error, "what drives have could not be compared");
+            tracing::info!(%error, "cannot compare drives with metadata");
             None
         }
     };
     Ok(Some(Check { differences, drives }))
 }
 
-/// Goes through what drives have.
+/// Compares the drives' stripe listing with the metadata store.
 async fn compare<S: Shards, D: Stripes>(
     weak: &Weak<Inner<S, D>>,
     pause: Duration,
@@ -202,7 +205,7 @@ async fn compare<S: Shards, D: Stripes>(
         let Some(inner) = weak.upgrade() else { return Ok(None) };
         let this = Frontend(inner);
         let page = this.0.stripes.list(from, STEP).await.map_err(|error| error.to_string())?;
-        // Taken after the listing, so that what is committed is in it.
+        // Taken after the listing, so that it includes the listed stripes that are committed.
         let view = this.past_view();
         for listed in page.stripes {
             if this.classify(&view, &listed).await.map_err(|e| e.to_string())? != OnDrives::default() {
@@ -231,16 +234,16 @@ async fn compare<S: Shards, D: Stripes>(
     }
 }
 
-/// What drives have and should not.
+/// Chunks on the drives that should not be there.
 #[derive(Default)]
 struct Orphans {
-    /// Of stripes that no map knows.
+    /// Stripes that have no metadata record.
     unknown: Vec<PlacedStripe>,
-    /// Of stripes that are in another group: those of one group have the same names wherever they are.
+    /// Stripes recorded in another group. Within one group, chunks have the same names wherever they are.
     elsewhere: Vec<PlacedStripe>,
 }
 
-/// What is wrong with a stripe still; what may be freed is noted.
+/// Rechecks a suspect stripe and returns what is still wrong. Adds it to `orphans` if it may be freed.
 async fn look_again<S: Shards, D: Stripes>(
     this: &Frontend<S, D>,
     place: &PlacedStripe,
@@ -253,7 +256,7 @@ async fn look_again<S: Shards, D: Stripes>(
     let Some(listed) = listed else { return Ok(OnDrives::default()) };
     let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
     match known.map_err(|error| error.to_string())? {
-        // A write of this frontend, which is slow.
+        // A slow write by this frontend.
         None if this.0.laying.has(place.stripe) => {}
         None => orphans.unknown.push(*place),
         Some(known) if known.record.group != place.group => orphans.elsewhere.push(*place),

@@ -1,4 +1,4 @@
-//! Written bytes that wait to be durable.
+//! Dirty data: bytes that are written but not yet durable.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -6,21 +6,23 @@ use types::{ByteRange, FsError, RequestId, Time};
 
 /// Writes shorter than this are copied, so that they do not keep a whole network buffer alive.
 const KEEP_BYTES_MIN: usize = 32 * 1024;
-/// What a run costs beside its bytes, about.
+/// Approximate memory overhead per run.
 const RUN_BYTES: u64 = 128;
 
-/// Bytes of a file by offset, none overlapping; the later write has won.
+/// A file's dirty bytes as non-overlapping runs by offset. The later write wins.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dirty {
     runs: BTreeMap<u64, Bytes>,
     bytes: u64,
     /// One past the last byte written.
     pub(crate) end: u64,
-    /// When the last write was, unless the times have been set since.
+    /// Time of the last write, unless the times have been set since.
     pub(crate) written: Option<Time>,
-    /// When an attribute was last set to what it was, unless the file has been changed in the map since.
+    /// When an attribute was last set to its existing value, unless the file has changed in the metadata
+    /// store since.
     pub(crate) touched: Option<Time>,
-    /// Appends that are among them, by client and channel: of a channel that has gone on nobody asks again.
+    /// The buffered appends, by client and channel. A channel that has moved on never retries an older
+    /// request.
     appends: BTreeMap<Channel, (RequestId, ByteRange)>,
 }
 
@@ -37,25 +39,25 @@ impl Dirty {
         self.runs.is_empty() && !has_times && self.appends.is_empty()
     }
 
-    /// Bytes that wait.
+    /// The number of dirty bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether every byte up to the last is among them.
+    /// Whether the dirty data is contiguous from offset 0.
     pub(crate) fn is_from_the_start(&self) -> bool {
         self.bytes == self.end
     }
 
-    /// Memory that it takes, about.
+    /// Approximate memory use.
     pub(crate) fn cost(&self) -> u64 {
         self.bytes + RUN_BYTES * self.runs.len() as u64
     }
 
-    /// Where that append went, if it is among them.
+    /// The offset at which the append `request` was written, if it is buffered here.
     ///
     /// # Errors
-    /// [`FsError::StaleRequest`] when its channel has gone on since.
+    /// [`FsError::StaleRequest`] if its channel has since sent a later request.
     pub(crate) fn offset_of(&self, request: &RequestId) -> Result<Option<u64>, FsError> {
         match self.appends.get(&channel(request)) {
             Some((held, _)) if held.sequence > request.sequence => Err(FsError::StaleRequest),
@@ -64,17 +66,17 @@ impl Dirty {
         }
     }
 
-    /// What was put at `range` is this append.
+    /// Records that the data at `range` is the append `request`.
     pub(crate) fn note_append(&mut self, request: RequestId, range: ByteRange) {
         self.appends.insert(channel(&request), (request, range));
     }
 
-    /// The appends among them, and where they went.
+    /// The buffered appends and their ranges.
     pub(crate) fn appends(&self) -> impl Iterator<Item = (RequestId, ByteRange)> {
         self.appends.values().copied()
     }
 
-    /// The file was cut or extended to `size`, now.
+    /// Applies a truncation or extension to `size` that has just happened.
     pub(crate) fn resized(&mut self, size: u64) {
         self.remove(ByteRange { offset: size, end: u64::MAX });
         self.end = self.end.min(size);
@@ -94,7 +96,7 @@ impl Dirty {
         self.runs.insert(offset, data);
     }
 
-    /// Forgets the bytes of `range`.
+    /// Discards the bytes in `range`.
     pub(crate) fn remove(&mut self, range: ByteRange) {
         let before = self.runs.range(..range.offset).next_back();
         let reaches = |(offset, data): &(&u64, &Bytes)| *offset + data.len() as u64 > range.offset;
@@ -109,7 +111,7 @@ impl Dirty {
                 ByteRange { offset: offset.max(range.end), end: own.end },
             ];
             for part in keep.into_iter().filter(|part| !part.is_empty()) {
-                // Copied, so that what is left of a buffer does not keep all of it alive.
+                // Copy, so that the remainder does not keep the whole buffer alive.
                 let left = &data[position(part.offset - offset)..position(part.end - offset)];
                 self.bytes += part.len();
                 self.runs.insert(part.offset, Bytes::copy_from_slice(left));
@@ -117,7 +119,7 @@ impl Dirty {
         }
     }
 
-    /// Lays `later` over this.
+    /// Overlays `later` on this data.
     pub(crate) fn merge(&mut self, later: Dirty) {
         for (offset, data) in later.runs {
             self.insert(offset, data);
@@ -128,7 +130,7 @@ impl Dirty {
         self.appends.extend(later.appends);
     }
 
-    /// The runs that meet `range`, clipped to it.
+    /// The runs that overlap `range`, clipped to it.
     pub(crate) fn within(&self, range: ByteRange) -> Vec<(u64, Bytes)> {
         let first = self.runs.range(..range.offset).next_back();
         let rest = self.runs.range(range.offset..range.end.max(range.offset));
@@ -170,7 +172,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_write_behind_another_leaves_that_where_it_is() {
+    fn an_adjacent_write_does_not_copy_the_previous_one() {
         let (first, second) = (Bytes::from(vec![1; KEEP_BYTES_MIN]), Bytes::from(vec![2; KEEP_BYTES_MIN]));
         let mut dirty = Dirty::default();
         dirty.insert(0, first.clone());

@@ -1,4 +1,4 @@
-//! Write-back: what waits goes to stripes, and then becomes part of the file.
+//! Write-back: writes dirty data to stripes, then commits it to the file.
 
 mod batches;
 mod small_files;
@@ -21,12 +21,12 @@ use tokio::task::JoinSet;
 use types::limits::{INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
 use types::{ByteRange, Cred, FileId, FsError, InodeId, RequestId};
 
-/// Bytes of one file that are written at the same time: so many that drives write some while they sync others.
+/// Bytes of one file written concurrently: enough that drives write some while they sync others.
 const BYTES_AT_ONCE: usize = 64 << 20;
-/// And stripes, where free space is in small pieces.
+/// Limit on concurrent stripes, which matters when free space is fragmented.
 const STRIPES_AT_ONCE_MAX: usize = 64;
 
-/// Appends of a write-back of which no command has said yet that all of them is there.
+/// The appends of a write-back that no command has yet recorded as complete.
 struct Unnoted(Vec<(RequestId, ByteRange)>);
 
 impl Unnoted {
@@ -34,7 +34,8 @@ impl Unnoted {
         Unnoted(dirty.appends().collect())
     }
 
-    /// What the command that commits `batch` says of them; with the last everything is in the file.
+    /// The append records for the command that commits `batch`. After the last batch, all data is in the
+    /// file.
     fn with(&self, batch: &Batch, last: bool) -> Vec<Append> {
         let begin = batch.extents.first().map_or(0, |extent| extent.offset);
         let end = batch.extents.last().map_or(0, |extent| extent.offset + extent.length());
@@ -53,7 +54,7 @@ impl Unnoted {
     }
 }
 
-/// Tells who waits for room in memory, however a write-back ends.
+/// Wakes writers that wait for buffer memory, however the write-back ends.
 struct TellOfEnd<'a>(&'a Notify);
 
 impl Drop for TellOfEnd<'_> {
@@ -62,15 +63,15 @@ impl Drop for TellOfEnd<'_> {
     }
 }
 
-/// What a write-back has taken of a file.
+/// The dirty data that a write-back has taken from a file.
 struct Taken {
     dirty: Dirty,
-    /// What readers of it have seen.
+    /// The change attribute that readers of this data have seen.
     change_at_least: u64,
 }
 
 impl Taken {
-    /// The command for it, still without content.
+    /// The commit command for this data, still without content.
     fn command(&self, file: FileId) -> Action {
         Action::Commit {
             ino: file.ino,
@@ -85,29 +86,30 @@ impl Taken {
     }
 }
 
-/// What became of a commit.
+/// The outcome of a commit.
 enum Committed {
-    /// It took effect; the change attribute.
+    /// It took effect, with this resulting change attribute.
     Done(u64),
     /// It has to be split at this offset of the file.
     SplitAt(u64),
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Makes everything durable that was written to the file before the call. Goes on to the end when the
-    /// caller gives up.
+    /// Makes all data written to the file before the call durable. Runs to completion even if the caller is
+    /// cancelled.
     pub(crate) async fn flush(&self, node: &Held) -> Result<(), FsError> {
         self.flush_with(node, INLINE_WRITE_BYTES_MAX).await
     }
 
-    /// As [`Self::flush`], where nobody waits for it: what fills a stripe better than its headers do goes into one, and not
-    /// through logs and maps, which write it several times before it is folded.
+    /// Like [`Self::flush`], for background write-back. Data that outweighs a stripe's headers goes into a
+    /// stripe instead of the metadata logs and stores, which would write it several times before it is
+    /// destaged.
     pub(crate) async fn flush_unhurried(&self, node: &Held) -> Result<(), FsError> {
         let worth_a_stripe = 2 * self.0.stripes.stripe_bytes_full();
         self.flush_with(node, INLINE_WRITE_BYTES_MAX.min(worth_a_stripe - 1)).await
     }
 
-    /// With up to `inline_max` bytes in the command itself.
+    /// Flushes with up to `inline_max` bytes inline in the command.
     async fn flush_with(&self, node: &Held, inline_max: usize) -> Result<(), FsError> {
         {
             let mut state = node.state.lock();
@@ -124,7 +126,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         .await
     }
 
-    /// As [`Self::flush`], for who holds `flushing`.
+    /// Like [`Self::flush`], for a caller that holds `flushing`.
     pub(crate) async fn flush_held(&self, node: &Node) -> Result<(), FsError> {
         self.flush_taken(node, INLINE_WRITE_BYTES_MAX).await
     }
@@ -136,7 +138,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.written_back(node, result)
     }
 
-    /// Takes what waits, for who holds `flushing` until [`Self::written_back`].
+    /// Takes the dirty data for write-back. The caller holds `flushing` until [`Self::written_back`].
     fn take_waiting(&self, node: &Node) -> Option<Taken> {
         let mut state = node.state.lock();
         state.queued = false;
@@ -150,13 +152,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Some(Taken { dirty, change_at_least: state.change_seen })
     }
 
-    /// What was taken is in the file, which has this change attribute now; or it is not.
+    /// Ends a write-back. `result` is the file's new change attribute, or the error that kept the data from
+    /// being committed.
     fn written_back(&self, node: &Node, result: Result<u64, FsError>) -> Result<(), FsError> {
         let mut state = node.state.lock();
         self.has_left(&mut state);
         match result {
             Ok(change) => {
-                // Nothing when the file was removed meanwhile, and what waited with it.
+                // Zero if the file was removed meanwhile and its dirty data discarded.
                 let kept = state.in_flight.take().map_or(0, |dirty| dirty.cost());
                 self.0.dirty_bytes.fetch_sub(kept, Ordering::Relaxed);
                 self.promise(&mut state);
@@ -175,19 +178,20 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 self.gather(&mut state);
                 state.failures = state.failures.saturating_add(1);
                 state.dirty_since = (!state.is_clean()).then(|| self.0.clock.monotonic());
-                tracing::warn!(file = %node.file, %error, "write-back failed; the data are kept and tried again");
+                tracing::warn!(file = %node.file, %error, "write-back failed; data kept for retry");
                 Err(error)
             }
         }
     }
 
-    /// What waited of a file may be in the map now: who has looked there before looks again.
+    /// Records that a file's dirty data may now be in the metadata store, so that earlier reads of the store
+    /// are retried.
     pub(crate) fn has_left(&self, state: &mut State) {
         state.left += 1;
         self.0.written_back.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Puts what a write-back has taken and not kept back under what was written since.
+    /// Merges data that a write-back took but did not commit back under the data written since.
     fn gather(&self, state: &mut State) {
         let Some(mut taken) = state.in_flight.take() else { return };
         let before = taken.cost() + state.dirty.cost();
@@ -198,7 +202,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.promise(state);
     }
 
-    /// Forgets what waits, because nobody can read it any more.
+    /// Discards a file's dirty data, which can no longer be read.
     pub(crate) fn discard(&self, node: &Node) {
         self.forget_waiting(&mut node.state.lock());
     }
@@ -215,7 +219,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         state.doubted.clear();
     }
 
-    /// The file was cut or extended in the map: so are the data that wait. Only while nothing is under way.
+    /// Applies a committed truncation or extension to the dirty data. No write-back may be in progress.
     pub(crate) fn resize_waiting(&self, state: &mut State, size: u64) {
         self.gather(state);
         state.changes += 1;
@@ -225,7 +229,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.promise(state);
     }
 
-    /// Writes all that was taken; the file's change attribute afterwards comes back.
+    /// Writes and commits the taken data. Returns the file's new change attribute.
     async fn write_back(&self, file: FileId, taken: &Taken, inline_max: usize) -> Result<u64, FsError> {
         let inode = self.inode(file).await?;
         let dirty = &taken.dirty;
@@ -236,7 +240,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.commit_taken(file, taken, batches).await
     }
 
-    /// Commits what was taken, which is where `batches` say; the file's change attribute afterwards comes back.
+    /// Commits the taken data, which is stored as `batches` describe. Returns the file's new change
+    /// attribute.
     async fn commit_taken(
         &self,
         file: FileId,
@@ -253,7 +258,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Puts what waits where it can stay: up to `inline_max` bytes into the command, more into stripes.
+    /// Places dirty data: inline in the command if it is at most `inline_max` bytes, otherwise in stripes.
     async fn place(
         &self,
         file: FileId,
@@ -302,8 +307,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Writes what was laid out for one stripe: as one, or as several shorter ones where drives are away.
-    /// What was written comes back also beside an error.
+    /// Writes the data packed for one stripe, as several shorter stripes if drives are unavailable. Returns
+    /// the batches written even on error.
     async fn write_packed(&self, file: FileId, packed: Packed) -> (Vec<Batch>, Result<(), FsError>) {
         let mut written = Vec::new();
         let mut rest = VecDeque::from([packed]);
@@ -349,7 +354,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     self.kept(batch.bytes_kept());
                     (times, change, write_time) = (0, now, false);
                     appends.noted(&noted);
-                    // More of them than one command can note.
+                    // There are more appends than one command can record.
                     if batches.is_empty() && !appends.0.is_empty() {
                         batches.push_back(Batch::default());
                     }
@@ -367,7 +372,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     }
                 }
                 Ok(Committed::SplitAt(_)) => (FsError::Delay, Some(batch)),
-                // It may yet take effect: its stripes must stay.
+                // The command may still take effect, so its stripes must stay.
                 Err(error @ (FsError::Delay | FsError::Uncertain)) => (error, None),
                 Err(error) => (error, Some(batch)),
             };
@@ -391,7 +396,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         action: Action,
         appends: &[Append],
     ) -> Result<Committed, FsError> {
-        // On nobody's behalf but with nobody's privileges: the writer's right was decided at its write.
+        // Commit as an unprivileged user: the writer's permission was checked at the time of the write.
         let nobody = vfs::Ctx::new(Cred::user(u32::MAX, u32::MAX));
         for _ in 0..TRIES {
             match self.outcome_with(&nobody, file.fs, action.clone(), appends.to_vec()).await? {
@@ -407,7 +412,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-/// What to say of two files: that something may yet take effect outweighs that something has failed.
+/// Combines the results of two files. An error that means a change may still take effect outranks a definite
+/// failure.
 pub(crate) fn graver(one: Result<(), FsError>, other: Result<(), FsError>) -> Result<(), FsError> {
     match other {
         Err(FsError::Delay | FsError::Uncertain) => other,
@@ -415,7 +421,7 @@ pub(crate) fn graver(one: Result<(), FsError>, other: Result<(), FsError>) -> Re
     }
 }
 
-/// What a caller hears of an error of the data plane.
+/// Converts a data plane error to the error that the caller gets.
 pub(crate) fn data_error(error: StripeError) -> FsError {
     match error {
         StripeError::NoSpace => FsError::NoSpace,
@@ -426,7 +432,7 @@ pub(crate) fn data_error(error: StripeError) -> FsError {
     }
 }
 
-/// The whole content of a file that is and stays small.
+/// The file's whole new content, if it is stored inline and still fits.
 fn as_inline(inode: &Inode, dirty: &Dirty) -> Option<Bytes> {
     let Body::File(body) = &inode.body else { return None };
     let old = body.inline.as_ref()?;
@@ -445,5 +451,5 @@ fn as_inline(inode: &Inode, dirty: &Dirty) -> Option<Bytes> {
     Some(content.freeze())
 }
 
-/// An inode that no file has, for commands that shall find nothing.
+/// An inode number that no file has, for commands that must find nothing.
 pub(crate) const NO_INODE: InodeId = InodeId(0);

@@ -1,5 +1,5 @@
-//! Stripes on their way from a writer of this frontend into the map: nobody may take them for leftovers, however long
-//! that takes, nor clean them before all of them is there.
+//! Tracks stripes that this frontend is writing and has not fully committed. However long that takes, they
+//! must not be freed as leftovers, nor compacted before all their extents are committed.
 
 use crate::{Frontend, Shards, Stripes};
 use parking_lot::Mutex;
@@ -8,21 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::{FsError, FsId, StripeId};
 
-/// How often it is looked whether one has arrived.
+/// Poll interval while waiting for a stripe to be committed.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// All of them; each is one of a write that is under way.
+/// All in-flight stripes. Each belongs to a write in progress.
 #[derive(Clone, Default)]
 pub(crate) struct InFlightStripes(Arc<Mutex<BTreeMap<StripeId, FsId>>>);
 
-/// One of them, until it is dropped: after the last command that brings anything of it, or that could.
+/// Marks a stripe as in flight. Drop it after the last command that commits, or could commit, any of the
+/// stripe.
 pub(crate) struct InFlightGuard {
     laying: InFlightStripes,
     pub(crate) stripe: StripeId,
 }
 
 impl InFlightStripes {
-    /// Must be called before the first chunk of the stripe is written. An identity is for one write.
+    /// Must be called before the first chunk of the stripe is written. Use each ID for one write only.
     pub(crate) fn lay(&self, fs: FsId, stripe: StripeId) -> InFlightGuard {
         self.0.lock().insert(stripe, fs);
         InFlightGuard { laying: self.clone(), stripe }
@@ -40,12 +41,13 @@ impl Drop for InFlightGuard {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Waits until every stripe that was begun before is in the map, or was given up: of write-backs, puts, folding and cleaning.
+    /// Waits until every stripe begun before the call is committed or abandoned. Covers write-back, puts,
+    /// destaging and compaction.
     ///
     /// # Errors
-    /// That a change may yet take effect; those of reading the metadata.
+    /// An error that means a change may still take effect, or any error from reading the metadata.
     pub async fn stripes_landed(&self) -> Result<(), FsError> {
-        // A write-back that fails for good has made no stripe.
+        // A write-back that failed definitively has left no stripe.
         if let Err(error @ (FsError::Delay | FsError::Uncertain)) = self.flush_all().await {
             return Err(error);
         }

@@ -1,9 +1,12 @@
-//! Space on drives is promised before data are acknowledged, so that it is the write that is told that there is none,
-//! and not the close.
+//! Space reservations. Drive space is reserved before data is acknowledged, so that the write fails for lack
+//! of space, not the close.
 //!
-//! What waits of a file has been promised what it takes if it is written back now, and small writes that are kept with
-//! the metadata what they take when they are folded. What was promised may use some of
-//! what drives hold back, where free space turns out to be in too small pieces. It has a place in logs and maps, too.
+//! A file's dirty data reserves the space it would take if written back now. Small writes stored inline in
+//! the metadata reserve the space they will take when destaged. Data with a reservation may use part of the
+//! drives' headroom if free space turns out to be too fragmented. It also has space in the metadata logs and
+//! stores.
+//!
+//! In identifiers, `promised` means these reservations and `reserved` means preallocated file ranges.
 
 use crate::inode::active::State;
 use crate::{Frontend, Room, Shards, Stripes, Usage};
@@ -11,11 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use types::FsError;
 use types::limits::INLINE_WRITE_BYTES_MAX;
 
-/// What reserved bytes hold against other writers where there is so much, in times of what whole stripes of them take:
-/// they may be written piece by piece.
+/// Preallocated bytes withhold this multiple of their size as whole stripes from other writers, if that much
+/// is free, because they may be written in small pieces.
 const RESERVED_TIMES: u64 = 2;
 
-/// What somebody takes of a counter until it is dropped.
+/// An amount added to a counter, subtracted again on drop.
 pub(crate) struct CounterGuard<'a> {
     pub(crate) counter: &'a AtomicU64,
     pub(crate) bytes: u64,
@@ -28,14 +31,14 @@ impl Drop for CounterGuard<'_> {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// What so many bytes of a file take when they are written back.
+    /// The drive space that `bytes` of a file need when written back.
     fn needed(&self, bytes: u64) -> u64 {
-        // The map has small amounts until they are folded, many together: about this.
+        // An estimate for small amounts, which stay in the metadata store until many are destaged together.
         let small = bytes <= INLINE_WRITE_BYTES_MAX as u64;
         if small { bytes * 2 } else { self.0.stripes.stored_bytes(bytes) }
     }
 
-    /// What waits of a file has changed: so does its promise.
+    /// Updates a file's reservation after its dirty data has changed.
     pub(crate) fn promise(&self, state: &mut State) {
         let taken = state.in_flight.as_ref().map_or(0, |dirty| self.needed(dirty.bytes()));
         let now = self.needed(state.dirty.bytes()) + taken;
@@ -43,8 +46,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.0.promised.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Promises what `bytes` more of a file take, if there is so much; until it is dropped, when they are counted
-    /// with their file. Bytes that are `reserved` have what was set aside for them.
+    /// Reserves space for `bytes` more of a file, if available. Drop the guard once the bytes are counted
+    /// with their file. Preallocated (`reserved`) bytes may use the space set aside for them.
     pub(crate) fn room_for(&self, state: &State, bytes: u64, reserved: bool) -> Option<CounterGuard<'_>> {
         if self.0.stripes.metadata_room() != Room::Ample {
             return None;
@@ -59,27 +62,27 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Some(CounterGuard { counter, bytes: more })
     }
 
-    /// Looks again for what there was no room for: what waits may take less than it was promised, and something may have
-    /// been freed.
+    /// Flushes and rechecks free space after a reservation failed: dirty data may need less than it reserved,
+    /// and space may have been freed.
     pub(crate) async fn look_for_room(&self) -> Result<(), FsError> {
         let _one = self.0.making_room.lock().await;
-        // What fails is kept and tried again.
+        // Data that fails to flush is kept and retried.
         let _ = self.flush_all().await;
         self.0.stripes.look_at_usage().await;
-        // So that small writes count as what they are now.
+        // Refresh the count of inline bytes.
         self.with_ledger(|_| ()).await
     }
 
-    /// Bytes on drives that are set aside beside what is promised: for small writes that are kept with the metadata
-    /// until they are folded, and for what is reserved.
+    /// Bytes on drives set aside in addition to the reservations for dirty data: for small writes that are
+    /// not yet destaged, and for preallocated ranges.
     #[must_use]
     pub fn set_aside(&self) -> u64 {
         let reserved = self.0.stripes.stored_bytes(self.reserved()).saturating_mul(RESERVED_TIMES);
         self.0.stripes.stored_bytes(self.unfolded()).saturating_add(reserved)
     }
 
-    /// Takes what whole stripes need of so many bytes that are about to be reserved, if it was not promised to others;
-    /// until it is dropped, when they are reserved.
+    /// Reserves the space that `bytes` about to be preallocated need as whole stripes, unless others have
+    /// reserved it. Drop the guard once they are preallocated.
     pub(crate) fn room_to_reserve(&self, bytes: u64) -> Option<CounterGuard<'_>> {
         let Usage { total, room, .. } = self.0.stripes.usage();
         if bytes > total {
@@ -90,16 +93,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.take(stored(bytes), |now| now <= room)
     }
 
-    /// Takes what a stripe of so many bytes takes, for work that may wait, if it was not promised to others; until it
-    /// is dropped, when the stripe is written.
+    /// Reserves space for a stripe of `bytes` for deferrable work, unless others have reserved it. Drop the
+    /// guard once the stripe is written.
     pub(crate) fn room_to_fold(&self, bytes: usize) -> Option<CounterGuard<'_>> {
         let reserved = self.0.stripes.stored_bytes(self.reserved());
         let room = self.0.stripes.usage().room.saturating_sub(reserved);
         self.take(self.0.stripes.stored_bytes(bytes as u64), |now| now <= room)
     }
 
-    /// As [`Self::room_to_fold`], of what is held back too. Of that, half stays as long as something is promised: it
-    /// may need it; and then a quarter, for repair.
+    /// Like [`Self::room_to_fold`], but may also use headroom. Leaves half of the headroom while other
+    /// reservations exist, since they may need it, and otherwise a quarter, for repair.
     pub(crate) fn room_to_clean(&self, bytes: usize) -> Option<CounterGuard<'_>> {
         let Usage { unused, held_back, .. } = self.0.stripes.usage();
         let need = self.0.stripes.stored_bytes(bytes as u64);
@@ -115,7 +118,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Some(CounterGuard { counter, bytes })
     }
 
-    /// Bytes on drives that are promised to data that wait.
+    /// Bytes on drives reserved for dirty data.
     #[must_use]
     pub fn promised(&self) -> u64 {
         self.0.promised.load(Ordering::Relaxed)

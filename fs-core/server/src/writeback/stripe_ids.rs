@@ -1,4 +1,4 @@
-//! Stripe identities granted to this frontend and not yet used.
+//! Stripe IDs granted to this frontend and not yet used.
 
 use crate::writeback::in_flight::InFlightGuard;
 use crate::{Frontend, Shards, Stripes, propose};
@@ -10,17 +10,18 @@ use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
 use types::{Cred, FileId, FsError, Slot, StripeId};
 
-/// Identities asked for at a time.
+/// IDs requested at a time.
 const GRANT: u32 = 64;
 
 #[derive(Default)]
 pub(crate) struct StripeIds(Mutex<HashMap<Slot, Arc<AsyncMutex<Range<u64>>>>>);
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// An identity for a stripe of `file`, in the file's slot, which nobody takes for a leftover while it is held.
+    /// Allocates an ID for a stripe of `file`, in the file's slot. While the guard is held, the stripe is not
+    /// freed as a leftover.
     pub(crate) async fn stripe_id(&self, file: FileId) -> Result<InFlightGuard, FsError> {
         let ids = self.0.stripe_ids.0.lock().entry(file.ino.slot()).or_default().clone();
-        // Whoever finds none left asks for all who wait.
+        // The task that finds no IDs left requests more for all waiters.
         let mut ids = ids.lock().await;
         if let Some(id) = ids.next() {
             return Ok(self.0.laying.lay(file.fs, StripeId(id)));

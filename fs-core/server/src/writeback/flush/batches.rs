@@ -1,4 +1,4 @@
-//! What waits of a file, laid into stripes, and as much of it as a command brings.
+//! Packs a file's dirty data into stripes, and groups the extents into batches that fit one command.
 
 use crate::PlacedStripe;
 use crate::writeback::in_flight::InFlightGuard;
@@ -7,7 +7,7 @@ use namespace::{Changed, Extent, NewStripe, STRIPES_PER_COMMAND};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Extents of one command; a machine accepts somewhat more.
+/// Extents per command; the state machine accepts somewhat more.
 pub(super) const EXTENTS_PER_COMMAND: usize = 128;
 
 /// Stripes with the extents that refer to them, to be committed together.
@@ -15,14 +15,14 @@ pub(super) const EXTENTS_PER_COMMAND: usize = 128;
 pub(super) struct Batch {
     pub(super) stripes: Vec<NewStripe>,
     pub(super) extents: Vec<Extent>,
-    /// The whole content, instead.
+    /// The file's whole content, instead of extents.
     pub(super) inline: Option<Bytes>,
-    /// Held until the command has its answer.
+    /// Held until the command's reply arrives.
     pub(super) laid: Vec<Arc<InFlightGuard>>,
 }
 
 impl Batch {
-    /// Whether one command can bring both.
+    /// Whether both batches fit in one command.
     fn takes(&self, next: &Batch) -> bool {
         let in_place = self.inline.is_none() && next.inline.is_none();
         in_place
@@ -36,7 +36,7 @@ impl Batch {
         self.laid.extend(next.laid);
     }
 
-    /// Bytes that stay with the metadata until they are folded.
+    /// Bytes stored inline in the metadata until they are destaged.
     pub(super) fn bytes_kept(&self) -> u64 {
         let kept = |extent: &&Extent| matches!(extent.source, Changed::Inline(_));
         self.extents.iter().filter(kept).map(Extent::length).sum()
@@ -45,20 +45,20 @@ impl Batch {
 
 /// A stripe to write, and the runs of the file that it holds.
 pub(super) struct Packed {
-    /// One after the other.
+    /// The stripe's data, in order.
     pub(super) parts: Vec<Bytes>,
     /// Offset in the file, offset in the stripe, bytes.
     pub(super) runs: Vec<(u64, u32, u32)>,
 }
 
-/// What was laid out for one stripe, for stripes of up to `max` bytes.
+/// Repacks the data of one stripe into stripes of up to `max` bytes.
 pub(super) fn shorter(data: &Bytes, runs: Vec<(u64, u32, u32)>, max: usize) -> Vec<Packed> {
     let part = |at: u32, length: u32| data.slice(at as usize..(at + length) as usize);
     let stretches = runs.into_iter().map(|(offset, at, length)| (offset, vec![part(at, length)]));
     pack(stretches.collect(), max)
 }
 
-/// Lays stretches one after the other into stripes of up to `max` bytes.
+/// Packs stretches consecutively into stripes of up to `max` bytes.
 pub(super) fn pack(stretches: Vec<(u64, Vec<Bytes>)>, max: usize) -> Vec<Packed> {
     let mut stripes = Vec::new();
     let mut parts: Vec<Bytes> = Vec::new();
@@ -94,9 +94,9 @@ pub(super) fn pack(stretches: Vec<(u64, Vec<Bytes>)>, max: usize) -> Vec<Packed>
     stripes
 }
 
-/// In the order of the file, and as few as the bounds of a command allow.
+/// Sorts batches by file offset and merges them into as few commands as the limits allow.
 pub(super) fn in_commands(mut batches: VecDeque<Batch>) -> VecDeque<Batch> {
-    // Stripes are done in any order. What a crash leaves of appends shall be their beginnings.
+    // Stripe writes finish in any order, but a crash must leave only a prefix of each append.
     batches.make_contiguous().sort_by_key(|batch| batch.extents.first().map(|extent| extent.offset));
     let mut joined: VecDeque<Batch> = VecDeque::new();
     for batch in batches {
@@ -128,7 +128,7 @@ pub(super) fn batches_of(
 }
 
 impl Batch {
-    /// Two batches, before and after the offset `at` of the file; the same one if either would be empty.
+    /// Splits the batch at file offset `at`. Returns it unchanged as the error if either half would be empty.
     pub(super) fn split(self, at: u64) -> Result<(Batch, Batch), Batch> {
         let begins = |extent: &Extent| extent.offset < at;
         let ends = |extent: &Extent| extent.offset + extent.length() > at;
@@ -212,7 +212,7 @@ mod tests {
         }
 
         #[test]
-        fn commands_bring_all_in_order_and_as_much_as_they_may(
+        fn commands_carry_all_extents_in_order_and_are_full(
             extents in prop::collection::vec((1usize..EXTENTS_PER_COMMAND, any::<bool>()), 1..60), turn in 0usize..60,
         ) {
             let mut end = 0;

@@ -1,5 +1,5 @@
-//! Small files of one slot share a stripe. Alone, each would take more for headers than it holds, or go through logs and
-//! maps several times until it is folded.
+//! Writes small files of one slot into a shared stripe. On its own, each would need more space for headers
+//! than for data, or be written several times through the metadata logs and stores before it is destaged.
 
 use super::batches::{Batch, batches_of};
 use super::{Taken, TellOfEnd, graver};
@@ -17,19 +17,20 @@ use tokio::task::JoinSet;
 use types::FsError;
 use types::limits::{INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
 
-/// Files of one stripe. Each has a command of its own.
+/// Maximum files per stripe. Each has its own command.
 const FILES_MAX: usize = 64;
-/// A file of so many of the shortest full stripes has one of its own.
+/// A file of at least this many minimal full stripes gets a stripe of its own.
 const SHARES_BELOW: u64 = 8;
-/// Files that come to less than so many of them together are left for folding, which finds more: a stripe of little takes
-/// more on drives than they were promised.
+/// Files that total less than this many minimal full stripes are left to destaging, which batches more: a
+/// short stripe would take more drive space than they reserved.
 const WORTH_A_STRIPE: u64 = 4;
-/// Files that come to less than so many of them together wait longer for more: headers take the less, the longer a stripe is.
+/// Files that total less than this many minimal full stripes wait longer for others: the longer a stripe, the
+/// lower its header overhead.
 const WELL_FILLED: u64 = 16;
-/// So many times as long as a file waits alone.
+/// The limit on that wait, as a multiple of `dirty_age`.
 const PATIENCE: u32 = 3;
 
-/// A file that is written back, by nobody else meanwhile.
+/// A file under write-back, with its `flushing` lock held.
 struct File {
     node: Held,
     _alone: OwnedMutexGuard<()>,
@@ -37,7 +38,7 @@ struct File {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Parts files, of which those of one slot stand together, into those to be written back together.
+    /// Partitions files into groups to write back together. Files of one slot must be adjacent in `nodes`.
     pub(crate) fn parties(&self, nodes: Vec<Held>) -> Vec<Vec<Held>> {
         let bytes_max = self.0.stripes.stripe_bytes_max() as u64;
         let (mut parties, mut sharing, mut filled): (Vec<Vec<Held>>, _, _) = (Vec::new(), None, 0);
@@ -60,8 +61,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         parties
     }
 
-    /// Whether a file has just been written, with too much for its inode and too little for a stripe of its own. Of one that
-    /// grows or changes little by little, each piece would stay where it is; folding joins them.
+    /// Whether a file is newly written, too large for its inode and too small for a stripe of its own. Files
+    /// that grow or change gradually are excluded: their pieces would stay scattered, whereas destaging
+    /// merges them.
     fn shares(&self, state: &State) -> bool {
         let full = self.0.stripes.stripe_bytes_full() as u64;
         let bytes = state.dirty.bytes();
@@ -69,7 +71,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         is_new && bytes > INLINE_FILE_BYTES_MAX as u64 && bytes < full * SHARES_BELOW
     }
 
-    /// Whether more files may come to share a stripe with these, if all wait a little longer.
+    /// Whether these files should wait a little longer for others to share their stripe.
     pub(crate) fn may_grow(&self, party: &[Held], now: Duration) -> bool {
         let Options { dirty_age, dirty_bytes_max, .. } = self.0.options;
         let mut bytes = 0;
@@ -85,7 +87,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             && bytes < WELL_FILLED * self.0.stripes.stripe_bytes_full() as u64
     }
 
-    /// As [`Self::flush`] of each, where nobody waits for one of them.
+    /// Like [`Self::flush`] on each file, for background write-back.
     pub(crate) async fn flush_together(&self, party: Vec<Held>) -> Result<(), FsError> {
         if let [node] = &party[..] {
             return self.flush_unhurried(node).await;
@@ -97,7 +99,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn flush_party(&self, party: Vec<Held>) -> Result<(), FsError> {
         let (mut files, mut busy, mut result) = (VecDeque::new(), Vec::new(), Ok(()));
         for node in party {
-            // Whoever waited here for one while it has another might wait for ever.
+            // Waiting for one file's lock while holding another's could deadlock.
             let Ok(alone) = node.flushing.clone().try_lock_owned() else {
                 busy.push(node);
                 continue;
@@ -112,7 +114,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
         }
         let mut shares = self.write_shared(&files).await;
-        // The stripe comes with the first, before the others refer to it.
+        // The first file's commit registers the stripe, before the others refer to it.
         if let Some(first) = files.pop_front() {
             result = graver(result, self.finish(first, shares.pop_front()).await);
         }
@@ -130,19 +132,19 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         result
     }
 
-    /// Writes all into one stripe. What each file commits of it comes back; nothing where they do not fit one, or are not
-    /// worth it.
+    /// Writes all files into one stripe and returns each file's batches. Returns none if the files do not fit
+    /// one stripe, are too small to be worth it, or the write fails.
     async fn write_shared(&self, files: &VecDeque<File>) -> VecDeque<VecDeque<Batch>> {
         let Some(first) = files.front() else { return VecDeque::new() };
         let bytes: u64 = files.iter().map(|file| file.taken.dirty.bytes()).sum();
         let least = WORTH_A_STRIPE * self.0.stripes.stripe_bytes_full() as u64;
-        // Somebody may have written more since they were chosen.
+        // A client may have written more since the files were chosen.
         if !(least..=self.0.stripes.stripe_bytes_max() as u64).contains(&bytes) {
             return VecDeque::new();
         }
         let (mut parts, mut at) = (Vec::new(), 0);
         let mut lay = |(offset, run): (u64, Vec<Bytes>)| {
-            // All of them are shorter than a stripe.
+            // Together they fit in one stripe.
             let length = run.iter().map(Bytes::len).sum::<usize>() as u32;
             parts.extend(run);
             at += length;
@@ -162,7 +164,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         shares
     }
 
-    /// Lets the file have its share of a stripe, or writes it back by itself.
+    /// Commits the file's share of a stripe, or writes the file back on its own.
     async fn finish(&self, file: File, share: Option<VecDeque<Batch>>) -> Result<(), FsError> {
         let _told = TellOfEnd(&self.0.write_back_ended);
         let (of, taken) = (file.node.file, &file.taken);
@@ -170,7 +172,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         if let Some(batches) = share {
             result = self.commit_taken(of, taken, batches).await;
         }
-        // The stripe is gone where whoever had a part of it has been removed meanwhile.
+        // The stripe is gone if all files that referred to it have been removed meanwhile.
         if matches!(result, Err(FsError::Invalid)) {
             result = self.write_back(of, taken, INLINE_WRITE_BYTES_MAX).await;
         }

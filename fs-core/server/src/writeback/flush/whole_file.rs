@@ -1,4 +1,5 @@
-//! The content of a file that is about to be made: durable before the command that makes the file and brings it.
+//! Writes the content of a new file, so that it is durable before the single command that creates the file
+//! with that content.
 
 use super::Batch;
 use crate::inode::active::State;
@@ -11,7 +12,7 @@ use std::collections::VecDeque;
 use types::limits::INLINE_WRITE_BYTES_MAX;
 use types::{FileId, FsError, Mode};
 
-/// What such a command brings. Nobody takes its stripes for leftovers as long as this is held.
+/// The content for such a command. While this is held, its stripes are not freed as leftovers.
 pub(crate) struct Whole {
     batches: VecDeque<Batch>,
     stripes: Vec<NewStripe>,
@@ -19,14 +20,15 @@ pub(crate) struct Whole {
 }
 
 impl Whole {
-    /// As the command has it.
+    /// Converts to the form used in the command.
     pub(crate) fn source(&self, mode: Mode) -> namespace::PutSource {
         namespace::PutSource::Laid { stripes: self.stripes.clone(), extents: self.extents.clone(), mode }
     }
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Makes durable what a file in `dir` is to have. `None`: that takes more stripes than one command brings.
+    /// Durably writes the content of a new file in `dir`. Returns `None` if it needs more stripes than one
+    /// command can carry.
     pub(crate) async fn lay_out(&self, dir: FileId, data: Bytes) -> Result<Option<Whole>, FsError> {
         let _room = self.room_for_new(data.len() as u64).await?;
         let mut dirty = Dirty::default();
@@ -34,7 +36,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let batches = self.place(dir, &dirty, INLINE_WRITE_BYTES_MAX).await?;
         let stripes: Vec<NewStripe> = batches.iter().flat_map(|batch| batch.stripes.clone()).collect();
         let mut extents: Vec<Extent> = batches.iter().flat_map(|batch| batch.extents.clone()).collect();
-        // Stripes are written side by side.
+        // Stripes are written concurrently.
         extents.sort_by_key(|extent| extent.offset);
         if extents.len() > STRIPES_PER_COMMAND {
             self.give_up(&batches).await;
@@ -43,17 +45,17 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(Some(Whole { batches, stripes, extents }))
     }
 
-    /// The command took effect.
+    /// Call when the command has taken effect.
     pub(crate) fn laid_down(&self, whole: &Whole) {
         self.kept(whole.batches.iter().map(Batch::bytes_kept).sum());
     }
 
-    /// The command will never take effect.
+    /// Frees the stripes. Call when the command can never take effect.
     pub(crate) async fn take_up(&self, whole: &Whole) {
         self.give_up(&whole.batches).await;
     }
 
-    /// Promises what a new file of so many bytes takes on the drives; until it is dropped, when it is written.
+    /// Reserves drive space for a new file of `bytes`. Drop the guard once the file is written.
     async fn room_for_new(&self, bytes: u64) -> Result<CounterGuard<'_>, FsError> {
         let room = || self.room_for(&State::default(), bytes, false);
         if let Some(room) = room() {
