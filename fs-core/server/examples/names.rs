@@ -82,7 +82,7 @@ fn cpu() -> Duration {
 
 fn main() -> Result<(), Failure> {
     let mut args = std::env::args().skip(1);
-    let dir = args.next().ok_or("a folder to work in is missing")?;
+    let dir = args.next().ok_or("missing argument: the directory to work in")?;
     let mut number = |default: u64| args.next().map_or(Ok(default), |a| a.parse::<u64>());
     let (shards, clients, seconds) = (number(16)?, number(64)?, number(3)?);
     let dir = Path::new(&dir).join(format!("names-{}", std::process::id()));

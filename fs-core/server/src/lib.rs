@@ -13,7 +13,7 @@
 //! - `sessions`: clients and mounts, their connections and reclaim records, and the grace period.
 //! - `recall`: cache coherence: leases, delegations and their recall before a conflicting operation.
 //! - `writeback`: dirty data, its space reservations and its write-back to stripes.
-//! - `notify`: change notifications.
+//! - `notify`: callbacks to mounts: their subscriptions and pending notifications.
 //! - `maintenance`: background work such as garbage collection, destaging, compaction and scrubbing.
 
 #![forbid(unsafe_code)]

@@ -221,9 +221,9 @@ pub struct Usage {
     /// Free space in bytes on drives, as [`Stripes::stored_bytes`] counts them. Stripes already written have
     /// been subtracted.
     pub room: u64,
-    /// Like `room`, but including the drives' headroom.
+    /// Like `room`, but including `held_back`.
     pub unused: u64,
-    /// The headroom that drives hold back, in bytes on drives.
+    /// The spare space that drives hold back, in bytes on drives.
     pub held_back: u64,
 }
 
@@ -240,14 +240,14 @@ pub enum Room {
     Ample,
 }
 
-/// Why a stripe is written, which decides how much headroom it may use.
+/// Why a stripe is written, which decides how much held-back space it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     /// A write that may be refused.
     Ordinary,
-    /// Data acknowledged against a reservation: may use part of the headroom.
+    /// Data acknowledged against a reservation: may use part of the held-back space.
     Promised,
-    /// A write that frees space: may use all of the headroom.
+    /// A write that frees space: may use all of the held-back space.
     Essential,
 }
 

@@ -56,7 +56,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let Ok(_alone) = self.0.splitting.try_lock() else { return };
         let action = Action::SplitDirectory { dir: dir.ino };
         match self.submit(&Command::new(self.0.clock.now(), Cred::root(), dir.fs, action), false).await {
-            Ok(Ok(_)) => tracing::info!(%dir, "a directory is split over shards"),
+            Ok(Ok(_)) => tracing::info!(%dir, "directory split over shards"),
             outcome => tracing::debug!(%dir, ?outcome, "directory not split yet"),
         }
     }

@@ -59,7 +59,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
         match pass(&weak, PAUSE).await {
             Ok(Some(check)) => {
                 let Some(inner) = weak.upgrade() else { return };
-                tracing::info!(?check, "counted again");
+                tracing::info!(?check, "usage audit finished");
                 let mut last = inner.progress.check.lock();
                 last.passes += 1;
                 last.differences += check.differences;

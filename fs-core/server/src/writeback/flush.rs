@@ -426,7 +426,7 @@ pub(crate) fn data_error(error: StripeError) -> FsError {
     match error {
         StripeError::NoSpace => FsError::NoSpace,
         error => {
-            tracing::error!(%error, "data plane");
+            tracing::error!(%error, "data plane error");
             FsError::Io
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! A file's dirty data reserves the space it would take if written back now. Small writes stored inline in
 //! the metadata reserve the space they will take when destaged. Data with a reservation may use part of the
-//! drives' headroom if free space turns out to be too fragmented. It also has space in the metadata logs and
-//! stores.
+//! space that drives hold back, if free space turns out to be too fragmented. It also has space in the
+//! metadata logs and stores.
 //!
 //! In identifiers, `promised` means these reservations and `reserved` means preallocated file ranges.
 
@@ -101,8 +101,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.take(self.0.stripes.stored_bytes(bytes as u64), |now| now <= room)
     }
 
-    /// Like [`Self::room_to_fold`], but may also use headroom. Leaves half of the headroom while other
-    /// reservations exist, since they may need it, and otherwise a quarter, for repair.
+    /// Like [`Self::room_to_fold`], but may also use the space that drives hold back. Leaves half of that
+    /// space while other reservations exist, since they may need it, and otherwise a quarter, for repair.
     pub(crate) fn room_to_clean(&self, bytes: usize) -> Option<CounterGuard<'_>> {
         let Usage { unused, held_back, .. } = self.0.stripes.usage();
         let need = self.0.stripes.stored_bytes(bytes as u64);
