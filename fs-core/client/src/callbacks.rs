@@ -60,8 +60,8 @@ where
     let mut pauses = Backoff::new();
     loop {
         let Ok(client) = shared.present().await else { return };
-        let ask = Call::Callback { client: shared.options.client() };
-        let Ok((Answer::Callback(news), _)) = client.call(ask, Bytes::new(), None).await else {
+        let ask = Call::PollCallbacks { client: shared.options.client() };
+        let Ok((Answer::Callbacks(news), _)) = client.call(ask, Bytes::new(), None).await else {
             pauses.pause().await;
             continue;
         };
@@ -71,7 +71,7 @@ where
         for one in news {
             let (client, shared) = (client.clone(), shared.clone());
             match one {
-                Callback::Changes(change) => {
+                Callback::Invalidate(change) => {
                     shared.beside.told(change.what);
                     shared.known.told(change.what);
                     let mut telling = Box::pin(told(change.what));
@@ -85,18 +85,18 @@ where
                         say_forgotten(client, vec![change]).await;
                     });
                 }
-                Callback::Send { file, question } => {
+                Callback::Flush { file, question } => {
                     answering.spawn(async move {
                         shared.deliver(file).await;
                         answer(&client, question).await;
                     });
                 }
-                Callback::Forget { file, range, before, question } => {
+                Callback::Discard { file, range, before, question } => {
                     shared.retained.forget(file, range, before);
                     answering.spawn(async move { answer(&client, question).await });
                 }
-                Callback::Passed { passing } => drop(passed.send_replace(Some((client, passing)))),
-                Callback::GiveBack { file, id } => {
+                Callback::Fenced { passing } => drop(passed.send_replace(Some((client, passing)))),
+                Callback::Recall { file, id } => {
                     answering.spawn(async move { shared.return_file(&client, file, id).await });
                 }
             }
@@ -114,10 +114,10 @@ pub(crate) async fn keep_heard(shared: Arc<Shared>) {
         while shared.known.is_used() {
             let Ok(client) = shared.present().await else { return };
             let asked = Instant::now();
-            let ask = Call::Hear { client: shared.options.client() };
+            let ask = Call::Heartbeat { client: shared.options.client() };
             match client.call(ask, Bytes::new(), None).await {
-                Ok((Answer::Heard(Some(true)), _)) => shared.known.is_heard(asked),
-                Ok((Answer::Heard(None), _)) => {}
+                Ok((Answer::Heartbeat(Some(true)), _)) => shared.known.is_heard(asked),
+                Ok((Answer::Heartbeat(None), _)) => {}
                 _ => shared.known.clear(),
             }
             tokio::time::sleep(HEARD_AGAIN).await;
@@ -150,5 +150,5 @@ async fn answer(client: &Client<Call, Answer>, question: u64) {
 
 async fn say_forgotten(client: Client<Call, Answer>, told: Vec<Invalidation>) {
     // If this call is lost, the leases expire by themselves.
-    let _ = client.call(Call::Forgotten { told }, Bytes::new(), None).await;
+    let _ = client.call(Call::Invalidated { told }, Bytes::new(), None).await;
 }

@@ -208,5 +208,5 @@ impl Shared {
 
 async fn give_back(client: &Client<Call, Answer>, id: DelegationId) {
     // If this call is lost, the daemon repeats the recall.
-    let _ = client.call(Call::GiveBack { id }, Bytes::new(), None).await;
+    let _ = client.call(Call::ReturnDelegation { id }, Bytes::new(), None).await;
 }

@@ -14,18 +14,18 @@ use vfs::GetAttrReply;
 const FOLDERS_MAX: usize = 1024;
 
 #[derive(Default)]
-pub(crate) struct PostOpAttrCache(Mutex<HashMap<FileId, Folder>>);
+pub(crate) struct PostOpAttrCache(Mutex<HashMap<FileId, DirState>>);
 
 #[derive(Default)]
-struct Folder {
+struct DirState {
     /// The number of changes that await their reply.
     under_way: usize,
     /// The generation: incremented by each event that makes older replies stale.
     turn: u64,
-    known: Option<AttrCache>,
+    known: Option<CachedAttr>,
 }
 
-struct AttrCache {
+struct CachedAttr {
     attr: Attr,
     until: Instant,
 }
@@ -39,7 +39,7 @@ pub(crate) struct ChangeGuard<'a> {
     moves: bool,
 }
 
-impl Folder {
+impl DirState {
     /// Invalidates the cached attributes, and those in replies to earlier requests.
     fn forget(&mut self) {
         self.turn += 1;
@@ -55,10 +55,10 @@ impl PostOpAttrCache {
         }
         let mut folders = self.0.lock();
         if moves {
-            folders.values_mut().for_each(Folder::forget);
+            folders.values_mut().for_each(DirState::forget);
         }
         let begin = |inode| {
-            let folder: &mut Folder = folders.entry(inode).or_default();
+            let folder: &mut DirState = folders.entry(inode).or_default();
             folder.under_way += 1;
             folder.forget();
             (inode, folder.turn)
@@ -75,7 +75,7 @@ impl PostOpAttrCache {
         if folder.under_way == 0 {
             folders.remove(&dir);
         }
-        let AttrCache { attr, until } = known?;
+        let CachedAttr { attr, until } = known?;
         let trust = until.saturating_duration_since(Instant::now());
         (!trust.is_zero()).then_some(GetAttrReply { attr, trust })
     }
@@ -104,7 +104,7 @@ impl ChangeGuard<'_> {
         if folders.len() < FOLDERS_MAX
             && let Some(folder) = folders.get_mut(&attr.file).filter(|folder| Some(folder.turn) == turn)
         {
-            folder.known = Some(AttrCache { attr, until: now + trust });
+            folder.known = Some(CachedAttr { attr, until: now + trust });
         }
     }
 }

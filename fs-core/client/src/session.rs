@@ -236,7 +236,7 @@ impl Shared {
                             changing.heard(folder);
                         }
                         Some(Piggyback::Written(turn)) => noting.written = turn,
-                        Some(Piggyback::Lasting) => noting.lasts = true,
+                        Some(Piggyback::ExtendedLease) => noting.lasts = true,
                         None => {}
                     }
                     return reply.map(|reply| (reply, noting));
@@ -517,14 +517,14 @@ pub(crate) async fn once(
 ) -> Result<(FsResult<Reply>, Option<Piggyback>), FabricError> {
     let (request, data): (Request, Bytes) = wire::split_request(request);
     let asked = Instant::now();
-    match client.call(Call::Do { ctx, request, remark }, data, None).await? {
+    match client.call(Call::Request { ctx, request, remark }, data, None).await? {
         (Answer::Done(reply, beside), data) => {
             let reply = callbacks::since(asked, wire::join_reply(reply, data));
             let beside = beside.map(|beside| match beside {
                 Piggyback::Directory(folder, renamed) => {
                     Piggyback::Directory(callbacks::left(asked, folder), renamed)
                 }
-                other @ (Piggyback::Written(_) | Piggyback::Lasting) => other,
+                other @ (Piggyback::Written(_) | Piggyback::ExtendedLease) => other,
             });
             Ok((reply, beside))
         }

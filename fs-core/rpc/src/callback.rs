@@ -9,7 +9,7 @@ pub const LEASE_TTL: Duration = Duration::from_secs(1);
 /// The longest that an extended lease lasts, counted from when the mount sent the request.
 pub const EXTENDED_LEASE_TTL: Duration = Duration::from_secs(30);
 
-/// A sequence number that orders writes and [`Callback::Forget`] callbacks within one run of the daemon.
+/// A sequence number that orders writes and [`Callback::Discard`] callbacks within one run of the daemon.
 pub type WriteSeq = u64;
 
 /// Counts how often a mount was fenced: the daemon let other clients proceed without waiting for it.
@@ -28,16 +28,16 @@ pub struct Invalidation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Callback {
     /// An item that the mount caches under a lease is about to change.
-    Changes(Invalidation),
+    Invalidate(Invalidation),
     /// Another client is reading a write-behind file: the mount must flush it, then acknowledge.
-    Send {
+    Flush {
         /// The file to flush.
         file: FileId,
         /// The number to acknowledge with [`crate::wire::Call::Done`].
         question: u64,
     },
     /// Another client is about to change a write-behind file: the mount must flush it and stop buffering.
-    GiveBack {
+    Recall {
         /// The recalled file.
         file: FileId,
         /// The delegation to return.
@@ -45,7 +45,7 @@ pub enum Callback {
     },
     /// Another client is about to overwrite a range: the mount must never replay its earlier writes to it.
     /// The mount must acknowledge at once, whatever else is in progress.
-    Forget {
+    Discard {
         /// The file about to be overwritten.
         file: FileId,
         /// The bytes about to be overwritten.
@@ -57,7 +57,7 @@ pub enum Callback {
     },
     /// The mount was fenced: other clients proceeded without some of its state. It must flush and commit all
     /// its writes, then report that nothing from before the fence remains.
-    Passed {
+    Fenced {
         /// The epoch to report with [`crate::wire::Call::CaughtUp`].
         passing: FenceEpoch,
     },

@@ -167,7 +167,7 @@ pub fn moves(request: &Request) -> bool {
 
 /// The directory whose entries a request changes, if the request changes nothing on another shard, so that
 /// the directory's attributes can be read right afterwards.
-pub fn folder(request: &Request) -> Option<FileId> {
+pub fn directory(request: &Request) -> Option<FileId> {
     match request {
         Request::Mknod(Mknod { dir, .. })
         | Request::Symlink(Symlink { dir, .. })

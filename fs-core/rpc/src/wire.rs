@@ -38,7 +38,7 @@ pub enum Call {
         listens: bool,
     },
     /// A VFS request. The data of a write is the payload.
-    Do {
+    Request {
         /// The caller's context.
         ctx: Ctx,
         /// The operation, without its write data.
@@ -47,18 +47,18 @@ pub enum Call {
         remark: Option<RequestNote>,
     },
     /// Polls for callbacks. Blocks until there is at least one.
-    Callback {
+    PollCallbacks {
         /// The polling client.
         client: ClientId,
     },
     /// A heartbeat: asks whether the daemon has been in contact with the client without a gap. The client
     /// must repeat it within a second to keep using its extended leases.
-    Hear {
+    Heartbeat {
         /// The client whose extended leases are renewed.
         client: ClientId,
     },
     /// Acknowledges invalidations: the client no longer uses these leases.
-    Forgotten {
+    Invalidated {
         /// The invalidations that the client has applied.
         told: Vec<Invalidation>,
     },
@@ -89,13 +89,13 @@ pub enum Call {
         /// All locks that the client now holds on the file.
         held: Vec<Lock>,
     },
-    /// Acknowledges a [`Callback::Send`] or [`Callback::Forget`] as complete.
+    /// Acknowledges a [`Callback::Flush`] or [`Callback::Discard`] as complete.
     Done {
         /// The number that the callback carried.
         question: u64,
     },
     /// Returns a delegation: the client has flushed the file and no longer buffers writes to it.
-    GiveBack {
+    ReturnDelegation {
         /// The returned delegation.
         id: DelegationId,
     },
@@ -103,7 +103,7 @@ pub enum Call {
     CaughtUp {
         /// The fenced client.
         client: ClientId,
-        /// The epoch that [`Callback::Passed`] carried.
+        /// The epoch that [`Callback::Fenced`] carried.
         passing: FenceEpoch,
     },
 }
@@ -111,12 +111,12 @@ pub enum Call {
 impl Query for Call {
     fn waits(&self) -> bool {
         match self {
-            Call::Do { request: Request::Lock(lock), .. } => lock.wait && lock.kind != LockKind::Unlock,
-            Call::Callback { .. } | Call::Hear { .. } | Call::Forgotten { .. } => true,
+            Call::Request { request: Request::Lock(lock), .. } => lock.wait && lock.kind != LockKind::Unlock,
+            Call::PollCallbacks { .. } | Call::Heartbeat { .. } | Call::Invalidated { .. } => true,
             // Other requests may be waiting for these while they occupy all request slots.
-            Call::Do { remark: Some(RequestNote::Late(..)), .. }
+            Call::Request { remark: Some(RequestNote::Late(..)), .. }
             | Call::Done { .. }
-            | Call::GiveBack { .. } => true,
+            | Call::ReturnDelegation { .. } => true,
             Call::WriteBehind { .. } | Call::IsOurs { .. } | Call::Locks { .. } => true,
             _ => false,
         }
@@ -130,9 +130,9 @@ pub enum Piggyback {
     /// the attributes of its file, if they are under an extended lease.
     Directory(GetAttrReply, Option<Box<(Name, Attr)>>),
     /// The reply's information on a file, which has no other name, is under an extended lease: it is valid
-    /// while the client's heartbeats ([`Call::Hear`]) reach the daemon.
-    Lasting,
-    /// The write's sequence number, which is compared with that of a [`Callback::Forget`].
+    /// while the client's heartbeats ([`Call::Heartbeat`]) reach the daemon.
+    ExtendedLease,
+    /// The write's sequence number, which is compared with that of a [`Callback::Discard`].
     Written(WriteSeq),
 }
 
@@ -147,12 +147,12 @@ pub enum Answer {
         /// Whether the daemon still has the client's opens and locks.
         known: bool,
     },
-    /// Reply to [`Call::Do`]. The data of a read is the payload.
+    /// Reply to [`Call::Request`]. The data of a read is the payload.
     Done(Result<Reply, FsError>, Option<Piggyback>),
-    /// Reply to [`Call::Callback`].
-    Callback(Vec<Callback>),
-    /// Reply to [`Call::Hear`]: whether contact was unbroken. `None`: the client must fetch callbacks first.
-    Heard(Option<bool>),
+    /// Reply to [`Call::PollCallbacks`].
+    Callbacks(Vec<Callback>),
+    /// Reply to [`Call::Heartbeat`]: whether contact was unbroken. `None`: the client must fetch callbacks first.
+    Heartbeat(Option<bool>),
     /// Reply to [`Call::WriteBehind`]: the delegation, if granted.
     WriteBehind(Option<DelegationId>),
     /// Reply to [`Call::IsOurs`]. Also to [`Call::Locks`]: whether the daemon accepted the locks.

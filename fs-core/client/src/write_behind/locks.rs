@@ -24,7 +24,7 @@ const SPACES: [Space; 2] = [Space::Range, Space::Flock];
 pub(super) struct FileLocks {
     held: Locks,
     /// Set while the daemon's view may differ from `held`.
-    told: Option<Invalidation>,
+    told: Option<ReportedLocks>,
     /// The number of requests bound for the daemon. The daemon decides as long as there are any.
     asking: u32,
     /// How many of those the daemon may have received. The mount does not report its locks meanwhile, because
@@ -35,7 +35,7 @@ pub(super) struct FileLocks {
 }
 
 /// The daemon's view of the locks.
-struct Invalidation {
+struct ReportedLocks {
     /// `None`: the daemon's view is unknown.
     locks: Option<Locks>,
     since: Instant,
@@ -106,7 +106,7 @@ impl FileLocks {
         let before = if self.told.is_none() { Some(self.held.clone()) } else { None };
         let answer = apply(&mut self.held, event);
         if before.as_ref().is_some_and(|before| *before != self.held) {
-            self.told = Some(Invalidation { locks: before, since: Instant::now() });
+            self.told = Some(ReportedLocks { locks: before, since: Instant::now() });
         } else if self.told.as_ref().is_some_and(|told| told.locks.as_ref() == Some(&self.held)) {
             self.told = None;
         }
@@ -123,7 +123,7 @@ impl FileLocks {
     /// Marks the daemon's view as unknown.
     fn doubt(&mut self) {
         let since = self.told.as_ref().map_or_else(Instant::now, |told| told.since);
-        self.told = Some(Invalidation { locks: None, since });
+        self.told = Some(ReportedLocks { locks: None, since });
     }
 
     /// Records the daemon's reply. The daemon may have executed other requests in flight before this one.

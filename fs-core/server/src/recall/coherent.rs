@@ -544,7 +544,7 @@ impl<V: Vfs> Coherent<V> {
         for holder in &holders {
             let told = Invalidation { what: holder.what, lease: holder.lease.0 };
             // If the holder no longer listens, its lease has to expire.
-            let _ = self.listeners.tell(holder.client, Callback::Changes(told));
+            let _ = self.listeners.tell(holder.client, Callback::Invalidate(told));
         }
         for holder in holders {
             let until = self.begun + Duration::from_millis(holder.until);

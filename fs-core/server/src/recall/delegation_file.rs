@@ -39,7 +39,7 @@ pub(crate) enum Recovered {
     /// Nothing was delegated.
     Nothing,
     /// Exactly these were delegated.
-    AttrCache(Vec<Held>),
+    Delegations(Vec<Held>),
     /// Anything may have been delegated: unsynced records may have been lost since, as in a reboot.
     Unknown,
 }
@@ -222,7 +222,7 @@ fn parse(bytes: &[u8], boot: &str) -> io::Result<Recovered> {
             None => return Err(other()),
         };
     }
-    Ok(if all.is_empty() { Recovered::Nothing } else { Recovered::AttrCache(all.into_values().collect()) })
+    Ok(if all.is_empty() { Recovered::Nothing } else { Recovered::Delegations(all.into_values().collect()) })
 }
 
 fn read(record: &[u8; RECORD_BYTES]) -> (DelegationId, Option<Held>) {
@@ -263,11 +263,11 @@ mod tests {
         for held in [one, two] {
             life.given(&held, Vec::new).unwrap();
         }
-        assert_eq!(open("a").left(), &Recovered::AttrCache(vec![one, two]));
+        assert_eq!(open("a").left(), &Recovered::Delegations(vec![one, two]));
         assert_eq!(open("b").left(), &Recovered::Unknown);
         life.gone(&one);
         let next = Arc::new(open("a"));
-        assert_eq!(next.left(), &Recovered::AttrCache(vec![two]));
+        assert_eq!(next.left(), &Recovered::Delegations(vec![two]));
 
         next.begin(None).unwrap();
         next.given(&one, Vec::new).unwrap();
@@ -277,7 +277,7 @@ mod tests {
             next.given(&one, || vec![one, two]).unwrap();
             next.gone(&one);
         }
-        assert_eq!(open("a").left(), &Recovered::AttrCache(vec![two]));
+        assert_eq!(open("a").left(), &Recovered::Delegations(vec![two]));
         assert!(fs::metadata(&path).unwrap().len() < 2 * (SPARE * RECORD_BYTES) as u64);
         assert!(open("b").has_directories());
         next.clear().await.unwrap();
@@ -290,7 +290,7 @@ mod tests {
         let bytes = b"plexus-delegated 1 boot\n\0\0\0\0\0\0\0\x07\x02\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xfe\
             \0\0\0\x02\0\0\x07\0\0\0\0\0";
         assert_eq!(content("boot", &[held(7, Delegation::Write)]), bytes);
-        assert_eq!(parse(bytes, "boot").unwrap(), Recovered::AttrCache(vec![held(7, Delegation::Write)]));
+        assert_eq!(parse(bytes, "boot").unwrap(), Recovered::Delegations(vec![held(7, Delegation::Write)]));
         for end in 0..bytes.len() {
             // The header alone is a valid file too.
             let left = if end == 24 { Recovered::Nothing } else { Recovered::Unknown };

@@ -103,7 +103,7 @@ impl DelegationTable {
     pub(crate) fn after(mut self, file: DelegationFile) -> io::Result<DelegationTable> {
         match file.left() {
             Recovered::Nothing => {}
-            Recovered::AttrCache(all) => {
+            Recovered::Delegations(all) => {
                 let mut table = self.table.lock();
                 all.iter().for_each(|held| table.restore(held.client, held.file, held.kind));
                 file.begin(Some(&table.all()))?;

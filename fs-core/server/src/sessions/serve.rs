@@ -172,7 +172,7 @@ impl<V: Vfs> Service<V> {
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
-        let (asked, folder) = (Asked::of(&request), effects::folder(&request));
+        let (asked, folder) = (Asked::of(&request), effects::directory(&request));
         let renamed =
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // A client that ends another client keeps its own leases.
@@ -192,7 +192,7 @@ impl<V: Vfs> Service<V> {
             && !ctx.again
         {
             if self.let_trust(ctx.client, &asked, heard, mark) {
-                beside = Some(Piggyback::Lasting);
+                beside = Some(Piggyback::ExtendedLease);
             } else if let Some(dir) = folder {
                 beside = self.beside(ctx, dir, renamed).await;
             }
@@ -269,20 +269,20 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
                 }
                 (hello, Bytes::new())
             }
-            Call::Do { request, .. } if request.is_of_heads() => {
+            Call::Request { request, .. } if request.is_of_heads() => {
                 (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
             }
-            Call::Do { ctx, request, remark } => {
+            Call::Request { ctx, request, remark } => {
                 let (reply, beside) =
                     self.answer(peer, &ctx, wire::join_request(request, payload), remark).await;
                 let (reply, data) = wire::split_reply(reply);
                 (Answer::Done(reply, beside), data)
             }
-            Call::Callback { client } => {
-                (Answer::Callback(Box::pin(self.vfs.news(client, process_of(peer))).await), Bytes::new())
+            Call::PollCallbacks { client } => {
+                (Answer::Callbacks(Box::pin(self.vfs.news(client, process_of(peer))).await), Bytes::new())
             }
-            Call::Hear { client } => (Answer::Heard(self.vfs.hear(client)), Bytes::new()),
-            Call::Forgotten { told } => {
+            Call::Heartbeat { client } => (Answer::Heartbeat(self.vfs.hear(client)), Bytes::new()),
+            Call::Invalidated { told } => {
                 self.vfs.forgotten(&told);
                 (Answer::Noted, Bytes::new())
             }
@@ -298,7 +298,7 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
                 self.vfs.answered(question);
                 (Answer::Noted, Bytes::new())
             }
-            Call::GiveBack { id } => {
+            Call::ReturnDelegation { id } => {
                 self.vfs.give_back(id);
                 (Answer::Noted, Bytes::new())
             }

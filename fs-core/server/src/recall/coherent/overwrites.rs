@@ -87,7 +87,7 @@ impl<V: Vfs> Coherent<V> {
         let until = begun + if ctx.impatient { BRIEF_WAIT } else { RECONNECT_TIMEOUT };
         while self.unsynced.kept_by_others(ctx.client, file, Overwrite::Of(range)).contains(&other) {
             let asked =
-                self.listeners.ask(other, |question| Callback::Forget { file, range, before, question });
+                self.listeners.ask(other, |question| Callback::Discard { file, range, before, question });
             match awake::timeout_at(until, asked).await {
                 Ok(true) => break,
                 // The mount has lost its connection: it either reconnects or is gone.

@@ -26,7 +26,7 @@ impl Drop for Late<'_> {
 }
 
 fn tell(returning: &MountRegistry, listeners: &Listeners, client: ClientId) -> bool {
-    returning.passed(client).is_some_and(|passing| listeners.tell(client, Callback::Passed { passing }))
+    returning.passed(client).is_some_and(|passing| listeners.tell(client, Callback::Fenced { passing }))
 }
 
 impl DelegationTable {
@@ -49,10 +49,10 @@ impl DelegationTable {
         let Held { client, file, id, .. } = *held;
         match what {
             HolderQuestion::IsUnchanged => {
-                self.listeners.ask(client, |question| Callback::Send { file, question }).await
+                self.listeners.ask(client, |question| Callback::Flush { file, question }).await
             }
             // A mount that is not listening now gets the recall when it reconnects.
-            HolderQuestion::GiveBack => self.listeners.tell(client, Callback::GiveBack { file, id }),
+            HolderQuestion::GiveBack => self.listeners.tell(client, Callback::Recall { file, id }),
             // Its buffered writes are refused from now on.
             HolderQuestion::Lost => self.tell_passed(client),
         }
@@ -102,7 +102,7 @@ impl DelegationTable {
     /// Resends the pending recalls to a client that has reconnected and may have missed them.
     pub(crate) fn ask_again(&self, client: ClientId) {
         for Held { file, id, .. } in self.table.lock().asked_of(client) {
-            let _ = self.listeners.tell(client, Callback::GiveBack { file, id });
+            let _ = self.listeners.tell(client, Callback::Recall { file, id });
         }
     }
 
