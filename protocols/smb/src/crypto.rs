@@ -41,15 +41,15 @@ enum Signer {
 }
 
 enum Aead {
-    Ccm(Ccm),
+    Ccm(Box<Ccm>),
     Gcm(LessSafeKey),
 }
 
 impl Aead {
     fn new(cipher: Cipher, key: &[u8; 32]) -> Result<Aead, Unspecified> {
         Ok(match cipher {
-            Cipher::Aes128Ccm => Aead::Ccm(Ccm::new(&key[..16])?),
-            Cipher::Aes256Ccm => Aead::Ccm(Ccm::new(key)?),
+            Cipher::Aes128Ccm => Aead::Ccm(Box::new(Ccm::new(&key[..16])?)),
+            Cipher::Aes256Ccm => Aead::Ccm(Box::new(Ccm::new(key)?)),
             Cipher::Aes128Gcm => {
                 Aead::Gcm(LessSafeKey::new(UnboundKey::new(&aead::AES_128_GCM, &key[..16])?))
             }
