@@ -114,6 +114,7 @@ touch! {
     Symlink { dir, name } => [Target::Directory(*dir), Target::New(*dir, name.clone())];
     Link { file, dir, name } => [Target::File(*file), Target::Directory(*dir), Target::New(*dir, name.clone())];
     Unlink { dir, name } => [Target::Directory(*dir), Target::Entry(*dir, name.clone())];
+    RemoveIf { dir, name } => [Target::Directory(*dir), Target::Entry(*dir, name.clone())];
     Rmdir { dir, name } => [Target::Directory(*dir), Target::Entry(*dir, name.clone())];
     Rename { from_dir, from_name, to_dir, to_name } => [
         Target::Directory(*from_dir),

@@ -376,6 +376,7 @@ implement! {
     whole link(Link) -> vfs::LinkReply;
     whole unlink(Unlink) -> vfs::RemoveReply;
     whole rmdir(Rmdir) -> vfs::RemoveReply;
+    whole remove_if(RemoveIf) -> vfs::RemoveReply;
     whole rename(Rename) -> vfs::RenameReply;
     may_end_early readdir(ReadDir) -> vfs::ReadDirReply;
     whole open(Open) -> vfs::OpenReply;

@@ -52,7 +52,7 @@ pub(crate) use put::put;
 pub(crate) use read::read;
 pub(crate) use readdir::readdir;
 pub(crate) use readlink::readlink;
-pub(crate) use remove::{rmdir, unlink};
+pub(crate) use remove::{remove_if, rmdir, unlink};
 pub(crate) use rename::rename;
 pub(crate) use retain::{retain, set_guard};
 pub(crate) use seek::seek;

@@ -158,6 +158,7 @@ macro_rules! contract {
                         | Request::SetSystem(_)
                         | Request::Retain(_)
                         | Request::SetGuard(_)
+                        | Request::RemoveIf(_)
                         | Request::Rename(Rename { how: RenameHow::Restore, .. })
                 )
             }
@@ -270,4 +271,6 @@ contract! {
     forget_requests(ForgetRequests) -> ();
     /// Finds an entry of a directory, ignoring case.
     lookup_folded(LookupFolded) -> LookupFoldedReply;
+    /// Removes a name if it still leads to a given inode.
+    remove_if(RemoveIf) -> RemoveReply;
 }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use types::{AccessMask, Attr, ByteRange, Cookie, Cred, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{
-    Access, Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, Rmdir, SetAttrOf,
-    Unlink, Verifier, Vfs,
+    Access, Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, RemoveIf,
+    SetAttrOf, Verifier, Vfs,
 };
 
 pub(crate) struct Open {
@@ -185,13 +185,10 @@ impl Open {
     }
 
     async fn delete<V: Vfs>(&self, vfs: &V, user: &Ctx, entry: Entry) -> FsResult<()> {
-        if !self.is_at(vfs, user, &entry).await? {
-            return Ok(());
-        }
-        let Entry { dir, name, .. } = entry;
-        match self.kind {
-            FileKind::Directory => vfs.rmdir(user, Rmdir { dir, name }).await.map(drop),
-            _ => vfs.unlink(user, Unlink { dir, name }).await.map(drop),
+        // A client of another protocol may have renamed or replaced the file.
+        match vfs.remove_if(user, RemoveIf { dir: entry.dir, name: entry.name, file: self.file.id }).await {
+            Ok(_) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }

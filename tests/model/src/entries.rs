@@ -10,7 +10,7 @@ use types::{AccessMask, Attr, Device, FileId, FileKind, FsError, InodeId, Mode, 
 use vfs::{
     CreateReply, Ctx, DirChange, DirEntry, FsResult, Link, LinkReply, Lookup, LookupFolded,
     LookupFoldedReply, LookupParent, LookupReply, Mkdir, Mknod, NodeKind, ReadDir, ReadDirReply, ReadLink,
-    ReadLinkReply, RemoveReply, Rmdir, Symlink, Unlink,
+    ReadLinkReply, RemoveIf, RemoveReply, Rmdir, Symlink, Unlink,
 };
 
 /// Upper-cases each character that has a one-character upper case.
@@ -155,6 +155,18 @@ impl State {
         self.directory_mut(request.dir)?.remove(&request.name);
         self.drop_link(victim)?;
         Ok(RemoveReply { dir: self.touch_dir(request.dir)?, gone: None })
+    }
+
+    pub(crate) fn remove_if(&mut self, ctx: &Ctx, request: RemoveIf) -> FsResult<RemoveReply> {
+        let RemoveIf { dir, name, file } = request;
+        self.demand_search(&ctx.cred, dir)?;
+        if self.entry(dir, &name)? != file {
+            return Err(FsError::NotFound);
+        }
+        match self.inode(file)?.kind {
+            FileKind::Directory => self.rmdir(ctx, &Rmdir { dir, name }),
+            _ => self.unlink(ctx, &Unlink { dir, name }),
+        }
     }
 
     /// What is left to be said of a directory that goes.

@@ -262,6 +262,10 @@ impl Vfs for Model {
         self.change(ctx, |state| state.unlink(ctx, &request))
     }
 
+    async fn remove_if(&self, ctx: &Ctx, request: RemoveIf) -> FsResult<RemoveReply> {
+        self.change(ctx, |state| state.remove_if(ctx, request))
+    }
+
     async fn rmdir(&self, ctx: &Ctx, request: Rmdir) -> FsResult<RemoveReply> {
         self.change(ctx, |state| state.rmdir(ctx, &request))
     }

@@ -1,4 +1,4 @@
-//! One set of expectations for everything that implements the contract: model, frontend, remote.
+//! One set of expectations for everything that implements the contract: model, server, client.
 //!
 //! [`run`] checks POSIX semantics topic by topic; [`compare`] drives two file systems with the same
 //! random operations and stops at the first difference. Both panic with what they expected.
@@ -7,6 +7,7 @@
 
 pub mod again;
 pub mod compare;
+mod conditional_removal;
 mod data;
 mod desk;
 mod folded;
@@ -36,6 +37,7 @@ use vfs::Vfs;
 /// At the first thing that is not as POSIX or the contract has it.
 pub async fn run_for_heads<V: Vfs>(vfs: &V, root: FileId) {
     run(vfs, root).await;
+    conditional_removal::run(&Desk::below(vfs, root, "conditional removal").await).await;
     puts::run(&Desk::below(vfs, root, "puts").await).await;
     retained::run(&Desk::below(vfs, root, "retained").await).await;
 }

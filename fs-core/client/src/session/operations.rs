@@ -113,6 +113,10 @@ impl Vfs for VfsClient {
         Err(FsError::NotSupported)
     }
 
+    async fn remove_if(&self, _ctx: &Ctx, _request: RemoveIf) -> FsResult<RemoveReply> {
+        Err(FsError::NotSupported)
+    }
+
     async fn set_guard(&self, _ctx: &Ctx, _request: SetGuard) -> FsResult<GetAttrReply> {
         Err(FsError::NotSupported)
     }

@@ -1,4 +1,4 @@
-//! Removing names: unlink and rmdir.
+//! Removing names: unlink, rmdir and the conditional removal.
 
 use super::create::change;
 use crate::inode::active::Held;
@@ -11,14 +11,14 @@ use namespace::queries::inode::attr_of;
 use namespace::{Action, Failure, Removed, Reply};
 use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FileKind, FsError, Name};
-use vfs::{Ctx, RemoveReply, Rmdir, Unlink};
+use vfs::{Ctx, RemoveIf, RemoveReply, Rmdir, Unlink};
 
 pub(crate) async fn unlink<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
     request: Unlink,
 ) -> Result<RemoveReply, FsError> {
-    remove(fe, ctx, request.dir, request.name, false).await
+    remove(fe, ctx, request.dir, request.name, Expected::NonDirectory).await
 }
 
 pub(crate) async fn rmdir<S: Shards, D: Stripes>(
@@ -26,7 +26,23 @@ pub(crate) async fn rmdir<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: Rmdir,
 ) -> Result<RemoveReply, FsError> {
-    remove(fe, ctx, request.dir, request.name, true).await
+    remove(fe, ctx, request.dir, request.name, Expected::Directory).await
+}
+
+pub(crate) async fn remove_if<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: RemoveIf,
+) -> Result<RemoveReply, FsError> {
+    remove(fe, ctx, request.dir, request.name, Expected::Inode(request.file)).await
+}
+
+/// What the name must lead to.
+#[derive(Clone, Copy)]
+enum Expected {
+    NonDirectory,
+    Directory,
+    Inode(FileId),
 }
 
 async fn remove<S: Shards, D: Stripes>(
@@ -34,7 +50,7 @@ async fn remove<S: Shards, D: Stripes>(
     ctx: &Ctx,
     dir: FileId,
     name: Name,
-    directory: bool,
+    expected: Expected,
 ) -> Result<RemoveReply, FsError> {
     for _ in 0..TRIES {
         // A retry of a completed remove finds no entry here, and gets its cached reply from the shard.
@@ -44,6 +60,13 @@ async fn remove<S: Shards, D: Stripes>(
             Err(FsError::NotFound | FsError::Stale | FsError::AccessDenied) if ctx.request.is_some() => None,
             Err(_) if ctx.again => None,
             Err(error) => return Err(error),
+        };
+        // The command checks again that the name leads to the inode seen here.
+        let directory = match (expected, &seen) {
+            (Expected::NonDirectory, _) | (Expected::Inode(_), None) => false,
+            (Expected::Directory, _) => true,
+            (Expected::Inode(file), Some(attr)) if attr.file == file => attr.kind == FileKind::Directory,
+            (Expected::Inode(_), Some(_)) => return Err(FsError::NotFound),
         };
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await;
         let (ino, keep) = (seen.as_ref().map_or(NO_INODE, |attr| attr.file.ino), victim.keeps(fe));

@@ -149,6 +149,7 @@ operations! {
         link(Link) -> LinkReply;
         unlink(Unlink) -> RemoveReply;
         rmdir(Rmdir) -> RemoveReply;
+        remove_if(RemoveIf) -> RemoveReply;
         rename(Rename) -> RenameReply;
         allocate(Allocate) -> ();
         setxattr(SetXattr) -> SetXattrReply;
