@@ -1,10 +1,10 @@
 //! When only another life of the daemon goes on: some shard has stopped, as the map of a drive has met an error of its disk, which
 //! has got over it. Clients take a restart for a pause.
 
-use crate::bays::OpenDrive;
-use crate::drives::Drives;
-use crate::shards::standing;
 use drive::headroom::Headroom;
+use node::bays::OpenDrive;
+use node::drives::Drives;
+use node::shards::standing;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -1,31 +1,30 @@
 //! The core on its drives: opens them, and starts shard and frontend on top.
 
-use crate::bays::Bay;
-use crate::bays::DriveSettings;
-use crate::cluster_map;
-use crate::copies;
-use crate::drives::{Drives, Now};
-use crate::folder::Folder;
-use crate::headrooms::{self, Headrooms};
 use crate::memory;
 use crate::rebuild;
-use crate::shards::{OneShard, Shards};
-use crate::wires::Wires;
 use config::Config;
+use control::cluster_map;
+use control::folder::Folder;
 use data::{StripeStore, StripeStoreConfig};
 use drive::Writer;
 use env::{Random, SystemClock};
-use metadata::{ShardSet, ShardSetConfig};
-use namespace::Namespace;
+use node::bays::{Bay, DriveSettings};
+use node::copies;
+use node::drives::{Drives, Now};
+use node::headrooms::{self, Headrooms};
+use node::shards::{self, Shards};
+use node::wires::Wires;
 use server::{DataPlane, Frontend, Options};
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
-use tokio::task::{JoinHandle, JoinSet};
-use types::FsError;
+use tokio::task::JoinHandle;
+use types::{Cred, FsError};
 
 /// The name of the filesystem that every cluster has.
 pub(crate) const DEFAULT_FILESYSTEM: &str = "default";
+
+/// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
+const LOGIN_UID_MIN: u32 = 1000;
 
 /// The file system of this daemon.
 pub(crate) type Files = Frontend<Shards, DataPlane>;
@@ -50,7 +49,7 @@ impl Core {
         wires: &Wires,
         random: Arc<dyn Random>,
     ) -> Result<Core, Box<dyn Error>> {
-        let recorded = cluster_map::load_or_plan(folder, config)?;
+        let recorded = cluster_map::load_or_plan(folder, config.drive_size.0)?;
         let settings = DriveSettings {
             folder: folder.path.clone(),
             cluster: folder.cluster(),
@@ -68,7 +67,7 @@ impl Core {
         let clock = Arc::new(SystemClock::new());
         // One frontend so far; its life is this start of the daemon.
         let starts = u32::try_from(folder.state.starts)?;
-        let shards = open_shards(&now, &settings, starts, clock.clone()).await.map_err(|error| {
+        let shards = shards::open(&now, &settings, starts, clock.clone()).await.map_err(|error| {
             let kept = now.bays.iter().flat_map(Bay::quarantined);
             kept.fold(error.to_string(), |text, dir| {
                 format!("{text}; keep the damaged replica {}", dir.display())
@@ -89,9 +88,7 @@ impl Core {
         let of_plane = headrooms.clone();
         let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.seen().room)).await;
         let files = Frontend::start(shards.clone(), plane, options, clock, &*random).await?;
-        let made = files
-            .make_filesystem_for(crate::permissions::filesystem_owner(), DEFAULT_FILESYSTEM, &*random)
-            .await;
+        let made = files.make_filesystem_for(filesystem_owner(), DEFAULT_FILESYSTEM, &*random).await;
         if made == Err(FsError::NoSpace) {
             let why = "too little space is left for logs and maps beside the drives: free some, or make them smaller";
             return Err(why.into());
@@ -125,24 +122,9 @@ impl Core {
     }
 }
 
-/// Opens all shards side by side, and ends what a former life has left between them.
-async fn open_shards(
-    now: &Now,
-    settings: &DriveSettings,
-    epoch: u32,
-    clock: Arc<SystemClock>,
-) -> Result<Shards, Box<dyn Error>> {
-    let mut opening = JoinSet::new();
-    for config in now.shard_configs()? {
-        let (wires, cluster) = (settings.wires.clone(), settings.cluster);
-        opening.spawn(async move { (config.id, OneShard::open(config, &wires, &cluster).await) });
-    }
-    let mut members = BTreeMap::new();
-    while let Some(opened) = opening.join_next().await {
-        let (id, shard) = opened?;
-        members.insert(id, shard?);
-    }
-    let slots = Arc::new(now.recorded.slots.clone());
-    let config = ShardSetConfig { slots, members, machine: Arc::new(Namespace), executor: 1, epoch, clock };
-    Ok(ShardSet::open(config, &*settings.random).await?)
+/// The owner of a new filesystem's root directory: root, unless an ordinary user runs the daemon, who could
+/// otherwise create nothing through a mount.
+pub(crate) fn filesystem_owner() -> Cred {
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
 }

@@ -1,24 +1,24 @@
 //! One life of the daemon: start, serve, reload on SIGHUP, drain on SIGTERM.
 
 use crate::another_life;
+use crate::api::{Daemon, Doors};
 use crate::args::Options;
-use crate::control::{Daemon, Doors};
 use crate::core::Core;
 use crate::descriptors;
 use crate::exports::{Exports, Loaded};
-use crate::folder::Folder;
 use crate::s3_certificate::S3Certificate;
 use crate::s3_keys::S3Keys;
 use crate::shares::ShareStore;
 use crate::smb::SmbListener;
 use crate::users::UserStore;
 use crate::webhooks::webhooks;
-use crate::wires::Wires;
 use admin::AdminDoors;
 use config::{Config, GroupSource};
+use control::folder::Folder;
 use env::{Random, SystemClock, SystemRandom};
 use identity::LocalFiles;
 use nfs::{NfsConfig, Server};
+use node::wires::Wires;
 use rpc::TcpEndpoint;
 use s3::S3Config;
 use server::{Coherent, DelegationFile, LeaseMarker, MountRegistry, ServeOptions};
@@ -47,7 +47,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let mut hangup = signal(SignalKind::hangup())?;
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let shape = (config.drives, config.protection.data, config.protection.parity);
-    let mut folder = Folder::open(&config.data, shape, &*random)?;
+    let mut folder = Folder::open(&config.data, shape, &*random, node::headrooms::make_way)?;
     // The port first: that it is taken should not cost a recovery.
     let listener = listen(config.nfs_listen).await?;
     let s3_listener = match config.s3_listen {
@@ -66,7 +66,10 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let users = Arc::new(UserStore::open(&config.data)?);
     let shares = Arc::new(ShareStore::open(&config.data)?);
     let exports = Loaded::read(&config.data, config.exports.clone())?;
-    let wires = Wires::new(config.fabric_transport, &*random);
+    let wires = match config.fabric_transport {
+        config::Transport::Local => Wires::Local,
+        config::Transport::Tcp => Wires::tcp(&*random),
+    };
     let core = Core::open(&mut folder, &config, &wires, random.clone()).await?;
 
     let mut nfs = NfsConfig::new(exports.table(), random.next());

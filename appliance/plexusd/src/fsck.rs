@@ -1,7 +1,5 @@
 //! `plexus fsck`: has the independent reader look at this daemon's drives and map while they are in use.
 
-use crate::drives::Drives;
-use crate::shards::OneShard;
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;
 use drive::service::LIST_MAX;
@@ -9,6 +7,8 @@ use drive::{ChunkKey, ChunkStore, DriveError};
 use fsck::{Chunks, Report};
 use map::{MapError, OrderedMap, Visit};
 use metadata::View;
+use node::drives::Drives;
+use node::shards::OneShard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

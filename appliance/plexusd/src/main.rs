@@ -5,32 +5,25 @@
 #![forbid(unsafe_code)]
 
 mod another_life;
+mod api;
 mod args;
-mod bays;
 mod capacity;
-mod cluster_map;
-mod control;
-mod copies;
 mod core;
 mod daemon;
 mod descriptors;
-mod drives;
+#[cfg(test)]
+mod drive_failure_tests;
 mod exports;
-mod folder;
 mod fsck;
-mod headrooms;
 mod memory;
-mod permissions;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;
-mod shards;
 mod shares;
 mod smb;
 mod table_file;
 mod users;
 mod webhooks;
-mod wires;
 
 use args::{Arguments, Command};
 use clap::Parser;
@@ -61,7 +54,7 @@ fn main() -> ExitCode {
         eprintln!("plexusd: {error}");
         return ExitCode::from(USAGE);
     }
-    permissions::set_umask();
+    control::permissions::set_umask();
     if let Err(error) = env::awake::watch() {
         eprintln!("plexusd: no threads: {error}");
         return ExitCode::FAILURE;

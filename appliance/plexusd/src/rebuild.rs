@@ -4,9 +4,9 @@
 //! first, and what a crash interrupts begins anew.
 
 use crate::core::Files;
-use crate::drives::Drives;
 use cluster::{CellState, ClusterMap};
 use data::{DataError, StripePlace, StripeStore};
+use node::drives::Drives;
 use server::PlacedStripe;
 use server::stripe_place;
 use std::collections::BTreeSet;

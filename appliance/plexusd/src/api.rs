@@ -1,12 +1,9 @@
 //! What administrators can ask of this daemon.
 
-use crate::bays::{Bay, BayError, bay_of};
 use crate::capacity::Sums;
 use crate::core::{Core, DEFAULT_FILESYSTEM, Files, Shared};
-use crate::drives::{DriveChangeError, Drives, Now};
 use crate::exports::Exports;
 use crate::fsck::Checker;
-use crate::headrooms::Headrooms;
 use crate::rebuild;
 use crate::s3_keys::S3Keys;
 use crate::shares::ShareStore;
@@ -19,6 +16,9 @@ use admin::{
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use env::Random;
+use node::bays::{Bay, BayError, bay_of};
+use node::drives::{DriveChangeError, DriveFault, Drives, Now};
+use node::headrooms::Headrooms;
 use server::RemoveError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -209,7 +209,8 @@ impl Control for Daemon {
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
         let capacity = self.capacity(&now, damage > 0).await?;
         let counters = self.drives.store().counters();
-        let drive_faults = self.drives.faults();
+        let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
+        let drive_faults: Vec<_> = self.drives.faults().into_iter().map(report).collect();
         let found = counters.found + now.bays.iter().map(|bay| bay.damage.len() as u64).sum::<u64>();
         let repaired = counters.repaired + drive_faults.iter().filter(|fault| fault.repaired).count() as u64;
         let integrity = Integrity { found, repaired };
@@ -322,7 +323,7 @@ impl Control for Daemon {
                 format!("there is a filesystem {name} already"),
             ));
         }
-        let owner = crate::permissions::filesystem_owner();
+        let owner = crate::core::filesystem_owner();
         let fs = self
             .files
             .make_filesystem_for(owner, &name, &*self.random)

@@ -35,7 +35,7 @@ const LATE: Duration = Duration::from_secs(3);
 const CHANGES: Duration = Duration::from_millis(250);
 
 /// Those of all drives of this daemon.
-pub(crate) struct Headrooms {
+pub struct Headrooms {
     watches: Mutex<BTreeMap<DriveId, Watch>>,
     shares: Arc<Shares>,
     late: Duration,
@@ -43,10 +43,11 @@ pub(crate) struct Headrooms {
 
 /// What a look found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Seen {
-    pub(crate) room: Room,
+pub struct Seen {
+    /// The operations that the free space allows.
+    pub room: Room,
     /// Bytes that logs and maps may still take on the fullest file system before only removing is possible.
-    pub(crate) left: u64,
+    pub left: u64,
 }
 
 impl Seen {
@@ -125,7 +126,7 @@ impl Watch {
 
 impl Headrooms {
     /// Of these drives; comes back when all have been looked at that answer.
-    pub(crate) fn new(of: BTreeMap<DriveId, Headroom>) -> Headrooms {
+    pub fn new(of: BTreeMap<DriveId, Headroom>) -> Headrooms {
         let headrooms = Headrooms { watches: Mutex::default(), shares: Arc::default(), late: LATE };
         headrooms.update(of);
         wait_for(LATE, || headrooms.watches.lock().values().all(|watch| watch.shared.last.lock().is_some()));
@@ -133,7 +134,7 @@ impl Headrooms {
     }
 
     /// As of a moment ago.
-    pub(crate) fn seen(&self) -> Seen {
+    pub fn seen(&self) -> Seen {
         let watches = self.watches.lock();
         watches.values().filter_map(|watch| watch.seen(self.late)).fold(Seen::NOTHING, Seen::and)
     }
@@ -155,7 +156,7 @@ impl Headrooms {
 }
 
 /// Hears which drives there are now and then: `of` tells.
-pub(crate) async fn run(headrooms: Arc<Headrooms>, of: impl Fn() -> BTreeMap<DriveId, Headroom>) {
+pub async fn run(headrooms: Arc<Headrooms>, of: impl Fn() -> BTreeMap<DriveId, Headroom>) {
     let mut ticks = tokio::time::interval(CHANGES);
     loop {
         ticks.tick().await;
@@ -233,7 +234,7 @@ fn watching(drive: DriveId, headroom: Headroom, shares: Arc<Shares>) -> impl FnM
 
 /// Before anything is opened in the data folder `path`: there must be space to open it. No more is given up than that
 /// takes.
-pub(crate) fn make_way(path: &Path) -> io::Result<()> {
+pub fn make_way(path: &Path) -> io::Result<()> {
     let mut of = BTreeMap::new();
     for (number, entry) in (0..).zip(std::fs::read_dir(path)?) {
         let path = entry?.path();

@@ -8,7 +8,6 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use types::Cred;
 
 /// All permissions of the group and of others.
 const NOT_OWNER: u32 = 0o077;
@@ -16,9 +15,6 @@ const NOT_OWNER: u32 = 0o077;
 const NOT_OWNER_WRITE: u32 = 0o022;
 /// Marks a directory that is shared on purpose, such as `/tmp`.
 const STICKY: u32 = 0o1000;
-
-/// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
-const LOGIN_UID_MIN: u32 = 1000;
 
 /// The private files of the data directory. Those with secrets were always created so, but a copy or a restore
 /// may have widened their modes.
@@ -40,15 +36,8 @@ const DATA_FILES: [&str; 13] = [
 /// What a drive keeps in its directory.
 const DRIVE_ENTRIES: [&str; 6] = ["identity", "lock", "chunks", drive::headroom::FILE, "log", "map"];
 
-/// The owner of a new filesystem's root directory: root, unless an ordinary user runs the daemon, who could
-/// otherwise create nothing through a mount.
-pub(crate) fn filesystem_owner() -> Cred {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
-}
-
 /// Makes whatever this process creates from now on private to its user.
-pub(crate) fn set_umask() {
+pub fn set_umask() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(NOT_OWNER));
 }
 
@@ -81,7 +70,7 @@ pub(crate) fn tighten_data_directory(path: &Path) {
 
 /// Tightens a drive's directory, wherever a symbolic link leads. Its entries are tightened too, since the
 /// directory may be a mount point that the daemon does not own, and an entry may be a link itself.
-pub(crate) fn tighten_drive(path: &Path) {
+pub fn tighten_drive(path: &Path) {
     remove_permissions(path, NOT_OWNER);
     for name in DRIVE_ENTRIES {
         tighten_tree(&path.join(name));

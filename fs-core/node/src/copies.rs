@@ -9,7 +9,7 @@ use std::time::Duration;
 const LOOK: Duration = Duration::from_secs(5);
 
 /// Runs until it is stopped, at any moment.
-pub(crate) async fn run(drives: Arc<Drives>) {
+pub async fn run(drives: Arc<Drives>) {
     loop {
         // Before the look, so that nothing that happens during it is missed.
         let changed = standing_change(drives.shards());

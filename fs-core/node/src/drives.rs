@@ -3,16 +3,13 @@
 //! Order of every change: the cluster map is durable first, then the data plane takes it, then the shard
 //! moves to its homes and maps. What a crash leaves half done goes on from the map at the next start.
 
-#[cfg(test)]
-mod tests;
-
 use crate::bays::{
     Bay, BayError, DriveSettings, Inspected, OpenDrive, applied_bytes, bay_of, newest, next_life,
 };
-use crate::cluster_map::{self, Recorded, weight};
-use crate::folder::FolderError;
 use crate::shards::{self, Shards};
 use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, MapError};
+use control::cluster_map::{self, Recorded, weight};
+use control::folder::FolderError;
 use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
@@ -38,14 +35,16 @@ const OPTIONS: ShardOptions = ShardOptions {
 
 /// Drives and map as of one moment.
 #[derive(Clone)]
-pub(crate) struct Now {
-    pub(crate) recorded: Recorded,
-    pub(crate) bays: Vec<Bay>,
+pub struct Now {
+    /// The cluster map and replica placement.
+    pub recorded: Recorded,
+    /// All bays, ordered by number.
+    pub bays: Vec<Bay>,
     together: Arc<PersistBudget>,
 }
 
 /// The drives of this daemon.
-pub(crate) struct Drives {
+pub struct Drives {
     settings: DriveSettings,
     writer: Writer,
     store: StripeStore,
@@ -56,41 +55,62 @@ pub(crate) struct Drives {
     changed: Notify,
 }
 
+/// A damaged replica found at this start, or the reason why a drive is not in use.
+pub struct DriveFault {
+    /// The bay's number.
+    pub drive: u32,
+    /// The error message.
+    pub reason: String,
+    /// The replica has been refilled from other drives.
+    pub repaired: bool,
+}
+
 /// Why a drive was not failed or replaced.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DriveChangeError {
+pub enum DriveChangeError {
+    /// No bay has this number.
     #[error("there is no drive {0}")]
     NoSuchDrive(u32),
+    /// The drive is already out of service.
     #[error("drive {0} is out of service already; `plexus drive replace {0}` puts an empty one in its place")]
     FailedAlready(u32),
+    /// The drive to replace is still in service.
     #[error("drive {0} is in service; `plexus drive fail {0}` takes it out first")]
     InService(u32),
+    /// Too little redundancy would be left.
     #[error("without drive {0} data would be lost: {1}")]
     WouldLose(u32, String),
+    /// The bay has no drive ids left.
     #[error("the bay of drive {0} has had all the drives that it can have")]
     WornOut(u32),
+    /// The bay cannot be cleared, or the new drive cannot be created.
     #[error(transparent)]
     Bay(#[from] BayError),
+    /// The cluster map cannot be saved.
     #[error(transparent)]
     Folder(#[from] FolderError),
+    /// The new cluster map is invalid.
     #[error(transparent)]
     Map(#[from] MapError),
+    /// The stripe store refused the new cluster map.
     #[error(transparent)]
     Data(#[from] DataError),
+    /// The new drive cannot be fenced.
     #[error("the new drive does not answer: {0}")]
     NewDrive(#[from] DriveError),
+    /// The shards cannot be reopened on the new placement.
     #[error("the shards could not be opened on their new homes, start plexusd again: {0}")]
     Shard(String),
 }
 
 impl Now {
     /// Those of the drives that are open and of which nothing has failed.
-    pub(crate) fn headrooms(&self) -> BTreeMap<DriveId, Headroom> {
+    pub fn headrooms(&self) -> BTreeMap<DriveId, Headroom> {
         self.bays.iter().filter(|bay| bay.is_whole()).map(|bay| (bay.drive, bay.headroom())).collect()
     }
 
     /// Opens every bay, all at the same time; the first start of a folder makes the drives.
-    pub(crate) async fn open(
+    pub async fn open(
         recorded: Recorded,
         settings: &DriveSettings,
         bays: u16,
@@ -115,7 +135,7 @@ impl Now {
     }
 
     /// Shuts former lives of `writer` out of all drives. One that cannot write that down is not used.
-    pub(crate) async fn fence(&mut self, writer: Writer) -> Result<(), DriveError> {
+    pub async fn fence(&mut self, writer: Writer) -> Result<(), DriveError> {
         for bay in &mut self.bays {
             let Ok(open) = &bay.open else { continue };
             match open.peer.call(DriveRequest::Fence { writer }).await {
@@ -132,18 +152,19 @@ impl Now {
     }
 
     /// The way to every drive that is open.
-    pub(crate) fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
+    pub fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
         let open = |bay: &Bay| Some((bay.drive, bay.open.as_ref().ok()?.peer.clone()));
         self.bays.iter().filter_map(open).collect()
     }
 
     /// The drives in service that have a copy of the shards' maps, with what they hold for it.
-    pub(crate) fn seated_maps(&self) -> impl Iterator<Item = (Arc<OpenDrive>, Headroom)> {
+    pub fn seated_maps(&self) -> impl Iterator<Item = (Arc<OpenDrive>, Headroom)> {
         let maps = self.recorded.maps.iter();
         maps.filter_map(|seat| Some((self.seated(seat)?.clone(), self.bay(seat.drive)?.headroom())))
     }
 
-    pub(crate) fn bay(&self, drive: DriveId) -> Option<&Bay> {
+    /// The bay whose newest drive is `drive`.
+    pub fn bay(&self, drive: DriveId) -> Option<&Bay> {
         self.bays.iter().find(|bay| bay.drive == drive)
     }
 
@@ -163,7 +184,7 @@ impl Now {
     }
 
     /// The most that any group has lost.
-    pub(crate) fn worst_damage(&self) -> usize {
+    pub fn worst_damage(&self) -> usize {
         let groups = 0..self.recorded.map.groups.len();
         // At most 4,096 groups.
         groups.map(|n| self.damage(&self.recorded.map, GroupId(n as u16))).max().unwrap_or(0)
@@ -233,7 +254,7 @@ impl Now {
     }
 
     /// Whether a drive has cells that are being filled.
-    pub(crate) fn is_filling(&self, drive: DriveId) -> bool {
+    pub fn is_filling(&self, drive: DriveId) -> bool {
         let cells = self.recorded.map.groups.iter().flat_map(|group| &group.cells);
         cells.into_iter().any(|cell| cell.drive == drive && cell.state == CellState::Filling)
     }
@@ -286,7 +307,8 @@ fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay 
 }
 
 impl Drives {
-    pub(crate) fn new(
+    /// Takes over drives that are open and fenced, with the stripe store and shards on them.
+    pub fn new(
         settings: DriveSettings,
         writer: Writer,
         now: Now,
@@ -305,26 +327,27 @@ impl Drives {
     }
 
     /// Drives and map as they are now.
-    pub(crate) fn now(&self) -> Arc<Now> {
+    pub fn now(&self) -> Arc<Now> {
         self.now.read().clone()
     }
 
     /// The names and attributes of all that is on the drives.
-    pub(crate) fn shards(&self) -> &Shards {
+    pub fn shards(&self) -> &Shards {
         &self.shards
     }
 
-    pub(crate) fn store(&self) -> &StripeStore {
+    /// The stripe store on these drives.
+    pub fn store(&self) -> &StripeStore {
         &self.store
     }
 
     /// Waits for the next change of drives.
-    pub(crate) async fn changed(&self) {
+    pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
     /// More losses of drives that names and attributes survive; `None` when they cannot be read or changed now.
-    pub(crate) fn metadata_left(&self) -> Option<usize> {
+    pub fn metadata_left(&self) -> Option<usize> {
         let needed = self.now().homes_needed();
         let left = |standing: Standing| {
             let logs = standing.homes_in().checked_sub(needed)?;
@@ -335,14 +358,13 @@ impl Drives {
     }
 
     /// Damaged replicas that were found at this start, and drives that are not in use, with the reason.
-    pub(crate) fn faults(&self) -> Vec<admin::DriveFault> {
+    pub fn faults(&self) -> Vec<DriveFault> {
         let now = self.now();
         let is_redundant = self.metadata_left().is_some_and(|left| left >= now.recorded.map.scheme.parity());
         let mut faults = Vec::new();
         for bay in &now.bays {
             let drive = u32::from(bay.number);
-            let fault =
-                |reason: &String, repaired| admin::DriveFault { drive, reason: reason.clone(), repaired };
+            let fault = |reason: &String, repaired| DriveFault { drive, reason: reason.clone(), repaired };
             faults.extend(bay.damage.iter().map(|reason| fault(reason, is_redundant && bay.is_whole())));
             faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));
         }
@@ -350,13 +372,13 @@ impl Drives {
     }
 
     /// Takes a drive out of service for ever; its chunks move to the other drives where these are enough.
-    pub(crate) async fn fail(&self, number: u32) -> Result<(), DriveChangeError> {
+    pub async fn fail(&self, number: u32) -> Result<(), DriveChangeError> {
         let _one = self.changing.lock().await;
         self.fail_one(number, true).await
     }
 
     /// Puts an empty drive into the bay of one that is failed or missing.
-    pub(crate) async fn replace(&self, number: u32) -> Result<(), DriveChangeError> {
+    pub async fn replace(&self, number: u32) -> Result<(), DriveChangeError> {
         let _one = self.changing.lock().await;
         let now = self.now();
         let bay = find(&now, number)?;
@@ -449,7 +471,7 @@ impl Drives {
 
     /// Gives the seats of copies that fell out of the shard, or whose drives are away, to drives that can keep
     /// them, and takes away copies that have no seat any more.
-    pub(crate) async fn reseat(&self) -> Result<(), DriveChangeError> {
+    pub async fn reseat(&self) -> Result<(), DriveChangeError> {
         let _one = self.changing.lock().await;
         let now = self.now();
         let Some(all) = shards::standing(&self.shards) else { return Ok(()) };
@@ -502,7 +524,7 @@ impl Drives {
     }
 
     /// Cells have all their chunks now: group, cell, epoch under which they were filled.
-    pub(crate) async fn filled(&self, cells: &[(GroupId, usize, u64)]) -> Result<(), DriveChangeError> {
+    pub async fn filled(&self, cells: &[(GroupId, usize, u64)]) -> Result<(), DriveChangeError> {
         let _one = self.changing.lock().await;
         let mut next = Now::clone(&self.now());
         let mut any = false;
@@ -513,7 +535,7 @@ impl Drives {
     }
 
     /// Closes the shards, then the drives.
-    pub(crate) async fn close(&self) -> Result<(), metadata::MetadataError> {
+    pub async fn close(&self) -> Result<(), metadata::MetadataError> {
         let _last = self.changing.lock().await;
         let closed = shards::close(&self.shards).await;
         for open in self.now().bays.iter().filter_map(|bay| bay.open.as_ref().ok()) {

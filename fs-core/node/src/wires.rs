@@ -1,6 +1,5 @@
 //! How the roles of this daemon reach each other: as calls, or all through TCP on this machine.
 
-use config::Transport;
 use data::{ChunkPeer, RemoteDrive};
 use drive::ChunkStore;
 use env::Random;
@@ -19,26 +18,23 @@ const ANY_PORT: &str = "127.0.0.1:0";
 
 /// How roles reach each other.
 #[derive(Clone)]
-pub(crate) enum Wires {
+pub enum Wires {
+    /// Direct calls.
     Local,
     /// Behind a secret of this life of the daemon.
     Tcp(Token),
 }
 
 impl Wires {
-    pub(crate) fn new(transport: Transport, random: &dyn Random) -> Wires {
-        match transport {
-            Transport::Local => Wires::Local,
-            Transport::Tcp => {
-                let mut secret = [0; 32];
-                random.fill(&mut secret);
-                Wires::Tcp(Token::new(secret))
-            }
-        }
+    /// Loopback TCP with a new secret.
+    pub fn tcp(random: &dyn Random) -> Wires {
+        let mut secret = [0; 32];
+        random.fill(&mut secret);
+        Wires::Tcp(Token::new(secret))
     }
 
     /// A port of this machine, and the secret; `None` where roles call each other.
-    pub(crate) async fn listen(&self) -> io::Result<Option<(TcpListener, Token)>> {
+    pub async fn listen(&self) -> io::Result<Option<(TcpListener, Token)>> {
         match self {
             Wires::Local => Ok(None),
             Wires::Tcp(token) => Ok(Some((TcpListener::bind(ANY_PORT).await?, token.clone()))),

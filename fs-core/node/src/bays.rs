@@ -36,15 +36,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// A bay with the newest drive in it.
 #[derive(Clone)]
-pub(crate) struct Bay {
-    pub(crate) number: u16,
-    pub(crate) drive: DriveId,
-    pub(crate) path: PathBuf,
-    pub(crate) size: u64,
+pub struct Bay {
+    /// The `N` of `drive-N`.
+    pub number: u16,
+    /// The id of its newest drive.
+    pub drive: DriveId,
+    /// Its directory.
+    pub path: PathBuf,
+    /// The drive's size in bytes; 0 if unknown.
+    pub size: u64,
     /// Or why the drive is not in use.
-    pub(crate) open: Result<Arc<OpenDrive>, String>,
+    pub open: Result<Arc<OpenDrive>, String>,
     /// Damage that was found in its log or metadata store at this start.
-    pub(crate) damage: Vec<String>,
+    pub damage: Vec<String>,
 }
 
 /// A bay whose drive has been verified, and is not yet repaired or in service.
@@ -72,7 +76,7 @@ impl Inspected {
 
 impl Bay {
     /// Damaged replicas that were set aside on this drive.
-    pub(crate) fn quarantined(&self) -> impl Iterator<Item = PathBuf> {
+    pub fn quarantined(&self) -> impl Iterator<Item = PathBuf> {
         QUARANTINED.iter().map(|name| self.path.join(name)).filter(|path| path.exists())
     }
 
@@ -93,11 +97,13 @@ impl Bay {
 }
 
 /// A drive that is open.
-pub(crate) struct OpenDrive {
-    pub(crate) chunks: Arc<ChunkStore>,
+pub struct OpenDrive {
+    /// Its chunk store.
+    pub chunks: Arc<ChunkStore>,
     pub(crate) peer: Arc<dyn ChunkPeer>,
     served: Served,
-    pub(crate) map: DriveMap,
+    /// Its metadata store.
+    pub map: DriveMap,
     log: Mutex<Option<DriveLog>>,
     /// The log or the map fell out of a shard: not used again before the drive is opened anew.
     log_failed: AtomicBool,
@@ -131,12 +137,12 @@ impl OpenDrive {
     }
 
     /// The log fell out of its shard.
-    pub(crate) fn log_failed(&self) {
+    pub fn log_failed(&self) {
         self.log_failed.store(true, Ordering::Relaxed);
     }
 
     /// The copy of the map fell out of its shard.
-    pub(crate) fn map_failed(&self) {
+    pub fn map_failed(&self) {
         self.map_failed.store(true, Ordering::Relaxed);
     }
 
@@ -152,27 +158,52 @@ impl OpenDrive {
 }
 
 /// What all drives of this daemon have in common.
-pub(crate) struct DriveSettings {
-    pub(crate) folder: PathBuf,
-    pub(crate) cluster: [u8; 16],
-    pub(crate) bytes: u64,
+pub struct DriveSettings {
+    /// The data directory.
+    pub folder: PathBuf,
+    /// The cluster's identity.
+    pub cluster: [u8; 16],
+    /// The size of a new drive.
+    pub bytes: u64,
     /// For the map of each.
-    pub(crate) cache_bytes: u64,
-    pub(crate) random: Arc<dyn Random>,
-    pub(crate) wires: Wires,
+    pub cache_bytes: u64,
+    /// The source of randomness.
+    pub random: Arc<dyn Random>,
+    /// The transport to drives and shards.
+    pub wires: Wires,
 }
 
 /// Why there is no drive.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BayError {
+pub enum BayError {
+    /// The drive's directory cannot be opened or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// An I/O operation failed.
     #[error("{path}: {error}")]
-    Io { path: PathBuf, error: io::Error },
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The bay holds data that must not be erased.
     #[error("{path}: {why}; empty the folder first")]
-    Occupied { path: PathBuf, why: String },
+    Occupied {
+        /// The file or directory.
+        path: PathBuf,
+        /// The reason.
+        why: String,
+    },
+    /// A new drive cannot be put in service.
     #[error("{path}: {why}")]
-    Parts { path: PathBuf, why: String },
+    Parts {
+        /// The file or directory.
+        path: PathBuf,
+        /// The reason.
+        why: String,
+    },
+    /// A replica is damaged and too few others are intact.
     #[error("{0}; too few intact replicas are left to repair it, and the damaged files are unchanged")]
     Unrepairable(String),
 }
@@ -184,7 +215,7 @@ pub(crate) fn newest(map: &ClusterMap, bay: u16) -> Option<&DriveInfo> {
 }
 
 /// The bay of a drive.
-pub(crate) fn bay_of(drive: DriveId) -> u32 {
+pub fn bay_of(drive: DriveId) -> u32 {
     drive.0 % LIVES
 }
 
@@ -219,7 +250,7 @@ impl DriveSettings {
     ) -> Result<Inspected, BayError> {
         let path = self.path(number);
         // The directory may have been created or mounted since the start.
-        crate::permissions::tighten_drive(&path);
+        control::permissions::tighten_drive(&path);
         let (engine, random) = (Engine::Auto, &*self.random);
         let opened = if fresh {
             DriveDirectory::create(&path, &self.cluster, drive, self.bytes, engine, random).await

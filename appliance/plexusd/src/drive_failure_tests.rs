@@ -2,19 +2,24 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use super::*;
 use crate::core::Core;
-use crate::folder::Folder;
-use crate::wires::Wires;
 use config::Config;
+use control::folder::Folder;
+use drive::Writer;
 use env::SystemRandom;
+use node::bays::OpenDrive;
+use node::drives::{DriveChangeError, Now};
+use node::wires::Wires;
+use node::{headrooms, shards};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 async fn core(drives: u16, parity: u8) -> (TempDir, Core) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config { drives, ..Config::default() };
     config.drive_size.0 = 64 << 20;
-    let mut folder = Folder::open(dir.path(), (drives, 1 + parity, parity), &SystemRandom).unwrap();
+    let mut folder =
+        Folder::open(dir.path(), (drives, 1 + parity, parity), &SystemRandom, headrooms::make_way).unwrap();
     let core = Core::open(&mut folder, &config, &Wires::Local, Arc::new(SystemRandom)).await.unwrap();
     (dir, core)
 }

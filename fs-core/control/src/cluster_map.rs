@@ -5,7 +5,6 @@
 
 use crate::folder::{Folder, FolderError};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
-use config::Config;
 use crc_fast::{CrcAlgorithm, checksum};
 use env::durable;
 use serde::{Deserialize, Serialize};
@@ -18,11 +17,14 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why there is no map.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClusterMapError {
+pub enum ClusterMapError {
+    /// The file cannot be read or written, or is damaged.
     #[error(transparent)]
     Folder(#[from] FolderError),
+    /// The cluster map or slot table is invalid.
     #[error(transparent)]
     Map(#[from] cluster::MapError),
+    /// The protection scheme is invalid.
     #[error(transparent)]
     Scheme(#[from] cluster::SchemeError),
 }
@@ -30,10 +32,11 @@ pub(crate) enum ClusterMapError {
 /// A drive that keeps a copy of the shard's log or of its map, or kept it and is gone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Seat {
-    pub(crate) drive: DriveId,
+pub struct Seat {
+    /// The drive.
+    pub drive: DriveId,
     /// Epoch of the map from which on; what the drive kept before in such a seat does not count.
-    pub(crate) since: u64,
+    pub since: u64,
 }
 
 /// Shards of a new cluster: a number that leaves room for more cores and machines than there are today; what it
@@ -43,14 +46,15 @@ const SHARDS: u16 = 16;
 /// What the cluster remembers of itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Recorded {
-    pub(crate) map: ClusterMap,
+pub struct Recorded {
+    /// The drives and placement groups.
+    pub map: ClusterMap,
     /// Which shard holds which slots: for good.
-    pub(crate) slots: SlotTable,
+    pub slots: SlotTable,
     /// Homes of the shards' logs: 2P + 1, each with its own drive.
-    pub(crate) homes: Vec<Seat>,
+    pub homes: Vec<Seat>,
     /// Copies of the shards' maps: P + 1, each with its own drive.
-    pub(crate) maps: Vec<Seat>,
+    pub maps: Vec<Seat>,
 }
 
 impl Recorded {
@@ -78,11 +82,7 @@ impl Recorded {
 
     /// Gives the seats of drives that cannot keep them to drives that can and have none: `log` and `map` say
     /// who can. Whether any changed.
-    pub(crate) fn fill_seats(
-        &mut self,
-        log: impl Fn(DriveId) -> bool,
-        map: impl Fn(DriveId) -> bool,
-    ) -> bool {
+    pub fn fill_seats(&mut self, log: impl Fn(DriveId) -> bool, map: impl Fn(DriveId) -> bool) -> bool {
         let up = |id: DriveId| self.map.drive(id).is_some_and(|drive| drive.state == DriveState::Up);
         let drives: Vec<DriveId> = self.map.drives.iter().map(|drive| drive.id).collect();
         let since = self.map.epoch + 1;
@@ -117,12 +117,12 @@ fn moved(seats: &[Seat], since: u64, drives: &[DriveId], may: impl Fn(DriveId) -
 }
 
 /// The map of the folder, planned when the folder is new.
-pub(crate) fn load_or_plan(folder: &Folder, config: &Config) -> Result<Recorded, ClusterMapError> {
+pub fn load_or_plan(folder: &Folder, drive_bytes: u64) -> Result<Recorded, ClusterMapError> {
     let path = file(&folder.path);
     let size = match std::fs::metadata(&path) {
         Ok(metadata) => metadata.len(),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !folder.state.complete => {
-            return plan(folder, config);
+            return plan(folder, drive_bytes);
         }
         Err(error) => return Err(FolderError::Io { path, error }.into()),
     };
@@ -148,12 +148,12 @@ pub(crate) fn load_or_plan(folder: &Folder, config: &Config) -> Result<Recorded,
 }
 
 /// Every drive of one machine is a failure domain of its own.
-fn plan(folder: &Folder, config: &Config) -> Result<Recorded, ClusterMapError> {
+fn plan(folder: &Folder, drive_bytes: u64) -> Result<Recorded, ClusterMapError> {
     let scheme = Scheme::new(folder.state.data_chunks, folder.state.parity_chunks)?;
     let drive = |index: u16| DriveInfo {
         id: DriveId(u32::from(index)),
         domain: DomainId(u32::from(index)),
-        weight: weight(config.drive_size.0),
+        weight: weight(drive_bytes),
         state: DriveState::Up,
     };
     let map = ClusterMap::create(folder.cluster(), scheme, (0..folder.state.drives).map(drive).collect())?;
@@ -163,12 +163,12 @@ fn plan(folder: &Folder, config: &Config) -> Result<Recorded, ClusterMapError> {
 }
 
 /// The share of a drive of so many bytes.
-pub(crate) fn weight(bytes: u64) -> u32 {
+pub fn weight(bytes: u64) -> u32 {
     u32::try_from(bytes >> 20).unwrap_or(u32::MAX).max(1)
 }
 
 /// Replaces the map of the folder, durably.
-pub(crate) fn save(folder: &Path, recorded: &Recorded) -> Result<(), FolderError> {
+pub fn save(folder: &Path, recorded: &Recorded) -> Result<(), FolderError> {
     let path = file(folder);
     let json = serde_json::to_string(recorded)
         .map_err(|e| FolderError::Damaged { path: path.clone(), why: e.to_string() })?;
@@ -203,9 +203,8 @@ mod tests {
     #[test]
     fn what_is_saved_is_read_and_what_is_not_ours_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path(), (6, 4, 2), &SeededRandom::new(1)).unwrap();
-        let config = Config { drives: 6, ..Config::default() };
-        let mut recorded = load_or_plan(&folder, &config).unwrap();
+        let folder = Folder::open(dir.path(), (6, 4, 2), &SeededRandom::new(1), |_| Ok(())).unwrap();
+        let mut recorded = load_or_plan(&folder, 64 << 20).unwrap();
         assert_eq!(seats(&recorded.homes), [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0)]);
         assert_eq!(seats(&recorded.maps), [(0, 0), (1, 0), (2, 0)]);
         recorded.homes[4] = Seat { drive: DriveId(5), since: 1 };
@@ -213,20 +212,20 @@ mod tests {
         save(dir.path(), &recorded).unwrap();
         let text = std::fs::read_to_string(file(dir.path())).unwrap();
         assert!(text.starts_with("plexus-map 4 "));
-        assert_eq!(load_or_plan(&folder, &config).unwrap(), recorded);
+        assert_eq!(load_or_plan(&folder, 64 << 20).unwrap(), recorded);
         let json = text.split_once('\n').unwrap().1;
         for bad in [format!("plexus-map 3 {}\n{json}", digest(json)), format!("plexus-map 4 0\n{json}")] {
             std::fs::write(file(dir.path()), bad).unwrap();
-            assert!(load_or_plan(&folder, &config).is_err());
+            assert!(load_or_plan(&folder, 64 << 20).is_err());
         }
         // Two seats of one drive would count one copy twice.
         let mut doubled = recorded.clone();
         doubled.homes[3] = doubled.homes[4];
         save(dir.path(), &doubled).unwrap();
-        assert!(matches!(load_or_plan(&folder, &config), Err(ClusterMapError::Folder(_))));
+        assert!(matches!(load_or_plan(&folder, 64 << 20), Err(ClusterMapError::Folder(_))));
         recorded.maps[1] = recorded.maps[2];
         save(dir.path(), &recorded).unwrap();
-        assert!(matches!(load_or_plan(&folder, &config), Err(ClusterMapError::Folder(_))));
+        assert!(matches!(load_or_plan(&folder, 64 << 20), Err(ClusterMapError::Folder(_))));
     }
 
     #[test]

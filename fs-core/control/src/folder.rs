@@ -11,55 +11,81 @@ const VERSION: u32 = 1;
 /// What the folder remembers; the file `cluster`. Format: docs/formats/folder.md.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct State {
+pub struct State {
     version: u32,
     /// The cluster, 32 hexadecimal digits.
     cluster: String,
     /// Number of drives that the cluster was made with.
-    pub(crate) drives: u16,
+    pub drives: u16,
     /// Data chunks of a stripe.
     pub(crate) data_chunks: u8,
     /// Parity chunks of a stripe.
     pub(crate) parity_chunks: u8,
     /// Starts so far, this one included; the epoch of everything that this life writes.
-    pub(crate) starts: u64,
+    pub starts: u64,
     /// All drives have been made: one that is not there from now on is missing.
-    pub(crate) complete: bool,
+    pub complete: bool,
 }
 
 /// Why the folder cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FolderError {
+pub enum FolderError {
+    /// Another daemon holds the lock.
     #[error("{0}: another plexusd is running on this data folder")]
     InUse(PathBuf),
+    /// An I/O operation failed.
     #[error("{path}: {error}")]
-    Io { path: PathBuf, error: io::Error },
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// A state file is damaged or has an unknown version.
     #[error("{path}: not a state file of this version: {why}")]
-    Damaged { path: PathBuf, why: String },
+    Damaged {
+        /// The file or directory.
+        path: PathBuf,
+        /// The reason.
+        why: String,
+    },
+    /// The drive count or protection differs from the stored one.
     #[error("{path}: was made with {was}, not with {wanted}; give the same, or another --data folder")]
-    Other { path: PathBuf, was: String, wanted: String },
+    Other {
+        /// The file or directory.
+        path: PathBuf,
+        /// The stored drive count and protection.
+        was: String,
+        /// The configured drive count and protection.
+        wanted: String,
+    },
 }
 
 /// The folder, locked.
-pub(crate) struct Folder {
-    pub(crate) path: PathBuf,
-    pub(crate) state: State,
+pub struct Folder {
+    /// Its location.
+    pub path: PathBuf,
+    /// The contents of its file `cluster`.
+    pub state: State,
     _lock: FileLock,
 }
 
 impl Folder {
     /// Takes the folder, making it when it is not there, and counts the start durably.
-    pub(crate) fn open(
+    ///
+    /// `free_space` runs under the lock, before the first write.
+    pub fn open(
         path: &Path,
         shape: (u16, u8, u8),
         random: &dyn Random,
+        free_space: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<Folder, FolderError> {
         let io = |error| FolderError::Io { path: path.into(), error };
         crate::permissions::create_data_directory(path).map_err(io)?;
         let lock = lock(&path.join("lock")).map_err(io)?.ok_or_else(|| FolderError::InUse(path.into()))?;
         crate::permissions::tighten_data_directory(path);
         // A file system that is full must not keep the daemon from what frees space.
-        crate::headrooms::make_way(path).map_err(io)?;
+        free_space(path).map_err(io)?;
         let file = path.join("cluster");
         let mut state = match std::fs::read_to_string(&file) {
             Ok(text) => parse(&file, &text)?,
@@ -95,7 +121,7 @@ impl Folder {
     }
 
     /// All drives have been made.
-    pub(crate) fn complete(&mut self) -> Result<(), FolderError> {
+    pub fn complete(&mut self) -> Result<(), FolderError> {
         self.state.complete = true;
         self.save()
     }
@@ -108,7 +134,7 @@ impl Folder {
     }
 
     /// The cluster's identity.
-    pub(crate) fn cluster(&self) -> [u8; 16] {
+    pub fn cluster(&self) -> [u8; 16] {
         let mut id = [0; 16];
         for (byte, digits) in id.iter_mut().zip(self.state.cluster.as_bytes().chunks(2)) {
             // Checked when the file was read.

@@ -1,23 +1,29 @@
 //! The shards of this daemon: Raft groups that hold the slots between them, and can be opened anew on other
 //! homes and maps.
 
+use crate::bays::DriveSettings;
+use crate::drives::Now;
 use crate::wires::{Served, Wires};
 use bytes::Bytes;
+use env::SystemClock;
 use metadata::{
     Answer, AnyView, Anywhere, Locking, Member, MetadataError, Record, Shard, ShardConfig, ShardSet,
-    Standing, TxId, UnderWay, View,
+    ShardSetConfig, Standing, TxId, UnderWay, View,
 };
+use namespace::Namespace;
 use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 use tokio::sync::RwLock as AsyncRwLock;
 use tokio::task::JoinSet;
 
 /// All of them, and transactions over them.
-pub(crate) type Shards = ShardSet<OneShard>;
+pub type Shards = ShardSet<OneShard>;
 
 /// A shard of this daemon, and the way to it that the other roles take.
 #[derive(Clone)]
-pub(crate) struct OneShard {
+pub struct OneShard {
     here: ShardHere,
     way: Anywhere<ShardHere>,
     served: Arc<Served>,
@@ -38,7 +44,7 @@ impl OneShard {
     }
 
     /// A view of what is stored, for checking.
-    pub(crate) fn view_here(&self) -> Result<View, MetadataError> {
+    pub fn view_here(&self) -> Result<View, MetadataError> {
         self.here.view(Locking::Nobody)
     }
 
@@ -157,6 +163,28 @@ impl Member for ShardHere {
     }
 }
 
+/// Opens all shards side by side, and ends what a former life has left between them.
+pub async fn open(
+    now: &Now,
+    settings: &DriveSettings,
+    epoch: u32,
+    clock: Arc<SystemClock>,
+) -> Result<Shards, Box<dyn Error>> {
+    let mut opening = JoinSet::new();
+    for config in now.shard_configs()? {
+        let (wires, cluster) = (settings.wires.clone(), settings.cluster);
+        opening.spawn(async move { (config.id, OneShard::open(config, &wires, &cluster).await) });
+    }
+    let mut members = BTreeMap::new();
+    while let Some(opened) = opening.join_next().await {
+        let (id, shard) = opened?;
+        members.insert(id, shard?);
+    }
+    let slots = Arc::new(now.recorded.slots.clone());
+    let config = ShardSetConfig { slots, members, machine: Arc::new(Namespace), executor: 1, epoch, clock };
+    Ok(ShardSet::open(config, &*settings.random).await?)
+}
+
 /// Opens all shards anew, side by side; the first error comes back when all have been tried.
 pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
     let mut opening = JoinSet::new();
@@ -173,7 +201,7 @@ pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result
 }
 
 /// Ends all shards, their maps durable.
-pub(crate) async fn close(shards: &Shards) -> Result<(), MetadataError> {
+pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
     let mut closing = JoinSet::new();
     for (_, shard) in shards.members() {
         closing.spawn(shard.clone().close());
@@ -186,7 +214,7 @@ pub(crate) async fn close(shards: &Shards) -> Result<(), MetadataError> {
 }
 
 /// Which copies of logs and maps take part, for each shard; `None` when one of them does not answer.
-pub(crate) fn standing(shards: &Shards) -> Option<Vec<Standing>> {
+pub fn standing(shards: &Shards) -> Option<Vec<Standing>> {
     let standing = |shard: &OneShard| {
         let shard = shard.here.current().ok().filter(|shard| shard.answers())?;
         Some(shard.standing().borrow().clone())

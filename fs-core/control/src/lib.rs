@@ -1,0 +1,7 @@
+//! Cluster identity and configuration state: the locked data directory and the cluster map stored in it.
+
+#![forbid(unsafe_code)]
+
+pub mod cluster_map;
+pub mod folder;
+pub mod permissions;
