@@ -3,8 +3,8 @@
 
 use drive::headroom::Headroom;
 use node::bays::OpenDrive;
-use node::drives::Drives;
-use node::shards::standing;
+use node::drives::DriveManager;
+use node::shards::replica_status;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -31,21 +31,21 @@ pub(crate) fn begin() -> io::Error {
 }
 
 /// Ends when another life is needed, and can begin.
-pub(crate) async fn needed(drives: Arc<Drives>) {
+pub(crate) async fn needed(drives: Arc<DriveManager>) {
     tokio::time::sleep(LIFE).await;
     let mut seen = 0;
     while seen < LOOKS {
         tokio::time::sleep(LOOK).await;
-        let stopped = standing(drives.shards()).is_none();
+        let stopped = replica_status(drives.shards()).is_none();
         seen = if stopped && one_has_got_over_it(&drives).await { seen + 1 } else { 0 };
     }
 }
 
 /// Whether a map has failed, and its drive serves and has space.
-async fn one_has_got_over_it(drives: &Drives) -> bool {
-    let now = drives.now();
+async fn one_has_got_over_it(drives: &DriveManager) -> bool {
+    let current = drives.current();
     let failed = |(open, _): &(Arc<OpenDrive>, Headroom)| open.map.has_failed();
-    let failed: Vec<(Arc<OpenDrive>, Headroom)> = now.seated_maps().filter(failed).collect();
+    let failed: Vec<(Arc<OpenDrive>, Headroom)> = current.store_drives().filter(failed).collect();
     if failed.is_empty() {
         return false;
     }

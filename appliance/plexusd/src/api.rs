@@ -17,7 +17,7 @@ use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use env::Random;
 use node::bays::{Bay, BayError, bay_of};
-use node::drives::{DriveChangeError, DriveFault, Drives, Now};
+use node::drives::{DriveChangeError, DriveFault, DriveManager, DriveSet};
 use node::headrooms::Headrooms;
 use server::RemoveError;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use vfs::{Ctx, Lookup, Vfs};
 /// The daemon as the administration interface sees it.
 pub(crate) struct Daemon {
     files: Arc<Files>,
-    drives: Arc<Drives>,
+    drives: Arc<DriveManager>,
     headrooms: Arc<Headrooms>,
     doors: Doors,
     random: Arc<dyn Random>,
@@ -86,10 +86,10 @@ impl Daemon {
         self.doors.s3_server.webhooks().into_iter().map(report).collect()
     }
 
-    async fn capacity(&self, now: &Now, degraded: bool) -> Result<Capacity, ControlError> {
+    async fn capacity(&self, current: &DriveSet, degraded: bool) -> Result<Capacity, ControlError> {
         // First the map and then the drives: chunks are there before the map says so, and gone before.
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
-        let open = || now.bays.iter().filter_map(|bay| bay.open.as_ref().ok().map(|open| (bay, open)));
+        let open = || current.bays.iter().filter_map(|bay| bay.open.as_ref().ok().map(|open| (bay, open)));
         let (mut total, mut chunks, mut held_back) = (0, 0, 0);
         for stat in open().map(|(_, open)| open.chunks.stat()) {
             total += stat.total;
@@ -108,7 +108,7 @@ impl Daemon {
         let sums = Sums { total, chunks, metadata, live, garbage, orphan, degraded };
         Ok(Capacity {
             reserved: Some(held_back + self.files.promised() + self.files.set_aside()),
-            metadata_left: Some(self.headrooms.seen().left),
+            metadata_left: Some(self.headrooms.status().left),
             dead: Some(taken.dead),
             ..sums.capacity()
         })
@@ -174,10 +174,10 @@ async fn detached(
 fn refused(error: DriveChangeError) -> ControlError {
     let kind = match &error {
         DriveChangeError::NoSuchDrive(_) => ErrorKind::NotFound,
-        DriveChangeError::FailedAlready(_)
+        DriveChangeError::AlreadyFailed(_)
         | DriveChangeError::InService(_)
-        | DriveChangeError::WouldLose(..)
-        | DriveChangeError::WornOut(_)
+        | DriveChangeError::WouldLoseData(..)
+        | DriveChangeError::IdsExhausted(_)
         | DriveChangeError::Bay(BayError::Occupied { .. }) => ErrorKind::Conflict,
         _ => ErrorKind::Failed,
     };
@@ -195,10 +195,10 @@ fn failed(what: &str, error: FsError) -> ControlError {
 
 impl Control for Daemon {
     async fn status(&self) -> Result<Status, ControlError> {
-        let now = self.drives.now();
-        let parity = now.recorded.map.scheme.parity();
-        let damage = now.worst_damage();
-        let metadata = self.drives.metadata_left();
+        let current = self.drives.current();
+        let parity = current.layout.map.scheme.parity();
+        let damage = current.worst_damage();
+        let metadata = self.drives.metadata_failures_left();
         let background = self.background().await?;
         let health = match (damage, metadata) {
             _ if background.scrubbed.lost > 0 => Health::Lost,
@@ -207,11 +207,11 @@ impl Control for Daemon {
             _ => Health::Lost,
         };
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
-        let capacity = self.capacity(&now, damage > 0).await?;
+        let capacity = self.capacity(&current, damage > 0).await?;
         let counters = self.drives.store().counters();
         let report = |DriveFault { drive, reason, repaired }| admin::DriveFault { drive, reason, repaired };
         let drive_faults: Vec<_> = self.drives.faults().into_iter().map(report).collect();
-        let found = counters.found + now.bays.iter().map(|bay| bay.damage.len() as u64).sum::<u64>();
+        let found = counters.found + current.bays.iter().map(|bay| bay.damage.len() as u64).sum::<u64>();
         let repaired = counters.repaired + drive_faults.iter().filter(|fault| fault.repaired).count() as u64;
         let integrity = Integrity { found, repaired };
         let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
@@ -238,9 +238,9 @@ impl Control for Daemon {
     }
 
     async fn drives(&self) -> Result<admin::Drives, ControlError> {
-        let now = self.drives.now();
+        let current = self.drives.current();
         let failed = |bay: &Bay| {
-            let info = now.recorded.map.drive(bay.drive);
+            let info = current.layout.map.drive(bay.drive);
             info.is_none_or(|info| info.state == cluster::DriveState::Failed)
         };
         let report = |bay: &Bay| {
@@ -252,14 +252,14 @@ impl Control for Daemon {
                     _ if failed(bay) => DriveState::Failed,
                     None => DriveState::Missing,
                     Some(stat) if stat.failed => DriveState::Failed,
-                    Some(_) if now.is_filling(bay.drive) => DriveState::Filling,
+                    Some(_) if current.is_filling(bay.drive) => DriveState::Filling,
                     Some(_) => DriveState::Serving,
                 },
                 size: bay.size,
                 used: stat.map_or(0, |stat| stat.total - stat.free),
             }
         };
-        Ok(admin::Drives { drives: now.bays.iter().map(report).collect() })
+        Ok(admin::Drives { drives: current.bays.iter().map(report).collect() })
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
@@ -279,13 +279,13 @@ impl Control for Daemon {
     async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
         let file = self.find(&path).await.map_err(|e| failed(&path, e))?;
         let stripes = self.files.stripes_of(file).await.map_err(|e| failed(&path, e))?;
-        let now = self.drives.now();
+        let current = self.drives.current();
         let mut chunks = Vec::new();
         for stripe in stripes {
-            let Some(group) = now.recorded.map.group(stripe.group) else { continue };
+            let Some(group) = current.layout.map.group(stripe.group) else { continue };
             let cells = group.cells.iter().enumerate().filter(|(n, _)| stripe.cells >> n & 1 == 1);
             for (index, (_, cell)) in (0u8..).zip(cells) {
-                let Some(bay) = now.bay(cell.drive) else { continue };
+                let Some(bay) = current.bay(cell.drive) else { continue };
                 let Ok(open) = &bay.open else { continue };
                 let key = ChunkKey { group: stripe.group, chunk: ChunkId { stripe: stripe.stripe, index } };
                 let Some(header) = open.chunks.locate(key) else { continue };

@@ -4,16 +4,16 @@ use crate::memory;
 use crate::rebuild;
 use config::Config;
 use control::cluster_map;
-use control::folder::Folder;
+use control::data_directory::DataDirectory;
 use data::{StripeStore, StripeStoreConfig};
 use drive::Writer;
 use env::{Random, SystemClock};
 use node::bays::{Bay, DriveSettings};
-use node::copies;
-use node::drives::{Drives, Now};
+use node::drives::{DriveManager, DriveSet};
 use node::headrooms::{self, Headrooms};
+use node::replica_monitor;
 use node::shards::{self, Shards};
-use node::wires::Wires;
+use node::transport::Transport;
 use server::{DataPlane, Frontend, Options};
 use std::error::Error;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) type Shared = server::Coherent<Files>;
 /// Everything below the heads.
 pub(crate) struct Core {
     pub(crate) files: Arc<Files>,
-    pub(crate) drives: Arc<Drives>,
+    pub(crate) drives: Arc<DriveManager>,
     pub(crate) headrooms: Arc<Headrooms>,
     pub(crate) rebuilt: Arc<rebuild::Progress>,
     background: [JoinHandle<()>; 3],
@@ -44,36 +44,37 @@ pub(crate) struct Core {
 impl Core {
     /// Opens the drives, or makes them in a new folder, and recovers what is on them.
     pub(crate) async fn open(
-        folder: &mut Folder,
+        data_dir: &mut DataDirectory,
         config: &Config,
-        wires: &Wires,
+        transport: &Transport,
         random: Arc<dyn Random>,
     ) -> Result<Core, Box<dyn Error>> {
-        let recorded = cluster_map::load_or_plan(folder, config.drive_size.0)?;
+        let layout = cluster_map::load_or_plan(data_dir, config.drive_size.0)?;
         let settings = DriveSettings {
-            folder: folder.path.clone(),
-            cluster: folder.cluster(),
+            data_dir: data_dir.path.clone(),
+            cluster: data_dir.cluster(),
             bytes: config.drive_size.0,
-            cache_bytes: config.memory_cache.0 / u64::from(folder.state.drives.max(1)),
+            cache_bytes: config.memory_cache.0 / u64::from(data_dir.state.drives.max(1)),
             random: random.clone(),
-            wires: wires.clone(),
+            transport: transport.clone(),
         };
-        let mut now = Now::open(recorded, &settings, folder.state.drives, folder.state.complete).await?;
-        if !folder.state.complete {
-            folder.complete()?;
+        let mut current =
+            DriveSet::open(layout, &settings, data_dir.state.drives, data_dir.state.complete).await?;
+        if !data_dir.state.complete {
+            data_dir.mark_complete()?;
         }
-        let writer = Writer { id: 1, epoch: folder.state.starts };
-        now.fence(writer).await?;
+        let writer = Writer { id: 1, epoch: data_dir.state.starts };
+        current.fence(writer).await?;
         let clock = Arc::new(SystemClock::new());
         // One frontend so far; its life is this start of the daemon.
-        let starts = u32::try_from(folder.state.starts)?;
-        let shards = shards::open(&now, &settings, starts, clock.clone()).await.map_err(|error| {
-            let kept = now.bays.iter().flat_map(Bay::quarantined);
+        let starts = u32::try_from(data_dir.state.starts)?;
+        let shards = shards::open(&current, &settings, starts, clock.clone()).await.map_err(|error| {
+            let kept = current.bays.iter().flat_map(Bay::quarantined);
             kept.fold(error.to_string(), |text, dir| {
                 format!("{text}; keep the damaged replica {}", dir.display())
             })
         })?;
-        let (map, peers) = (now.recorded.map.clone(), now.peers());
+        let (map, peers) = (current.layout.map.clone(), current.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;
         let options = Options {
             dirty_bytes_max: config.memory_dirty.0,
@@ -84,9 +85,9 @@ impl Core {
             scrub_period: config.scrub_period,
             ..Options::default()
         };
-        let headrooms = Arc::new(Headrooms::new(now.headrooms()));
+        let headrooms = Arc::new(Headrooms::new(current.headrooms()));
         let of_plane = headrooms.clone();
-        let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.seen().room)).await;
+        let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.status().room)).await;
         let files = Frontend::start(shards.clone(), plane, options, clock, &*random).await?;
         let made = files.make_filesystem_for(filesystem_owner(), DEFAULT_FILESYSTEM, &*random).await;
         if made == Err(FsError::NoSpace) {
@@ -95,14 +96,14 @@ impl Core {
         }
         made?;
         let files = Arc::new(files);
-        let drives = Arc::new(Drives::new(settings, writer, now, store, shards));
+        let drives = Arc::new(DriveManager::new(settings, writer, current, store, shards));
         let rebuilt = Arc::new(rebuild::Progress::default());
         let background = [
             tokio::spawn(rebuild::run(drives.clone(), files.clone(), rebuilt.clone())),
-            tokio::spawn(copies::run(drives.clone())),
+            tokio::spawn(replica_monitor::run(drives.clone())),
             tokio::spawn(headrooms::run(headrooms.clone(), {
                 let drives = drives.clone();
-                move || drives.now().headrooms()
+                move || drives.current().headrooms()
             })),
         ];
         Ok(Core { files, drives, headrooms, rebuilt, background })

@@ -14,11 +14,11 @@ use crate::users::UserStore;
 use crate::webhooks::webhooks;
 use admin::AdminDoors;
 use config::{Config, GroupSource};
-use control::folder::Folder;
+use control::data_directory::DataDirectory;
 use env::{Random, SystemClock, SystemRandom};
 use identity::LocalFiles;
 use nfs::{NfsConfig, Server};
-use node::wires::Wires;
+use node::transport::Transport;
 use rpc::TcpEndpoint;
 use s3::S3Config;
 use server::{Coherent, DelegationFile, LeaseMarker, MountRegistry, ServeOptions};
@@ -47,7 +47,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let mut hangup = signal(SignalKind::hangup())?;
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let shape = (config.drives, config.protection.data, config.protection.parity);
-    let mut folder = Folder::open(&config.data, shape, &*random, node::headrooms::make_way)?;
+    let mut data_dir =
+        DataDirectory::open(&config.data, shape, &*random, node::headrooms::release_for_startup)?;
     // The port first: that it is taken should not cost a recovery.
     let listener = listen(config.nfs_listen).await?;
     let s3_listener = match config.s3_listen {
@@ -62,22 +63,22 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let smb_address = smb.address();
     let certificate = s3_tls.as_ref().map(|(_, certificate)| certificate.clone());
     let webhooks = webhooks(&config)?;
-    let keys = Arc::new(S3Keys::read(&config.data, folder.cluster(), random.clone())?);
+    let keys = Arc::new(S3Keys::read(&config.data, data_dir.cluster(), random.clone())?);
     let users = Arc::new(UserStore::open(&config.data)?);
     let shares = Arc::new(ShareStore::open(&config.data)?);
     let exports = Loaded::read(&config.data, config.exports.clone())?;
-    let wires = match config.fabric_transport {
-        config::Transport::Local => Wires::Local,
-        config::Transport::Tcp => Wires::tcp(&*random),
+    let transport = match config.fabric_transport {
+        config::Transport::Local => Transport::Local,
+        config::Transport::Tcp => Transport::tcp(&*random),
     };
-    let core = Core::open(&mut folder, &config, &wires, random.clone()).await?;
+    let core = Core::open(&mut data_dir, &config, &transport, random.clone()).await?;
 
     let mut nfs = NfsConfig::new(exports.table(), random.next());
     nfs.connections = descriptors::connections(nfs.connections, descriptors::raise());
     nfs.lease = config.nfs_lease;
     nfs.courtesy = config.nfs_lease;
     nfs.groups = (config.nfs_groups == GroupSource::Server).then(|| Arc::new(LocalFiles::system()));
-    nfs.scope = format!("plexus-{}", drive::directory::hex(&folder.cluster()));
+    nfs.scope = format!("plexus-{}", drive::directory::hex(&data_dir.cluster()));
     // What everybody changes goes through here, so that mounts may trust what they have heard.
     let former = LeaseMarker::open(config.data.join(TRUSTED_FILE))?;
     let delegated = DelegationFile::open(config.data.join(DELEGATED_FILE), &this_boot())?;
@@ -118,11 +119,11 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let options_of_mounts = ServeOptions { instance: random.next(), client_lease: config.nfs_lease };
     let (stop_mounts, mounts_stopped) = serve::shutdown();
     let mounts =
-        serve_mounts(&config.data, &wires, shared.clone(), options_of_mounts, mounts_stopped).await?;
+        serve_mounts(&config.data, &transport, shared.clone(), options_of_mounts, mounts_stopped).await?;
 
     let (stop_s3, s3_stopped) = serve::shutdown();
     let s3 = tokio::spawn(serve_s3((s3_listener, s3_tls), s3_server, s3_stopped));
-    let smb = smb.start(&config, folder.cluster(), shared.clone(), &users, &shares);
+    let smb = smb.start(&config, data_dir.cluster(), shared.clone(), &users, &shares);
 
     announce(&config, &paths, address, (s3_address, s3_tls_address), smb_address);
     let needed = another_life::needed(core.drives.clone());
@@ -224,7 +225,7 @@ async fn listen(address: std::net::SocketAddr) -> Result<TcpListener, Box<dyn Er
 /// left of either is removed.
 async fn serve_mounts<V: vfs::Vfs>(
     data: &Path,
-    wires: &Wires,
+    transport: &Transport,
     files: Arc<Coherent<V>>,
     options: ServeOptions,
     mut stopped: serve::Shutdown,
@@ -236,7 +237,7 @@ async fn serve_mounts<V: vfs::Vfs>(
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(socket(error).into()),
         _ => {}
     }
-    let Some((listener, token)) = wires.listen().await? else {
+    let Some((listener, token)) = transport.listen().await? else {
         let listener = UnixListener::bind(&path).map_err(socket)?;
         let shutdown = async move { stopped.fired().await };
         return Ok(tokio::spawn(server::serve_unix(files, listener, options, shutdown)));

@@ -7,8 +7,8 @@ use drive::{ChunkKey, ChunkStore, DriveError};
 use fsck::{Chunks, Report};
 use map::{MapError, OrderedMap, Visit};
 use metadata::View;
-use node::drives::Drives;
-use node::shards::OneShard;
+use node::drives::DriveManager;
+use node::shards::ShardHandle;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,7 +22,7 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
 
 /// Checks, one at a time.
 pub(crate) struct Checker {
-    parts: Arc<Drives>,
+    parts: Arc<DriveManager>,
     one: Mutex<()>,
     /// Records that the check under way has read.
     read: Arc<AtomicU64>,
@@ -30,7 +30,7 @@ pub(crate) struct Checker {
 
 impl Checker {
     /// Of everything that is open.
-    pub(crate) fn new(parts: Arc<Drives>) -> Checker {
+    pub(crate) fn new(parts: Arc<DriveManager>) -> Checker {
         Checker { parts, one: Mutex::new(()), read: Arc::default() }
     }
 
@@ -103,24 +103,24 @@ impl OrderedMap for Stored {
 }
 
 /// All shards at one moment. Blocks until transactions under way have ended.
-fn snapshot(parts: &Drives, read: &Arc<AtomicU64>) -> Result<fsck::Shards<Stored>, MapError> {
+fn snapshot(parts: &DriveManager, read: &Arc<AtomicU64>) -> Result<fsck::Shards<Stored>, MapError> {
     let away = |error: metadata::MetadataError| MapError::Away(error.to_string());
-    let view = |(id, shard): (ShardId, &OneShard)| Ok((id, Stored(shard.view_here()?, read.clone())));
+    let view = |(id, shard): (ShardId, &ShardHandle)| Ok((id, Stored(shard.local_view()?, read.clone())));
     let still = parts.shards().still(|| parts.shards().members().map(view).collect());
     let stored = tokio::runtime::Handle::current().block_on(still).map_err(away)?;
-    fsck::Shards::new(parts.now().recorded.slots.clone(), stored)
+    fsck::Shards::new(parts.current().layout.slots.clone(), stored)
 }
 
-fn has(parts: &Drives, drive: DriveId, key: ChunkKey) -> bool {
-    let now = parts.now();
-    let open = now.bay(drive).and_then(|bay| bay.open.as_ref().ok());
+fn has(parts: &DriveManager, drive: DriveId, key: ChunkKey) -> bool {
+    let current = parts.current();
+    let open = current.bay(drive).and_then(|bay| bay.open.as_ref().ok());
     open.is_some_and(|open| open.chunks.locate(key).is_some())
 }
 
 /// The chunks of all drives; one that cannot be listed counts as away.
-fn listing(parts: &Drives) -> Chunks {
+fn listing(parts: &DriveManager) -> Chunks {
     let mut chunks = Chunks::new(parts.store().map());
-    for bay in &parts.now().bays {
+    for bay in &parts.current().bays {
         let Ok(open) = &bay.open else { continue };
         match list(bay.drive, &open.chunks, &mut chunks) {
             Ok(()) => chunks.listed(bay.drive),

@@ -6,7 +6,7 @@
 use crate::core::Files;
 use cluster::{CellState, ClusterMap};
 use data::{DataError, StripePlace, StripeStore};
-use node::drives::Drives;
+use node::drives::DriveManager;
 use server::PlacedStripe;
 use server::stripe_place;
 use std::collections::BTreeSet;
@@ -39,10 +39,10 @@ pub(crate) struct Progress {
 }
 
 /// Rebuilds whenever there is something to; ends only when it is stopped, at any moment.
-pub(crate) async fn run(drives: Arc<Drives>, files: Arc<Files>, progress: Arc<Progress>) {
+pub(crate) async fn run(drives: Arc<DriveManager>, files: Arc<Files>, progress: Arc<Progress>) {
     let mut pause = PAUSE;
     loop {
-        let filling = filling(&drives.now().recorded.map);
+        let filling = filling(&drives.current().layout.map);
         if filling.is_empty() {
             progress.left.store(0, Ordering::Relaxed);
             pause = PAUSE;
@@ -82,14 +82,14 @@ fn filling(map: &ClusterMap) -> Vec<Filling> {
 
 /// One look at every stripe. The cells of `filling` that lack a chunk afterwards come back.
 async fn pass(
-    drives: &Arc<Drives>,
+    drives: &Arc<DriveManager>,
     files: &Arc<Files>,
     filling: &[Filling],
     progress: &Arc<Progress>,
 ) -> Result<Lacking, FsError> {
     // Stripes that were begun under an older map may lack what is to be filled.
     files.stripes_landed().await?;
-    let map = drives.now().recorded.map.clone();
+    let map = drives.current().layout.map.clone();
     let cells: BTreeSet<(GroupId, usize)> = filling.iter().map(|&(group, cell, _)| (group, cell)).collect();
     progress.left.store(left(&map, files, &cells).await?, Ordering::Relaxed);
     let mut lacking = Lacking::new();

@@ -1,9 +1,9 @@
-//! The cluster map in the data folder, with the slots of the shards, the homes of their logs and the seats of
-//! their maps.
+//! The file `cluster-map`: the cluster map, the slot table, and the placement of the shards' log replicas and
+//! metadata stores.
 //!
 //! Format (docs/formats/folder.md): a line `plexus-map VERSION CRC32C`, then JSON.
 
-use crate::folder::{Folder, FolderError};
+use crate::data_directory::{DataDirectory, DataDirectoryError};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use crc_fast::{CrcAlgorithm, checksum};
 use env::durable;
@@ -15,12 +15,12 @@ use types::DriveId;
 const MAGIC: &str = "plexus-map 4";
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Why there is no map.
+/// Why the cluster map cannot be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterMapError {
     /// The file cannot be read or written, or is damaged.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDirectory(#[from] DataDirectoryError),
     /// The cluster map or slot table is invalid.
     #[error(transparent)]
     Map(#[from] cluster::MapError),
@@ -29,159 +29,181 @@ pub enum ClusterMapError {
     Scheme(#[from] cluster::SchemeError),
 }
 
-/// A drive that keeps a copy of the shard's log or of its map, or kept it and is gone.
+/// The drive assigned to a log replica or a metadata store replica. The drive may have failed since.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Seat {
+pub struct ReplicaPlacement {
     /// The drive.
     pub drive: DriveId,
-    /// Epoch of the map from which on; what the drive kept before in such a seat does not count.
+    /// The cluster map's epoch at the assignment. A replica that the drive held earlier does not count.
     pub since: u64,
 }
 
-/// Shards of a new cluster: a number that leaves room for more cores and machines than there are today; what it
-/// costs on a small one is in docs/performance.md.
+/// Shards of a new cluster. The number allows for more cores and machines than today's; docs/performance.md
+/// has its cost on a small machine.
 const SHARDS: u16 = 16;
 
-/// What the cluster remembers of itself.
+/// The stored layout of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Recorded {
+pub struct ClusterLayout {
     /// The drives and placement groups.
     pub map: ClusterMap,
-    /// Which shard holds which slots: for good.
+    /// The assignment of slots to shards; it never changes.
     pub slots: SlotTable,
-    /// Homes of the shards' logs: 2P + 1, each with its own drive.
-    pub homes: Vec<Seat>,
-    /// Copies of the shards' maps: P + 1, each with its own drive.
-    pub maps: Vec<Seat>,
+    /// The shards' log replicas: 2P + 1, each on a different drive.
+    #[serde(rename = "homes")]
+    pub log_replicas: Vec<ReplicaPlacement>,
+    /// The shards' metadata store replicas: P + 1, each on a different drive.
+    #[serde(rename = "maps")]
+    pub store_replicas: Vec<ReplicaPlacement>,
 }
 
-impl Recorded {
-    fn first(map: ClusterMap, slots: SlotTable) -> Recorded {
+impl ClusterLayout {
+    fn first(map: ClusterMap, slots: SlotTable) -> ClusterLayout {
         let parity = map.scheme.parity();
-        let seats =
-            |count| map.drives.iter().take(count).map(|drive| Seat { drive: drive.id, since: 0 }).collect();
-        let (homes, maps) = (seats(2 * parity + 1), seats(parity + 1));
-        Recorded { map, slots, homes, maps }
+        let placements = |count| {
+            map.drives
+                .iter()
+                .take(count)
+                .map(|drive| ReplicaPlacement { drive: drive.id, since: 0 })
+                .collect()
+        };
+        let (log_replicas, store_replicas) = (placements(2 * parity + 1), placements(parity + 1));
+        ClusterLayout { map, slots, log_replicas, store_replicas }
     }
 
     fn check(&self) -> Result<(), String> {
         let parity = self.map.scheme.parity();
-        for (what, seats, count) in
-            [("homes of the log", &self.homes, 2 * parity + 1), ("maps", &self.maps, parity + 1)]
-        {
-            let known = |seat: &Seat| self.map.drive(seat.drive).is_some() && seat.since <= self.map.epoch;
-            let doubled = |n: usize| seats[..n].iter().any(|seat| seat.drive == seats[n].drive);
-            if seats.len() != count || !seats.iter().all(known) || (0..count).any(doubled) {
-                return Err(format!("the {what} are not {count} drives of the map"));
+        for (what, placements, count) in [
+            ("log replicas", &self.log_replicas, 2 * parity + 1),
+            ("metadata stores", &self.store_replicas, parity + 1),
+        ] {
+            let known = |placement: &ReplicaPlacement| {
+                self.map.drive(placement.drive).is_some() && placement.since <= self.map.epoch
+            };
+            let duplicated =
+                |n: usize| placements[..n].iter().any(|placement| placement.drive == placements[n].drive);
+            if placements.len() != count || !placements.iter().all(known) || (0..count).any(duplicated) {
+                return Err(format!("the {what} are not on {count} distinct drives of the cluster map"));
             }
         }
         Ok(())
     }
 
-    /// Gives the seats of drives that cannot keep them to drives that can and have none: `log` and `map` say
-    /// who can. Whether any changed.
-    pub fn fill_seats(&mut self, log: impl Fn(DriveId) -> bool, map: impl Fn(DriveId) -> bool) -> bool {
+    /// Reassigns replicas from unusable drives to usable drives that have none of that kind. `log_ok` and
+    /// `store_ok` report whether a drive can hold each kind. Returns whether any placement changed.
+    pub fn reassign_replicas(
+        &mut self,
+        log_ok: impl Fn(DriveId) -> bool,
+        store_ok: impl Fn(DriveId) -> bool,
+    ) -> bool {
         let up = |id: DriveId| self.map.drive(id).is_some_and(|drive| drive.state == DriveState::Up);
         let drives: Vec<DriveId> = self.map.drives.iter().map(|drive| drive.id).collect();
         let since = self.map.epoch + 1;
-        let homes = moved(&self.homes, since, &drives, |id| up(id) && log(id));
-        // A drive that is a home goes on with the log at hand when it is the last one.
-        let is_home = |id: &DriveId| homes.iter().any(|seat| seat.drive == *id);
-        let (first, last): (Vec<DriveId>, Vec<DriveId>) = drives.iter().partition(|id| is_home(id));
-        let maps = moved(&self.maps, since, &[first, last].concat(), |id| up(id) && map(id));
-        if homes == self.homes && maps == self.maps {
+        let log_replicas = reassigned(&self.log_replicas, since, &drives, |id| up(id) && log_ok(id));
+        // Prefer drives with a log replica: the last surviving store then has a log on the same drive.
+        let has_log_replica = |id: &DriveId| log_replicas.iter().any(|placement| placement.drive == *id);
+        let (first, last): (Vec<DriveId>, Vec<DriveId>) = drives.iter().partition(|id| has_log_replica(id));
+        let store_replicas =
+            reassigned(&self.store_replicas, since, &[first, last].concat(), |id| up(id) && store_ok(id));
+        if log_replicas == self.log_replicas && store_replicas == self.store_replicas {
             return false;
         }
-        // No seat of an epoch is ever another's of the same epoch.
+        // Each reassignment gets a new epoch, so two placements of one replica never share an epoch.
         self.map.epoch = since;
-        (self.homes, self.maps) = (homes, maps);
+        (self.log_replicas, self.store_replicas) = (log_replicas, store_replicas);
         true
     }
 }
 
-/// `seats` with those that no drive keeps given to the first of `drives` that may have one and has none.
-fn moved(seats: &[Seat], since: u64, drives: &[DriveId], may: impl Fn(DriveId) -> bool) -> Vec<Seat> {
-    let mut seats = seats.to_vec();
-    for n in 0..seats.len() {
-        if may(seats[n].drive) {
+/// Returns `placements` with each one on an unusable drive moved to the first usable drive that has none.
+fn reassigned(
+    placements: &[ReplicaPlacement],
+    since: u64,
+    drives: &[DriveId],
+    usable: impl Fn(DriveId) -> bool,
+) -> Vec<ReplicaPlacement> {
+    let mut placements = placements.to_vec();
+    for n in 0..placements.len() {
+        if usable(placements[n].drive) {
             continue;
         }
-        let free = |id: &DriveId| may(*id) && !seats.iter().any(|seat| seat.drive == *id);
+        let free = |id: &DriveId| usable(*id) && !placements.iter().any(|placement| placement.drive == *id);
         if let Some(&drive) = drives.iter().find(|id| free(id)) {
-            seats[n] = Seat { drive, since };
+            placements[n] = ReplicaPlacement { drive, since };
         }
     }
-    seats
+    placements
 }
 
-/// The map of the folder, planned when the folder is new.
-pub fn load_or_plan(folder: &Folder, drive_bytes: u64) -> Result<Recorded, ClusterMapError> {
-    let path = file(&folder.path);
+/// Loads the layout, or plans and saves one for drives of `drive_bytes` if the data directory is new.
+pub fn load_or_plan(data_dir: &DataDirectory, drive_bytes: u64) -> Result<ClusterLayout, ClusterMapError> {
+    let path = file(&data_dir.path);
     let size = match std::fs::metadata(&path) {
         Ok(metadata) => metadata.len(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !folder.state.complete => {
-            return plan(folder, drive_bytes);
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !data_dir.state.complete => {
+            return plan(data_dir, drive_bytes);
         }
-        Err(error) => return Err(FolderError::Io { path, error }.into()),
+        Err(error) => return Err(DataDirectoryError::Io { path, error }.into()),
     };
-    let damaged = |why: &str| FolderError::Damaged { path: path.clone(), why: why.to_owned() };
+    let damaged = |why: &str| DataDirectoryError::Damaged { path: path.clone(), why: why.to_owned() };
     if size > FILE_BYTES_MAX {
         return Err(damaged("too large").into());
     }
-    let text =
-        std::fs::read_to_string(&path).map_err(|error| FolderError::Io { path: path.clone(), error })?;
+    let text = std::fs::read_to_string(&path)
+        .map_err(|error| DataDirectoryError::Io { path: path.clone(), error })?;
     let (head, json) = text.split_once('\n').ok_or_else(|| damaged("no first line"))?;
     let crc = head.strip_prefix(MAGIC).ok_or_else(|| damaged("unknown version"))?;
     if crc.trim() != digest(json) {
         return Err(damaged("its checksum is wrong").into());
     }
-    let recorded: Recorded = serde_json::from_str(json).map_err(|e| damaged(&e.to_string()))?;
-    recorded.map.validate()?;
-    recorded.slots.validate()?;
-    recorded.check().map_err(|why| damaged(&why))?;
-    if recorded.map.cluster != folder.cluster() {
+    let layout: ClusterLayout = serde_json::from_str(json).map_err(|e| damaged(&e.to_string()))?;
+    layout.map.validate()?;
+    layout.slots.validate()?;
+    layout.check().map_err(|why| damaged(&why))?;
+    if layout.map.cluster != data_dir.cluster() {
         return Err(damaged("it belongs to another cluster").into());
     }
-    Ok(recorded)
+    Ok(layout)
 }
 
 /// Every drive of one machine is a failure domain of its own.
-fn plan(folder: &Folder, drive_bytes: u64) -> Result<Recorded, ClusterMapError> {
-    let scheme = Scheme::new(folder.state.data_chunks, folder.state.parity_chunks)?;
+fn plan(data_dir: &DataDirectory, drive_bytes: u64) -> Result<ClusterLayout, ClusterMapError> {
+    let scheme = Scheme::new(data_dir.state.data_chunks, data_dir.state.parity_chunks)?;
     let drive = |index: u16| DriveInfo {
         id: DriveId(u32::from(index)),
         domain: DomainId(u32::from(index)),
         weight: weight(drive_bytes),
         state: DriveState::Up,
     };
-    let map = ClusterMap::create(folder.cluster(), scheme, (0..folder.state.drives).map(drive).collect())?;
-    let recorded = Recorded::first(map, SlotTable::even(SHARDS)?);
-    save(&folder.path, &recorded)?;
-    Ok(recorded)
+    let map =
+        ClusterMap::create(data_dir.cluster(), scheme, (0..data_dir.state.drives).map(drive).collect())?;
+    let layout = ClusterLayout::first(map, SlotTable::even(SHARDS)?);
+    save(&data_dir.path, &layout)?;
+    Ok(layout)
 }
 
-/// The share of a drive of so many bytes.
+/// The placement weight of a drive of this size.
 pub fn weight(bytes: u64) -> u32 {
     u32::try_from(bytes >> 20).unwrap_or(u32::MAX).max(1)
 }
 
-/// Replaces the map of the folder, durably.
-pub fn save(folder: &Path, recorded: &Recorded) -> Result<(), FolderError> {
-    let path = file(folder);
-    let json = serde_json::to_string(recorded)
-        .map_err(|e| FolderError::Damaged { path: path.clone(), why: e.to_string() })?;
+/// Replaces the stored layout durably.
+pub fn save(data_dir: &Path, layout: &ClusterLayout) -> Result<(), DataDirectoryError> {
+    let path = file(data_dir);
+    let json = serde_json::to_string(layout)
+        .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
     let text = format!("{MAGIC} {}\n{json}", digest(&json));
-    durable::replace(&path, text.as_bytes()).map_err(|error| FolderError::Io { path, error })
+    durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
 }
 
 fn digest(json: &str) -> String {
     format!("{:08x}", checksum(CrcAlgorithm::Crc32Iscsi, json.as_bytes()))
 }
 
-fn file(folder: &Path) -> PathBuf {
-    folder.join("cluster-map")
+fn file(data_dir: &Path) -> PathBuf {
+    data_dir.join("cluster-map")
 }
 
 #[cfg(test)]
@@ -196,71 +218,74 @@ mod tests {
         ClusterMap::create(cluster, scheme, (0..drives).map(drive).collect()).unwrap()
     }
 
-    fn seats(seats: &[Seat]) -> Vec<(u32, u64)> {
-        seats.iter().map(|seat| (seat.drive.0, seat.since)).collect()
+    fn placements(placements: &[ReplicaPlacement]) -> Vec<(u32, u64)> {
+        placements.iter().map(|placement| (placement.drive.0, placement.since)).collect()
     }
 
     #[test]
-    fn what_is_saved_is_read_and_what_is_not_ours_is_refused() {
+    fn a_saved_layout_loads_and_an_invalid_one_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path(), (6, 4, 2), &SeededRandom::new(1), |_| Ok(())).unwrap();
-        let mut recorded = load_or_plan(&folder, 64 << 20).unwrap();
-        assert_eq!(seats(&recorded.homes), [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0)]);
-        assert_eq!(seats(&recorded.maps), [(0, 0), (1, 0), (2, 0)]);
-        recorded.homes[4] = Seat { drive: DriveId(5), since: 1 };
-        recorded.maps[0] = Seat { drive: DriveId(4), since: 1 };
-        save(dir.path(), &recorded).unwrap();
+        let data_dir = DataDirectory::open(dir.path(), (6, 4, 2), &SeededRandom::new(1), |_| Ok(())).unwrap();
+        let mut layout = load_or_plan(&data_dir, 64 << 20).unwrap();
+        assert_eq!(placements(&layout.log_replicas), [(0, 0), (1, 0), (2, 0), (3, 0), (4, 0)]);
+        assert_eq!(placements(&layout.store_replicas), [(0, 0), (1, 0), (2, 0)]);
+        layout.log_replicas[4] = ReplicaPlacement { drive: DriveId(5), since: 1 };
+        layout.store_replicas[0] = ReplicaPlacement { drive: DriveId(4), since: 1 };
+        save(dir.path(), &layout).unwrap();
         let text = std::fs::read_to_string(file(dir.path())).unwrap();
         assert!(text.starts_with("plexus-map 4 "));
-        assert_eq!(load_or_plan(&folder, 64 << 20).unwrap(), recorded);
+        assert_eq!(load_or_plan(&data_dir, 64 << 20).unwrap(), layout);
         let json = text.split_once('\n').unwrap().1;
         for bad in [format!("plexus-map 3 {}\n{json}", digest(json)), format!("plexus-map 4 0\n{json}")] {
             std::fs::write(file(dir.path()), bad).unwrap();
-            assert!(load_or_plan(&folder, 64 << 20).is_err());
+            assert!(load_or_plan(&data_dir, 64 << 20).is_err());
         }
-        // Two seats of one drive would count one copy twice.
-        let mut doubled = recorded.clone();
-        doubled.homes[3] = doubled.homes[4];
-        save(dir.path(), &doubled).unwrap();
-        assert!(matches!(load_or_plan(&folder, 64 << 20), Err(ClusterMapError::Folder(_))));
-        recorded.maps[1] = recorded.maps[2];
-        save(dir.path(), &recorded).unwrap();
-        assert!(matches!(load_or_plan(&folder, 64 << 20), Err(ClusterMapError::Folder(_))));
+        // Two placements on one drive would count one replica twice.
+        let mut duplicated = layout.clone();
+        duplicated.log_replicas[3] = duplicated.log_replicas[4];
+        save(dir.path(), &duplicated).unwrap();
+        assert!(matches!(load_or_plan(&data_dir, 64 << 20), Err(ClusterMapError::DataDirectory(_))));
+        layout.store_replicas[1] = layout.store_replicas[2];
+        save(dir.path(), &layout).unwrap();
+        assert!(matches!(load_or_plan(&data_dir, 64 << 20), Err(ClusterMapError::DataDirectory(_))));
     }
 
     #[test]
-    fn only_seats_that_no_drive_keeps_move_and_carry_the_epoch_of_their_move() {
-        let mut recorded = Recorded::first(map([1; 16], 6), SlotTable::even(2).unwrap());
-        assert!(!recorded.fill_seats(|_| true, |_| true));
-        recorded.map.fail_drive(DriveId(2)).unwrap();
-        assert!(!recorded.fill_seats(|id| id.0 < 5, |id| id.0 < 3), "a drive that is away takes no seat");
-        assert!(recorded.fill_seats(|_| true, |_| true));
-        let first = recorded.map.epoch;
-        assert_eq!(seats(&recorded.homes), [(0, 0), (1, 0), (5, first), (3, 0), (4, 0)]);
-        assert_eq!(seats(&recorded.maps), [(0, 0), (1, 0), (3, first)]);
-        // A drive that is away gives up what others can keep: its map, not its home.
-        assert!(recorded.fill_seats(|id| id.0 != 0, |id| id.0 != 0));
-        let second = recorded.map.epoch;
+    fn only_replicas_on_unusable_drives_move_and_get_a_new_epoch() {
+        let mut layout = ClusterLayout::first(map([1; 16], 6), SlotTable::even(2).unwrap());
+        assert!(!layout.reassign_replicas(|_| true, |_| true));
+        layout.map.fail_drive(DriveId(2)).unwrap();
+        assert!(!layout.reassign_replicas(|id| id.0 < 5, |id| id.0 < 3), "an absent drive gets no replica");
+        assert!(layout.reassign_replicas(|_| true, |_| true));
+        let first = layout.map.epoch;
+        assert_eq!(placements(&layout.log_replicas), [(0, 0), (1, 0), (5, first), (3, 0), (4, 0)]);
+        assert_eq!(placements(&layout.store_replicas), [(0, 0), (1, 0), (3, first)]);
+        // An absent drive loses only what another drive can take: here its store, but not its log replica.
+        assert!(layout.reassign_replicas(|id| id.0 != 0, |id| id.0 != 0));
+        let second = layout.map.epoch;
         assert!(second > first);
-        assert_eq!(seats(&recorded.homes)[0], (0, 0));
-        assert_eq!(seats(&recorded.maps), [(4, second), (1, 0), (3, first)]);
-        recorded.map.fail_drive(DriveId(0)).unwrap();
-        assert!(!recorded.fill_seats(|_| true, |_| true), "there is no drive without a home");
-        assert_eq!(recorded.check(), Ok(()));
+        assert_eq!(placements(&layout.log_replicas)[0], (0, 0));
+        assert_eq!(placements(&layout.store_replicas), [(4, second), (1, 0), (3, first)]);
+        layout.map.fail_drive(DriveId(0)).unwrap();
+        assert!(!layout.reassign_replicas(|_| true, |_| true), "every drive already has a log replica");
+        assert_eq!(layout.check(), Ok(()));
         let info = DriveInfo { id: DriveId(100_000), domain: DomainId(0), weight: 64, state: DriveState::Up };
-        recorded.map.add_drive(info).unwrap();
-        assert!(recorded.fill_seats(|_| true, |_| true));
-        assert_eq!(seats(&recorded.homes)[0], (100_000, recorded.map.epoch));
+        layout.map.add_drive(info).unwrap();
+        assert!(layout.reassign_replicas(|_| true, |_| true));
+        assert_eq!(placements(&layout.log_replicas)[0], (100_000, layout.map.epoch));
     }
 
     #[test]
-    fn a_drive_that_is_a_home_gets_a_map_first() {
-        let mut recorded = Recorded::first(map([1; 16], 8), SlotTable::even(2).unwrap());
-        recorded.homes[0] = Seat { drive: DriveId(7), since: 1 };
-        recorded.maps = [0, 1, 5].map(|n| Seat { drive: DriveId(n), since: 0 }).to_vec();
-        assert!(recorded.fill_seats(|_| true, |id| id.0 != 1));
-        assert_eq!(seats(&recorded.maps)[1].0, 2);
-        assert!(recorded.fill_seats(|_| true, |id| id.0 > 4));
-        assert_eq!(recorded.maps.iter().map(|seat| seat.drive.0).collect::<Vec<_>>(), [7, 6, 5]);
+    fn a_store_prefers_a_drive_with_a_log_replica() {
+        let mut layout = ClusterLayout::first(map([1; 16], 8), SlotTable::even(2).unwrap());
+        layout.log_replicas[0] = ReplicaPlacement { drive: DriveId(7), since: 1 };
+        layout.store_replicas = [0, 1, 5].map(|n| ReplicaPlacement { drive: DriveId(n), since: 0 }).to_vec();
+        assert!(layout.reassign_replicas(|_| true, |id| id.0 != 1));
+        assert_eq!(placements(&layout.store_replicas)[1].0, 2);
+        assert!(layout.reassign_replicas(|_| true, |id| id.0 > 4));
+        assert_eq!(
+            layout.store_replicas.iter().map(|placement| placement.drive.0).collect::<Vec<_>>(),
+            [7, 6, 5]
+        );
     }
 }

@@ -3,5 +3,5 @@
 #![forbid(unsafe_code)]
 
 pub mod cluster_map;
-pub mod folder;
+pub mod data_directory;
 pub mod permissions;

@@ -1,11 +1,11 @@
-//! Bays: the folders `drive-N` that drives of the cluster map live in, one life after the other.
+//! Bays: the directories `drive-N`, each of which holds successive generations of a drive.
 //!
-//! A drive's id is never used again, while folder and number of its bay stay: the id is the bay's number
-//! and, in steps of [`LIVES`], which life of the bay it is. A bay is a failure domain.
+//! A bay keeps its directory and number, but a drive id is never reused: it is the bay's number plus the
+//! generation times `GENERATION_STEP`. A bay is a failure domain.
 
 mod stores;
 
-use crate::wires::{Served, Wires};
+use crate::transport::{ServerHandle, Transport};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
@@ -23,16 +23,16 @@ use std::time::Duration;
 use stores::Stores;
 use types::{DriveId, ShardId};
 
-/// Distance of the ids of one bay's lives; above the number of bays that a map can have.
-const LIVES: u32 = 100_000;
-/// Bytes of commands of which all shards together keep in memory what they have done, at most, before it goes to tables; and the part of the headroom that
-/// they may need then.
+/// The distance between the ids of a bay's generations; larger than the number of bays in any cluster map.
+const GENERATION_STEP: u32 = 100_000;
+/// Limits on the applied commands whose effects all shards together keep in memory before flushing to tables:
+/// in bytes, and as the fraction of the headroom that the flush may need.
 const APPLIED_BYTES: u64 = 32 << 20;
-const APPLIED_PART: u64 = 4;
+const APPLIED_HEADROOM_DIVISOR: u64 = 4;
 const QUARANTINED: [&str; 2] = ["log.damaged", "map.damaged"];
-/// How often, and after which pauses, a folder is tried whose last user is just going.
-const TRIES: u32 = 50;
-const PAUSE: Duration = Duration::from_millis(100);
+/// Attempts, and the pause between them, to lock a bay whose previous drive is still closing.
+const LOCK_ATTEMPTS: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// A bay with the newest drive in it.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub struct Bay {
     pub path: PathBuf,
     /// The drive's size in bytes; 0 if unknown.
     pub size: u64,
-    /// Or why the drive is not in use.
+    /// The open drive, or the reason why it is not in use.
     pub open: Result<Arc<OpenDrive>, String>,
     /// Damage that was found in its log or metadata store at this start.
     pub damage: Vec<String>,
@@ -64,8 +64,8 @@ impl Inspected {
         self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_log())
     }
 
-    pub(crate) fn has_map(&self) -> bool {
-        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_map())
+    pub(crate) fn has_store(&self) -> bool {
+        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_store())
     }
 
     /// Damage in its log or metadata store.
@@ -80,17 +80,17 @@ impl Bay {
         QUARANTINED.iter().map(|name| self.path.join(name)).filter(|path| path.exists())
     }
 
-    /// What it holds for its log and map.
+    /// The space that the drive reserves for its log and metadata store.
     pub(crate) fn headroom(&self) -> Headroom {
         Headroom::of(&self.path, self.size)
     }
 
-    /// The drive is open, and neither its log nor its map nor its chunks have failed.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.open.as_ref().is_ok_and(|open| open.has_log() && open.has_map()) && self.serves()
+    /// Whether the drive is open and its log, metadata store and chunk store are all working.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.open.as_ref().is_ok_and(|open| open.has_log() && open.has_store()) && self.serves()
     }
 
-    /// The drive takes reads and writes, as far as is known.
+    /// Whether the drive accepts reads and writes, as far as is known.
     pub(crate) fn serves(&self) -> bool {
         self.open.as_ref().is_ok_and(|open| !open.chunks.stat().failed)
     }
@@ -101,79 +101,79 @@ pub struct OpenDrive {
     /// Its chunk store.
     pub chunks: Arc<ChunkStore>,
     pub(crate) peer: Arc<dyn ChunkPeer>,
-    served: Served,
+    server: ServerHandle,
     /// Its metadata store.
     pub map: DriveMap,
     log: Mutex<Option<DriveLog>>,
-    /// The log or the map fell out of a shard: not used again before the drive is opened anew.
+    /// Set when a shard drops the log or the store, which then stays unused until the drive is reopened.
     log_failed: AtomicBool,
-    map_failed: AtomicBool,
+    store_failed: AtomicBool,
 }
 
 impl OpenDrive {
-    /// Who the drive is in a seat that it has since the epoch `since` of the cluster map: one that had the
-    /// seat before and gets it again must not count with what it kept then.
+    /// The incarnation of a replica assigned to this drive at cluster map epoch `since`. If the drive is
+    /// assigned the same replica again, its earlier contents must not count.
     pub(crate) fn incarnation(&self, since: u64) -> u128 {
         u128::from_be_bytes(self.chunks.incarnation().0) ^ u128::from(since)
     }
 
-    /// The drive as a home of a shard's log; `None` when its log is closed or has failed.
-    pub(crate) fn home(&self, shard: ShardId, since: u64) -> Option<Home> {
+    /// The drive's log replica for `shard`; `None` if its log is closed or has failed.
+    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<Home> {
         let log = self.log.lock().as_ref().filter(|_| self.has_log()).map(|log| log.shard(shard))?;
         Some(Home { log, incarnation: self.incarnation(since) })
     }
 
-    /// The drive as the place of a copy of a shard's map; `None` when its map has failed.
-    pub(crate) fn map_seat(&self, since: u64) -> Option<MapSeat> {
-        self.has_map().then(|| MapSeat { map: self.map.clone(), incarnation: self.incarnation(since) })
+    /// The drive's metadata store replica; `None` if the store has failed.
+    pub(crate) fn store_replica(&self, since: u64) -> Option<MapSeat> {
+        self.has_store().then(|| MapSeat { map: self.map.clone(), incarnation: self.incarnation(since) })
     }
 
     pub(crate) fn has_log(&self) -> bool {
         !self.log_failed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn has_map(&self) -> bool {
-        !self.map_failed.load(Ordering::Relaxed)
+    pub(crate) fn has_store(&self) -> bool {
+        !self.store_failed.load(Ordering::Relaxed)
     }
 
-    /// The log fell out of its shard.
-    pub fn log_failed(&self) {
+    /// Records that a shard has dropped this drive's log replica.
+    pub fn mark_log_failed(&self) {
         self.log_failed.store(true, Ordering::Relaxed);
     }
 
-    /// The copy of the map fell out of its shard.
-    pub fn map_failed(&self) {
-        self.map_failed.store(true, Ordering::Relaxed);
+    /// Records that a shard has dropped this drive's metadata store replica.
+    pub fn mark_store_failed(&self) {
+        self.store_failed.store(true, Ordering::Relaxed);
     }
 
-    /// Ends its work in order.
+    /// Closes the log, the server and the chunk store, in that order.
     pub(crate) async fn close(&self) {
         let log = self.log.lock().take();
         if let Some(log) = log {
             log.close().await;
         }
-        self.served.stop().await;
+        self.server.stop().await;
         self.chunks.close().await;
     }
 }
 
-/// What all drives of this daemon have in common.
+/// The settings shared by all drives of this node.
 pub struct DriveSettings {
     /// The data directory.
-    pub folder: PathBuf,
+    pub data_dir: PathBuf,
     /// The cluster's identity.
     pub cluster: [u8; 16],
     /// The size of a new drive.
     pub bytes: u64,
-    /// For the map of each.
+    /// The cache size of each drive's metadata store.
     pub cache_bytes: u64,
     /// The source of randomness.
     pub random: Arc<dyn Random>,
     /// The transport to drives and shards.
-    pub wires: Wires,
+    pub transport: Transport,
 }
 
-/// Why there is no drive.
+/// Why a drive cannot be opened or created.
 #[derive(Debug, thiserror::Error)]
 pub enum BayError {
     /// The drive's directory cannot be opened or created.
@@ -188,7 +188,7 @@ pub enum BayError {
         error: io::Error,
     },
     /// The bay holds data that must not be erased.
-    #[error("{path}: {why}; empty the folder first")]
+    #[error("{path}: {why}; empty the directory first")]
     Occupied {
         /// The file or directory.
         path: PathBuf,
@@ -216,32 +216,32 @@ pub(crate) fn newest(map: &ClusterMap, bay: u16) -> Option<&DriveInfo> {
 
 /// The bay of a drive.
 pub fn bay_of(drive: DriveId) -> u32 {
-    drive.0 % LIVES
+    drive.0 % GENERATION_STEP
 }
 
-/// The drive that comes after `last` in its bay; `None` after 42,948 of them.
-pub(crate) fn next_life(last: DriveId) -> Option<DriveId> {
-    last.0.checked_add(LIVES).map(DriveId)
+/// The id of the drive that follows `last` in its bay; `None` after 42,948 generations.
+pub(crate) fn next_generation(last: DriveId) -> Option<DriveId> {
+    last.0.checked_add(GENERATION_STEP).map(DriveId)
 }
 
-/// Bytes of commands of which all shards together keep in memory what they have done, on a drive with this headroom.
+/// Bytes of applied commands whose effects all shards together may keep in memory, given a drive's headroom.
 pub(crate) fn applied_bytes(headroom: &Headroom) -> u64 {
-    (headroom.whole / APPLIED_PART).min(APPLIED_BYTES)
+    (headroom.whole / APPLIED_HEADROOM_DIVISOR).min(APPLIED_BYTES)
 }
 
 impl DriveSettings {
-    /// Where a bay is.
+    /// The directory of a bay.
     pub(crate) fn path(&self, bay: u16) -> PathBuf {
-        self.folder.join(format!("drive-{bay}"))
+        self.data_dir.join(format!("drive-{bay}"))
     }
 
-    /// Makes a drive in an empty bay and puts it in service.
+    /// Creates a drive in an empty bay and puts it in service.
     pub(crate) async fn create(&self, number: u16, drive: DriveId) -> Result<Bay, BayError> {
         self.activate(self.inspect(number, drive, true).await?, true).await
     }
 
-    /// Opens the drive that should be in the bay, or makes it when `fresh`. A drive that is missing or
-    /// broken is no error: parity is for that.
+    /// Opens the drive expected in the bay, or creates it if `fresh`. A missing or broken drive is not an
+    /// error: parity covers it.
     pub(crate) async fn inspect(
         &self,
         number: u16,
@@ -298,19 +298,19 @@ impl DriveSettings {
         let opened = tokio::task::spawn_blocking(move || stores.repaired()).await;
         let (log, map) = opened.unwrap_or_else(|error| Err(error.to_string()))?;
         let chunks = Arc::new(chunks);
-        let (peer, served) = self.wires.drive(&chunks, &self.cluster).await.map_err(|e| e.to_string())?;
+        let (peer, server) = self.transport.drive(&chunks, &self.cluster).await.map_err(|e| e.to_string())?;
         Ok(OpenDrive {
             peer,
-            served,
+            server,
             chunks,
             map,
             log: Mutex::new(Some(log)),
             log_failed: AtomicBool::default(),
-            map_failed: AtomicBool::default(),
+            store_failed: AtomicBool::default(),
         })
     }
 
-    /// Takes away what a drive of this cluster that is `gone` left in a bay. Nothing else is touched.
+    /// Erases the files of a drive of this cluster for which `gone` is true. Nothing else is touched.
     pub(crate) async fn clear(&self, bay: u16, gone: impl Fn(DriveId) -> bool) -> Result<(), BayError> {
         let path = self.path(bay);
         let occupied = |why: String| BayError::Occupied { path: path.clone(), why };
@@ -330,30 +330,30 @@ impl DriveSettings {
             Err(error @ IdentityError::Version { .. }) => return Err(error.into()),
             Err(error) => return Err(occupied(error.to_string())),
         }
-        for _ in 0..TRIES {
+        for _ in 0..LOCK_ATTEMPTS {
             let io = |error| BayError::Io { path: path.clone(), error };
             if let Some(_lock) = durable::lock(&path.join("lock")).map_err(io)? {
                 return wipe(&path).map_err(io);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(LOCK_PAUSE).await;
         }
         Err(IdentityError::InUse { path }.into())
     }
 }
 
-/// The identity goes first: what is left after a crash is no drive.
+/// Removes the identity first, so that what a crash leaves is not taken for a drive.
 fn wipe(path: &Path) -> io::Result<()> {
-    let absent_is_fine = |result: io::Result<()>| match result {
+    let ignore_not_found = |result: io::Result<()>| match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
     let identity = path.join("identity");
-    absent_is_fine(std::fs::remove_file(&identity))?;
+    ignore_not_found(std::fs::remove_file(&identity))?;
     durable::sync_parent(&identity)?;
-    absent_is_fine(std::fs::remove_file(path.join("chunks")))?;
-    absent_is_fine(std::fs::remove_file(path.join(headroom::FILE)))?;
+    ignore_not_found(std::fs::remove_file(path.join("chunks")))?;
+    ignore_not_found(std::fs::remove_file(path.join(headroom::FILE)))?;
     for part in ["log", "map"].into_iter().chain(QUARANTINED) {
-        absent_is_fine(std::fs::remove_dir_all(path.join(part)))?;
+        ignore_not_found(std::fs::remove_dir_all(path.join(part)))?;
     }
     Ok(())
 }
@@ -365,29 +365,29 @@ mod tests {
     use cluster::Scheme;
     use env::SeededRandom;
 
-    fn settings(folder: &Path, cluster: u8) -> DriveSettings {
-        let (folder, random) = (folder.to_owned(), Arc::new(SeededRandom::new(u64::from(cluster))));
-        let (cluster, wires) = ([cluster; 16], Wires::Local);
-        DriveSettings { folder, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random, wires }
+    fn settings(data_dir: &Path, cluster: u8) -> DriveSettings {
+        let (data_dir, random) = (data_dir.to_owned(), Arc::new(SeededRandom::new(u64::from(cluster))));
+        let (cluster, transport) = ([cluster; 16], Transport::Local);
+        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random, transport }
     }
 
     #[test]
-    fn a_bay_keeps_its_number_and_no_drive_its_id() {
+    fn a_replacement_keeps_the_bay_number_and_gets_a_new_id() {
         let drive = |n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight: 1, state: DriveState::Up };
         let mut map = ClusterMap::create([1; 16], Scheme::NONE, vec![drive(0), drive(1)]).unwrap();
         map.fail_drive(DriveId(1)).unwrap();
         assert_eq!(newest(&map, 1).unwrap().id, DriveId(1));
-        let next = next_life(DriveId(1)).unwrap();
+        let next = next_generation(DriveId(1)).unwrap();
         assert_eq!((next, bay_of(next)), (DriveId(100_001), 1));
         map.add_drive(DriveInfo { id: next, ..drive(1) }).unwrap();
         map.fail_drive(next).unwrap();
         assert_eq!(newest(&map, 1).unwrap().id, next);
         assert!(newest(&map, 2).is_none());
-        assert_eq!(next_life(DriveId(u32::MAX - 1)), None);
+        assert_eq!(next_generation(DriveId(u32::MAX - 1)), None);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_a_drive_that_is_gone_for_good_is_cleared_away() {
+    async fn only_a_permanently_failed_drive_is_erased() {
         let dir = tempfile::tempdir().unwrap();
         let ours = settings(dir.path(), 1);
         ours.clear(0, |_| true).await.unwrap();
@@ -395,7 +395,7 @@ mod tests {
         open.close().await;
         drop(open);
         let identity = dir.path().join("drive-0/identity");
-        // One that the map has in use is somebody's data, and so is one of another cluster.
+        // A drive that the cluster map still uses holds live data, and so does one of another cluster.
         assert!(matches!(ours.clear(0, |_| false).await, Err(BayError::Occupied { .. })));
         assert!(matches!(settings(dir.path(), 2).clear(0, |_| true).await, Err(BayError::Occupied { .. })));
         assert!(identity.exists());

@@ -1,14 +1,14 @@
 //! Makes this node's drives and metadata replicas match the cluster map.
 //!
-//! [`bays`] opens single drives, [`drives`] applies changes to the set of them, and [`shards`] runs the metadata
-//! shards on top. [`copies`] moves failed replicas, [`headrooms`] reserves space for metadata, and
-//! [`wires`] connects the roles.
+//! [`bays`] opens single drives, [`drives`] applies changes to the set of them, and [`shards`] runs the
+//! metadata shards on top. [`replica_monitor`] moves failed replicas, [`headrooms`] reserves space for
+//! metadata, and [`transport`] connects the roles.
 
 #![forbid(unsafe_code)]
 
 pub mod bays;
-pub mod copies;
 pub mod drives;
 pub mod headrooms;
+pub mod replica_monitor;
 pub mod shards;
-pub mod wires;
+pub mod transport;

@@ -1,9 +1,8 @@
-//! The shards of this daemon: Raft groups that hold the slots between them, and can be opened anew on other
-//! homes and maps.
+//! This node's shards: Raft groups that divide the slots among them and can be reopened on other replicas.
 
 use crate::bays::DriveSettings;
-use crate::drives::Now;
-use crate::wires::{Served, Wires};
+use crate::drives::DriveSet;
+use crate::transport::{ServerHandle, Transport};
 use bytes::Bytes;
 use env::SystemClock;
 use metadata::{
@@ -18,89 +17,91 @@ use std::sync::Arc;
 use tokio::sync::RwLock as AsyncRwLock;
 use tokio::task::JoinSet;
 
-/// All of them, and transactions over them.
-pub type Shards = ShardSet<OneShard>;
+/// All shards, with transactions across them.
+pub type Shards = ShardSet<ShardHandle>;
 
-/// A shard of this daemon, and the way to it that the other roles take.
+/// A local shard, and the route by which the other roles reach it.
 #[derive(Clone)]
-pub struct OneShard {
-    here: ShardHere,
-    way: Anywhere<ShardHere>,
-    served: Arc<Served>,
+pub struct ShardHandle {
+    local: LocalShard,
+    route: Anywhere<LocalShard>,
+    server: Arc<ServerHandle>,
 }
 
-impl OneShard {
-    /// Opens a shard of `cluster`, and serves it where roles reach each other through `wires`.
+impl ShardHandle {
+    /// Opens a shard of `cluster`, and serves it if `transport` needs a server.
     pub(crate) async fn open(
         config: ShardConfig,
-        wires: &Wires,
+        transport: &Transport,
         cluster: &[u8; 16],
-    ) -> Result<OneShard, MetadataError> {
+    ) -> Result<ShardHandle, MetadataError> {
         let id = config.id;
-        let here = ShardHere::open(config).await?;
-        let way = wires.shard(here.clone(), cluster, id).await;
-        let (way, served) = way.map_err(|error| MetadataError::Config(format!("no port for it: {error}")))?;
-        Ok(OneShard { here, way, served: Arc::new(served) })
+        let local = LocalShard::open(config).await?;
+        let route = transport.shard(local.clone(), cluster, id).await;
+        let (route, server) = route
+            .map_err(|error| MetadataError::Config(format!("cannot open a port for the shard: {error}")))?;
+        Ok(ShardHandle { local, route, server: Arc::new(server) })
     }
 
     /// A view of what is stored, for checking.
-    pub fn view_here(&self) -> Result<View, MetadataError> {
-        self.here.view(Locking::Nobody)
+    pub fn local_view(&self) -> Result<View, MetadataError> {
+        self.local.view(Locking::Nobody)
     }
 
-    /// Ends the shard, its map durable.
+    /// Closes the shard and makes its metadata store durable.
     async fn close(self) -> Result<(), MetadataError> {
-        self.served.stop().await;
-        self.here.close().await
+        self.server.stop().await;
+        self.local.close().await
     }
 }
 
-impl Member for OneShard {
+impl Member for ShardHandle {
     type View = AnyView<View>;
 
     async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        self.way.submit(command, aside).await
+        self.route.submit(command, aside).await
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
-        self.way.tell(record).await
+        self.route.tell(record).await
     }
 
     fn view(&self, locking: Locking) -> Result<AnyView<View>, MetadataError> {
-        self.way.view(locking)
+        self.route.view(locking)
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        self.way.under_way().await
+        self.route.under_way().await
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.way.ended(tx).await
+        self.route.ended(tx).await
     }
 }
 
-/// A shard in this process that can be opened anew while it is in use.
+/// A shard in this process that can be reopened while it is in use.
 #[derive(Clone)]
-pub(crate) struct ShardHere(Arc<Inner>);
+pub(crate) struct LocalShard(Arc<Inner>);
 
 struct Inner {
-    /// Held by commands on their way, so that none is cut off when homes or maps change.
+    /// Held by commands in flight, so that a change of replicas interrupts none.
     commands: AsyncRwLock<()>,
-    /// Or why there is none any more.
+    /// The shard, or the reason why reopening it failed.
     shard: RwLock<Result<Arc<Shard>, String>>,
 }
 
-impl ShardHere {
-    async fn open(config: ShardConfig) -> Result<ShardHere, MetadataError> {
+impl LocalShard {
+    async fn open(config: ShardConfig) -> Result<LocalShard, MetadataError> {
         let shard = Arc::new(Shard::open(config).await?);
-        Ok(ShardHere(Arc::new(Inner { commands: AsyncRwLock::default(), shard: RwLock::new(Ok(shard)) })))
+        Ok(LocalShard(Arc::new(Inner { commands: AsyncRwLock::default(), shard: RwLock::new(Ok(shard)) })))
     }
 
-    /// Closes the shard and opens it as `config` says; who reads or writes meanwhile waits.
+    /// Closes the shard and opens it with `config`. Readers and writers wait meanwhile.
     async fn reopen(self, config: ShardConfig) -> Result<(), String> {
         let inner = self.0.clone();
-        let _none = self.0.commands.write().await;
-        // Its thread goes on with what it has answered, which may look at the shard: it would wait for us, and we for it.
+        let _exclusive = self.0.commands.write().await;
+        // The shard's thread runs the continuations of answered commands, which may read the shard. Let them
+        // finish before taking the write lock, or both sides deadlock.
         if let Ok(shard) = self.current() {
             shard.settle().await;
         }
@@ -112,7 +113,7 @@ impl ShardHere {
                 if let Ok(shard) = &*shard
                     && let Err(error) = shard.close().await
                 {
-                    tracing::warn!(%error, "shard not closed well; its log has everything");
+                    tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
                 }
                 Shard::open(config).await
             });
@@ -124,9 +125,9 @@ impl ShardHere {
         reopening.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
-    /// Ends the shard, its map durable.
+    /// Closes the shard and makes its metadata store durable.
     async fn close(self) -> Result<(), MetadataError> {
-        let _none = self.0.commands.write().await;
+        let _exclusive = self.0.commands.write().await;
         self.current()?.close().await
     }
 
@@ -135,16 +136,16 @@ impl ShardHere {
     }
 }
 
-impl Member for ShardHere {
+impl Member for LocalShard {
     type View = View;
 
     async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        let _on_its_way = self.0.commands.read().await;
+        let _in_flight = self.0.commands.read().await;
         Member::submit(&*self.current()?, command, aside).await
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
-        let _on_its_way = self.0.commands.read().await;
+        let _in_flight = self.0.commands.read().await;
         self.current()?.tell(&record).await
     }
 
@@ -163,34 +164,34 @@ impl Member for ShardHere {
     }
 }
 
-/// Opens all shards side by side, and ends what a former life has left between them.
+/// Opens all shards concurrently, and resolves the transactions that an earlier run left open.
 pub async fn open(
-    now: &Now,
+    drives: &DriveSet,
     settings: &DriveSettings,
     epoch: u32,
     clock: Arc<SystemClock>,
 ) -> Result<Shards, Box<dyn Error>> {
     let mut opening = JoinSet::new();
-    for config in now.shard_configs()? {
-        let (wires, cluster) = (settings.wires.clone(), settings.cluster);
-        opening.spawn(async move { (config.id, OneShard::open(config, &wires, &cluster).await) });
+    for config in drives.shard_configs()? {
+        let (transport, cluster) = (settings.transport.clone(), settings.cluster);
+        opening.spawn(async move { (config.id, ShardHandle::open(config, &transport, &cluster).await) });
     }
     let mut members = BTreeMap::new();
     while let Some(opened) = opening.join_next().await {
         let (id, shard) = opened?;
         members.insert(id, shard?);
     }
-    let slots = Arc::new(now.recorded.slots.clone());
+    let slots = Arc::new(drives.layout.slots.clone());
     let config = ShardSetConfig { slots, members, machine: Arc::new(Namespace), executor: 1, epoch, clock };
     Ok(ShardSet::open(config, &*settings.random).await?)
 }
 
-/// Opens all shards anew, side by side; the first error comes back when all have been tried.
+/// Reopens all shards concurrently. Returns the first error after all have been tried.
 pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
     let mut opening = JoinSet::new();
     for config in configs {
         if let Some((_, shard)) = shards.members().find(|(id, _)| *id == config.id) {
-            opening.spawn(shard.here.clone().reopen(config));
+            opening.spawn(shard.local.clone().reopen(config));
         }
     }
     let mut result = Ok(());
@@ -200,7 +201,7 @@ pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result
     result
 }
 
-/// Ends all shards, their maps durable.
+/// Closes all shards and makes their metadata stores durable.
 pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
     let mut closing = JoinSet::new();
     for (_, shard) in shards.members() {
@@ -213,22 +214,22 @@ pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
     result
 }
 
-/// Which copies of logs and maps take part, for each shard; `None` when one of them does not answer.
-pub fn standing(shards: &Shards) -> Option<Vec<Standing>> {
-    let standing = |shard: &OneShard| {
-        let shard = shard.here.current().ok().filter(|shard| shard.answers())?;
+/// The status of each shard's log and store replicas; `None` if any shard does not answer.
+pub fn replica_status(shards: &Shards) -> Option<Vec<Standing>> {
+    let status = |shard: &ShardHandle| {
+        let shard = shard.local.current().ok().filter(|shard| shard.answers())?;
         Some(shard.standing().borrow().clone())
     };
-    shards.members().map(|(_, shard)| standing(shard)).collect()
+    shards.members().map(|(_, shard)| status(shard)).collect()
 }
 
-/// Ends with the next change of what [`standing`] tells, or when one is opened anew.
-pub(crate) fn standing_change(shards: &Shards) -> impl Future<Output = ()> + use<> {
+/// Completes at the next change of [`replica_status`], or when a shard is reopened.
+pub(crate) fn replica_status_changed(shards: &Shards) -> impl Future<Output = ()> + use<> {
     let mut changes = JoinSet::new();
     for (_, shard) in shards.members() {
-        if let Ok(shard) = shard.here.current() {
-            let mut standing = shard.standing();
-            changes.spawn(async move { drop(standing.changed().await) });
+        if let Ok(shard) = shard.local.current() {
+            let mut status = shard.standing();
+            changes.spawn(async move { drop(status.changed().await) });
         }
     }
     async move {

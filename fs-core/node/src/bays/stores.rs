@@ -45,7 +45,7 @@ impl Stores {
     }
 
     /// Whether the store can be a source for rebuilding another.
-    pub(super) fn has_map(&self) -> bool {
+    pub(super) fn has_store(&self) -> bool {
         self.is_usable() && self.map.as_ref().is_ok_and(|map| !map.shards().is_empty())
     }
 

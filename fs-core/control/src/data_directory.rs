@@ -1,4 +1,4 @@
-//! The data folder: whose it is, how often it was started, and that only one daemon uses it.
+//! The data directory: its cluster identity, its start count, and the lock that admits only one daemon.
 
 use env::durable::{self, FileLock};
 use env::{Random, durable::lock};
@@ -8,30 +8,30 @@ use std::path::{Path, PathBuf};
 
 const VERSION: u32 = 1;
 
-/// What the folder remembers; the file `cluster`. Format: docs/formats/folder.md.
+/// The contents of the file `cluster`. Format: docs/formats/folder.md.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct State {
+pub struct ClusterState {
     version: u32,
-    /// The cluster, 32 hexadecimal digits.
+    /// The cluster's identity, 32 hexadecimal digits.
     cluster: String,
-    /// Number of drives that the cluster was made with.
+    /// Number of drives that the cluster was created with.
     pub drives: u16,
     /// Data chunks of a stripe.
     pub(crate) data_chunks: u8,
     /// Parity chunks of a stripe.
     pub(crate) parity_chunks: u8,
-    /// Starts so far, this one included; the epoch of everything that this life writes.
+    /// Starts so far, this one included; the epoch of everything that this run writes.
     pub starts: u64,
-    /// All drives have been made: one that is not there from now on is missing.
+    /// All drives have been created: from now on an absent drive counts as missing.
     pub complete: bool,
 }
 
-/// Why the folder cannot be used.
+/// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DataDirectoryError {
     /// Another daemon holds the lock.
-    #[error("{0}: another plexusd is running on this data folder")]
+    #[error("{0}: another plexusd is running on this data directory")]
     InUse(PathBuf),
     /// An I/O operation failed.
     #[error("{path}: {error}")]
@@ -50,8 +50,10 @@ pub enum FolderError {
         why: String,
     },
     /// The drive count or protection differs from the stored one.
-    #[error("{path}: was made with {was}, not with {wanted}; give the same, or another --data folder")]
-    Other {
+    #[error(
+        "{path}: was made with {was}, not with {wanted}; use the same values, or another --data directory"
+    )]
+    ShapeMismatch {
         /// The file or directory.
         path: PathBuf,
         /// The stored drive count and protection.
@@ -61,17 +63,18 @@ pub enum FolderError {
     },
 }
 
-/// The folder, locked.
-pub struct Folder {
+/// The data directory, locked until this is dropped.
+pub struct DataDirectory {
     /// Its location.
     pub path: PathBuf,
     /// The contents of its file `cluster`.
-    pub state: State,
+    pub state: ClusterState,
     _lock: FileLock,
 }
 
-impl Folder {
-    /// Takes the folder, making it when it is not there, and counts the start durably.
+impl DataDirectory {
+    /// Locks the directory, creating it if needed, and counts the start durably. `shape` is the number of
+    /// drives, data chunks and parity chunks.
     ///
     /// `free_space` runs under the lock, before the first write.
     pub fn open(
@@ -79,12 +82,13 @@ impl Folder {
         shape: (u16, u8, u8),
         random: &dyn Random,
         free_space: impl FnOnce(&Path) -> io::Result<()>,
-    ) -> Result<Folder, FolderError> {
-        let io = |error| FolderError::Io { path: path.into(), error };
+    ) -> Result<DataDirectory, DataDirectoryError> {
+        let io = |error| DataDirectoryError::Io { path: path.into(), error };
         crate::permissions::create_data_directory(path).map_err(io)?;
-        let lock = lock(&path.join("lock")).map_err(io)?.ok_or_else(|| FolderError::InUse(path.into()))?;
+        let lock =
+            lock(&path.join("lock")).map_err(io)?.ok_or_else(|| DataDirectoryError::InUse(path.into()))?;
         crate::permissions::tighten_data_directory(path);
-        // A file system that is full must not keep the daemon from what frees space.
+        // The daemon must start on a full file system, so that clients can free space.
         free_space(path).map_err(io)?;
         let file = path.join("cluster");
         let mut state = match std::fs::read_to_string(&file) {
@@ -94,7 +98,7 @@ impl Folder {
                 random.fill(&mut id);
                 let (drives, data_chunks, parity_chunks) = shape;
                 let cluster = drive::directory::hex(&id);
-                State {
+                ClusterState {
                     version: VERSION,
                     cluster,
                     drives,
@@ -104,33 +108,33 @@ impl Folder {
                     complete: false,
                 }
             }
-            Err(error) => return Err(FolderError::Io { path: file, error }),
+            Err(error) => return Err(DataDirectoryError::Io { path: file, error }),
         };
         let was = (state.drives, state.data_chunks, state.parity_chunks);
         if was != shape {
-            return Err(FolderError::Other {
+            return Err(DataDirectoryError::ShapeMismatch {
                 path: path.into(),
                 was: describe(was),
                 wanted: describe(shape),
             });
         }
         state.starts += 1;
-        let folder = Folder { path: path.into(), state, _lock: lock };
-        folder.save()?;
-        Ok(folder)
+        let data_dir = DataDirectory { path: path.into(), state, _lock: lock };
+        data_dir.save()?;
+        Ok(data_dir)
     }
 
-    /// All drives have been made.
-    pub fn complete(&mut self) -> Result<(), FolderError> {
+    /// Records durably that all drives have been created.
+    pub fn mark_complete(&mut self) -> Result<(), DataDirectoryError> {
         self.state.complete = true;
         self.save()
     }
 
-    fn save(&self) -> Result<(), FolderError> {
+    fn save(&self) -> Result<(), DataDirectoryError> {
         let path = self.path.join("cluster");
         let text = toml::to_string(&self.state)
-            .map_err(|e| FolderError::Damaged { path: path.clone(), why: e.to_string() })?;
-        durable::replace(&path, text.as_bytes()).map_err(|error| FolderError::Io { path, error })
+            .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
+        durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
     }
 
     /// The cluster's identity.
@@ -145,9 +149,9 @@ impl Folder {
     }
 }
 
-fn parse(file: &Path, text: &str) -> Result<State, FolderError> {
-    let damaged = |why: String| FolderError::Damaged { path: file.into(), why };
-    let state: State = toml::from_str(text).map_err(|e| damaged(e.message().to_owned()))?;
+fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError> {
+    let damaged = |why: String| DataDirectoryError::Damaged { path: file.into(), why };
+    let state: ClusterState = toml::from_str(text).map_err(|e| damaged(e.message().to_owned()))?;
     if state.version != VERSION {
         return Err(damaged(format!("version {}", state.version)));
     }

@@ -1,0 +1,25 @@
+//! Watches the shards' log and metadata store replicas, and moves a failed one at once if a drive can take
+//! it.
+
+use crate::drives::DriveManager;
+use crate::shards::replica_status_changed;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The interval of checks for drive failures that the shards do not notice.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs until the task is aborted, which is safe at any point.
+pub async fn run(drives: Arc<DriveManager>) {
+    loop {
+        // Subscribe before the check, so that no change during it is missed.
+        let changed = replica_status_changed(drives.shards());
+        if let Err(error) = drives.move_failed_replicas().await {
+            tracing::error!(%error, "failed metadata replicas could not be moved");
+        }
+        tokio::select! {
+            () = changed => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+}
