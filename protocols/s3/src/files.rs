@@ -7,7 +7,7 @@ use std::sync::Arc;
 use types::{Attr, Cred, FileId, FsError, Mode, Name, SetAttr};
 use vfs::{
     CloneRange, Close, Commit, Ctx, FsResult, GetSystem, GetSystemReply, List, ListReply, Lookup, Mkdir,
-    Open, OpenAccess, OpenId, OpenTarget, Put, Read, ReadReply, Rename, RenameHow, Rmdir, SetSystem, Stage,
+    Open, OpenAccess, OpenId, OpenTarget, Put, Read, ReadReply, RemoveIf, Rename, RenameHow, Rmdir, SetSystem, Stage,
     Unlink, Vfs,
 };
 
@@ -64,6 +64,10 @@ impl<V: Vfs> Files<V> {
 
     pub(crate) async fn rmdir(&self, dir: FileId, name: &Name) -> FsResult<()> {
         self.vfs.rmdir(&self.ctx, Rmdir { dir, name: name.clone() }).await.map(drop)
+    }
+
+    pub(crate) async fn remove_if(&self, dir: FileId, name: &Name, file: FileId) -> FsResult<()> {
+        self.vfs.remove_if(&self.ctx, RemoveIf { dir, name: name.clone(), file }).await.map(drop)
     }
 
     pub(crate) async fn unlink(&self, dir: FileId, name: &Name) -> FsResult<()> {

@@ -166,7 +166,7 @@ impl<V: Vfs> Pass<'_, V> {
             files.check_removal(bucket.dir, &path, Some(&object)).await?;
             mark(head, bucket, &path, Some(object)).await?;
         } else if !object.lock().holds(self.now, false) {
-            head.remove_at(&files, bucket, &path).await?;
+            head.remove_at(&files, bucket, &path, Some(object.attr.file)).await?;
         }
         Ok(())
     }

@@ -211,24 +211,22 @@ impl<V: Vfs> Head<V> {
         Ok(())
     }
 
-    /// Removes what stands at a key for good, and the directories that were only there for it.
+    /// Removes the object at a key for good, and the directories that were only there for it. With `only`,
+    /// any other file at the key stays.
     pub(crate) async fn remove_at(
         &self,
         files: &Files<V>,
         bucket: &Bucket,
         path: &ObjectPath,
+        only: Option<FileId>,
     ) -> S3Result<()> {
         let Some(place) = files.place(bucket.dir, path).await? else { return Ok(()) };
         let Some(attr) = place.attr else { return Ok(()) };
-        if place.is_directory != (attr.kind == FileKind::Directory) {
+        if place.is_directory != (attr.kind == FileKind::Directory) || only.is_some_and(|file| file != attr.file) {
             return Ok(());
         }
         let mut emptied = dirs_of(path);
-        let removed = match place.is_directory {
-            true => files.rmdir(place.dir, &place.name).await,
-            false => files.unlink(place.dir, &place.name).await,
-        };
-        match removed {
+        match files.remove_if(place.dir, &place.name, attr.file).await {
             Ok(()) | Err(FsError::NotFound | FsError::Stale) => {}
             // The directory stops being an object. Its last key may be going right now, so it is pruned too.
             Err(FsError::NotEmpty) => {

@@ -208,7 +208,7 @@ async fn remove_one<V: Vfs>(
                 release(head, there.as_ref(), bypass).await?;
                 // A directory that is only a prefix is not deleted by its key.
                 if there.is_some() || path.file.is_some() {
-                    head.remove_at(&files, bucket, &path).await?;
+                    head.remove_at(&files, bucket, &path, None).await?;
                 }
                 return Ok(Removed { changed: there.is_some(), ..Removed::default() });
             }
@@ -244,7 +244,7 @@ pub(crate) async fn mark<V: Vfs>(
         }
         if there.as_ref().is_some_and(|there| there.version() == "null") {
             let files = head.acting(bucket)?;
-            head.remove_at(&files, bucket, path).await?;
+            head.remove_at(&files, bucket, path, None).await?;
         }
     }
     let (version, order) = if suspended {
@@ -302,7 +302,7 @@ async fn remove_version<V: Vfs>(
         }
         release(head, Some(there), bypass).await?;
         let files = head.acting(bucket)?;
-        head.remove_at(&files, bucket, path).await?;
+        head.remove_at(&files, bucket, path, None).await?;
         head.bring_back(bucket, path).await?;
         return Ok(gone(true, false));
     }
