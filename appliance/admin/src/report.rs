@@ -48,6 +48,10 @@ pub struct Capacity {
     pub dead: Option<u64>,
     /// Chunks that stripes should have and no drive has now.
     pub missing: Option<u64>,
+    /// The size that `df` shows: bytes of file data, net of parity.
+    pub usable: Option<u64>,
+    /// The part of `usable` that can still be written.
+    pub available: Option<u64>,
 }
 
 /// What a background job has done since the start, in bytes, and what it has to do.

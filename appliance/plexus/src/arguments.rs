@@ -66,8 +66,23 @@ pub(crate) fn with_home(path: PathBuf) -> PathBuf {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Health, capacity, and how many more failures are survived
-    Status,
+    /// Show health, space, addresses and work in progress
+    Status {
+        /// Also show raw capacity, the cache and background jobs
+        #[arg(long, short)]
+        verbose: bool,
+    },
+    /// Print a completion script for a shell
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages for all commands
+    Man {
+        /// An existing directory, such as /usr/local/share/man/man1
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
     /// Drives
     #[command(subcommand)]
     Drive(DriveCommand),

@@ -10,8 +10,10 @@ mod mount;
 mod mount_options;
 mod printable;
 mod reachability;
+mod reference;
 mod run;
 mod share;
+mod status;
 mod text;
 mod user;
 

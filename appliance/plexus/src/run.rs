@@ -6,7 +6,7 @@ use crate::arguments::{
 };
 use crate::mount_options::Options;
 use crate::printable::printable;
-use crate::{delete, fsck, mount, share, text, user};
+use crate::{delete, fsck, mount, reference, share, status, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
@@ -52,7 +52,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
     let client = Client::new(&data);
     let out = Output { json: arguments.json };
     match arguments.command {
-        Command::Status => out.say(&client.status().await?, text::status)?,
+        Command::Status { verbose } => {
+            out.say(&client.status().await?, |report| status::text(report, verbose))?
+        }
+        Command::Completions { shell } => reference::completions(shell)?,
+        Command::Man { directory } => reference::man_pages(&directory)?,
         Command::Drive(DriveCommand::List) => out.say(&client.drives().await?, text::drives)?,
         Command::Drive(DriveCommand::Fail { id }) => {
             client.drive_fail(id).await?;
@@ -60,7 +64,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Drive(DriveCommand::Replace { id }) => {
             client.drive_replace(id).await?;
-            out.done(&format!("drive {id} is replaced and being filled"))?;
+            out.done(&format!("drive {id} is replaced and being rebuilt"))?;
         }
         Command::Fsck => {
             let report = fsck::run(&client).await?;
@@ -74,7 +78,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Filesystem(FilesystemCommand::Create { name }) => {
             let made = client.filesystem_create(&CreateFilesystem { name }).await?;
-            out.say(&made, |made| format!("filesystem {} is made\n", printable(&made.name)))?;
+            out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
         }
         Command::Filesystem(FilesystemCommand::List) => {
             out.say(&client.filesystems().await?, text::filesystems)?;
@@ -111,7 +115,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Export(ExportCommand::Remove { path }) => {
             client.export_remove(&path).await?;
-            out.done(&format!("what was set of {path} is taken back"))?;
+            out.done(&format!("the settings made for {path} with `export set` are removed"))?;
         }
         Command::S3(S3Command::Key(S3KeyCommand::Create { name, user, email })) => {
             let made = client.s3_key_create(&CreateS3Key { name, user, email }).await?;
@@ -122,7 +126,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::S3(S3Command::Key(S3KeyCommand::Delete { access_key })) => {
             client.s3_key_delete(&access_key).await?;
-            out.done(&format!("{access_key} is taken back"))?;
+            out.done(&format!("key {access_key} is deleted"))?;
         }
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,

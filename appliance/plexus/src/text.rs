@@ -1,19 +1,17 @@
 //! Reports for people.
 
 use crate::printable::printable;
-use admin::{
-    ChunkPlaces, Drives, Exports, Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, Status, Webhook,
-};
+use admin::{ChunkPlaces, Drives, Exports, Filesystems, FsckReport, Removal, S3KeyReport, S3Keys};
 use serde::Serialize;
 use std::fmt::Write as _;
 
 /// A word of a report as JSON writes it, so that both outputs use the same words.
-fn word<T: Serialize>(value: &T) -> String {
+pub(crate) fn word<T: Serialize>(value: &T) -> String {
     serde_json::to_value(value).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
 /// Bytes with three digits that count, in powers of 1,024.
-fn bytes(bytes: u64) -> String {
+pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = bytes as f64;
     let mut unit = "B";
@@ -27,7 +25,7 @@ fn bytes(bytes: u64) -> String {
     if unit == "B" || value >= 100.0 { format!("{value:.0} {unit}") } else { format!("{value:.1} {unit}") }
 }
 
-fn maybe_bytes(value: Option<u64>) -> String {
+pub(crate) fn maybe_bytes(value: Option<u64>) -> String {
     value.map_or_else(|| "not counted yet".to_owned(), bytes)
 }
 
@@ -52,79 +50,6 @@ pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
     for row in rows {
         line(&row.each_ref().map(String::as_str));
     }
-    text
-}
-
-pub(crate) fn status(status: &Status) -> String {
-    let mut text = String::new();
-    let capacity = &status.capacity;
-    let left = &status.failures_left;
-    let _ = writeln!(text, "health     {}", word(&status.health));
-    let _ = writeln!(text, "survives   {} more failures of data, {} of metadata", left.data, left.metadata);
-    let _ = writeln!(text, "capacity   {} of {} used", bytes(capacity.used), bytes(capacity.total));
-    for (name, value) in [
-        ("live", capacity.live),
-        ("garbage", capacity.garbage),
-        ("orphan", capacity.orphan),
-        ("metadata", capacity.metadata),
-        ("reserved", capacity.reserved),
-        ("dead", capacity.dead),
-        ("missing", capacity.missing),
-    ] {
-        let _ = writeln!(text, "  {name:<9}{}", maybe_bytes(value));
-    }
-    if capacity.metadata_left == Some(0) {
-        text.push_str(
-            "NO SPACE FOR NAMES: nothing new is taken until the drives' file systems have space again\n",
-        );
-    }
-    let cache = &status.data_cache;
-    if cache.budget > 0 {
-        let _ = writeln!(
-            text,
-            "cache      {} of {}; {} read from it, {} from drives",
-            bytes(cache.used),
-            bytes(cache.budget),
-            bytes(cache.found),
-            bytes(cache.missed)
-        );
-    }
-    let background = &status.background;
-    for (name, job) in [
-        ("freed", background.freed),
-        ("folded", background.folded),
-        ("cleaned", background.cleaned),
-        ("rebuilt", background.rebuilt),
-    ] {
-        let _ = writeln!(text, "{name:<11}{}, {} left", bytes(job.bytes), maybe_bytes(job.left));
-    }
-    for Removal { name, inodes, left, .. } in &status.removing {
-        let _ = writeln!(text, "removing   {}: {inodes} inodes, {} left", printable(name), bytes(*left));
-    }
-    let recounted = &background.recounted;
-    let _ = writeln!(
-        text,
-        "recounted  {} times, {} accounts were wrong",
-        recounted.passes, recounted.differences
-    );
-    let scrubbed = &status.background.scrubbed;
-    let lost = if scrubbed.lost > 0 { format!(", {} STRIPES LOST", scrubbed.lost) } else { String::new() };
-    let _ = writeln!(text, "scrubbed   {}, {} left{lost}", bytes(scrubbed.bytes), bytes(scrubbed.left));
-    let integrity = &status.integrity;
-    let _ = writeln!(text, "damage     {} blocks found, {} repaired", integrity.found, integrity.repaired);
-    for fault in &status.drive_faults {
-        let outcome = if fault.repaired { " (repaired)" } else { "" };
-        let _ = writeln!(text, "drive {:<4} {}{outcome}", fault.drive, fault.reason);
-    }
-    let _ = writeln!(text, "nfs        {}", status.nfs.as_deref().unwrap_or("not served"));
-    let _ = writeln!(text, "smb        {}", status.smb.as_deref().unwrap_or("not served"));
-    for Webhook { name, waiting, delivered, failed, dropped } in &status.webhooks {
-        let _ = writeln!(
-            text,
-            "webhook    {name}: {delivered} events delivered, {waiting} waiting, {failed} attempts failed, {dropped} given up"
-        );
-    }
-    let _ = writeln!(text, "version    {}, ready for {} s", status.version, status.uptime_seconds);
     text
 }
 
@@ -156,7 +81,7 @@ pub(crate) fn fsck(report: &FsckReport) -> String {
     };
     let _ = writeln!(
         text,
-        "{verdict}: {} inodes, {} entries, {} chunks looked at",
+        "{verdict}: {} inodes, {} entries, {} chunks checked",
         report.inodes, report.entries, report.chunks
     );
     if report.removing > 0 {
@@ -279,7 +204,7 @@ mod tests {
         let report = FsckReport { inodes: 3, entries: 2, chunks: 1, removing: 9, damage: vec![damage] };
         assert_eq!(
             fsck(&report),
-            "link_count: inode 7 has 2, counted 1\n1 damaged: 3 inodes, 2 entries, 1 chunks looked at\n\
+            "link_count: inode 7 has 2, counted 1\n1 damaged: 3 inodes, 2 entries, 1 chunks checked\n\
              9 records of filesystems that are being removed\n"
         );
     }

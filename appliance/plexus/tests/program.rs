@@ -177,3 +177,14 @@ fn a_filesystem_goes_only_when_that_was_said_twice_and_who_wants_waits() {
         text(&output.stdout)
     );
 }
+
+#[test]
+fn completions_and_man_pages_need_no_daemon() {
+    let script = plexus(&["completions", "bash"], None);
+    assert!(script.status.success() && text(&script.stdout).contains("--password-stdin"));
+    let directory = tempfile::tempdir().unwrap();
+    assert!(plexus(&["man", directory.path().to_str().unwrap()], None).status.success());
+    assert!(std::fs::read_to_string(directory.path().join("plexus-status.1")).unwrap().contains("verbose"));
+    let refused = plexus(&["man", directory.path().join("missing").to_str().unwrap()], None);
+    assert!(refused.status.code() == Some(1) && text(&refused.stderr).contains("missing"));
+}

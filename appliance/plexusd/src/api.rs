@@ -106,7 +106,10 @@ impl Daemon {
         let orphan = self.files.background().checks.drives.map_or(0, |drives| drives.orphan);
         let (live, garbage) = (taken.live, taken.garbage);
         let sums = Sums { total, chunks, metadata, live, garbage, orphan, degraded };
+        let space = self.files.space();
         Ok(Capacity {
+            usable: Some(space.total),
+            available: Some(space.available),
             reserved: Some(held_back + self.files.promised() + self.files.set_aside()),
             metadata_left: Some(self.headrooms.status().left),
             dead: Some(taken.dead),

@@ -38,7 +38,7 @@ mod writeback;
 
 pub use data_plane::{AskRoom, DataPlane, stripe_place};
 pub use maintenance::{Background, Check, Checks, OnDrives, ScrubReport, Taken};
-pub use ops::FilesystemUsage;
+pub use ops::{FilesystemUsage, Space};
 pub use parts::{
     ListFrom, ListedStripe, PlacedStripe, Purpose, Room, Shards, ShardsView, StripeError, StripePage,
     Stripes, Usage, Verified,

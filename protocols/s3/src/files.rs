@@ -7,8 +7,8 @@ use std::sync::Arc;
 use types::{Attr, Cred, FileId, FsError, Mode, Name, SetAttr};
 use vfs::{
     CloneRange, Close, Commit, Ctx, FsResult, GetSystem, GetSystemReply, List, ListReply, Lookup, Mkdir,
-    Open, OpenAccess, OpenId, OpenTarget, Put, Read, ReadReply, RemoveIf, Rename, RenameHow, Rmdir, SetSystem, Stage,
-    Unlink, Vfs,
+    Open, OpenAccess, OpenId, OpenTarget, Put, Read, ReadReply, RemoveIf, Rename, RenameHow, Rmdir,
+    SetSystem, Stage, Unlink, Vfs,
 };
 
 /// Who may read and write what S3 makes: the directory of the bucket itself is only its owner's.

@@ -222,7 +222,9 @@ impl<V: Vfs> Head<V> {
     ) -> S3Result<()> {
         let Some(place) = files.place(bucket.dir, path).await? else { return Ok(()) };
         let Some(attr) = place.attr else { return Ok(()) };
-        if place.is_directory != (attr.kind == FileKind::Directory) || only.is_some_and(|file| file != attr.file) {
+        if place.is_directory != (attr.kind == FileKind::Directory)
+            || only.is_some_and(|file| file != attr.file)
+        {
             return Ok(());
         }
         let mut emptied = dirs_of(path);

@@ -136,7 +136,7 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
         });
         assert_eq!(daemon.status().unwrap().capacity.metadata_left, Some(0));
         let text = daemon.plexus(&["status"]).unwrap().stdout;
-        assert!(String::from_utf8_lossy(&text).contains("NO SPACE FOR NAMES"));
+        assert!(String::from_utf8_lossy(&text).contains("metadata space exhausted"));
         daemon = daemon.restart().unwrap();
     }
 

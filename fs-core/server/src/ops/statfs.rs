@@ -35,22 +35,34 @@ pub(crate) async fn statfs<S: Shards, D: Stripes>(
     _: &Ctx,
     request: StatFs,
 ) -> Result<StatFsReply, FsError> {
-    let mut usage = fe.0.stripes.usage();
-    if fe.0.stripes.metadata_room() != Room::Ample {
-        usage.free = 0;
-    }
-    usage.free = usage.free.saturating_sub(fe.reserved());
+    let Space { total, free, available } = fe.space();
     let files = fe.usage_of(request.fs).await?.inodes;
-    Ok(StatFsReply {
-        total: usage.total,
-        free: usage.free,
-        available: usage.free.saturating_sub(fe.0.dirty_bytes.load(Ordering::Relaxed) + fe.unfolded()),
-        files,
-        files_free: (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files),
-    })
+    let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
+    Ok(StatFsReply { total, free, available, files, files_free })
+}
+
+/// Bytes for file data, net of parity. All filesystems share them.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// The size.
+    pub total: u64,
+    /// Neither stored nor preallocated.
+    pub free: u64,
+    /// Free, and not needed for dirty data or for small writes that await destaging.
+    pub available: u64,
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// The space that `statfs` reports.
+    #[must_use]
+    pub fn space(&self) -> Space {
+        let usage = self.0.stripes.usage();
+        let has_room = self.0.stripes.metadata_room() == Room::Ample;
+        let free = if has_room { usage.free.saturating_sub(self.reserved()) } else { 0 };
+        let pending = self.0.dirty_bytes.load(Ordering::Relaxed) + self.unfolded();
+        Space { total: usage.total, free, available: free.saturating_sub(pending) }
+    }
+
     /// Inodes of a filesystem and what they use, as of a moment ago.
     ///
     /// # Errors

@@ -1,0 +1,20 @@
+//! Shell completions and man pages, generated from the definition of the command line.
+
+use crate::arguments::Arguments;
+use clap::CommandFactory;
+use clap_complete::Shell;
+use std::io::{self, Write};
+use std::path::Path;
+
+pub(crate) fn completions(shell: Shell) -> io::Result<()> {
+    // The generator panics when a write fails, so it writes to memory.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), "plexus", &mut script);
+    io::stdout().write_all(&script)
+}
+
+pub(crate) fn man_pages(directory: &Path) -> io::Result<()> {
+    clap_mangen::generate_to(Arguments::command(), directory).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot write man pages to {}: {error}", directory.display()))
+    })
+}

@@ -1,0 +1,196 @@
+//! The text of `plexus status`: a summary that fits a glance, and the counters for `--verbose`.
+
+use crate::printable::printable;
+use crate::text::{bytes, maybe_bytes, word};
+use admin::{Capacity, Health, Status};
+
+/// Available space, in percent of the usable space, below which the summary warns.
+const NEARLY_FULL_PERCENT: u64 = 10;
+
+/// Lines of a label and its value.
+#[derive(Default)]
+struct Lines(String);
+
+impl Lines {
+    fn add(&mut self, label: &str, value: impl AsRef<str>) {
+        self.0 += &format!("{label:<10} {}\n", printable(value.as_ref()));
+    }
+}
+
+pub(crate) fn text(status: &Status, verbose: bool) -> String {
+    let mut lines = Lines::default();
+    health(&mut lines, status);
+    space(&mut lines, &status.capacity);
+    for (protocol, address) in [("nfs", &status.nfs), ("smb", &status.smb), ("s3", &status.s3)] {
+        lines.add(protocol, address.as_deref().unwrap_or("not served"));
+    }
+    work_in_progress(&mut lines, status, verbose);
+    if verbose {
+        counters(&mut lines, status);
+    }
+    lines.add("version", format!("{}, up for {} s", status.version, status.uptime_seconds));
+    lines.0
+}
+
+fn health(lines: &mut Lines, status: &Status) {
+    // Scripts match this line, so the reason has a line of its own.
+    lines.add("health", word(&status.health));
+    match (status.health, status.background.scrubbed.lost) {
+        (Health::Healthy, _) => {}
+        (Health::Degraded, _) => {
+            lines.add("reason", "a drive is missing, failed or being rebuilt; see `plexus drive list`")
+        }
+        (Health::Lost, 0) => {
+            lines.add("reason", "too many drives are missing or failed; see `plexus drive list`")
+        }
+        (Health::Lost, lost) => {
+            lines.add("reason", format!("{lost} stripes are damaged beyond repair; run `plexus fsck`"))
+        }
+    }
+    for fault in &status.drive_faults {
+        let outcome = if fault.repaired { " (repaired)" } else { "" };
+        lines.add(&format!("drive {}", fault.drive), format!("{}{outcome}", fault.reason));
+    }
+    let left = status.failures_left;
+    lines.add(
+        "survives",
+        format!("{} more drive failures for data, {} for metadata", left.data, left.metadata),
+    );
+    let integrity = status.integrity;
+    if integrity.found > 0 {
+        lines.add("damage", format!("{} found, {} repaired", integrity.found, integrity.repaired));
+    }
+}
+
+fn space(lines: &mut Lines, capacity: &Capacity) {
+    let space = capacity.usable.zip(capacity.available);
+    if let Some((usable, available)) = space {
+        lines.add("space", format!("{} available of {} usable", bytes(available), bytes(usable)));
+    }
+    if capacity.metadata_left == Some(0) {
+        lines.add(
+            "warning",
+            "metadata space exhausted: new files and writes are refused; free space on the drives' file systems",
+        );
+    } else if space.is_some_and(|(usable, available)| available < usable / 100 * NEARLY_FULL_PERCENT) {
+        lines.add(
+            "warning",
+            format!("nearly full: less than {NEARLY_FULL_PERCENT} % is available; delete files"),
+        );
+    }
+}
+
+fn work_in_progress(lines: &mut Lines, status: &Status, verbose: bool) {
+    if let Some(left) = status.background.rebuilt.left.filter(|left| *left > 0) {
+        lines.add("rebuilding", format!("{} left", bytes(left)));
+    }
+    for removal in &status.removing {
+        lines.add(
+            "removing",
+            format!("{}: {} inodes, {} left", removal.name, removal.inodes, bytes(removal.left)),
+        );
+    }
+    for hook in status.webhooks.iter().filter(|hook| verbose || hook.waiting > 0 || hook.dropped > 0) {
+        let admin::Webhook { name, waiting, delivered, failed, dropped } = hook;
+        lines.add(
+            "webhook",
+            format!("{name}: {delivered} events delivered, {waiting} queued, {failed} attempts failed, {dropped} dropped"),
+        );
+    }
+}
+
+fn counters(lines: &mut Lines, status: &Status) {
+    let Status { capacity, data_cache: cache, background, .. } = status;
+    lines.add(
+        "capacity",
+        format!("{} of {} used, parity included", bytes(capacity.used), bytes(capacity.total)),
+    );
+    for (label, value) in [
+        ("  live", capacity.live),
+        ("  garbage", capacity.garbage),
+        ("  orphan", capacity.orphan),
+        ("  metadata", capacity.metadata),
+        ("  reserved", capacity.reserved),
+        ("  dead", capacity.dead),
+        ("  missing", capacity.missing),
+    ] {
+        lines.add(label, maybe_bytes(value));
+    }
+    if cache.budget > 0 {
+        let [used, budget, hit, missed] = [cache.used, cache.budget, cache.found, cache.missed].map(bytes);
+        lines.add("cache", format!("{used} of {budget}; {hit} read from it, {missed} from drives"));
+    }
+    for (label, job) in [
+        ("freed", background.freed),
+        ("destaged", background.folded),
+        ("compacted", background.cleaned),
+        ("rebuilt", background.rebuilt),
+    ] {
+        lines.add(label, format!("{}, {} left", bytes(job.bytes), maybe_bytes(job.left)));
+    }
+    let (audit, scrubbed) = (background.recounted, background.scrubbed);
+    lines.add("audited", format!("{} passes, {} usage counters differed", audit.passes, audit.differences));
+    lines.add("scrubbed", format!("{}, {} left", bytes(scrubbed.bytes), bytes(scrubbed.left)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use admin::{DriveFault, FailuresLeft};
+
+    fn healthy() -> Status {
+        Status {
+            health: Health::Healthy,
+            failures_left: FailuresLeft { data: 2, metadata: 2 },
+            capacity: Capacity { usable: Some(100 << 30), available: Some(40 << 30), ..Capacity::default() },
+            integrity: admin::Integrity::default(),
+            drive_faults: Vec::new(),
+            background: admin::Background::default(),
+            data_cache: admin::DataCache::default(),
+            removing: Vec::new(),
+            checking: None,
+            version: "0.1.0".to_owned(),
+            nfs: Some("127.0.0.1:2049".to_owned()),
+            s3: Some("127.0.0.1:9000".to_owned()),
+            smb: None,
+            webhooks: Vec::new(),
+            uptime_seconds: 5,
+        }
+    }
+
+    #[test]
+    fn a_healthy_summary_is_short_and_counters_need_verbose() {
+        assert_eq!(
+            text(&healthy(), false),
+            "health     healthy\n\
+             survives   2 more drive failures for data, 2 for metadata\n\
+             space      40.0 GiB available of 100 GiB usable\n\
+             nfs        127.0.0.1:2049\n\
+             smb        not served\n\
+             s3         127.0.0.1:9000\n\
+             version    0.1.0, up for 5 s\n"
+        );
+        assert!(text(&healthy(), true).contains("\n  garbage  not counted yet\n"));
+    }
+
+    #[test]
+    fn trouble_is_explained_in_the_summary() {
+        let mut status = Status { health: Health::Degraded, ..healthy() };
+        status.capacity.available = Some(9 << 30);
+        status.background.rebuilt.left = Some(1 << 20);
+        status.drive_faults.push(DriveFault {
+            drive: 3,
+            reason: "out of service".to_owned(),
+            repaired: false,
+        });
+        let summary = text(&status, false);
+        for line in [
+            "health     degraded\nreason     a drive is missing",
+            "\ndrive 3    out of service\n",
+            "\nwarning    nearly full",
+            "\nrebuilding 1.0 MiB left\n",
+        ] {
+            assert!(summary.contains(line), "{line:?} is not in {summary}");
+        }
+    }
+}
