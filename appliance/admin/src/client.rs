@@ -26,7 +26,7 @@ const REPLY_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// Nobody is there.
-    #[error("no daemon answers at {}: {source}; is plexusd running on this data folder (--data, PLEXUS_DATA)?", path.display())]
+    #[error("cannot connect to the daemon at {}: {source}; is plexusd running on this data directory (--data, PLEXUS_DATA)?", path.display())]
     Absent {
         /// The socket.
         path: PathBuf,
@@ -37,7 +37,7 @@ pub enum ClientError {
     #[error(transparent)]
     Refused(#[from] ControlError),
     /// The connection broke, or the reply is not one.
-    #[error("the daemon's answer: {0}")]
+    #[error("invalid reply from the daemon: {0}")]
     Broken(String),
 }
 

@@ -47,7 +47,7 @@ impl ControlError {
     /// For what this daemon does not do yet.
     #[must_use]
     pub fn not_yet(what: &str) -> ControlError {
-        ControlError::new(ErrorKind::NotYet, format!("{what}: this version does not do that yet"))
+        ControlError::new(ErrorKind::NotYet, format!("{what}: not supported in this version"))
     }
 }
 

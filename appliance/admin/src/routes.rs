@@ -38,7 +38,7 @@ fn reply<T: Serialize>(result: Result<T, ControlError>) -> Response {
 /// A body, or one sentence on what is wrong with it.
 fn body<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, ControlError> {
     serde_json::from_slice(bytes)
-        .map_err(|err| ControlError::new(ErrorKind::Invalid, format!("the request is not understood: {err}")))
+        .map_err(|err| ControlError::new(ErrorKind::Invalid, format!("invalid request: {err}")))
 }
 
 /// Whether something is done that others would notice.

@@ -36,7 +36,7 @@ pub enum AdminError {
         source: io::Error,
     },
     /// The socket or the token in the data folder cannot be made.
-    #[error("the administration socket in the data folder: {0}")]
+    #[error("cannot open the administration socket in the data directory: {0}")]
     Folder(#[from] io::Error),
 }
 
@@ -114,6 +114,6 @@ async fn guard(State(token): State<Token>, request: Request, next: Next) -> Resp
     if token.opens(header) {
         return next.run(request).await;
     }
-    let message = "this address wants the token in the data folder (admin.token) as a bearer";
+    let message = "this address requires the bearer token from admin.token in the data directory";
     ControlError::new(ErrorKind::Denied, message).into_response()
 }

@@ -106,7 +106,7 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
         ] {
             let Err(ClientError::Refused(err)) = refused else { panic!("{refused:?}") };
             assert_eq!(err.kind, ErrorKind::NotYet);
-            assert!(err.message.contains("does not do that yet"), "{err}");
+            assert!(err.message.contains("not supported in this version"), "{err}");
         }
     })
     .await;
@@ -116,7 +116,7 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
 async fn no_daemon_is_said_with_what_to_do() {
     let data = tempfile::tempdir().unwrap();
     let err = Client::new(data.path()).status().await.unwrap_err().to_string();
-    assert!(err.contains("no daemon answers at") && err.contains("--data"), "{err}");
+    assert!(err.contains("cannot connect to the daemon at") && err.contains("--data"), "{err}");
 }
 
 #[tokio::test]

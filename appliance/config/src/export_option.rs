@@ -12,7 +12,7 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "The path that clients mount. Must be given, once.",
+        meaning: "The path that clients mount. Required and unique.",
         fits: "an absolute path other than \"/\", without \".\" or \"..\", such as \"/projects\"",
         reload: Reload::Hot,
         read: |export, value| {
@@ -26,7 +26,7 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "The filesystem behind the path. Must be given.",
+        meaning: "The filesystem to export. Required.",
         fits: "a name of 1 to 64 letters, digits, \"-\", \"_\" or \".\"",
         reload: Reload::Hot,
         read: |export, value| {
@@ -41,7 +41,8 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "[\"127.0.0.0/8\", \"::1\"]",
         unit: "",
-        meaning: "Who may mount: addresses, networks, or \"*\" for everybody; an empty list is nobody.",
+        meaning: "Clients allowed to mount: addresses, networks, or \"*\" for all; an empty list allows \
+                  none.",
         fits: "a list such as [\"10.0.0.0/8\", \"2001:db8::7\", \"*\"] of addresses and networks; the only host name is localhost",
         reload: Reload::Hot,
         read: |export, value| {
@@ -63,7 +64,7 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "\"root\"",
         unit: "",
-        meaning: "Which users become the anonymous one: none, root, or all.",
+        meaning: "Which users are mapped to the anonymous user: none, root, or all.",
         fits: "\"none\", \"root\" or \"all\"",
         reload: Reload::Hot,
         read: |export, value| {
@@ -77,7 +78,7 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "\"65534:65534\"",
         unit: "",
-        meaning: "Who the squashed become: a user and a group, by number.",
+        meaning: "The anonymous user and group ids that squashed users are mapped to.",
         fits: "UID:GID, such as \"1000:100\"",
         reload: Reload::Hot,
         read: |export, value| {
@@ -105,8 +106,8 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "\"any\"",
         unit: "",
-        meaning: "From which ports clients may connect: any; privileged, those below 1024, which takes the superuser \
-                  of the client's machine; or local-privileged, which from loopback admits only privileged ports and \
+        meaning: "Allowed client source ports: any; privileged, those below 1024, which require root on \
+                  the client; or local-privileged, which from loopback admits only privileged ports and \
                   sockets of root or of the daemon's user, and from other addresses any port.",
         fits: "\"any\", \"privileged\" or \"local-privileged\"",
         reload: Reload::Hot,

@@ -54,8 +54,10 @@ pub fn read_exports(name: &str, text: &str) -> Result<Vec<Export>, ConfigError> 
     }
     match version {
         Some(VERSION) => Ok(exports),
-        Some(other) => Err(source.error(None, format!("is of version {other}, not {VERSION}"))),
-        None => Err(source.error(None, "says no version".to_owned())),
+        Some(other) => {
+            Err(source.error(None, format!("has unsupported version {other}, expected {VERSION}")))
+        }
+        None => Err(source.error(None, "has no version".to_owned())),
     }
 }
 
@@ -121,8 +123,8 @@ mod tests {
     #[test]
     fn what_is_no_such_file_is_refused() {
         for (text, said) in [
-            ("", "f: says no version"),
-            ("version = 2\n", "f: is of version 2, not 1"),
+            ("", "f: has no version"),
+            ("version = 2\n", "f: has unsupported version 2, expected 1"),
             ("version = \"1\"\n", "f:1: `version` is unknown"),
             ("version = 1\nother = 1\n", "f:2: `other` is unknown"),
             ("version = 1\n[[export]]\npath = \"/a\"\n", "f:2: an [[export]] must have `filesystem`"),

@@ -412,7 +412,7 @@ pub(crate) fn value_of(value: &DeValue<'_>) -> Value {
         DeValue::Array(entries) => {
             let texts: Option<Vec<String>> =
                 entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned)).collect();
-            texts.map_or(Value::Other("list of other things than texts"), Value::List)
+            texts.map_or(Value::Other("list with non-string entries"), Value::List)
         }
         other => Value::Other(other.type_str()),
     }

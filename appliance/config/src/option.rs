@@ -122,7 +122,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: Some("data"),
         default: "\"./plexus-data\"",
         unit: "",
-        meaning: "The folder that holds the drives and the daemon's own state; made when missing.",
+        meaning: "The directory that holds the drives and the daemon's state; created if missing.",
         fits: "a path; \"~/\" needs $HOME, and \"~user\" is not expanded",
         reload: Reload::Cold,
         read: |config, value| {
@@ -136,7 +136,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: Some("drives"),
         default: "1",
         unit: "drives",
-        meaning: "How many drives the data folder has, each a folder of its own.",
+        meaning: "The number of drives, each a subdirectory of the data directory.",
         fits: "a number from 1 to 256",
         reload: Reload::Fixed,
         read: |config, value| {
@@ -150,7 +150,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: Some("drive-size"),
         default: "\"8G\"",
         unit: "bytes",
-        meaning: "How large each drive is; the space is reserved when the drive is made.",
+        meaning: "The size of each drive; the space is reserved when the drive is created.",
         fits: "a size from 64M to 256T, such as \"8G\" (K, M, G, T are powers of 1,024)",
         reload: Reload::Fixed,
         read: |config, value| {
@@ -179,7 +179,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"127.0.0.1:12049\"",
         unit: "",
-        meaning: "Where the NFS head listens; port 0 takes a free one.",
+        meaning: "The NFS listen address; port 0 picks a free port.",
         fits: LISTEN_FITS,
         reload: Reload::Cold,
         read: |config, value| {
@@ -207,9 +207,10 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "90",
         unit: "seconds",
-        meaning: "The longest time after a restart in which clients, FUSE mounts too, reclaim what they had; it \
-                  ends with the last of them, and does not begin when none had anything. Who is still reclaiming at its \
-                  end gets at most as much again. Not shorter than nfs.lease, whose value it has when only that is given.",
+        meaning: "The grace period: the longest time after a restart in which NFS clients and FUSE \
+                  mounts reclaim their state. It ends when the last client has finished, and is skipped \
+                  if no client had state. A client still reclaiming at its end gets at most one more \
+                  period. Not shorter than nfs.lease, and equal to it if only nfs.lease is set.",
         fits: "a number from 2 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
@@ -223,8 +224,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"client\"",
         unit: "",
-        meaning: "Who says in which groups a user is: the client, of which the protocol carries 16 at most, or the \
-                  server by its /etc/passwd and /etc/group (for users that they do not have, the client).",
+        meaning: "The source of a user's groups: the client (the protocol carries at most 16), or the \
+                  server's /etc/passwd and /etc/group (the client, for users not listed there).",
         fits: "\"client\" or \"server\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -241,7 +242,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"127.0.0.1:9000\"",
         unit: "",
-        meaning: "Where the S3 head listens; port 0 takes a free one, \"none\" does without S3.",
+        meaning: "The S3 listen address; port 0 picks a free port, \"none\" turns S3 off.",
         fits: "\"none\", or an address and a port such as \"127.0.0.1:9000\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -258,7 +259,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"/buckets\"",
         unit: "",
-        meaning: "The directory of the filesystem `default` that buckets are in; made when missing.",
+        meaning: "The directory of the filesystem `default` that holds the buckets; created if missing.",
         fits: "an absolute path other than \"/\", without \".\" or \"..\", such as \"/buckets\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -272,7 +273,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"us-east-1\"",
         unit: "",
-        meaning: "The region that buckets are said to be in.",
+        meaning: "The region reported for buckets.",
         fits: "1 to 64 lower-case letters, digits or \"-\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -286,8 +287,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "[\"localhost\"]",
         unit: "",
-        meaning: "Domains below which a bucket's name may stand in the host of a request (BUCKET.localhost). By the \
-                  path, buckets are found under any host.",
+        meaning: "Domains for virtual-hosted-style requests (BUCKET.localhost). Path-style requests work \
+                  under any host.",
         fits: "a list of host names without ports, such as [\"s3.example.org\"]",
         reload: Reload::Cold,
         read: |config, value| {
@@ -305,7 +306,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"none\"",
         unit: "",
-        meaning: "Where the S3 head listens for HTTPS; port 0 takes a free one, \"none\" does without.",
+        meaning: "The S3 listen address for HTTPS; port 0 picks a free port, \"none\" turns HTTPS off.",
         fits: "\"none\", or an address and a port such as \"0.0.0.0:9443\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -322,8 +323,9 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"own\"",
         unit: "",
-        meaning: "A file with the certificate of HTTPS and its chain, in PEM, read again at SIGHUP; \"own\" is one that \
-                  the cluster makes and signs for itself, s3-certificate.pem in the data folder. Given with s3.tls_key.",
+        meaning: "A PEM file with the HTTPS certificate and its chain, reloaded on SIGHUP; \"own\" uses \
+                  a self-signed certificate, s3-certificate.pem in the data directory. Set together with \
+                  s3.tls_key.",
         fits: "\"own\", or a path",
         reload: Reload::Hot,
         read: |config, value| {
@@ -351,8 +353,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "4096",
         unit: "",
-        meaning: "Connections of S3 at a time, as far as the limit of open files allows; when there are more, the one \
-                  that was of no use for longest is closed.",
+        meaning: "The maximum number of concurrent S3 connections, within the open file limit; beyond \
+                  it, the connection idle for longest is closed.",
         fits: "a number from 16 to 65536",
         reload: Reload::Cold,
         read: |config, value| {
@@ -366,8 +368,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "60",
         unit: "seconds",
-        meaning: "How long a client of S3 may take for the head of a request, and for each step of its body and of \
-                  the answer, before its connection is closed.",
+        meaning: "The timeout for an S3 client to send the request headers, and for each step of the \
+                  request body and the response; then its connection is closed.",
         fits: "a number from 1 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
@@ -381,7 +383,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "3600",
         unit: "seconds",
-        meaning: "Time between two passes over what lifecycle rules say.",
+        meaning: "The interval between passes that apply lifecycle rules.",
         fits: "a number from 1 to 86400",
         reload: Reload::Cold,
         read: |config, value| {
@@ -395,8 +397,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "86400",
         unit: "seconds",
-        meaning: "How long a day of lifecycle rules is. Another length than a day's is for trying rules out: objects \
-                  are removed for good earlier than their rules say.",
+        meaning: "The length of a day in lifecycle rules. Change it only to test rules: with a shorter \
+                  day, objects are permanently deleted earlier than their rules specify.",
         fits: "a number from 1 to 86400",
         reload: Reload::Cold,
         read: |config, value| {
@@ -410,7 +412,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"127.0.0.1:8420\"",
         unit: "",
-        meaning: "Where the administration interface listens; port 0 takes a free one.",
+        meaning: "The listen address of the administration API; port 0 picks a free port.",
         fits: "an address and a port such as \"127.0.0.1:8420\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -424,7 +426,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"128M\"",
         unit: "bytes",
-        meaning: "The budget of cached metadata, for all drives of the daemon together.",
+        meaning: "The size of the metadata cache, for all drives of the daemon together.",
         fits: MEMORY_FITS,
         reload: Reload::Cold,
         read: |config, value| {
@@ -438,10 +440,10 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"auto\"",
         unit: "bytes",
-        meaning: "The budget of data that were read from drives, kept for who reads them again, through whichever door; \
-                  \"auto\" is an eighth of the memory that the machine, or the control group, has. What \
-                  one read takes of a stripe as a whole, or of one of its MiBs, is kept; less is not. More than 128 KiB \
-                  stays for long only when it is read again. 0 keeps nothing.",
+        meaning: "The size of the read cache, shared by all protocols; \"auto\" is an eighth of the \
+                  memory of the machine or control group. A read is cached if it covers a whole stripe \
+                  or a whole MiB of one; smaller reads are not. More than 128 KiB stays cached for long \
+                  only if it is read again. 0 turns the cache off.",
         fits: "\"auto\", 0, or a size from 16M to 16T, such as \"2G\"",
         reload: Reload::Cold,
         read: |config, value| {
@@ -459,7 +461,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"64M\"",
         unit: "bytes",
-        meaning: "The budget of written data that are not durable yet; writers wait when it is used up.",
+        meaning: "The limit on dirty data (written but not yet durable); writers block when it is reached.",
         fits: MEMORY_FITS,
         reload: Reload::Cold,
         read: |config, value| {
@@ -473,8 +475,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "10",
         unit: "seconds",
-        meaning: "Small writes are kept with the metadata, on P + 1 drives, until their file has not changed for \
-                  so long; then they are folded into stripes. 0 folds at once.",
+        meaning: "Small writes are stored with the metadata, on P + 1 drives, until their file has been \
+                  unchanged for this long; then they are destaged into stripes. 0 destages at once.",
         fits: "a number from 0 to 3600",
         reload: Reload::Cold,
         read: |config, value| {
@@ -488,8 +490,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "1000000",
         unit: "entries",
-        meaning: "A directory that has so many entries is split: further ones go to 16 parts of it in other shards. \
-                  It stays so until it is removed. 0 is never.",
+        meaning: "A directory with this many entries is split: further entries go to 16 parts in other \
+                  shards. It stays split until it is removed. 0 never splits.",
         fits: "a number from 0 to 1000000000",
         reload: Reload::Cold,
         read: |config, value| {
@@ -503,8 +505,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "604800",
         unit: "seconds",
-        meaning: "Within this time everything is read again from the drives, and made good where it is damaged or \
-                  missing; the pace follows. 0 is never.",
+        meaning: "The scrub period: within this time all data is read from the drives, and damaged or \
+                  missing chunks are repaired; the rate is set to fit. 0 turns scrubbing off.",
         fits: "a number from 0 to 31536000",
         reload: Reload::Cold,
         read: |config, value| {
@@ -518,9 +520,9 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"local\"",
         unit: "",
-        meaning: "How the roles of this daemon reach each other, and mounts the daemon: as calls and through a Unix \
-                  socket, or all through TCP on 127.0.0.1, behind a secret that only this user can read. tcp is \
-                  for tests: it is slower, and does nothing else that local does not.",
+        meaning: "The transport between this daemon's roles, and from mounts to the daemon: local uses \
+                  function calls and a Unix socket; tcp uses TCP on 127.0.0.1, authenticated by a secret \
+                  that only this user can read. tcp is for tests: it is slower and adds no features.",
         fits: "\"local\" or \"tcp\"",
         reload: Reload::Cold,
         read: |config, value| {

@@ -64,16 +64,22 @@ pub fn reference_page() -> String {
     let mut page = String::from(
         "# Configuration\n\n\
          Written by `cargo test -p config`, which fails when this page and the program differ\n\
-         (`PLEXUS_WRITE_REFERENCE=1 cargo test -p config` writes it anew).\n\n\
-         `plexusd --config FILE` reads TOML; flags on the command line win over the file. `plexusd config`\n\
-         prints what is in force, as a file. What is unknown or does not fit ends the daemon with status 2\n\
-         and one line that names the file, the line and what fits.\n\n\
+         (`PLEXUS_WRITE_REFERENCE=1 cargo test -p config` regenerates it).\n\n\
+         `plexusd --config FILE` reads TOML; flags on the command line win over the file. `plexusd \
+         config`\n\
+         prints the effective configuration, as a file. An unknown option or invalid value stops the \
+         daemon with status 2\n\
+         and one line that names the file, the line and the valid values.\n\n\
          | value | spellings |\n\
          | --- | --- |\n\
-         | size | bytes, or `\"8G\"`, `\"8GB\"`, `\"8 GiB\"`, `\"1.5T\"`; every unit is a power of 1,024 |\n\
-         | seconds | a number, or `\"90s\"`, `\"5 min\"`, `\"1h30m\"`, `\"7d\"`, `\"2w\"`; whole seconds only |\n\
-         | listen address | `\"IP:PORT\"`; `\"localhost:PORT\"` is 127.0.0.1; `\":PORT\"` and `\"*:PORT\"` are 0.0.0.0 |\n\
-         | client rule | an address, `\"10.0.0.0/8\"`, `\"10.0.0.0/255.0.0.0\"`, `\"localhost\"` (all of loopback) or `\"*\"` |\n\
+         | size | bytes, or `\"8G\"`, `\"8GB\"`, `\"8 GiB\"`, `\"1.5T\"`; every unit is a power of 1,024 \
+         |\n\
+         | seconds | a number, or `\"90s\"`, `\"5 min\"`, `\"1h30m\"`, `\"7d\"`, `\"2w\"`; whole seconds \
+         only |\n\
+         | listen address | `\"IP:PORT\"`; `\"localhost:PORT\"` is 127.0.0.1; `\":PORT\"` and \
+         `\"*:PORT\"` are 0.0.0.0 |\n\
+         | client rule | an address, `\"10.0.0.0/8\"`, `\"10.0.0.0/255.0.0.0\"`, `\"localhost\"` (all of \
+         loopback) or `\"*\"` |\n\
          | path on this machine | `~/` is `$HOME`, unless the path exists as written |\n\
          | export path, `s3.root` | doubled and trailing slashes are dropped |\n\
          | keyword, host name | any letter case, except `\"own\"` |\n\n",
@@ -85,13 +91,19 @@ pub fn reference_page() -> String {
     );
     table(&mut page, WEBHOOK_OPTIONS);
     page.push_str(
-        "\n## Exports\n\n\
-         Each `[[export]]` is a path that NFS clients may mount. Without one for `/default`, the filesystem\n\
-         `default` is exported there to this machine, nobody squashed, with `ports = \"local-privileged\"`.\n\n\
-         `plexus export set PATH` adds or changes an export of the running daemon. It is kept in the data folder\n\
-         (`exports`) and takes effect at once. Where both name a path, what was set counts, over restarts and SIGHUP\n\
-         too, until `plexus export remove PATH` takes it away; then the configuration file counts again.\n\
-         `plexus export list` says which of the two each export is from. An export is never inside another one.\n\n",
+        "\n\
+         ## Exports\n\n\
+         Each `[[export]]` is a path that NFS clients may mount. Without one for `/default`, the \
+         filesystem\n\
+         `default` is exported there to this machine, with no squashing, with `ports = \
+         \"local-privileged\"`.\n\n\
+         `plexus export set PATH` adds or changes an export of the running daemon. It is kept in the \
+         data directory\n\
+         (`exports`) and takes effect at once. Where both name a path, the export that was set wins, \
+         across restarts and SIGHUP\n\
+         too, until `plexus export remove PATH` removes it; then the configuration file applies again.\n\
+         `plexus export list` shows which of the two each export is from. An export is never inside \
+         another one.\n\n",
     );
     table(&mut page, EXPORT_OPTIONS);
     page

@@ -32,7 +32,8 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "The name of the target: buckets name it as arn:plexus:sqs::NAME:webhook. Must be given, once.",
+        meaning: "The name of the target: buckets refer to it as arn:plexus:sqs::NAME:webhook. Required \
+                  and unique.",
         fits: "1 to 64 letters, digits, \"-\" or \"_\"",
         reload: Reload::Cold,
         read: |webhook, value| {
@@ -46,7 +47,8 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "Where events are posted, one in each request; USER:PASSWORD@ in it is sent as Basic authentication. Must be given.",
+        meaning: "The URL that events are posted to, one per request; USER:PASSWORD@ in it is sent as \
+                  Basic authentication. Required.",
         fits: "a URL such as \"http://127.0.0.1:8080/events\" or \"https://example.com/events\", without a user if `token` is given",
         reload: Reload::Cold,
         read: |webhook, value| {
@@ -65,7 +67,8 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         flag: None,
         default: "\"\"",
         unit: "",
-        meaning: "The authorities that can vouch for an https server, in PEM; those that the machine trusts when it is empty.",
+        meaning: "The CA certificates that verify an https server, in PEM; the system's CA certificates \
+                  if empty.",
         fits: "a path",
         reload: Reload::Cold,
         read: |webhook, value| {
@@ -82,7 +85,7 @@ pub const WEBHOOK_OPTIONS: &[OptionSpec<Webhook>] = &[
         flag: None,
         default: "\"\"",
         unit: "",
-        meaning: "Sent along as \"Authorization: Bearer TOKEN\"; nothing is when it is empty.",
+        meaning: "Sent as \"Authorization: Bearer TOKEN\"; no header is sent if empty.",
         fits: "up to 1024 visible characters of ASCII, and empty if `url` has a user",
         reload: Reload::Cold,
         read: |webhook, value| {

@@ -9,7 +9,7 @@ const DATA_DEFAULT: &str = "./plexus-data";
 #[derive(Parser, Debug)]
 #[command(name = "plexus", version, arg_required_else_help = true)]
 pub(crate) struct Arguments {
-    /// The data folder of the daemon [default: $PLEXUS_DATA, else ./plexus-data]
+    /// The daemon's data directory [default: $PLEXUS_DATA, else ./plexus-data]
     #[arg(long, global = true, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Print JSON for programs
@@ -26,19 +26,19 @@ pub(crate) struct HelperArguments {
     /// The filesystem, or plexus:FS
     #[arg(value_name = "FS")]
     pub(crate) source: String,
-    /// Where; a folder that is there
+    /// The mount point, an existing directory
     #[arg(value_name = "DIR")]
     pub(crate) folder: PathBuf,
-    /// Options, with commas between: data=DIR (the daemon's data folder), log=FILE, ro, nosuid, nodev, noexec, allow_other
+    /// Comma-separated options: data=DIR (the daemon's data directory), log=FILE, ro, nosuid, nodev, noexec, allow_other
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub(crate) options: Vec<String>,
-    /// Only say whether the options are right
+    /// Only validate the options
     #[arg(short)]
     pub(crate) fake: bool,
     /// Accept unknown options
     #[arg(short)]
     pub(crate) sloppy: bool,
-    /// Passed by mount(8); there is no mtab to leave alone, and nothing more to tell
+    /// Accepted for mount(8) and ignored
     #[arg(short = 'n', hide = true)]
     no_mtab: bool,
     #[arg(short = 'v', hide = true)]
@@ -83,24 +83,24 @@ pub(crate) enum Command {
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
-    /// Drives
+    /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),
-    /// Check everything while it is in use; exits 0 when clean, 1 on damage
+    /// Check metadata and data online; exits 0 when clean, 1 on damage
     Fsck,
-    /// Say how something came about
+    /// Show diagnostic details
     #[command(subcommand)]
     Explain(ExplainCommand),
-    /// Filesystems
+    /// Manage filesystems
     #[command(subcommand)]
     Filesystem(FilesystemCommand),
-    /// What NFS clients may mount
+    /// Manage NFS exports
     #[command(subcommand)]
     Export(ExportCommand),
-    /// Access keys of S3 clients
+    /// Manage S3 access keys
     #[command(subcommand)]
     S3(S3Command),
-    /// Local users, who log on over SMB
+    /// Manage local users for SMB logon
     #[command(subcommand)]
     User(crate::user::UserCommand),
     /// SMB shares
@@ -111,20 +111,20 @@ pub(crate) enum Command {
         /// The filesystem
         #[arg(value_name = "FS")]
         filesystem: String,
-        /// Where; a folder that is there
+        /// The mount point, an existing directory
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// Return once it is mounted
         #[arg(long)]
         background: bool,
-        /// Where messages go once it is mounted [default: standard error; in the background nowhere]
+        /// Log file, used once mounted [default: standard error; none in the background]
         #[arg(long, value_name = "FILE")]
         log: Option<PathBuf>,
-        /// Options as of mount(8), with commas between: ro, nosuid, nodev, noexec, allow_other
+        /// Comma-separated mount(8) options: ro, nosuid, nodev, noexec, allow_other
         #[arg(short = 'o', value_name = "OPTIONS")]
         options: Vec<String>,
     },
-    /// Watch a mount, which starts this itself
+    /// Run a mount's watchdog (started by the mount)
     #[command(hide = true)]
     WatchMount {
         /// The process that serves it
@@ -138,14 +138,14 @@ pub(crate) enum Command {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum DriveCommand {
-    /// All drives with their state
+    /// List the drives and their state
     List,
     /// Take a drive out of service, as if it had failed
     Fail {
         /// The drive's number
         id: u32,
     },
-    /// Put an empty drive in the place of a lost one
+    /// Replace a failed drive with an empty one
     Replace {
         /// The drive's number
         id: u32,
@@ -154,7 +154,7 @@ pub(crate) enum DriveCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ExplainCommand {
-    /// On which drives, in which files, at which offsets the chunks of a file are
+    /// Show the drive, backing file and offset of each chunk of a file
     Placement {
         /// The file: FILESYSTEM/PATH
         path: String,
@@ -163,27 +163,27 @@ pub(crate) enum ExplainCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum FilesystemCommand {
-    /// Make a filesystem
+    /// Create a filesystem
     Create {
         /// Its name
         name: String,
     },
-    /// All filesystems
+    /// List the filesystems
     List,
     /// Remove a filesystem and everything in it
     Delete {
         /// Its name
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Also while it is exported or mounted, or files of it are open: who uses it gets errors
+        /// Remove it even if it is exported, mounted or has open files; its clients get errors
         #[arg(long)]
         force: bool,
-        /// Also what is retained or on hold in it (object lock)
+        /// Also remove objects under retention or legal hold (object lock)
         #[arg(long)]
         retained: bool,
-        /// Return when the drives have back all that it took
+        /// Wait until all its space is freed
         #[arg(long)]
         wait: bool,
     },
@@ -198,20 +198,20 @@ pub(crate) enum S3Command {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum S3KeyCommand {
-    /// Make a key; its secret is shown only now
+    /// Create a key; its secret is shown only now
     Create {
-        /// The account that it is of; made with its first key
+        /// The account that owns the key; created with its first key
         name: String,
-        /// As which user of the daemon's machine the account uses files, by name or number [default: nobody]
+        /// The user on the daemon's machine that the account accesses files as, by name or id [default: nobody]
         #[arg(long, value_name = "USER")]
         user: Option<String>,
-        /// By which grants may name the account, too
+        /// An e-mail address that identifies the account in ACL grants
         #[arg(long, value_name = "ADDRESS")]
         email: Option<String>,
     },
-    /// All keys, without their secrets
+    /// List the keys, without their secrets
     List,
-    /// Take a key back
+    /// Delete a key
     Delete {
         /// The access key
         access_key: String,
@@ -220,35 +220,35 @@ pub(crate) enum S3KeyCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ExportCommand {
-    /// All exports
+    /// List the exports
     List,
-    /// Add an export, or change the one of the same path; what is not given stays as it is
+    /// Add an export, or change the one of the same path; omitted options keep their values
     Set {
         /// The path that clients mount
         path: String,
-        /// The filesystem behind it; must be given for a new export
+        /// The filesystem to export; required for a new export
         #[arg(long, value_name = "FS")]
         filesystem: Option<String>,
-        /// Who may mount: an address, a network, or "*"; may be repeated [default: this machine]
+        /// Clients allowed to mount: an address, a network, or "*"; may be repeated [default: this machine]
         #[arg(long = "client", value_name = "RULE")]
         clients: Vec<String>,
-        /// Nobody may mount
+        /// Allow no clients
         #[arg(long, conflicts_with = "clients")]
         no_clients: bool,
-        /// Which users become the anonymous one [default: root]
+        /// Which users are mapped to the anonymous user [default: root]
         #[arg(long, ignore_case = true, value_parser = ["none", "root", "all"])]
         squash: Option<String>,
-        /// Who the squashed become, by number [default: 65534:65534]
+        /// The anonymous user and group ids [default: 65534:65534]
         #[arg(long, value_name = "UID:GID")]
         anonymous: Option<String>,
         /// Whether clients may write [default: rw]
         #[arg(long, ignore_case = true, value_parser = ["rw", "ro"])]
         access: Option<String>,
-        /// From which ports clients may come [default: any]
+        /// Allowed client source ports [default: any]
         #[arg(long, ignore_case = true, value_parser = ["any", "privileged", "local-privileged"])]
         ports: Option<String>,
     },
-    /// Take back what was set of an export; what the configuration says of its path counts again
+    /// Remove an export added by `export set`; the configuration file applies to its path again
     Remove {
         /// The path that clients mount
         path: String,

@@ -14,7 +14,7 @@ const WIDTH: usize = 30;
 /// Whether who is asked says yes.
 pub(crate) fn confirmed(name: &str) -> io::Result<bool> {
     let (mut out, name) = (io::stderr(), printable(name));
-    write!(out, "Remove the filesystem {name} with everything in it? It cannot be had back. [y/N] ")?;
+    write!(out, "Remove the filesystem {name} with everything in it? This cannot be undone. [y/N] ")?;
     out.flush()?;
     let mut answer = String::new();
     if io::stdin().read_line(&mut answer)? == 0 {

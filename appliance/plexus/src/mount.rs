@@ -59,7 +59,9 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     if let Some(mount) = session.watched()
         && let Err(error) = watch(&mount)
     {
-        eprintln!("plexus: nobody watches the mount, if it is killed others may wait for it: {error}");
+        eprintln!(
+            "plexus: cannot start the mount watchdog; if the mount is killed, other clients may wait for it: {error}"
+        );
     }
     println!("{}", printable(&format!("{filesystem} is mounted at {}", session.path().display())));
     std::io::stdout().flush()?;
@@ -76,8 +78,8 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     };
     tokio::select! {
         written = written => written,
-        () = signals.next() => Err(unwritten("told to stop before the daemon had them")),
-        () = until_gone(data) => Err(unwritten("the daemon is gone, and its data folder with it")),
+        () = signals.next() => Err(unwritten("stopped by a signal before they were flushed to the daemon")),
+        () = until_gone(data) => Err(unwritten("the daemon and its data directory no longer exist")),
     }
 }
 

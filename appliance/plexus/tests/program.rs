@@ -107,7 +107,10 @@ fn without_a_daemon_it_ends_with_1_and_says_what_to_do() {
     for output in [plexus(&["status", "--data", folder], None), plexus(&["status"], Some(data.path()))] {
         assert_eq!(output.status.code(), Some(1));
         let said = text(&output.stderr);
-        assert!(said.starts_with("plexus: no daemon answers at") && said.contains(folder), "{said}");
+        assert!(
+            said.starts_with("plexus: cannot connect to the daemon at") && said.contains(folder),
+            "{said}"
+        );
         assert!(output.stdout.is_empty());
     }
 }
@@ -143,7 +146,7 @@ fn fsck_ends_with_1_on_damage_and_names_it() {
 fn what_is_not_there_yet_ends_with_1_and_says_so() {
     let output = with_daemon(&["drive", "list"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("does not do that yet"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("not supported in this version"), "{}", text(&output.stderr));
 }
 
 #[test]
@@ -153,7 +156,7 @@ fn a_filesystem_goes_only_when_that_was_said_twice_and_who_wants_waits() {
     assert_eq!(output.status.code(), Some(1), "nobody has said yes");
     let said = text(&output.stderr);
     assert!(
-        said.contains("cannot be had back") && said.ends_with("filesystem old is left as it is\n"),
+        said.contains("cannot be undone") && said.ends_with("filesystem old is left as it is\n"),
         "{said}"
     );
 

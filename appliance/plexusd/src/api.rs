@@ -321,10 +321,7 @@ impl Control for Daemon {
         let name = request.name;
         let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
         if known.iter().any(|(other, _)| *other == name) {
-            return Err(ControlError::new(
-                ErrorKind::Conflict,
-                format!("there is a filesystem {name} already"),
-            ));
+            return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));
         }
         let owner = crate::core::filesystem_owner();
         let fs = self
@@ -350,7 +347,7 @@ impl Control for Daemon {
             let exported = self.doors.exports.of(&name).await;
             if !exported.is_empty() {
                 return conflict(format!(
-                    "{name} is exported as {}: take that back first, or say --force",
+                    "{name} is exported as {}: remove the export first, or use --force",
                     exported.join(" and ")
                 ));
             }
@@ -360,18 +357,18 @@ impl Control for Daemon {
                 ));
             }
             if self.doors.shared.mounts_of(fs) > 0 {
-                return conflict(format!("{name} is mounted here: unmount it first, or say --force"));
+                return conflict(format!("{name} is mounted here: unmount it first, or use --force"));
             }
         }
         self.doors.shared.take_back(fs).await;
         match self.files.remove_filesystem(fs, force, retained).await {
             Ok(()) => {}
             Err(RemoveError::Open(_)) => {
-                return conflict(format!("files of {name} are open: close them first, or say --force"));
+                return conflict(format!("files of {name} are open: close them first, or use --force"));
             }
             Err(RemoveError::Retained) => {
                 return conflict(format!(
-                    "objects in {name} are retained or on hold: say --retained to remove them all the same"
+                    "objects in {name} are retained or on hold: use --retained to remove them anyway"
                 ));
             }
             Err(RemoveError::Fs(error)) => return Err(failed(&name, error)),

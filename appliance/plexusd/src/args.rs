@@ -14,29 +14,29 @@ pub(crate) struct Arguments {
     pub(crate) options: Options,
 }
 
-/// Everything but running.
+/// Commands other than running the daemon.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Prints every option with its value, default, unit and meaning.
     Config,
 }
 
-/// What may be said here or in the configuration file; here wins.
+/// Options that override the configuration file.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Configuration file (TOML).
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Folder of the drives and of the daemon's own state.
+    /// Directory for the drives and the daemon's state.
     #[arg(long, global = true, value_name = "DIR")]
     data: Option<String>,
     /// Number of drives.
     #[arg(long, global = true, value_name = "N")]
     drives: Option<String>,
-    /// Bytes of each drive, as 10G.
+    /// Size of each drive, such as 10G.
     #[arg(long, global = true, value_name = "SIZE")]
     drive_size: Option<String>,
-    /// How data survive the loss of drives: none, or D+P.
+    /// Protection against drive loss: none, or D+P (data and parity chunks).
     #[arg(long, global = true, value_name = "D+P")]
     protection: Option<String>,
 }

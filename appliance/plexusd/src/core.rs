@@ -91,7 +91,7 @@ impl Core {
         let files = Frontend::start(shards.clone(), plane, options, clock, &*random).await?;
         let made = files.make_filesystem_for(filesystem_owner(), DEFAULT_FILESYSTEM, &*random).await;
         if made == Err(FsError::NoSpace) {
-            let why = "too little space is left for logs and maps beside the drives: free some, or make them smaller";
+            let why = "too little space is left for metadata on the drives' file systems: free some space, or use smaller drives";
             return Err(why.into());
         }
         made?;

@@ -134,8 +134,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
             () = &mut needed => {
-                tracing::error!("a map of names has failed, and can be opened again: the daemon starts again");
-                return Err(format!("it cannot start again by itself: {}", another_life::begin()).into());
+                tracing::error!("a metadata store failed and can be reopened: restarting the daemon");
+                return Err(format!("cannot restart automatically; restart plexusd: {}", another_life::begin()).into());
             }
             _ = hangup.recv() => {
                 keys.look_again();

@@ -14,7 +14,7 @@ pub(crate) fn raise() -> usize {
         let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
         match setrlimit(Resource::Nofile, raised) {
             Ok(()) => limit = raised,
-            Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+            Err(error) => tracing::warn!(%error, "cannot raise the open file limit"),
         }
     }
     limit.current.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
@@ -24,7 +24,12 @@ pub(crate) fn raise() -> usize {
 pub(crate) fn connections(wanted: usize, descriptors: usize) -> usize {
     let fit = descriptors.saturating_sub(OWN.min(descriptors / OWN_PART));
     if fit < wanted {
-        tracing::warn!(descriptors, wanted, fit, "fewer connections than wanted fit the limit of open files");
+        tracing::warn!(
+            descriptors,
+            wanted,
+            fit,
+            "the open file limit is too low: accepting fewer connections"
+        );
     }
     wanted.min(fit)
 }

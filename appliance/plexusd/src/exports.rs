@@ -25,7 +25,7 @@ pub(crate) enum ExportsError {
     Io { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Damaged(#[from] ConfigError),
-    #[error("{error}; change the configuration, or take the export out of {path}")]
+    #[error("{error}; change the configuration, or remove the export from {path}")]
     Table { path: PathBuf, error: ExportError },
 }
 
@@ -212,7 +212,7 @@ fn changed(known: Option<Export>, change: SetExport) -> Result<Export, ControlEr
     let invalid = |error: ConfigError| ControlError::new(ErrorKind::Invalid, error.to_string());
     let SetExport { path, filesystem, clients, squash, anonymous, access, ports } = change;
     if known.is_none() && filesystem.is_none() {
-        let why = format!("{path} is not exported yet: say which filesystem, with --filesystem");
+        let why = format!("{path} is not exported yet: specify the filesystem with --filesystem");
         return Err(ControlError::new(ErrorKind::Invalid, why));
     }
     let mut export = known.unwrap_or_else(|| Export::new(path.clone(), ""));

@@ -56,13 +56,13 @@ fn main() -> ExitCode {
     }
     control::permissions::set_umask();
     if let Err(error) = env::awake::watch() {
-        eprintln!("plexusd: no threads: {error}");
+        eprintln!("plexusd: cannot start threads: {error}");
         return ExitCode::FAILURE;
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("plexusd: no threads: {error}");
+            eprintln!("plexusd: cannot start threads: {error}");
             return ExitCode::FAILURE;
         }
     };

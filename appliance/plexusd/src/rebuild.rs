@@ -55,14 +55,14 @@ pub(crate) async fn run(drives: Arc<DriveManager>, files: Arc<Files>, progress: 
                 let whole: Vec<Filling> = filling.iter().filter(whole).copied().collect();
                 tracing::info!(filled = whole.len(), lacking = lacking.len(), "rebuild pass done");
                 if let Err(error) = drives.filled(&whole).await {
-                    tracing::error!(%error, "what was rebuilt could not be noted");
+                    tracing::error!(%error, "cannot record the rebuilt chunks");
                 }
                 if lacking.is_empty() {
                     pause = PAUSE;
                     continue;
                 }
             }
-            Err(error) => tracing::warn!(%error, "rebuild interrupted; it is tried again"),
+            Err(error) => tracing::warn!(%error, "rebuild interrupted; will retry"),
         }
         tokio::select! {
             () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
@@ -232,7 +232,7 @@ async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStri
         // Freed while it was repaired, and partly made again.
         Ok(_) => {
             if let Err(error) = store.free(&at).await {
-                tracing::warn!(stripe = stripe.stripe.0, %error, "an orphan stripe stays");
+                tracing::warn!(stripe = stripe.stripe.0, %error, "cannot delete an orphan stripe");
             }
             none()
         }

@@ -35,8 +35,10 @@ impl S3Certificate {
             Ok(self.in_force.replace(&chain, &key)?)
         };
         match read() {
-            Ok(()) => tracing::info!("the certificate of S3 was read again"),
-            Err(error) => tracing::error!(%error, "the certificate of S3 stays as it was"),
+            Ok(()) => tracing::info!("S3 certificate reloaded"),
+            Err(error) => {
+                tracing::error!(%error, "cannot reload the S3 certificate: keeping the previous one")
+            }
         }
     }
 }

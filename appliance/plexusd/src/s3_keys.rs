@@ -164,7 +164,7 @@ impl S3Keys {
             );
         }
         if email.as_ref().is_some_and(|email| email.len() > 254 || !email.contains('@')) {
-            return invalid("that is no e-mail address");
+            return invalid("invalid e-mail address");
         }
         let mut kept = self.kept.lock().await;
         let known = kept.iter().find(|key| key.name == name).cloned();
@@ -180,7 +180,10 @@ impl S3Keys {
             return Err(ControlError::new(ErrorKind::NotFound, format!("this machine has no user {user}")));
         }
         if kept.len() >= KEYS_MAX {
-            return Err(ControlError::new(ErrorKind::Conflict, "there are 10,000 keys; take some back"));
+            return Err(ControlError::new(
+                ErrorKind::Conflict,
+                "the limit of 10,000 keys is reached; delete unused keys",
+            ));
         }
         let key = Key {
             access_key: self.draw(20),

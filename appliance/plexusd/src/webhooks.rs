@@ -17,7 +17,7 @@ pub(crate) fn webhooks(config: &Config) -> Result<Vec<s3::Webhook>, Box<dyn Erro
 fn of_system() -> Result<Authorities, CertificateError> {
     let system = rustls_native_certs::load_native_certs();
     for error in system.errors {
-        tracing::warn!(%error, "authorities of the system cannot be read");
+        tracing::warn!(%error, "cannot read the system's CA certificates");
     }
     Authorities::of_system(system.certs)
 }

@@ -16,7 +16,7 @@ pub enum DataError {
     #[error("data lost: {0}")]
     Lost(String),
     /// Too many drives are out of reach now; what is stored may be whole.
-    #[error("drives out of reach: {0}")]
+    #[error("drives unreachable: {0}")]
     Unavailable(String),
     /// A stripe can take no more than this, because drives are out of reach or their free space is
     /// in small pieces: write shorter ones.
@@ -26,7 +26,7 @@ pub enum DataError {
         length_max: u32,
     },
     /// The place is none of this cluster's.
-    #[error("bad place: {0}")]
+    #[error("invalid stripe location: {0}")]
     BadPlace(String),
     /// The request makes no sense.
     #[error("bad request: {0}")]

@@ -143,7 +143,7 @@ impl StripeStore {
     ) -> Result<(), DataError> {
         let mut view = self.inner.view.write();
         if map.cluster != view.map.cluster || map.scheme != view.map.scheme {
-            return Err(DataError::Invalid("the map of another cluster".into()));
+            return Err(DataError::Invalid("the cluster map belongs to another cluster".into()));
         }
         if map.epoch >= view.map.epoch {
             *view = Arc::new(View::new(map, peers, Some(&view))?);
@@ -325,7 +325,7 @@ impl Drive {
         let start = Instant::now();
         let answer = match tokio::time::timeout(deadline, self.peer.call(request)).await {
             Ok(answer) => answer,
-            Err(_) => Err(DriveError::Failed("no answer in time".into())),
+            Err(_) => Err(DriveError::Failed("request timed out".into())),
         };
         match &answer {
             Err(DriveError::Failed(_) | DriveError::Closed) => self.health.failed(kind),

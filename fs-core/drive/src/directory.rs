@@ -65,7 +65,7 @@ pub enum IdentityError {
         wanted: u32,
     },
     /// Two directories claim to be the same drive: one is a copy.
-    #[error("drive {drive} is there twice: {first} and {second}; remove the copy")]
+    #[error("drive {drive} was found twice: {first} and {second}; remove the copy")]
     Doubled {
         /// The id.
         drive: u32,
@@ -75,7 +75,7 @@ pub enum IdentityError {
         second: PathBuf,
     },
     /// The files of the directory do not belong together.
-    #[error("{path}: identity and chunks are of different drives or lives")]
+    #[error("{path}: identity and chunks are of different drives or incarnations")]
     Mixed {
         /// Where.
         path: PathBuf,
@@ -181,7 +181,7 @@ impl DriveDirectory {
         }
         let chunks = path.join("chunks");
         match std::fs::remove_file(&chunks) {
-            Ok(()) => tracing::warn!(path = %path.display(), "a drive half made before is made anew"),
+            Ok(()) => tracing::warn!(path = %path.display(), "recreating a partially created drive"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io(error)),
         }
@@ -343,7 +343,7 @@ impl DriveIdentity {
         }
         let identity: DriveIdentity = serde_json::from_str(body).map_err(|e| damaged(&e.to_string()))?;
         if unhex(&identity.cluster).is_none() || unhex(&identity.incarnation).is_none() {
-            return Err(damaged("cluster or incarnation is no number"));
+            return Err(damaged("cluster or incarnation is not a number"));
         }
         Ok(identity)
     }

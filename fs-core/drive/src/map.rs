@@ -45,13 +45,13 @@ impl Default for MapOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum MapOpenError {
     /// Another process has it.
-    #[error("the map in {0} is in use by another process")]
+    #[error("the metadata store in {0} is in use by another process")]
     InUse(std::path::PathBuf),
     /// The directory holds a format that this version does not know.
-    #[error("the map holds {0:?}, a format this version does not know")]
+    #[error("the metadata store has format {0:?}, which this release does not support")]
     UnknownFormat(String),
     /// The folder cannot be read or written.
-    #[error("the map in {path}: {source}")]
+    #[error("the metadata store in {path}: {source}")]
     Io {
         /// Where.
         path: std::path::PathBuf,
@@ -67,6 +67,6 @@ pub enum MapOpenError {
         reason: String,
     },
     /// The engine refused.
-    #[error("the map's engine: {0}")]
+    #[error("metadata store engine: {0}")]
     Engine(String),
 }

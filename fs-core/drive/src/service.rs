@@ -178,7 +178,7 @@ pub enum DriveError {
         newest: u64,
     },
     /// A different chunk of this name is there.
-    #[error("another chunk of this name is there")]
+    #[error("a different chunk with this id exists")]
     Conflict,
     /// The chunk is just being written.
     #[error("the chunk is being written")]

@@ -184,7 +184,7 @@ impl ChunkStore {
         if let Some(committer) = committer
             && let Err(error) = committer.await
         {
-            tracing::error!(%error, "the drive's committer ended badly");
+            tracing::error!(%error, "the drive's commit task failed");
         }
     }
 

@@ -78,7 +78,7 @@ impl Superblock {
         if found == planned && length >= FILE_BYTES_MIN {
             Ok(found)
         } else {
-            Err(format!("the file has {length} bytes, the superblock speaks of {} units", found.units))
+            Err(format!("the file has {length} bytes, the superblock records {} units", found.units))
         }
     }
 }

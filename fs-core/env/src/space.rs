@@ -57,7 +57,7 @@ pub fn hold(path: &Path, bytes: u64) -> io::Result<()> {
     }
     grow(&file, before, bytes).inspect_err(|_| {
         if let Err(error) = file.set_len(before) {
-            tracing::warn!(path = %path.display(), %error, "a file that holds space is not as it was");
+            tracing::warn!(path = %path.display(), %error, "cannot restore the size of a space reservation file");
         }
     })
 }

@@ -80,7 +80,7 @@ impl Workers {
             let _ending = ending;
             match enable(&mut Builder::new_current_thread()).build() {
                 Ok(runtime) => runtime.block_on(task),
-                Err(error) => tracing::error!(%error, "no runtime for a thread"),
+                Err(error) => tracing::error!(%error, "cannot create a runtime for a worker thread"),
             }
         };
         std::thread::Builder::new().name(name.to_owned()).spawn(run)?;

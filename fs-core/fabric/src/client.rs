@@ -281,7 +281,7 @@ async fn read_all<R: AsyncRead + Unpin, A: Message>(
             }
             Ok(None) => break,
             Err(error) => {
-                tracing::debug!(%error, "a connection breaks");
+                tracing::debug!(%error, "connection failed");
                 break;
             }
         }

@@ -79,7 +79,7 @@ pub enum FabricError {
     #[error("the connection is closed")]
     Closed,
     /// No reply in time; whether the request was carried out is unknown.
-    #[error("no reply in time")]
+    #[error("request timed out")]
     TimedOut,
     /// The peer does not let us in.
     #[error("the peer refuses: {0}")]
@@ -99,7 +99,7 @@ pub enum FabricError {
     #[error("not understood: {0}")]
     Protocol(&'static str),
     /// A message that cannot be written or read as its type.
-    #[error("a message does not have its form: {0}")]
+    #[error("malformed message: {0}")]
     Form(#[from] postcard::Error),
     /// The operating system refuses.
     #[error(transparent)]

@@ -51,7 +51,7 @@ pub(crate) fn widen(socket: &UnixStream) {
     let widened = set_socket_send_buffer_size_force(socket, SOCKET_BYTES)
         .or_else(|_| set_socket_send_buffer_size(socket, SOCKET_BYTES));
     if let Err(error) = widened {
-        tracing::debug!(%error, "a socket stays as it is");
+        tracing::debug!(%error, "cannot set a socket option");
     }
 }
 

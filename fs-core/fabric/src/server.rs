@@ -190,7 +190,7 @@ impl<H> House<H> {
         let door = self.door.clone();
         self.connections.spawn(async move {
             if let Err(error) = door.connection(&peer, from, to, refusal).await {
-                tracing::debug!(%error, ?peer, "a connection breaks");
+                tracing::debug!(%error, ?peer, "connection failed");
             }
             drop(permit);
         });
@@ -309,7 +309,7 @@ impl<H> Door<H> {
                     }
                 };
                 if sent.is_err() {
-                    tracing::debug!("nobody waits for a reply any more");
+                    tracing::debug!("reply dropped: the request is no longer awaited");
                 }
                 lost.replies = None;
                 drop(permit);

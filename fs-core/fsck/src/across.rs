@@ -80,15 +80,23 @@ impl Across {
                 (_, 0) => {
                     (Kind::Unreachable, format!("inode {file} has no name, and should have {expected}"))
                 }
-                (true, _) => (Kind::Links, format!("directory {file} has {names} names, not {expected}")),
-                (false, _) => (Kind::Links, format!("inode {file} has {names} names, and says {expected}")),
+                (true, _) => (
+                    Kind::Links,
+                    format!("directory {file} has {names} directory entries pointing to it, not {expected}"),
+                ),
+                (false, _) => (
+                    Kind::Links,
+                    format!("inode {file} has {names} directory entries, but its link count is {expected}"),
+                ),
             };
             findings.add(kind, Some(file), || what);
         }
         let mut beyond: Vec<_> = self.names.drain().collect();
         beyond.sort_unstable();
         for (file, names) in beyond {
-            findings.add(Kind::Links, Some(file), || format!("inode {file} has {names} names too many"));
+            findings.add(Kind::Links, Some(file), || {
+                format!("inode {file} has {names} directory entries too many")
+            });
         }
     }
 
@@ -117,7 +125,7 @@ impl Across {
         {
             findings.add(Kind::References, None, || {
                 format!(
-                    "the piece at {at} of stripe {} of filesystem {} says {says} references, and has {found}",
+                    "the piece at {at} of stripe {} of filesystem {} records {says} references, but has {found}",
                     InodeId(stripe.0),
                     fs.0
                 )
@@ -144,7 +152,7 @@ impl Across {
             let root = at.ino == InodeId::ROOT || !self.parents.contains_key(&at);
             if path.contains(&at) && !settled.contains(&at) && !root {
                 findings.add(Kind::Loop, None, || {
-                    format!("directory {at} is below itself and not below the root, with all that is in it")
+                    format!("directory {at} is its own ancestor: it and its contents are unreachable from the root")
                 });
             }
             settled.extend(path);

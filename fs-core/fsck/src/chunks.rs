@@ -166,7 +166,7 @@ fn cells(map: &ClusterMap, record: &records::Stripe) -> Result<Vec<Cell>, &'stat
     if record.length == 0 || record.length as usize > data * CHUNK_BYTES_MAX {
         return Err("has an impossible length");
     }
-    let group = map.group(types::GroupId(record.group)).ok_or("is in a group that is not there")?;
+    let group = map.group(types::GroupId(record.group)).ok_or("is in a group that does not exist")?;
     if record.cells.count_ones() != width
         || record.cells.checked_shr(group.cells.len() as u32).unwrap_or(0) != 0
     {
@@ -263,7 +263,7 @@ impl Doubts {
         }
         for (drive, chunks) in self.away {
             findings.add(Kind::Drive, None, || {
-                format!("drive {} is not there, and should have {chunks} chunks of live stripes", drive.0)
+                format!("drive {} is missing, and should have {chunks} chunks of live stripes", drive.0)
             });
         }
         for Leftover { drive, key } in self.leftovers {

@@ -52,7 +52,7 @@ impl Walk<'_> {
         };
         let findings = &mut self.findings;
         findings.must(right_key, Kind::Cookie, file, || {
-            format!("directory {file} looks for names with another key than its filesystem has")
+            format!("directory {file} uses a different name hash key than its filesystem")
         });
         findings.must(fits, Kind::WrongKind, file, || {
             format!("inode {file} is a {kind} with another kind's content")
@@ -115,7 +115,7 @@ impl Walk<'_> {
         let is_found = distance.is_some() && self.leads_to(holder, cookie)?;
         self.findings.must(is_found, Kind::Cookie, child, || {
             format!(
-                "the entry {name} of directory {dir_file} stands at cookie {cookie}, where none looks for it"
+                "the entry {name} of directory {dir_file} is at cookie {cookie}, where lookups cannot find it"
             )
         });
         match self.part.inode(dir) {
@@ -130,7 +130,7 @@ impl Walk<'_> {
                 });
             }
             None => self.findings.add(Kind::Unreachable, Some(child), || {
-                format!("the entry {name} for inode {child} is in directory {dir_file}, which is not there")
+                format!("the entry {name} for inode {child} is in directory {dir_file}, which does not exist")
             }),
         }
         self.child(dir_file, &name, child, entry.kind)
@@ -141,7 +141,9 @@ impl Walk<'_> {
         match self.kind_of(child.ino)? {
             None => {
                 self.findings.add(Kind::DanglingEntry, Some(dir), || {
-                    format!("the entry {name} of directory {dir} names inode {child}, which is not there")
+                    format!(
+                        "the entry {name} of directory {dir} refers to inode {child}, which does not exist"
+                    )
                 });
                 return Ok(());
             }
@@ -156,7 +158,9 @@ impl Walk<'_> {
                 let below = says.kind != records::Kind::Directory || says.parent == dir.ino.0;
                 self.findings.must(below, Kind::Parent, child, || {
                     let parent = InodeId(says.parent);
-                    format!("directory {child} is {name} in directory {dir}, and says that it is in {parent}")
+                    format!(
+                        "directory {child} is {name} in directory {dir}, but its recorded parent is {parent}"
+                    )
                 });
             }
         }
@@ -211,7 +215,7 @@ impl Walk<'_> {
                 seen.xattr_names = seen.xattr_names.saturating_add(name.len() + 1);
             }
             None => self.findings.add(Kind::Xattr, None, || {
-                format!("extended attribute {} of inode {file}, which is not there", name.escape_ascii())
+                format!("extended attribute {} of inode {file}, which does not exist", name.escape_ascii())
             }),
         }
     }
@@ -233,13 +237,13 @@ impl Walk<'_> {
                 seen.xattrs = seen.xattrs.saturating_add(1);
                 self.findings.must(early, Kind::Xattr, file, || {
                     format!(
-                        "the system attribute {} of inode {file} is of a later change",
+                        "the system attribute {} of inode {file} is newer than its inode",
                         name.escape_ascii()
                     )
                 });
             }
             None => self.findings.add(Kind::Xattr, None, || {
-                format!("system attribute {} of inode {file}, which is not there", name.escape_ascii())
+                format!("system attribute {} of inode {file}, which does not exist", name.escape_ascii())
             }),
         }
     }
@@ -251,11 +255,11 @@ impl Walk<'_> {
         match self.part.inode(ino) {
             Some(seen) => seen.orphan = true,
             None => self.findings.add(Kind::Pending, None, || {
-                format!("inode {file} is said to have lost its last name, and is not there")
+                format!("inode {file} is recorded as unlinked, but does not exist")
             }),
         }
         self.findings.must(orphan.since.nanoseconds < NANOSECONDS, Kind::Attribute, file, || {
-            format!("inode {file} lost its last name at an impossible time")
+            format!("inode {file} has an impossible unlink time")
         });
     }
 
@@ -265,9 +269,9 @@ impl Walk<'_> {
         let file = self.part.file(ino);
         match self.part.inode(ino) {
             Some(seen) => seen.intent = Some(intent),
-            None => self.findings.add(Kind::Pending, None, || {
-                format!("inode {file} has work left to be done, and is not there")
-            }),
+            None => self
+                .findings
+                .add(Kind::Pending, None, || format!("inode {file} has pending work, but does not exist")),
         }
     }
 
@@ -284,7 +288,7 @@ impl Walk<'_> {
             }
             let (has, should) = (seen.xattrs, says.xattrs);
             self.findings.must(has == should, Kind::Xattr, file, || {
-                format!("inode {file} has {has} extended and system attributes, and says {should}")
+                format!("inode {file} has {has} extended and system attributes, but records {should}")
             });
             self.findings.must(seen.xattr_names <= XATTR_LIST_BYTES_MAX, Kind::Xattr, file, || {
                 format!(
@@ -312,10 +316,10 @@ impl Walk<'_> {
     fn pending(&mut self, file: FileId, seen: &Seen, says: &Says) {
         let (links, leaves) = (says.links, seen.leaves());
         self.findings.must(links > 0 || leaves, Kind::Unreachable, file, || {
-            format!("inode {file} has no links, and neither waits to be closed nor to be removed")
+            format!("inode {file} has no links, but is not pending close or removal")
         });
         self.findings.must(links == 0 || !leaves, Kind::Pending, file, || {
-            format!("inode {file} waits to be closed or removed, and says {links} links")
+            format!("inode {file} is pending close or removal, but records {links} links")
         });
         let both = seen.orphan && seen.intent.is_some_and(Intent::deletes);
         self.findings.must(!both, Kind::Pending, file, || format!("inode {file} is open and being removed"));
@@ -323,28 +327,31 @@ impl Walk<'_> {
         let cut = seen.intent.is_some() && !deletes;
         let right = says.cut.is_some() == cut || deletes;
         self.findings.must(right, Kind::Pending, file, || match cut {
-            true => format!("inode {file} is to be cut, and does not say where"),
-            false => format!("inode {file} says where it is to be cut, and nothing is going to do it"),
+            true => format!("inode {file} has a pending truncate without an offset"),
+            false => format!("inode {file} has a truncate offset, but no pending truncate"),
         });
     }
 
     fn directory(&mut self, file: FileId, seen: &Seen, says: &Says) {
         self.findings.must(seen.entries == says.size, Kind::DirectorySize, file, || {
-            format!("directory {file} has {} entries, and says {}", seen.entries, says.size)
+            format!("directory {file} has {} entries, but records {}", seen.entries, says.size)
         });
         let links = 2 + u64::from(seen.subdirectories);
         self.findings.must(seen.leaves() || u64::from(says.links) == links, Kind::Links, file, || {
             format!(
-                "directory {file} has {links} links with those of its subdirectories, and says {}",
+                "directory {file} has {links} links with those of its subdirectories, but records {}",
                 says.links
             )
         });
         self.findings.must(seen.displaced == says.displaced, Kind::Cookie, file, || {
-            format!("directory {file} has {} displaced entries, and says {}", seen.displaced, says.displaced)
+            format!(
+                "directory {file} has {} displaced entries, but records {}",
+                seen.displaced, says.displaced
+            )
         });
         let root = file.ino != InodeId::ROOT || says.parent == file.ino.0;
         self.findings.must(root, Kind::Parent, file, || {
-            format!("the root {file} says that it is in {}", InodeId(says.parent))
+            format!("the root {file} records its parent as {}", InodeId(says.parent))
         });
     }
 
@@ -352,15 +359,15 @@ impl Walk<'_> {
         if let Some(inline) = says.inline {
             let fits = inline <= INLINE_FILE_BYTES_MAX as u64 && inline <= says.size;
             self.findings.must(fits, Kind::Inline, file, || {
-                format!("inode {file} has {inline} bytes of content in itself, of {}", says.size)
+                format!("inode {file} has {inline} bytes of inline data, of {}", says.size)
             });
             self.findings.must(seen.extents == 0, Kind::Inline, file, || {
-                format!("inode {file} has content in itself and in extents")
+                format!("inode {file} has both inline data and extents")
             });
         }
         let used = seen.extents.saturating_add(says.inline.unwrap_or(0));
         self.findings.must(used == says.used, Kind::Used, file, || {
-            format!("inode {file} uses {used} bytes, and says {}", says.used)
+            format!("inode {file} uses {used} bytes, but records {}", says.used)
         });
     }
 }

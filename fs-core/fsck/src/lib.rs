@@ -115,7 +115,7 @@ impl Checked {
         };
         let mut damage: Vec<Damage> = found.into_iter().map(named).collect();
         if omitted > 0 {
-            damage.push(Damage { kind: Kind::More, what: format!("{omitted} more damages are not named") });
+            damage.push(Damage { kind: Kind::More, what: format!("{omitted} more problems are not listed") });
         }
         let Checked { inodes, entries, chunks, removing, .. } = self;
         Ok(Report { inodes, entries, chunks, removing, damage })

@@ -23,7 +23,7 @@ impl Walk<'_> {
         for id in &self.going {
             if self.filesystems.contains_key(id) {
                 self.findings.add(Kind::Filesystem, None, || {
-                    format!("filesystem {} is there, and is being removed", id.0)
+                    format!("filesystem {} still exists, but is being removed", id.0)
                 });
             }
         }

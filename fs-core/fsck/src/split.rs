@@ -74,7 +74,7 @@ impl Walk<'_> {
         let fits =
             self.view.get(&keys::inode(dir))?.is_some_and(|value| decode(&value).ok().is_none_or(like));
         self.findings.must(fits, Kind::Split, dir, || {
-            format!("part {index} is of directory {dir}, which is not there, not split, or has another owner or mode")
+            format!("part {index} is of directory {dir}, which is missing, not split, or has another owner or mode")
         });
         Ok(())
     }

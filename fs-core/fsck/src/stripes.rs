@@ -38,7 +38,7 @@ impl Walk<'_> {
         });
         self.findings.must(known, Kind::Unfolded, file, || {
             format!(
-                "the extent of inode {file} at {offset} holds its {bytes} bytes and is not known to be folded"
+                "the extent of inode {file} at {offset} holds its {bytes} bytes but is not queued for destaging"
             )
         });
         Ok(())
@@ -60,7 +60,7 @@ impl Walk<'_> {
             Err(_) => true,
         });
         self.findings.must(holds, Kind::Unfolded, file, || {
-            format!("the extent of inode {file} at {offset} is to be folded and holds no bytes")
+            format!("the extent of inode {file} at {offset} is queued for destaging but holds no bytes")
         });
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Walk<'_> {
         let holds =
             extent.is_some_and(|extent| extent.map_or(true, |it| matches!(it.source, Source::Unwritten)));
         self.findings.must(holds, Kind::Reserved, file, || {
-            format!("the extent of inode {file} at {offset} is said to be reserved, and is not")
+            format!("the extent of inode {file} at {offset} is recorded as reserved, but is not")
         });
         Ok(())
     }
@@ -112,7 +112,7 @@ impl Walk<'_> {
         });
         let Some(seen) = self.part.inode(ino) else {
             return self.findings.add(Kind::Extent, None, || {
-                format!("there is an extent at {offset} of inode {file}, which is not there")
+                format!("there is an extent at {offset} of inode {file}, which does not exist")
             });
         };
         seen.extents = seen.extents.saturating_add(length);
@@ -195,14 +195,14 @@ impl Walk<'_> {
         if id.sequence() > granted {
             self.findings.add(Kind::Counter, None, || {
                 format!(
-                    "stripe {id} of filesystem {} is there, and only those up to {granted} were granted",
+                    "stripe {id} of filesystem {} exists, but only those up to {granted} were granted",
                     fs.0
                 )
             });
         }
         if !self.stripes.insert(stripe) {
             self.findings.add(kind, None, || {
-                format!("stripe {id} is twice there, live, as garbage, as never to be committed, or in two filesystems")
+                format!("stripe {id} is recorded twice: live, as garbage, as never to be committed, or in two filesystems")
             });
         }
     }
@@ -222,7 +222,7 @@ impl Walk<'_> {
         };
         if record.pieces != sums.pieces || u64::from(record.live) != sums.live {
             wrong(format!(
-                "has {} pieces with {} bytes, and says {} with {}",
+                "has {} pieces with {} bytes, but records {} with {}",
                 sums.pieces, sums.live, record.pieces, record.live
             ));
         } else if sums.pieces == 0 {
@@ -254,7 +254,7 @@ impl Walk<'_> {
             self.findings.add(Kind::Garbage, None, || {
                 let (id, fs) = (InodeId(stripe.0), key.fs.0);
                 let (pieces, says) = (sums.pieces, record.pieces);
-                format!("stripe {id} of filesystem {fs} is garbage with {pieces} pieces, and says {says}")
+                format!("stripe {id} of filesystem {fs} is garbage with {pieces} pieces, but records {says}")
             });
         }
     }
@@ -277,7 +277,7 @@ impl Walk<'_> {
         for (stripe, sums) in std::mem::take(&mut self.part.sums) {
             self.findings.add(Kind::Stripe, None, || {
                 let id = InodeId(stripe.0);
-                format!("stripe {id} of filesystem {} is not there, and has {} pieces", fs.0, sums.pieces)
+                format!("stripe {id} of filesystem {} does not exist, but has {} pieces", fs.0, sums.pieces)
             });
         }
     }

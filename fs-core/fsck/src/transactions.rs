@@ -201,6 +201,6 @@ fn look_at_decided(findings: &mut Findings, parts: &Parts, shard: ShardId, id: I
         }
     }
     if !is_needed {
-        add(findings, shard, id, || "is decided, and nobody needs to know".to_owned());
+        add(findings, shard, id, || "is decided, but no participant needs the decision".to_owned());
     }
 }

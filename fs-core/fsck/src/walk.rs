@@ -103,14 +103,14 @@ impl Walk<'_> {
                 self.findings.add(Kind::Filesystem, None, || format!("filesystem {} ({name}) {what}", id.0));
             };
             if key != keys::filesystem(id) || id == CLUSTER {
-                wrong("stands under another number");
+                wrong("is stored under another number");
                 continue;
             }
             if name.is_empty() || name.len() > FILESYSTEM_NAME_BYTES_MAX || name.contains(['/', '\0']) {
                 wrong("has an impossible name");
             }
             if record.fold_version != FOLD_VERSION {
-                wrong("folds names by a table of an unknown version");
+                wrong("uses a case folding table of an unknown version");
             }
             let by_name = self.view.get(&keys::filesystem_name(name.as_bytes()))?;
             if by_name.and_then(|value| decode::<Filesystem>(&value).ok()).as_ref() != Some(&record) {
@@ -237,7 +237,7 @@ impl Walk<'_> {
         self.part = Part::new(slot, fs);
         if fs != CLUSTER && !self.filesystems.contains_key(&fs) && !self.going.contains(&fs) {
             self.findings.add(Kind::Filesystem, None, || {
-                format!("slot {} has records of filesystem {}, which is not there", slot.0, fs.0)
+                format!("slot {} has records of filesystem {}, which does not exist", slot.0, fs.0)
             });
         }
     }
@@ -268,17 +268,17 @@ impl Walk<'_> {
         let of = format!("of slot {} of filesystem {}", slot.0, fs.0);
         if closed && !self.going.contains(&fs) {
             self.findings.add(Kind::Filesystem, None, || {
-                format!("the counters {of} say that nothing is made any more, and it is not being removed")
+                format!("the counters {of} are closed to new inodes, but the filesystem is not being removed")
             });
         }
         if inodes != there {
             self.findings.add(Kind::Counter, None, || {
-                format!("the counters {of} say {inodes} inodes, and there are {there}")
+                format!("the counters {of} record {inodes} inodes, but there are {there}")
             });
         }
         if last < highest {
             self.findings.add(Kind::Counter, None, || {
-                format!("the counters {of} say that {last} was the last number given, and {highest} is there")
+                format!("the counters {of} record {last} as the last number allocated, but {highest} exists")
             });
         }
     }
@@ -292,7 +292,7 @@ impl Walk<'_> {
             let (slot, fs) = (self.part.slot.0, self.part.fs.0);
             self.findings.add(Kind::Account, None, || {
                 format!(
-                    "the account of slot {slot} of filesystem {fs} says {says:?}, and there is {counted:?}"
+                    "the usage counters of slot {slot} of filesystem {fs} record {says:?}, but the actual usage is {counted:?}"
                 )
             });
         }
@@ -323,7 +323,7 @@ impl Walk<'_> {
         let time = |time: &Time| time.nanoseconds < NANOSECONDS;
         let at = |(begun, _, stripe): &(Time, u32, u64)| time(begun) && InodeId(*stripe).slot() == key.slot;
         if !key.body.is_empty() || !whole.iter().all(time) || !now.iter().all(at) {
-            self.unreadable(raw, "it says nothing of stripes of this slot");
+            self.unreadable(raw, "it is not a valid scrub record for this slot");
         }
     }
 

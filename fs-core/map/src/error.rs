@@ -16,7 +16,7 @@ pub struct Locked {
 pub enum MapError {
     /// The map could not be read, or what it has cannot be true. Fatal to the machine that runs on it,
     /// never an answer to a client.
-    #[error("ordered map: {0}")]
+    #[error("metadata store: {0}")]
     Broken(String),
     /// The map cannot be read now.
     #[error("{0}")]

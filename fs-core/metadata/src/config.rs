@@ -143,18 +143,20 @@ impl ShardConfig {
         }
         if self.home_count.is_multiple_of(2) || self.homes.len() > self.home_count {
             let (here, count) = (self.homes.len(), self.home_count);
-            return Err(MetadataError::Config(format!("{here} of {count} homes, which is not 2P + 1")));
+            return Err(MetadataError::Config(format!(
+                "{here} of {count} log replicas, which is not 2P + 1"
+            )));
         }
         if self.maps.is_empty() {
-            return Err(MetadataError::Config("no drive with a copy of the map".to_owned()));
+            return Err(MetadataError::Config("no drive has a metadata store replica".to_owned()));
         }
         let doubled =
             |n: usize| self.maps[..n].iter().any(|seat| seat.incarnation == self.maps[n].incarnation);
         if (0..self.maps.len()).any(doubled) {
-            return Err(MetadataError::Config("two copies of the map for one seat".to_owned()));
+            return Err(MetadataError::Config("two metadata store replicas for one placement".to_owned()));
         }
         if self.homes.iter().any(|home| home.log.shard() != self.id) {
-            return Err(MetadataError::Config("a home of another shard".to_owned()));
+            return Err(MetadataError::Config("a log replica of another shard".to_owned()));
         }
         if (self.options.queue_bytes as usize) < types::limits::COMMAND_BYTES_MAX {
             return Err(MetadataError::Config("a queue that is smaller than a command".to_owned()));

@@ -13,13 +13,13 @@ pub enum Refused {
     #[error("the command changes too many keys")]
     TooManyKeys,
     /// It would write a key that the map cannot hold: empty, or over 65,534 bytes.
-    #[error("the command writes a key that the map cannot hold")]
+    #[error("the command writes a key that the metadata store cannot hold")]
     BadKey,
     /// It needs slots of other shards.
     #[error("the command needs slots of other shards")]
     Elsewhere,
     /// It needs what a transaction holds.
-    #[error("the command needs what transaction {0} holds")]
+    #[error("the command needs keys locked by transaction {0}")]
     Locked(TxId),
     /// It does not decode, and was not logged; or it is a transaction record that contradicts itself.
     #[error("the command cannot be read")]
@@ -47,10 +47,10 @@ pub enum MetadataError {
     #[error("the shard is closed")]
     Closed,
     /// Nothing happened: others held what the command needs for too long.
-    #[error("what the command needs is held by others")]
+    #[error("the command needs keys locked by other transactions")]
     Busy,
     /// It is not known whether the command has taken effect, or will.
-    #[error("it is not known whether the command takes effect: {0}")]
+    #[error("the command's outcome is unknown: {0}")]
     InDoubt(String),
     /// The configuration makes no sense.
     #[error("shard configuration: {0}")]
@@ -62,7 +62,7 @@ pub enum MetadataError {
     #[error("{0}; run the release that wrote this data, or a later one")]
     Incompatible(String),
     /// Too few homes of the log can be read.
-    #[error("{found} of the log's homes can be read, {needed} are needed")]
+    #[error("{found} of the log's replicas can be read, {needed} are needed")]
     TooFewHomes {
         /// How many can be read.
         found: usize,

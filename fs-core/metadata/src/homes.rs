@@ -150,7 +150,7 @@ impl Homes {
             match self.0.logs[home].read(from, to, bytes) {
                 Ok(records) => return Ok(records),
                 Err(e) => {
-                    tracing::warn!(home, error = %e, "a home's log cannot be read");
+                    tracing::warn!(home, error = %e, "cannot read a log replica");
                     error = e;
                 }
             }
@@ -199,7 +199,9 @@ impl Inner {
             let ledger = self.ledger.clone();
             let heard: Done = Box::new(move |result| settle(&ledger, Some((home, sequence, result))));
             if let Err((_, heard)) = self.logs[home].try_write(write, heard) {
-                return heard(Err(LogError::Poisoned("the home's queue is full or closed".to_owned())));
+                return heard(Err(LogError::Poisoned(
+                    "the log replica's queue is full or closed".to_owned(),
+                )));
             }
         }
     }

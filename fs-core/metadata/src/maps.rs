@@ -217,7 +217,7 @@ impl Maps {
                 return Err(e);
             }
             Err(e) => {
-                tracing::error!(error = %e, "the primary copy of the map cannot be made durable");
+                tracing::error!(error = %e, "cannot sync the primary metadata store replica");
                 self.shared.suspect(primary.incarnation);
             }
         }

@@ -89,7 +89,7 @@ impl Roll {
             home.is_some_and(|home| std::mem::take(&mut home.takes_part))
         });
         if lost {
-            tracing::error!(shard = self.shard.0, home = %format_args!("{incarnation:032x}"), %why, "a home of the log is out");
+            tracing::error!(shard = self.shard.0, home = %format_args!("{incarnation:032x}"), %why, "a log replica is out of service");
         }
     }
 
@@ -121,7 +121,7 @@ impl Roll {
             return;
         }
         self.set_map(incarnation, MapState::Out);
-        tracing::error!(shard = self.shard.0, map = %format_args!("{incarnation:032x}"), %why, "a copy of the map is out");
+        tracing::error!(shard = self.shard.0, map = %format_args!("{incarnation:032x}"), %why, "a metadata store replica is out of service");
     }
 }
 

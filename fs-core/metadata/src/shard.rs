@@ -62,7 +62,7 @@ impl Shard {
         let workers = config.workers.clone();
         let work = worker::run((config, needed), requests, of_worker, opened);
         let running = workers.start(&format!("shard-{}", id.0), work);
-        let running = running.map_err(|e| MetadataError::Stopped(format!("no thread for it: {e}")))?;
+        let running = running.map_err(|e| MetadataError::Stopped(format!("cannot start its thread: {e}")))?;
         match opening.await.unwrap_or_else(|_| Err(gate.reason())) {
             Ok(maps) => Ok(Shard { id, machine, queue, budget, maps, gate, roll, board, running }),
             Err(e) => {

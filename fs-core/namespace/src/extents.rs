@@ -366,7 +366,7 @@ where
 {
     let left = u64::from(count).checked_sub(u64::from(by));
     left.and_then(|left| T::try_from(left).ok())
-        .ok_or_else(|| MapError::Broken("a count would fall below nothing".into()))
+        .ok_or_else(|| MapError::Broken("a count would become negative".into()))
 }
 
 /// Content cut to `length` bytes.

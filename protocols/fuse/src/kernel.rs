@@ -95,6 +95,6 @@ pub(crate) fn expire(connection: &OwnedFd, dir: u64, name: &OsStr) -> io::Result
 /// Takes a mount whose connection is broken out of the tree, so that nobody runs into it.
 pub(crate) fn take_away(path: &Path) {
     if let Err(error) = unmount(path, UnmountFlags::DETACH) {
-        tracing::warn!(path = %path.display(), %error, "a broken mount stays");
+        tracing::warn!(path = %path.display(), %error, "cannot unmount a broken mount");
     }
 }

@@ -188,7 +188,7 @@ fn helper_allows_others() -> bool {
 /// The kernel offers FUSE no more than 128 KiB of readahead; the mount's backing device takes more.
 fn set_readahead(device: &str, kib: u32) {
     if let Err(error) = fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string()) {
-        tracing::debug!(%error, "readahead stays as the kernel has it");
+        tracing::debug!(%error, "cannot set readahead: keeping the kernel's default");
     }
 }
 
@@ -252,7 +252,7 @@ impl Session {
         let mut life = self.life.clone();
         let gone = |reason| FuseError::Session { path: self.path.clone(), reason };
         let ended = life.wait_for(|life| matches!(life, Life::Ended(_))).await;
-        match &*ended.map_err(|_| gone("its thread is gone".to_owned()))? {
+        match &*ended.map_err(|_| gone("its thread has exited".to_owned()))? {
             Life::Ended(Err(reason)) => Err(gone(reason.clone())),
             _ => Ok(()),
         }

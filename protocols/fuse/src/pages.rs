@@ -140,7 +140,7 @@ impl Orders {
             match let_go(file) {
                 // The kernel does not know it any more.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(%file, %error, "pages of a changed file stay in the kernel");
+                    tracing::warn!(%file, %error, "cannot invalidate the kernel's cached pages of a changed file");
                 }
                 _ => {}
             }

@@ -195,7 +195,7 @@ impl Trusted {
         match tell(file) {
             // It knows no such inode (any more).
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%file, %error, "the kernel trusts attributes until that ends");
+                tracing::warn!(%file, %error, "cannot invalidate the kernel's cached attributes: waiting for their TTL to expire");
                 tokio::time::sleep_until((term.until + TAKEN).into()).await;
             }
             _ => {}
@@ -238,7 +238,11 @@ impl Trusted {
                     // It has no such name (any more).
                     Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
                     error => {
-                        tracing::warn!(?what, ?error, "the kernel trusts a name until that ends");
+                        tracing::warn!(
+                            ?what,
+                            ?error,
+                            "cannot invalidate the kernel's cached directory entry: waiting for its TTL to expire"
+                        );
                         std::future::pending().await
                     }
                 }

@@ -92,7 +92,7 @@ impl Waiters {
                     }
                 };
                 if let Err(error) = thread::Builder::new().name("fuse-waiters".to_owned()).spawn(looking) {
-                    tracing::warn!(%error, "callers that are killed wait for their answers");
+                    tracing::warn!(%error, "cannot start the interrupt thread: killed callers will wait for their replies");
                     state.looking = Looking::NotYet;
                 }
             }

@@ -201,9 +201,7 @@ impl BackChannel {
         match line.call(encode).await {
             Some(mut reply) => CbCompoundReply::decode(&mut reply).map_err(|_| CallError::Down),
             None => {
-                tracing::info!(
-                    "a client does not answer over its connection: it is not called there any more"
-                );
+                tracing::info!("a client does not answer callbacks: its backchannel is no longer used");
                 self.state().lines.retain(|other| !Arc::ptr_eq(other, &line));
                 Err(CallError::Down)
             }

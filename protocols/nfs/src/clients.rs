@@ -481,7 +481,7 @@ impl Clients {
             .map(|client| client.id)
             .collect();
         for id in silent {
-            tracing::info!(client = id, "lease ran out");
+            tracing::info!(client = id, "lease expired");
             table.end(id, ended);
         }
         table.expire_former(now, after, ended);

@@ -256,7 +256,7 @@ async fn ask_back<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) {
         };
         match asked {
             Ok(_) => return,
-            Err(why) => tracing::debug!(client = client.id, ?why, "a delegation could not be asked back yet"),
+            Err(why) => tracing::debug!(client = client.id, ?why, "cannot recall a delegation yet"),
         }
         tokio::time::sleep(AGAIN).await;
     }

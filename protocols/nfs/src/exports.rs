@@ -16,7 +16,7 @@ pub enum ExportError {
     #[error("exports {0:?} and {1:?} overlap")]
     Overlap(String, String),
     /// Two paths have the same short form; another name helps.
-    #[error("exports {0:?} and {1:?} cannot be told apart in file handles; rename one")]
+    #[error("exports {0:?} and {1:?} are indistinguishable in file handles; rename one")]
     Collision(String, String),
 }
 

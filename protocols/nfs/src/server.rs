@@ -118,7 +118,7 @@ async fn ends<V: Vfs>(vfs: &V, client: &Client) -> bool {
     let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
     let ended = vfs.end_client(&ctx, EndClient { client: client.vfs }).await;
     if let Err(error) = &ended {
-        tracing::warn!(client = client.id, %error, "a client's state could not be given up yet");
+        tracing::warn!(client = client.id, %error, "cannot release a client's state yet");
     }
     ended.is_ok()
 }
@@ -167,7 +167,7 @@ impl<V: Vfs> Shared<V> {
         if let Some(record) = self.clients.record(client)
             && let Err(status) = self.keep(client, record).await
         {
-            tracing::warn!(?status, "a session that was destroyed is still kept");
+            tracing::warn!(?status, "cannot delete the record of a destroyed session");
         }
         if client.state().ended {
             self.end_clients(vec![Arc::clone(client)]).await;
@@ -175,7 +175,7 @@ impl<V: Vfs> Shared<V> {
         let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
         let request = ForgetRequests { client: client.vfs.0, channels: session.channels() };
         if let Err(error) = self.vfs.forget_requests(&ctx, request).await {
-            tracing::warn!(%error, "replies of a session that was destroyed are still kept");
+            tracing::warn!(%error, "cannot delete the cached replies of a destroyed session");
         }
     }
 

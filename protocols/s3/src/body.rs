@@ -78,7 +78,7 @@ impl<V: Vfs> Received<V> {
             Content::Small { data, .. } if data.len() <= INLINE_FILE_BYTES_MAX => Ok(data.to_vec()),
             _ => Err(s3_error!(
                 EntityTooLarge,
-                "What a key with a slash at its end names has at most 4096 bytes of content here."
+                "An object whose key ends with a slash can hold at most 4096 bytes."
             )),
         }
     }
@@ -163,7 +163,7 @@ pub(crate) async fn next_chunk(
     timeout: Duration,
 ) -> S3Result<Option<Bytes>> {
     let next = tokio::time::timeout(timeout, body.next()).await;
-    let next = next.map_err(|_| s3_error!(RequestTimeout, "The client sends nothing."))?;
+    let next = next.map_err(|_| s3_error!(RequestTimeout, "Timed out waiting for the request body."))?;
     next.transpose().map_err(|error| of_body(&error))
 }
 
@@ -272,9 +272,10 @@ impl<V: Vfs> Intake<'_, V> {
     async fn md5(&mut self) -> S3Result<Md5> {
         match std::mem::replace(&mut self.digest, Digest::Here(Md5::default())) {
             Digest::Here(md5) => Ok(md5),
-            Digest::Away(digest) => {
-                digest.end().await.ok_or_else(|| s3_error!(ServiceUnavailable, "The server ends."))
-            }
+            Digest::Away(digest) => digest
+                .end()
+                .await
+                .ok_or_else(|| s3_error!(ServiceUnavailable, "The server is shutting down.")),
         }
     }
 

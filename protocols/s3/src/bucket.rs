@@ -160,7 +160,7 @@ impl<V: Vfs> Head<V> {
                 Err(error) => return Err(from_fs(error)),
             }
         }
-        Err(s3_error!(OperationAborted, "Too many others change this bucket."))
+        Err(s3_error!(OperationAborted, "Too many concurrent changes to this bucket. Please try again."))
     }
 
     /// Keeps something else with a bucket from now on.

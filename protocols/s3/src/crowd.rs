@@ -146,7 +146,7 @@ impl<T> Watched<T> {
                 let patience = self.patience;
                 let stuck = self.stuck.get_or_insert_with(|| Box::pin(sleep(patience)));
                 ready!(stuck.as_mut().poll(context));
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing")))
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out sending to the client")))
             }
         }
     }

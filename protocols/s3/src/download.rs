@@ -74,7 +74,7 @@ async fn pass_on<V: Vfs>(
         // As long as something is left, something is asked for.
         let Some((until, read)) = reading.next().await else { return };
         let data: Result<Bytes, StdError> = match read {
-            Ok(data) if data.is_empty() => Err("the file was cut meanwhile".into()),
+            Ok(data) if data.is_empty() => Err("the file was truncated during the download".into()),
             Ok(data) => Ok(data),
             Err(error) => Err(Box::new(error)),
         };

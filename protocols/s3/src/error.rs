@@ -43,7 +43,7 @@ pub(crate) fn from_fs(error: FsError) -> S3Error {
         }
         FsError::FileTooLarge => s3_error!(EntityTooLarge, "The object is larger than a file can be."),
         FsError::AttributeTooLarge => {
-            s3_error!(MetadataTooLarge, "What is to be kept with the object is too large.")
+            s3_error!(MetadataTooLarge, "The object's metadata is too large.")
         }
         FsError::Delay
         | FsError::Grace

@@ -30,7 +30,7 @@ pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
                 Err(FsError::Stale) => {}
                 Err(error) => return Err(from_fs(error)),
             }
-            tracing::info!(bucket = %entry.name, "a bucket was removed by another head; what was kept of it goes");
+            tracing::info!(bucket = %entry.name, "a bucket was removed by another head; deleting its remaining state");
             remove(&root, kept.file, entry.name, entry.attr.file).await?;
         }
         if page.end {

@@ -127,7 +127,7 @@ impl<V: Vfs> Server<V> {
                 };
                 tokio::select! {
                     () = serving => {}
-                    () = member.asked_to_go() => tracing::debug!(%peer, "a connection made way for another"),
+                    () = member.asked_to_go() => tracing::debug!(%peer, "closed an idle connection to admit a new one"),
                 }
             }
         })

@@ -117,7 +117,7 @@ impl<V: Vfs> Head<V> {
         let (head, dir) = (self.clone(), upload.dir);
         tokio::spawn(async move {
             if let Err(error) = head.empty_upload(dir).await {
-                tracing::warn!(%error, "parts of a completed upload go later");
+                tracing::warn!(%error, "cannot delete the parts of a completed upload yet");
             }
         });
         Ok(())
@@ -139,7 +139,7 @@ impl<V: Vfs> Head<V> {
                 Err(error) => return Err(from_fs(error)),
             }
         }
-        Err(s3_error!(OperationAborted, "Parts of the upload keep coming."))
+        Err(s3_error!(OperationAborted, "Parts are still being uploaded."))
     }
 
     /// Removes all that the head keeps for a bucket.

@@ -60,7 +60,7 @@ where
                     None => {
                         refused += 1;
                         if refused.is_power_of_two() {
-                            tracing::warn!(%peer, refused, limit = limits.connections, "connection budget is used up");
+                            tracing::warn!(%peer, refused, limit = limits.connections, "connection limit reached");
                         }
                     }
                 },
@@ -75,7 +75,7 @@ where
     let drained =
         tokio::time::timeout(limits.drain, async { while connections.join_next().await.is_some() {} });
     if drained.await.is_err() {
-        tracing::warn!(left = connections.len(), "connections cut off after the drain time");
+        tracing::warn!(left = connections.len(), "connections closed after the drain timeout");
         connections.shutdown().await;
     }
 }

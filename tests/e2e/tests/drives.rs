@@ -150,7 +150,7 @@ fn only_drives_are_damaged(daemon: &Daemon, cut: bool) {
     let lines: Vec<&str> = said.lines().filter(|line| !left(line)).collect();
     assert_eq!(lines.len(), 3, "{said}");
     assert!(
-        lines[..2].iter().all(|line| line.starts_with("drive: ") && line.contains("is not there")),
+        lines[..2].iter().all(|line| line.starts_with("drive: ") && line.contains("is missing")),
         "{said}"
     );
 }

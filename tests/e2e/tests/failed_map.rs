@@ -82,7 +82,7 @@ fn must_go_on(drives: u32) {
         }
         make(&vfs, dir, "new").await.unwrap();
     });
-    assert!(daemon.log().contains("starts again"), "{}", daemon.log());
+    assert!(daemon.log().contains("restarting the daemon"), "{}", daemon.log());
     assert!(daemon.plexus(&["fsck"]).unwrap().status.success());
     assert!(daemon.stop().unwrap().success());
 }

@@ -33,7 +33,7 @@ impl ChunkPeer for RemoteDrive {
             match link.call(ask, payload, None).await {
                 Ok((reply, payload)) => expected.join(reply, payload),
                 Err(error) => {
-                    tracing::debug!(drive = drive.0, %error, "drive not asked");
+                    tracing::debug!(drive = drive.0, %error, "cannot send request to the drive");
                     Err(failed(error))
                 }
             }

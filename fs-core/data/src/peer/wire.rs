@@ -54,7 +54,7 @@ pub(crate) fn join_request(Ask(mut request): Ask, payload: Bytes) -> Result<Driv
         DriveRequest::Write(write) if write.data.is_empty() => write.data = payload,
         DriveRequest::Write(_) => return Err(DriveError::Invalid("data in the small part".into())),
         _ if payload.is_empty() => {}
-        _ => return Err(DriveError::Invalid("a payload that nobody asked for".into())),
+        _ => return Err(DriveError::Invalid("unexpected payload".into())),
     }
     Ok(request)
 }
@@ -114,7 +114,7 @@ impl Expected {
                 (Expected::Whole { key }, DriveReply::Whole(info)) => is_of(info, key),
                 _ => false,
             };
-        if fits { Ok(reply) } else { Err(DriveError::Failed("it answers what was not asked".into())) }
+        if fits { Ok(reply) } else { Err(DriveError::Failed("the reply does not match the request".into())) }
     }
 }
 

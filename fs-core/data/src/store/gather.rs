@@ -270,7 +270,7 @@ impl<'a> Gather<'a> {
             }
         }
         let what = format!(
-            "stripe {} ({}): chunks bad on drives {bad:?}, drives {away:?} away",
+            "stripe {} ({}): chunks bad on drives {bad:?}, drives {away:?} unavailable",
             self.place.stripe.0, self.place.scheme
         );
         if bad.len() > self.place.scheme.parity() {
@@ -303,7 +303,12 @@ async fn fetch(drive: &Drive, place: &StripePlace, index: usize, window: Window)
     if right {
         Ok(found.data)
     } else {
-        tracing::warn!(stripe = place.stripe.0, index, drive = drive.id.0, "the drive gave something else");
+        tracing::warn!(
+            stripe = place.stripe.0,
+            index,
+            drive = drive.id.0,
+            "the drive returned unexpected data"
+        );
         Err(Fault::Bad)
     }
 }

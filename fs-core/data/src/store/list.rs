@@ -60,11 +60,11 @@ pub(super) async fn list(
     let mut horizon: Option<StripeCursor> = None;
     for info in view.map.drives.iter().filter(|drive| drive.state == DriveState::Up) {
         let away = |why: String| DataError::Unavailable(format!("drive {}: {why}", info.id.0));
-        let drive = view.drives.get(&info.id).ok_or_else(|| away("no way to it".into()))?;
+        let drive = view.drives.get(&info.id).ok_or_else(|| away("it is unreachable".into()))?;
         let request = DriveRequest::List { from: from.key(), limit: limit as u32 };
         let chunks = match drive.call(request, DEADLINE).await {
             Ok(DriveReply::Chunks(chunks)) => chunks,
-            Ok(_) => return Err(away("a wrong answer".into())),
+            Ok(_) => return Err(away("unexpected reply".into())),
             Err(error) => return Err(away(error.to_string())),
         };
         if chunks.len() >= limit

@@ -89,7 +89,7 @@ pub(super) async fn write(
             }
             Err(error @ (DataError::Fenced { .. } | DataError::Invalid(_))) => return Err(error),
             Err(error) => {
-                tracing::warn!(stripe = stripe.0, group = next.0, %error, "a stripe goes elsewhere");
+                tracing::warn!(stripe = stripe.0, group = next.0, %error, "retrying the stripe write on other drives");
                 // A full cluster is the answer that the user can do something about.
                 worst = match worst {
                     Some(DataError::NoSpace) => worst,
@@ -130,7 +130,7 @@ pub(super) async fn write_run(
             Err(error) => {
                 // Nobody will hear of these: what cannot be freed now, the search for orphans finds.
                 for left in free(inner, &places).await.into_iter().filter_map(Result::err) {
-                    tracing::warn!(error = %left, "an orphan stripe stays");
+                    tracing::warn!(error = %left, "cannot delete an orphan stripe");
                 }
                 return Err(error);
             }
@@ -217,7 +217,7 @@ async fn attempt(
     for (index, drive) in written {
         let free = DriveRequest::Free { keys: vec![place.key(index)], writer: inner.writer };
         if let Err(error) = drive.call(free, WRITE_DEADLINE).await {
-            tracing::warn!(stripe = stripe.0, index, drive = drive.id.0, %error, "an orphan chunk stays");
+            tracing::warn!(stripe = stripe.0, index, drive = drive.id.0, %error, "cannot delete an orphan chunk");
         }
     }
     Err(error)

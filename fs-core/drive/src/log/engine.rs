@@ -60,8 +60,10 @@ fn region(shard: ShardId) -> u64 {
 /// The index that is stored under one of the log's own keys; `None` for [`NOWHERE`].
 fn index_in(stored: &[u8]) -> Result<Option<u64>, LogError> {
     let value = record::decode_mark(stored)?;
-    let bytes: [u8; 8] =
-        value.as_ref().try_into().map_err(|_| LogError::Damaged("a mark that is no index".to_owned()))?;
+    let bytes: [u8; 8] = value
+        .as_ref()
+        .try_into()
+        .map_err(|_| LogError::Damaged("a marker is not a valid index".to_owned()))?;
     Ok(Some(u64::from_be_bytes(bytes)).filter(|index| *index != NOWHERE))
 }
 
@@ -204,7 +206,7 @@ fn put(batch: &mut LogBatch, shard: ShardId, write: &LogWrite, tail: &mut Tail) 
     let mut next = *tail;
     if let Some(from) = write.cut_from {
         if next.first.is_some_and(|first| from < first) {
-            return Err(LogError::Invalid(format!("a cut at {from}, before the first entry")));
+            return Err(LogError::Invalid(format!("log truncation at {from}, before the first entry")));
         }
         if next.end.is_some_and(|end| from < end) {
             next.end = Some(from);

@@ -49,8 +49,7 @@ impl<F> Watched<F> {
     }
 
     fn has_seen_all(&self) -> Result<()> {
-        let overlooked =
-            |file: &PathBuf| Err(Error::other(format!("{} cannot be looked at", file.display())));
+        let overlooked = |file: &PathBuf| Err(Error::other(format!("cannot stat {}", file.display())));
         self.unseen.lock().first().map_or(Ok(()), overlooked)
     }
 

@@ -81,7 +81,10 @@ impl DriveMap {
 
     fn take(&self, shard: ShardId, generation: u64) -> Result<ShardMap, MapOpenError> {
         let pass = self.fences.pass(shard).ok_or_else(|| {
-            MapOpenError::Engine(format!("a write to the map of shard {} does not come to an end", shard.0))
+            MapOpenError::Engine(format!(
+                "a write to the metadata store of shard {} does not finish",
+                shard.0
+            ))
         })?;
         Ok(ShardMap::new(self.copies.open(shard, generation)?, generation, pass))
     }

@@ -52,7 +52,7 @@ impl ShardMap {
     /// since, no later commit is taken.
     pub fn commit(&self, changes: &WriteSet, mark: &[u8]) -> Result<(), MapError> {
         let Some(_alone) = self.pass.hold() else {
-            return Err(MapError::Broken("it was opened by another since".to_owned()));
+            return Err(MapError::Broken("it has since been reopened".to_owned()));
         };
         if let Some((key, _)) = changes.iter().find(|(key, _)| !is_machines(key)) {
             return Err(MapError::Broken(format!("no key of a machine: {}", key.escape_ascii())));

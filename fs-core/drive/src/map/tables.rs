@@ -57,7 +57,7 @@ impl Common {
     /// An error after which nothing more is written: what was committed before it may be in no table.
     pub(super) fn fail(&self, error: &MapError) {
         if !self.failed.swap(true, Ordering::Relaxed) {
-            tracing::error!(%error, "tables of the map cannot be written");
+            tracing::error!(%error, "cannot write the metadata store's tables");
         }
     }
 
@@ -76,7 +76,7 @@ impl Common {
         let bytes = TABLE_BYTES + self.in_memory.load(Ordering::Relaxed);
         let left = self.drive.as_ref().map(|drive| drive.headroom.leave(bytes));
         if let Some(Err(error)) = left {
-            tracing::debug!(%error, "the space for the map is as it is");
+            tracing::debug!(%error, "cannot release headroom for the metadata store");
         }
     }
 }

@@ -216,7 +216,7 @@ impl Tree {
         let first = self.first_moment();
         let mut versions = self.engine.get_version_history_lock();
         if let Err(error) = versions.maintenance(&self.path, first) {
-            tracing::warn!(path = %self.path.display(), %error, "old tables of the map are not all removed");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove all old tables of the metadata store");
         }
         versions.free_list_len() == 0
     }
@@ -302,7 +302,7 @@ impl Drop for Tree {
             self.common.files.remove_for_table(&(self.engine.id(), table.id()).into());
         }
         if let Err(error) = remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "a deleted copy of a map is removed at the next start");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a deleted metadata store replica; will retry at the next start");
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn tree(dir: &Path) -> Result<(), MapOpenError> {
         Ok(()) if hasher.checksum().into_u128() == checksum => {}
         Ok(()) => return Err(damaged(&list, &format!("does not match the checksum in {}", path.display()))),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Err(damaged(&path, &format!("names the table list v{version}, which is missing")));
+            return Err(damaged(&path, &format!("refers to the table list v{version}, which is missing")));
         }
         Err(error) => return Err(unreadable(&list, error)),
     }

@@ -72,7 +72,7 @@ impl ChunkStore {
         let space = match free_space(&layout, &recovered.index) {
             Some(space) => space,
             None => {
-                tracing::error!(drive = layout.drive.0, "the index names overlapping chunks");
+                tracing::error!(drive = layout.drive.0, "the index lists overlapping chunks");
                 recovered = rebuild(&file, &layout, random.next(), GENERATION_SKIP).await?;
                 free_space(&layout, &recovered.index)
                     .ok_or_else(|| DriveError::Failed("chunks overlap after a rebuild".into()))?

@@ -45,7 +45,7 @@ impl OpenBlockFile {
                 match UringFile::new(file, length) {
                     Ok(uring) => Ok(Arc::new(uring)),
                     Err(error) => {
-                        tracing::warn!(path = %self.path.display(), %error, "no io_uring: threads do the I/O");
+                        tracing::warn!(path = %self.path.display(), %error, "io_uring is unavailable: using threads for I/O");
                         Ok(Arc::new(PoolFile::new(spare, length)))
                     }
                 }
@@ -70,7 +70,7 @@ impl OpenBlockFile {
         if made.is_err() {
             // The file is ours, made a moment ago: do not leave half of it in the way of the next try.
             if let Err(error) = std::fs::remove_file(&self.path) {
-                tracing::warn!(path = %self.path.display(), %error, "cannot remove a half-made file");
+                tracing::warn!(path = %self.path.display(), %error, "cannot remove a partially created file");
             }
         }
         made

@@ -75,7 +75,10 @@ fn find(home: &Home) -> Result<Found, MetadataError> {
         while next <= bounds.last {
             for record in home.log.read(next, bounds.last + 1, COPY_BYTES)? {
                 if last.is_some_and(|l| record.term < l.term && record.index > l.index) {
-                    return Err(MetadataError::Damaged(format!("terms go back at entry {}", record.index)));
+                    return Err(MetadataError::Damaged(format!(
+                        "the term decreases at entry {}",
+                        record.index
+                    )));
                 }
                 next = record.index + 1;
                 last = last.max(Some(Place { term: record.term, index: record.index }));
@@ -94,7 +97,7 @@ struct Failed {
 impl Failed {
     fn note(&mut self, error: impl Into<MetadataError>) {
         let error = error.into();
-        tracing::error!(shard = self.shard.0, %error, "a home of the log does not count");
+        tracing::error!(shard = self.shard.0, %error, "ignoring an unusable log replica");
         self.first.get_or_insert(error);
     }
 

@@ -47,7 +47,7 @@ impl Guard<'_> {
         match why {
             Denied::Elsewhere(slot) => MapError::Elsewhere(slot),
             Denied::Locked(tx) => MapError::Locked(map::Locked { shard: self.shard, holder: tx.as_u128() }),
-            Denied::Changed => MapError::Broken("a transaction reads what it had not read before".to_owned()),
+            Denied::Changed => MapError::Broken("the transaction's read set changed".to_owned()),
         }
     }
 

@@ -132,7 +132,7 @@ impl Host {
             return Ok(Answer::Done);
         };
         if commit && !held.whole {
-            tracing::error!(shard = self.shard.0, %tx, "decided for what was never prepared as a whole here");
+            tracing::error!(shard = self.shard.0, %tx, "commit decision for a transaction that was not fully prepared on this shard");
             return Ok(Answer::Stale);
         }
         let key = stored::prepared(tx);

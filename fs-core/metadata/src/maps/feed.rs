@@ -58,8 +58,9 @@ impl Feed {
         let (steps, queue) = mpsc::channel(STEPS);
         let workers = shared.workers.clone();
         let running = workers.start("map-copy", run(shared, copy, work, queue));
-        let running =
-            running.map_err(|e| MetadataError::Stopped(format!("no thread for a copy of the map: {e}")))?;
+        let running = running.map_err(|e| {
+            MetadataError::Stopped(format!("cannot start a thread for a metadata store replica: {e}"))
+        })?;
         Ok(Feed { incarnation, steps, room: Arc::new(Semaphore::new(BYTES)), running })
     }
 
@@ -109,7 +110,7 @@ impl Feed {
         let Feed { incarnation, steps, running, .. } = self;
         drop(steps);
         if tokio::time::timeout(STALLED, running.ended()).await.is_err() {
-            tracing::error!(map = %format_args!("{incarnation:032x}"), "a copy of the map does not come to an end");
+            tracing::error!(map = %format_args!("{incarnation:032x}"), "a metadata store replica does not shut down");
         }
     }
 }
@@ -121,7 +122,7 @@ fn ended() -> MetadataError {
 async fn within<T, E>(waiting: impl Future<Output = Result<T, E>>) -> Result<T, MetadataError> {
     match tokio::time::timeout(STALLED, waiting).await {
         Ok(result) => result.map_err(|_| ended()),
-        Err(_) => Err(MetadataError::Stopped(format!("it has taken nothing for {} s", STALLED.as_secs()))),
+        Err(_) => Err(MetadataError::Stopped(format!("it has made no progress for {} s", STALLED.as_secs()))),
     }
 }
 
@@ -197,7 +198,7 @@ mod tests {
         // Larger than all the room there is: it takes the whole of it.
         apply(2 * BYTES).await.unwrap();
         let before = tokio::time::Instant::now();
-        assert!(apply(1).await.unwrap_err().to_string().contains("taken nothing for 5 s"));
+        assert!(apply(1).await.unwrap_err().to_string().contains("made no progress for 5 s"));
         assert_eq!(before.elapsed().as_secs(), STALLED.as_secs());
         drop(queue.recv().await);
         for _ in 0..STEPS {

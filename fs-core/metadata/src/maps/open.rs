@@ -51,12 +51,12 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
             (Ok(copy), Fate::Follow) => followers.push((copy, progress)),
             (Ok(copy), Fate::Fill) => filling.push(copy),
             (Err(e), _) => {
-                tracing::error!(shard = config.id.0, error = %e, "a copy of the map cannot be used");
+                tracing::error!(shard = config.id.0, error = %e, "a metadata store replica is unusable");
                 out.push(seat.incarnation);
             }
         }
     }
-    let none = || MetadataError::Config("a shard without a map".to_owned());
+    let none = || MetadataError::Config("the shard has no metadata store".to_owned());
     let (primary, progress) = primary.ok_or_else(none)?;
     let followers = bring_up(config, log, &progress, followers, &mut out).await;
     Ok(Opened { primary, progress, followers, filling, out })
@@ -64,7 +64,7 @@ pub(crate) async fn open(config: &ShardConfig, log: &RaftLog) -> Result<Opened, 
 
 fn look(config: &ShardConfig, seat: &MapSeat, log: &RaftLog) -> Result<Looked, MetadataError> {
     let useless = |map, why: &dyn std::fmt::Display| {
-        tracing::warn!(shard = config.id.0, %why, "a copy of the map is of no use, it will be filled anew");
+        tracing::warn!(shard = config.id.0, %why, "a metadata store replica is unusable and will be rebuilt");
         Looked { found: Found::Useless, progress: Progress::default(), map }
     };
     let blank = |map| Looked { found: Found::Blank, progress: Progress::default(), map };
@@ -79,10 +79,10 @@ fn look(config: &ShardConfig, seat: &MapSeat, log: &RaftLog) -> Result<Looked, M
         Err(e) => return Ok(useless(Some(map), &e)),
     };
     if mark.incarnation != seat.incarnation {
-        return Ok(useless(Some(map), &"it was made for a former seat"));
+        return Ok(useless(Some(map), &"it belongs to an earlier replica placement"));
     }
     if !mark.is_whole {
-        return Ok(useless(Some(map), &"it was not filled to the end"));
+        return Ok(useless(Some(map), &"its rebuild was not completed"));
     }
     // The shard begins with reading that from its primary.
     if let Err(MetadataError::Map(e)) = config.hosting().over(&map) {
@@ -91,7 +91,7 @@ fn look(config: &ShardConfig, seat: &MapSeat, log: &RaftLog) -> Result<Looked, M
     let (purged, last) = log.ends();
     let Some(at) = mark.progress.at() else { return Ok(blank(Some(map))) };
     if Some(at) >= purged && Some(at) <= last && !log.has(&at)? {
-        return Err(MetadataError::Damaged(format!("the map has {at}, which the log has not")));
+        return Err(MetadataError::Damaged(format!("the metadata store has {at}, which is not in the log")));
     }
     Ok(Looked { found: Found::Whole(at), progress: mark.progress, map: Some(map) })
 }
@@ -100,10 +100,10 @@ fn misfit(unfit: Unfit<LogId>, purged: Option<LogId>, last: Option<LogId>) -> Me
     let shown = |id: Option<LogId>| id.map_or("nothing".to_owned(), |id| id.to_string());
     MetadataError::Damaged(match unfit {
         Unfit::Behind(best) => {
-            format!("the map has {}, but the log begins after {}", shown(best), shown(purged))
+            format!("the metadata store has {}, but the log begins after {}", shown(best), shown(purged))
         }
         // The log is durable before the map hears of an entry, so it can only have lost it.
-        Unfit::Ahead(at) => format!("the map has {at}, but the log ends at {}", shown(last)),
+        Unfit::Ahead(at) => format!("the metadata store has {at}, but the log ends at {}", shown(last)),
     })
 }
 
@@ -144,7 +144,7 @@ async fn bring_up(
         match work.await.unwrap_or_else(|e| Err(MetadataError::Stopped(e.to_string()))) {
             Ok(()) => brought.push(copy),
             Err(e) => {
-                tracing::error!(shard = config.id.0, error = %e, "a copy of the map cannot be brought up");
+                tracing::error!(shard = config.id.0, error = %e, "a metadata store replica cannot catch up with the log");
                 out.push(copy.incarnation);
             }
         }

@@ -124,9 +124,9 @@ impl Applier {
         if self.maps.primary().incarnation != primary {
             return;
         }
-        let why = MetadataError::Stopped("it cannot be read or made durable".to_owned());
+        let why = MetadataError::Stopped("it cannot be read or synced".to_owned());
         if self.maps.promote(why).await.is_err() {
-            tracing::error!("the only copy of the map cannot be read or made durable");
+            tracing::error!("the only metadata store replica cannot be read or synced");
         }
     }
 
@@ -243,7 +243,10 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, _snapshot: ()) -> Result<(), io::Error> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "a lone voter has nobody to copy a map from"))
+        Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "a single voter has no peer to copy the metadata store from",
+        ))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {

@@ -63,7 +63,7 @@ impl Mark {
 }
 
 fn damaged(why: &str) -> MetadataError {
-    MetadataError::Damaged(format!("the map's mark: {why}"))
+    MetadataError::Damaged(format!("the metadata store's progress marker: {why}"))
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ impl Way {
             return Err(MetadataError::TooLarge(payload.len()));
         }
         let client = self.commands.client().await.map_err(|error| {
-            tracing::warn!(%error, "a shard is out of reach");
+            tracing::warn!(%error, "a shard is unreachable");
             MetadataError::Busy
         })?;
         let answer = client.call(ShardAsk(ask), payload, Some(COMMAND_DEADLINE)).await;
@@ -137,7 +137,7 @@ impl Way {
 }
 
 fn away(error: &FabricError) -> String {
-    format!("it is out of reach: {error}")
+    format!("it is unreachable: {error}")
 }
 
 impl Member for RemoteShard {

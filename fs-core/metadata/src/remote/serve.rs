@@ -184,7 +184,7 @@ fn read(view: &dyn OrderedMap, wants: Vec<Want>) -> (Tell, Bytes) {
 }
 
 fn too_large() -> MapError {
-    MapError::Broken("an entry is too large to travel".to_owned())
+    MapError::Broken("an entry is too large to send".to_owned())
 }
 
 fn stopped(from: Bytes, to: Bytes, error: MapError) -> Found {
@@ -198,7 +198,7 @@ fn has_room(packer: &Packer) -> bool {
 fn read_key(view: &dyn OrderedMap, key: Bytes, behind: u32, packer: &mut Packer) -> Found {
     let (from, mut to) = one(&key);
     if !has_room(packer) {
-        return stopped(from, to, MapError::Away("the question is too large".to_owned()));
+        return stopped(from, to, MapError::Away("the query is too large".to_owned()));
     }
     let before = packer.entries();
     match view.get(&key) {
@@ -252,7 +252,7 @@ fn read_range(
     packer: &mut Packer,
 ) -> Found {
     if !has_room(packer) || from >= to || most == 0 {
-        return stopped(from, to, MapError::Away("the question is too large".to_owned()));
+        return stopped(from, to, MapError::Away("the query is too large".to_owned()));
     }
     let before = packer.entries();
     let (mut last, mut full, mut large) = (None, false, false);

@@ -85,7 +85,7 @@ impl RemoteView {
     ) -> Result<(), MapError> {
         state.bytes += payload.len();
         if state.bytes > BYTES_MAX {
-            return Err(MapError::Away(format!("a question that reads over {BYTES_MAX} bytes of a shard")));
+            return Err(MapError::Away(format!("a query reads over {BYTES_MAX} bytes of a shard")));
         }
         if found.len() != wants.len() {
             return Err(confused());
@@ -149,7 +149,7 @@ fn answers(want: &Want, found: &Found) -> bool {
 }
 
 fn confused() -> MapError {
-    MapError::Away("the shard answers what was not asked".to_owned())
+    MapError::Away("the shard's reply does not match the request".to_owned())
 }
 
 impl Drop for RemoteView {

@@ -161,7 +161,7 @@ impl From<Failure> for MetadataError {
             Failure::InDoubt(why) => MetadataError::InDoubt(why),
             Failure::Stopped(why) => MetadataError::Stopped(why),
             Failure::NoView => MetadataError::Stopped("the view has ended".to_owned()),
-            Failure::Nonsense => MetadataError::Stopped("it does not understand the question".to_owned()),
+            Failure::Nonsense => MetadataError::Stopped("it cannot decode the query".to_owned()),
         }
     }
 }
@@ -173,7 +173,7 @@ impl From<MapError> for Stopped {
             MapError::Elsewhere(slot) => Stopped::Elsewhere(slot),
             MapError::Away(why) => Stopped::Away(why),
             MapError::Broken(why) => Stopped::Broken(why),
-            MapError::Absent => Stopped::Away("the shard has its map elsewhere".to_owned()),
+            MapError::Absent => Stopped::Away("the shard's metadata store is remote".to_owned()),
         }
     }
 }

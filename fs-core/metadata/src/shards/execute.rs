@@ -348,5 +348,5 @@ fn unseen(error: MapError) -> MetadataError {
 }
 
 fn ended_by_another() -> MetadataError {
-    MetadataError::InDoubt("another has ended the transaction, or its executor".to_owned())
+    MetadataError::InDoubt("the transaction or its executor was aborted by another executor".to_owned())
 }

@@ -65,14 +65,14 @@ async fn end<M: Member>(set: &Inner<M>, left: Left) -> Result<(), MetadataError>
             let decided = under_way.decided.into_iter().find(|(known, _)| *known == tx);
             let Some((_, participants)) = decided else { return Ok(()) };
             if set.finish(tx, &participants, true, 0).await {
-                tracing::info!(%tx, "a transaction of a former life was finished");
+                tracing::info!(%tx, "resolved a transaction from a previous run");
                 set.member(coordinator)?.tell(Record::Forget { tx, floor: 0 }).await?;
             }
         }
         Left::Prepared(shard, tx, coordinator) => {
             let commit = set.asks && resolve(set, tx, coordinator).await?;
             if set.finish(tx, &[shard], commit, 0).await {
-                tracing::info!(%tx, commit, "a transaction of a silent executor was ended");
+                tracing::info!(%tx, commit, "resolved a transaction of an unresponsive executor");
             }
         }
     }
@@ -108,12 +108,12 @@ async fn until_nothing_is_left<M: Member>(set: &Inner<M>) {
                     seen.entry(one).or_insert(now);
                 }
             }
-            Err(error) => tracing::warn!(%error, "a shard cannot be looked at"),
+            Err(error) => tracing::warn!(%error, "cannot poll a shard for pending transactions"),
         }
         for (one, since) in &seen {
             let silent = set.active.is_of_this(one.tx()) || now - *since >= SILENCE;
             if silent && let Err(error) = end(set, *one).await {
-                tracing::warn!(tx = %one.tx(), %error, "a transaction is left");
+                tracing::warn!(tx = %one.tx(), %error, "cannot resolve a pending transaction");
             }
         }
         if seen.is_empty() {

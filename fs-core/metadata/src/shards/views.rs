@@ -118,7 +118,7 @@ impl<M: Member> Views<M> {
         if fetched.contains(&true) {
             return Ok(());
         }
-        Err(MapError::Broken("nothing is missing, and something is".to_owned()))
+        Err(MapError::Broken("internal error: a read needs more data, but there is none to fetch".to_owned()))
     }
 
     /// The parts of a range, in order, each with its shard.

@@ -140,7 +140,7 @@ pub(crate) fn release<V: Vfs>(
             Ok(async move {
                 for owner in owners {
                     if let Err(error) = vfs.release_owner(&ctx, ReleaseOwner { file, owner }).await {
-                        tracing::warn!(%error, %file, "locks of a closed file stay");
+                        tracing::warn!(%error, %file, "cannot release the locks of a closed file");
                     }
                 }
                 vfs.close(&ctx, Close { open: OpenId(open.0) }).await

@@ -49,7 +49,10 @@ impl Clients {
         }
         if let Some(other) = table.former.insert(client.owner.clone(), client) {
             // A life that ended between writing down the new client and striking out the old one.
-            tracing::warn!(client = format!("{:032x}", other.vfs.0), "two clients of one owner were kept");
+            tracing::warn!(
+                client = format!("{:032x}", other.vfs.0),
+                "found two client records for one owner"
+            );
             table.strays.push(other);
         }
         Ok(())
@@ -127,7 +130,7 @@ impl Table {
         let silent = self.former.values().filter(|former| former.state().lapsed(now, after));
         let silent: Vec<Bytes> = silent.map(|former| former.owner.clone()).collect();
         for owner in silent {
-            tracing::info!("a client of a former life has not come back");
+            tracing::info!("a client from the previous run has not reconnected");
             self.end_former(&owner, ended);
         }
     }

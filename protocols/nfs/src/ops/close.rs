@@ -14,7 +14,7 @@ pub(super) async fn close<V: Vfs>(c: &mut Compound<'_, V>, args: CloseArgs) -> R
     for owner in gone.lock_owners {
         let owner = LockOwner { client: client.vfs, owner };
         if let Err(error) = c.vfs().release_owner(&ctx, ReleaseOwner { file: file.file, owner }).await {
-            tracing::warn!(file = %file.file, %error, "locks of a closed file could not be given up");
+            tracing::warn!(file = %file.file, %error, "cannot release the locks of a closed file");
         }
     }
     for open in gone.opens {

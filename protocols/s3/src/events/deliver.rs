@@ -64,7 +64,7 @@ async fn one<V: Vfs>(head: Head<V>, name: String) {
                 continue;
             }
             Ok(false) => {}
-            Err(error) => tracing::warn!(target = name, %error, "events are looked for later"),
+            Err(error) => tracing::warn!(target = name, %error, "cannot read the event queue; will retry"),
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSES.1);
@@ -103,7 +103,7 @@ async fn pass<V: Vfs>(head: &Head<V>, courier: &Courier<'_>, counted: &mut bool)
                     return;
                 }
                 let Some(event) = event else {
-                    tracing::error!(event = %entry.name, "an event cannot be read, and is given up");
+                    tracing::error!(event = %entry.name, "cannot read an event: dropped");
                     return forget(root, dir, &entry.name, courier.target).await;
                 };
                 match courier.send(&event, &head.0.config.region).await {
@@ -115,7 +115,7 @@ async fn pass<V: Vfs>(head: &Head<V>, courier: &Courier<'_>, counted: &mut bool)
                         failures.fetch_add(1, Ordering::Relaxed);
                         courier.target.failed.fetch_add(1, Ordering::Relaxed);
                         let target = &courier.target.webhook.name;
-                        tracing::warn!(target, %error, "an event was not taken; it is sent again later");
+                        tracing::warn!(target, %error, "event delivery failed; will retry");
                     }
                 }
             }
@@ -135,7 +135,7 @@ async fn forget<V: Vfs>(root: &Files<V>, dir: FileId, name: &Name, target: &Targ
             let less = |waiting: u64| Some(waiting.saturating_sub(1));
             let _ = target.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
         }
-        Err(error) => tracing::warn!(%error, "an event that was taken cannot be removed"),
+        Err(error) => tracing::warn!(%error, "cannot remove a delivered event from the queue"),
     }
 }
 
@@ -146,11 +146,11 @@ enum NotTaken {
     Io(#[from] std::io::Error),
     #[error("{0}")]
     Http(#[from] hyper::Error),
-    #[error("it took over {} s", PATIENCE.as_secs())]
+    #[error("timed out after {} s", PATIENCE.as_secs())]
     Late,
     #[error("it answered {0}")]
     Status(http::StatusCode),
-    #[error("its address is no URL of HTTP, or nobody is named who could vouch for it")]
+    #[error("its address is not an HTTP URL, or there is no CA certificate to verify it")]
     Address,
 }
 

@@ -121,9 +121,9 @@ impl<V: Vfs> Head<V> {
     async fn put_event(&self, rule: &Rule, event: EventRecord) {
         let Some(target) = self.0.events.target(&rule.target) else { return };
         if target.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
-            tracing::warn!(target = rule.target, "too many events wait; one is given up");
+            tracing::warn!(target = rule.target, "event queue is full: an event was dropped");
         } else if let Err(error) = self.keep_event(&rule.target, &event).await {
-            tracing::error!(target = rule.target, %error, "an event cannot be kept, and is given up");
+            tracing::error!(target = rule.target, %error, "cannot store an event: dropped");
         } else {
             return target.news.notify_one();
         }

@@ -171,7 +171,7 @@ impl RulesRead {
 
 fn read(bytes: &[u8], region: &str) -> Vec<Rule> {
     let Ok(configuration) = NotificationConfiguration::deserialize(&mut Deserializer::new(bytes)) else {
-        tracing::error!("the notifications of a bucket cannot be read; nobody is told");
+        tracing::error!("cannot read a bucket's notification configuration: no events are sent");
         return Vec::new();
     };
     known(&configuration, region, |_| true).unwrap_or_default()

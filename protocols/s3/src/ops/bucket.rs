@@ -108,7 +108,9 @@ pub(crate) async fn create_bucket<V: Vfs>(
         // Somebody else may have published it meanwhile.
         root.keep_if(attr.file, name(of_bucket::RECORD), encode(&record), None).await.map_err(|error| {
             match error {
-                FsError::Busy => s3_error!(OperationAborted, "The bucket is being made by somebody else."),
+                FsError::Busy => {
+                    s3_error!(OperationAborted, "The bucket is being created by another request.")
+                }
                 error => from_fs(error),
             }
         })

@@ -133,7 +133,7 @@ pub(crate) async fn copy_object<V: Vfs>(
         None => {
             return Err(s3_error!(
                 InvalidRequest,
-                "What a key with a slash at its end names is no copy of a file here."
+                "A file cannot be copied to a key that ends with a slash."
             ));
         }
     };

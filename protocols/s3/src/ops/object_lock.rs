@@ -238,7 +238,7 @@ pub(crate) async fn put_object_legal_hold<V: Vfs>(
 }
 
 fn changes_too_often() -> s3s::S3Error {
-    s3_error!(OperationAborted, "Too many others change this object.")
+    s3_error!(OperationAborted, "Too many concurrent changes to this object. Please try again.")
 }
 
 /// Keeps another lock with an object; `false` when it has another one by now than was seen. Whether it may be weaker has

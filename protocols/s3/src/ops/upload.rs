@@ -30,7 +30,7 @@ pub(crate) async fn create<V: Vfs>(
     if path.file.is_none() {
         return Err(s3_error!(
             InvalidArgument,
-            "What a key with a slash at its end names has no content here."
+            "A multipart upload cannot use a key that ends with a slash."
         ));
     }
     let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;

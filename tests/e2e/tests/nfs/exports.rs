@@ -64,7 +64,7 @@ async fn what_is_set_is_served_at_once_and_kept() {
     assert!(refused.contains("there is no filesystem projects"), "{refused}");
     plexus(&daemon, &["filesystem", "create", "projects"]).unwrap();
     for (arguments, said) in [
-        (&["export", "set", "/p/q"][..], "say which filesystem"),
+        (&["export", "set", "/p/q"][..], "specify the filesystem"),
         (&["export", "set", "/default/x", "--filesystem", "projects"], "overlap"),
         (&["export", "set", "p", "--filesystem", "projects"], "`path` is \"p\", but must be"),
         (&["export", "set", "/default", "--client", "host"], "`clients` is a list of 1, but must be"),

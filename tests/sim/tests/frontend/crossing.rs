@@ -316,7 +316,10 @@ async fn what_transactions_leave_is_named() {
     assert!(matches!(home.tell(Record::Commit(commit)).await.unwrap(), Answer::Committed(_)));
     assert!(named(&rig)[0].1.ends_with("which is decided and not finished"), "{:?}", named(&rig));
     other.tell(Record::Finish { tx, commit: true, floor: 0 }).await.unwrap();
-    assert_eq!(named(&rig)[0].1, "in shard 0, transaction 7.1.3 is decided, and nobody needs to know");
+    assert_eq!(
+        named(&rig)[0].1,
+        "in shard 0, transaction 7.1.3 is decided, but no participant needs the decision"
+    );
     home.tell(Record::Forget { tx, floor: 0 }).await.unwrap();
     assert_eq!(named(&rig), []);
 }

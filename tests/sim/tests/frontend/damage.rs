@@ -230,24 +230,24 @@ const PLANTS: &[Plant] = &[
     ("an inode with another kind's content", Kind::WrongKind, "default/a/small", |good| {
         good.inode(good.small, |inode| inode.body = Body::None);
     }),
-    ("an entry where nobody looks", Kind::Cookie, "none looks for it", |good| {
+    ("an entry where nobody looks", Kind::Cookie, "lookups cannot find it", |good| {
         good.remove_names(good.a, "small", false);
         good.name(good.a, "small", Cookie(1 << 40), good.small);
     }),
-    ("a symbolic link where nobody looks", Kind::Cookie, "none looks for it", |good| {
+    ("a symbolic link where nobody looks", Kind::Cookie, "lookups cannot find it", |good| {
         let Cookie(cookie) = good.cookie(good.a, "ärger", false);
         let entry: Entry = good.get(&keys::entry(good.a, Cookie(cookie)));
         let file = FileId { ino: entry.ino, ..good.a };
         good.remove_names(good.a, "ärger", false);
         good.name(good.a, "ärger", Cookie(cookie ^ 1 << 20), file);
     }),
-    ("displaced entries that are not counted", Kind::Cookie, "says 1", |good| {
+    ("displaced entries that are not counted", Kind::Cookie, "records 1", |good| {
         good.inode(good.a, |inode| {
             let Body::Directory(body) = &mut inode.body else { panic!("no directory") };
             body.displaced = 1;
         });
     }),
-    ("a directory with another key for its names", Kind::Cookie, "another key", |good| {
+    ("a directory with another key for its names", Kind::Cookie, "different name hash key", |good| {
         good.inode(good.a, |inode| {
             let Body::Directory(body) = &mut inode.body else { panic!("no directory") };
             body.hash_key[3] ^= 1;
@@ -270,11 +270,11 @@ const PLANTS: &[Plant] = &[
         let part = good.split(0);
         good.edit(&keys::part(part), |part: &mut Inode| part.size = 1);
     }),
-    ("a name in the base and in a part", Kind::Cookie, "none looks for it", |good| {
+    ("a name in the base and in a part", Kind::Cookie, "lookups cannot find it", |good| {
         let part = good.split(0);
         good.name(part, "small", good.cookie(good.a, "small", false), good.small);
     }),
-    ("a name in another part", Kind::Cookie, "none looks for it", |good| {
+    ("a name in another part", Kind::Cookie, "lookups cannot find it", |good| {
         let part = good.split(1);
         good.name(part, "small", good.cookie(good.a, "small", false), good.small);
         good.remove_names(good.a, "small", false);
@@ -294,7 +294,7 @@ const PLANTS: &[Plant] = &[
     ("a directory that knows another parent", Kind::Parent, "default/a/b/c", |good| {
         good.parent(good.c, good.e);
     }),
-    ("a loop of directories", Kind::Loop, "below itself", |good| {
+    ("a loop of directories", Kind::Loop, "its own ancestor", |good| {
         // /a/b goes into its own /a/b/c.
         let cookie = good.cookie(good.a, "b", true);
         good.remove_names(good.a, "b", true);
@@ -320,7 +320,7 @@ const PLANTS: &[Plant] = &[
     ("an intent to delete what has a name", Kind::Pending, "default/a/small", |good| {
         good.put(&keys::intent(good.small), &Intent::Delete { from: 0 });
     }),
-    ("an orphan without an inode", Kind::Pending, "not there", |good| {
+    ("an orphan without an inode", Kind::Pending, "does not exist", |good| {
         let none = FileId { ino: InodeId(999_999), ..good.a };
         good.put(&keys::orphan(none), &Orphan { since: Time::default() });
     }),
@@ -354,7 +354,7 @@ const PLANTS: &[Plant] = &[
             *codec = 1;
         });
     }),
-    ("an extent of no inode", Kind::Extent, "not there", |good| {
+    ("an extent of no inode", Kind::Extent, "does not exist", |good| {
         let none = FileId { ino: InodeId(999_999), ..good.a };
         good.put(&keys::extent(none, 0), &Extent { length: 1, source: Source::Unwritten });
     }),
@@ -390,25 +390,25 @@ const PLANTS: &[Plant] = &[
         let (_, stripe, piece) = good.extent();
         good.edit(&keys::piece(good.fs, stripe, piece), |piece: &mut Piece| piece.length -= 1);
     }),
-    ("a piece with a reference too few", Kind::References, "says 1 references, and has 2", |good| {
+    ("a piece with a reference too few", Kind::References, "records 1 references, but has 2", |good| {
         let (_, stripe, piece) = good.extent();
         good.edit(&keys::piece(good.fs, stripe, piece), |piece: &mut Piece| piece.references = 1);
     }),
-    ("a piece with a reference too many", Kind::References, "says 3 references, and has 2", |good| {
+    ("a piece with a reference too many", Kind::References, "records 3 references, but has 2", |good| {
         let (_, stripe, piece) = good.extent();
         good.edit(&keys::piece(good.fs, stripe, piece), |piece: &mut Piece| piece.references = 3);
     }),
-    ("a stripe with other sums", Kind::Stripe, "says 2 with 40000", |good| {
+    ("a stripe with other sums", Kind::Stripe, "records 2 with 40000", |good| {
         let (_, stripe, _) = good.extent();
         good.edit(&keys::stripe(good.fs, stripe), |stripe: &mut Stripe| stripe.pieces = 2);
     }),
-    ("a stripe in no group", Kind::Stripe, "group that is not there", |good| {
+    ("a stripe in no group", Kind::Stripe, "group that does not exist", |good| {
         let (_, stripe, _) = good.extent();
         good.edit(&keys::stripe(good.fs, stripe), |stripe: &mut Stripe| {
             stripe.group = types::GroupId(65_535)
         });
     }),
-    ("a stripe that is gone", Kind::Stripe, "is not there", |good| {
+    ("a stripe that is gone", Kind::Stripe, "does not exist", |good| {
         let (_, stripe, _) = good.extent();
         good.map.delete(&keys::stripe(good.fs, stripe));
     }),
@@ -455,7 +455,7 @@ const PLANTS: &[Plant] = &[
         good.put(&keys::extent(good.big, 40_000), &Extent { length: 1, source: Source::Unwritten });
         good.inode(good.big, |inode| inode.used += 1);
     }),
-    ("space for what was written", Kind::Reserved, "said to be reserved", |good| {
+    ("space for what was written", Kind::Reserved, "recorded as reserved", |good| {
         good.put(&keys::reserved(good.big, 0), &Reserved { bytes: 1 });
     }),
     ("a chunk that is gone", Kind::Lost, "chunk 0 on drive 0", |good| {

@@ -76,12 +76,12 @@ pub(super) const PLANTS: &[Plant] = &[
         good.prepared(4, ID, ORDINARY);
         good.decided(0, &[4]);
     }),
-    ("a decision that nobody needs", Kind::Transaction, "nobody needs to know", |good| {
+    ("a decision that nobody needs", Kind::Transaction, "no participant needs the decision", |good| {
         good.decided(0, &[3, 4]);
         good.executor(3, 1, 0, &[1, 3]);
         good.executor(4, 1, 4, &[]);
     }),
-    ("a decision of a life that is over", Kind::Transaction, "nobody needs to know", |good| {
+    ("a decision of a life that is over", Kind::Transaction, "no participant needs the decision", |good| {
         good.decided(0, &[4]);
         good.executor(4, 2, 0, &[]);
     }),
