@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// The Plexus daemon.
 #[derive(Parser, Debug)]
-#[command(name = "plexusd", version, about = "Plexus: a distributed file system served over NFS and FUSE")]
+#[command(name = "plexusd", version, about = "The Plexus daemon: serves files over NFS, SMB, S3 and FUSE")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,

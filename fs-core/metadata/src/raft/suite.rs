@@ -75,6 +75,9 @@ fn our_storage_passes_the_librarys_own_suite_on_one_home_and_on_three() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         // All pass but the last: sending a snapshot to a peer, which a lone voter does not have.
         let end = runtime.block_on(Suite::test_all(Builder(home_count))).unwrap_err();
-        assert!(end.to_string().contains("a lone voter has nobody to copy a map from"), "{end}");
+        assert!(
+            end.to_string().contains("a single voter has no peer to copy the metadata store from"),
+            "{end}"
+        );
     }
 }

@@ -83,7 +83,7 @@ async fn a_log_or_a_map_that_was_replaced_is_told() {
         drop(shard);
         drive.close().await;
     }
-    for (gone, says) in [("log", "the log ends at nothing"), ("map", "the map has nothing")] {
+    for (gone, says) in [("log", "the log ends at nothing"), ("map", "the metadata store has nothing")] {
         let (kept, away) = (dir.path().join(gone), dir.path().join("away"));
         std::fs::rename(&kept, &away).unwrap();
         let drive = Drive::open(dir.path());
