@@ -4,4 +4,5 @@
 
 pub mod cluster_map;
 pub mod data_directory;
+pub mod documents;
 pub mod permissions;
