@@ -1,5 +1,6 @@
 //! The other side: asks the daemon of a data folder through its Unix socket.
 
+use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
 use crate::control::{ControlError, ErrorKind};
 use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
@@ -233,6 +234,46 @@ impl Client {
     /// See [`ClientError`].
     pub async fn share_remove(&self, name: &str) -> Result<(), ClientError> {
         self.ask(Method::DELETE, &format!("/v1/shares/{}", escaped(name)), &()).await
+    }
+
+    /// Creates a cluster. The daemon restarts after the reply.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cluster_create(&self, request: &CreateCluster) -> Result<NodeReport, ClientError> {
+        self.ask(Method::POST, "/v1/cluster", request).await
+    }
+
+    /// Issues a join token.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cluster_token(&self) -> Result<JoinTokenReport, ClientError> {
+        self.ask(Method::POST, "/v1/cluster/tokens", &()).await
+    }
+
+    /// Joins a cluster. The daemon restarts after the reply.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn cluster_join(&self, request: &JoinCluster) -> Result<NodeReport, ClientError> {
+        self.ask(Method::POST, "/v1/cluster/join", request).await
+    }
+
+    /// Lists the nodes.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn nodes(&self) -> Result<Nodes, ClientError> {
+        self.ask(Method::GET, "/v1/nodes", &()).await
+    }
+
+    /// Removes a node that is down.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn node_remove(&self, id: u32) -> Result<(), ClientError> {
+        self.ask(Method::DELETE, &format!("/v1/nodes/{id}"), &()).await
     }
 
     async fn ask<T: DeserializeOwned>(

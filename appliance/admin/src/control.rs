@@ -1,5 +1,6 @@
 //! What the daemon can be asked to do.
 
+use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
 use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
     Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
@@ -63,6 +64,31 @@ macro_rules! control {
                 async { Err(ControlError::not_yet($what)) }
             })*
         }
+
+        /// A call of a [`Control`] method as data, so that a node can forward it to another node.
+        #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        #[allow(non_camel_case_types, reason = "each variant has the name of its method")]
+        pub enum ControlCall {
+            $($(#[$doc])*
+            $method {
+                $(#[doc = concat!("The argument `", stringify!($argument), "`.")] $argument: $type,)*
+            },)*
+        }
+
+        impl ControlCall {
+            /// Calls the method on `control` and returns its reply as JSON.
+            ///
+            /// # Errors
+            /// Those of the method.
+            pub async fn run<C: Control>(self, control: &C) -> Result<serde_json::Value, ControlError> {
+                let reply = match self {
+                    $(ControlCall::$method { $($argument),* } => {
+                        serde_json::to_value(Box::pin(control.$method($($argument),*)).await?)
+                    })*
+                };
+                reply.map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot encode a reply: {error}")))
+            }
+        }
     };
 }
 
@@ -111,4 +137,14 @@ control! {
     share_set(request: SetShare) -> ShareReport, "share set";
     /// Removes an SMB share.
     share_remove(name: String) -> (), "share remove";
+    /// Makes this daemon the first node of a new cluster. It restarts after the reply.
+    cluster_create(request: CreateCluster) -> NodeReport, "cluster create";
+    /// Issues a one-time join token.
+    cluster_token() -> JoinTokenReport, "cluster token";
+    /// Makes this daemon a node of an existing cluster. It restarts after the reply.
+    cluster_join(request: JoinCluster) -> NodeReport, "cluster join";
+    /// All nodes.
+    nodes() -> Nodes, "node list";
+    /// Permanently removes a node that is down.
+    node_remove(id: u32) -> (), "node remove";
 }

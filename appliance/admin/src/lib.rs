@@ -9,6 +9,7 @@
 
 mod bounded;
 mod client;
+mod cluster;
 mod control;
 mod report;
 mod routes;
@@ -19,7 +20,8 @@ mod token;
 mod users;
 
 pub use client::{Client, ClientError};
-pub use control::{Control, ControlError, ErrorKind};
+pub use cluster::{ClusterStatus, CreateCluster, JoinCluster, JoinTokenReport, NodeReport, NodeState, Nodes};
+pub use control::{Control, ControlCall, ControlError, ErrorKind};
 pub use report::{
     Background, Capacity, ChunkPlace, ChunkPlaces, CreateFilesystem, CreateS3Key, Damage, DataCache,
     DeleteFilesystem, Drive, DriveFault, DriveState, Drives, ExportReport, ExportSource, Exports,

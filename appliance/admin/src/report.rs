@@ -1,6 +1,7 @@
 //! What is said over the administration interface. Names are relied upon from outside; numbers that
 //! nobody counts yet are absent (`null`), never zero.
 
+use crate::cluster::ClusterStatus;
 use serde::{Deserialize, Serialize};
 
 /// Whether anything is wrong.
@@ -15,7 +16,7 @@ pub enum Health {
     Lost,
 }
 
-/// How many more domains can fail at once before something is lost.
+/// How many more failure domains can fail at once without loss: drives on a single node, else nodes or their domains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FailuresLeft {
     /// For file contents.
@@ -181,6 +182,9 @@ pub struct Status {
     pub webhooks: Vec<Webhook>,
     /// Seconds since the daemon was ready.
     pub uptime_seconds: u64,
+    /// The cluster; omitted on a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterStatus>,
 }
 
 /// A target of bucket notifications.
@@ -225,6 +229,9 @@ pub struct Drive {
     pub size: u64,
     /// Bytes occupied.
     pub used: u64,
+    /// The node that holds it; omitted on a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<u32>,
 }
 
 /// `plexus drive list`.

@@ -154,6 +154,26 @@ pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
             "/v1/shares/{name}",
             delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.share_remove(name).await)),
         )
+        .route(
+            "/v1/cluster",
+            post(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                Ok(request) => reply(c.cluster_create(request).await),
+                Err(err) => err.into_response(),
+            }),
+        )
+        .route("/v1/cluster/tokens", post(async |State(c): Shared<C>| reply(c.cluster_token().await)))
+        .route(
+            "/v1/cluster/join",
+            post(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                Ok(request) => reply(c.cluster_join(request).await),
+                Err(err) => err.into_response(),
+            }),
+        )
+        .route("/v1/nodes", get(async |State(c): Shared<C>| reply(c.nodes().await)))
+        .route(
+            "/v1/nodes/{id}",
+            delete(async |State(c): Shared<C>, Path(id): Path<u32>| reply(c.node_remove(id).await)),
+        )
         .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"))
         .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
         .with_state(control)

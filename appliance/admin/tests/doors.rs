@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
 use admin::{
-    AdminDoors, Background, Capacity, ChunkPlaces, Client, ClientError, Control, ControlError,
+    AdminDoors, Background, Capacity, ChunkPlaces, Client, ClientError, Control, ControlCall, ControlError,
     CreateFilesystem, DeleteFilesystem, ErrorKind, FailuresLeft, FilesystemReport, Health, Integrity,
     Removal, SetExport, Status,
 };
@@ -38,6 +38,7 @@ impl Control for Small {
             smb: None,
             webhooks: Vec::new(),
             uptime_seconds: 1,
+            cluster: None,
         })
     }
 
@@ -94,6 +95,7 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
         let Err(ClientError::Refused(err)) = refused else { panic!("{refused:?}") };
         assert_eq!((err.kind, err.message.as_str()), (ErrorKind::Conflict, "x is there already"));
         let export = SetExport { path: "/x".to_owned(), ..SetExport::default() };
+        let join = admin::JoinCluster { token: "t".to_owned(), address: None, domain: None };
         for refused in [
             client.drive_fail(1).await,
             client.drive_replace(1).await,
@@ -103,6 +105,11 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
             client.fsck().await.map(|_| ()),
             client.filesystems().await.map(|_| ()),
             client.exports().await.map(|_| ()),
+            client.cluster_create(&admin::CreateCluster::default()).await.map(|_| ()),
+            client.cluster_token().await.map(|_| ()),
+            client.cluster_join(&join).await.map(|_| ()),
+            client.nodes().await.map(|_| ()),
+            client.node_remove(2).await,
         ] {
             let Err(ClientError::Refused(err)) = refused else { panic!("{refused:?}") };
             assert_eq!(err.kind, ErrorKind::NotYet);
@@ -110,6 +117,21 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_forwarded_call_reaches_its_method() {
+    let control = Small::default();
+    let forward = |call: ControlCall| {
+        serde_json::from_slice::<ControlCall>(&serde_json::to_vec(&call).unwrap()).unwrap()
+    };
+    let status = forward(ControlCall::status {}).run(&control).await.unwrap();
+    assert!(status.get("cluster").is_none());
+    assert_eq!(serde_json::from_value::<Status>(status).unwrap(), control.status().await.unwrap());
+    forward(ControlCall::placement { path: "default/a".to_owned() }).run(&control).await.unwrap();
+    assert_eq!(*control.asked.lock().unwrap(), ["default/a"]);
+    let refused = forward(ControlCall::node_remove { id: 2 }).run(&control).await;
+    assert_eq!(refused.unwrap_err().kind, ErrorKind::NotYet);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod cluster;
 mod export_option;
 mod exports;
 mod fits;
@@ -22,6 +23,7 @@ mod transport;
 mod value;
 mod webhooks;
 
+pub use cluster::CLUSTER_PORT;
 pub use export_option::EXPORT_OPTIONS;
 pub use exports::{Given, change_export, read_exports, write_exports};
 pub use groups::GroupSource;
@@ -91,6 +93,11 @@ pub struct Config {
     pub s3_webhooks: Vec<Webhook>,
     /// Where the administration interface listens.
     pub admin_listen: SocketAddr,
+    /// The cluster port's address where `cluster create` or `join` names none; `None`: the machine's routed
+    /// address with [`CLUSTER_PORT`].
+    pub cluster_listen: Option<SocketAddr>,
+    /// How long a node may be down before it is replaced.
+    pub cluster_replace_after: Duration,
     /// Bytes for cached metadata.
     pub memory_cache: Size,
     /// Bytes for data that were read, for who reads them again; an eighth of the machine's memory where nothing is said.

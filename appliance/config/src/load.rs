@@ -143,6 +143,7 @@ impl Config {
             ("s3.tls_listen", self.s3_tls_listen),
             ("nfs.listen", Some(self.nfs_listen)),
             ("admin.listen", Some(self.admin_listen)),
+            ("cluster.listen", self.cluster_listen),
         ];
         for (at, &(key, address)) in listeners.iter().enumerate() {
             let Some(address) = address.filter(|address| address.port() != 0) else { continue };

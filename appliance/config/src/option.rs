@@ -103,6 +103,8 @@ impl Default for Config {
             s3_lifecycle_day: Duration::from_secs(DAY_SECONDS),
             s3_webhooks: Vec::new(),
             admin_listen: listen(8420),
+            cluster_listen: None,
+            cluster_replace_after: Duration::from_secs(600),
             memory_cache: Size(128 << 20),
             memory_data: None,
             memory_dirty: Size(64 << 20),
@@ -421,6 +423,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         },
         show: |config| format!("\"{}\"", config.admin_listen),
     },
+    crate::cluster::LISTEN,
+    crate::cluster::REPLACE_AFTER,
     OptionSpec {
         key: "memory.cache",
         flag: None,

@@ -83,6 +83,12 @@ pub(crate) enum Command {
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
+    /// Form a cluster of several servers
+    #[command(subcommand)]
+    Cluster(crate::cluster::ClusterCommand),
+    /// Manage the nodes of a cluster
+    #[command(subcommand)]
+    Node(crate::cluster::NodeCommand),
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),

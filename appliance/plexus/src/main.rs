@@ -4,6 +4,7 @@
 
 mod arguments;
 mod called_by_mount;
+mod cluster;
 mod delete;
 mod fsck;
 mod mount;

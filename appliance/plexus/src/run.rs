@@ -6,7 +6,7 @@ use crate::arguments::{
 };
 use crate::mount_options::Options;
 use crate::printable::printable;
-use crate::{delete, fsck, mount, reference, share, status, text, user};
+use crate::{cluster, delete, fsck, mount, reference, share, status, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
@@ -57,6 +57,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Completions { shell } => reference::completions(shell)?,
         Command::Man { directory } => reference::man_pages(&directory)?,
+        Command::Cluster(command) => cluster::run(command, &client, &out).await?,
+        Command::Node(command) => cluster::run_node(command, &client, &out).await?,
         Command::Drive(DriveCommand::List) => out.say(&client.drives().await?, text::drives)?,
         Command::Drive(DriveCommand::Fail { id }) => {
             client.drive_fail(id).await?;

@@ -2,7 +2,7 @@
 
 use crate::printable::printable;
 use crate::text::{bytes, maybe_bytes, word};
-use admin::{Capacity, Health, Status};
+use admin::{Capacity, ClusterStatus, Health, Status};
 
 /// Available space, in percent of the usable space, below which the summary warns.
 const NEARLY_FULL_PERCENT: u64 = 10;
@@ -35,8 +35,15 @@ pub(crate) fn text(status: &Status, verbose: bool) -> String {
 fn health(lines: &mut Lines, status: &Status) {
     // Scripts match this line, so the reason has a line of its own.
     lines.add("health", word(&status.health));
+    let nodes_down =
+        status.cluster.as_ref().map_or(0, |cluster| cluster.nodes.saturating_sub(cluster.nodes_up));
     match (status.health, status.background.scrubbed.lost) {
         (Health::Healthy, _) => {}
+        (Health::Degraded, _) | (Health::Lost, 0) if nodes_down > 0 => {
+            let down =
+                if nodes_down == 1 { "a node is".to_owned() } else { format!("{nodes_down} nodes are") };
+            lines.add("reason", format!("{down} down; see `plexus node list`"))
+        }
         (Health::Degraded, _) => {
             lines.add("reason", "a drive is missing, failed or being rebuilt; see `plexus drive list`")
         }
@@ -51,10 +58,17 @@ fn health(lines: &mut Lines, status: &Status) {
         let outcome = if fault.repaired { " (repaired)" } else { "" };
         lines.add(&format!("drive {}", fault.drive), format!("{}{outcome}", fault.reason));
     }
+    if let Some(ClusterStatus { nodes, nodes_up, owner, protection }) = &status.cluster {
+        lines.add(
+            "cluster",
+            format!("{nodes_up} of {nodes} nodes up, protection {protection}, owner node {owner}"),
+        );
+    }
     let left = status.failures_left;
+    let unit = if status.cluster.is_some() { "node (or failure domain)" } else { "drive" };
     lines.add(
         "survives",
-        format!("{} more drive failures for data, {} for metadata", left.data, left.metadata),
+        format!("{} more {unit} failures for data, {} for metadata", left.data, left.metadata),
     );
     let integrity = status.integrity;
     if integrity.found > 0 {
@@ -155,6 +169,7 @@ mod tests {
             smb: None,
             webhooks: Vec::new(),
             uptime_seconds: 5,
+            cluster: None,
         }
     }
 
@@ -171,6 +186,19 @@ mod tests {
              version    0.1.0, up for 5 s\n"
         );
         assert!(text(&healthy(), true).contains("\n  garbage  not counted yet\n"));
+    }
+
+    #[test]
+    fn a_cluster_counts_nodes() {
+        let cluster = ClusterStatus { nodes: 6, nodes_up: 5, owner: 2, protection: "4+2".to_owned() };
+        let failures_left = FailuresLeft { data: 1, metadata: 1 };
+        let status = Status { health: Health::Degraded, failures_left, cluster: Some(cluster), ..healthy() };
+        assert!(text(&status, false).starts_with(
+            "health     degraded\n\
+             reason     a node is down; see `plexus node list`\n\
+             cluster    5 of 6 nodes up, protection 4+2, owner node 2\n\
+             survives   1 more node (or failure domain) failures for data, 1 for metadata\n"
+        ));
     }
 
     #[test]

@@ -54,20 +54,19 @@ pub(crate) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
 }
 
 pub(crate) fn drives(drives: &Drives) -> String {
-    let rows: Vec<_> = drives
-        .drives
-        .iter()
-        .map(|drive| {
-            [
-                drive.id.to_string(),
-                word(&drive.state),
-                bytes(drive.size),
-                bytes(drive.used),
-                drive.path.clone(),
-            ]
-        })
-        .collect();
-    table(["ID", "STATE", "SIZE", "USED", "PATH"], &rows)
+    let rows = drives.drives.iter().map(|drive| {
+        [drive.id.to_string(), word(&drive.state), bytes(drive.size), bytes(drive.used), drive.path.clone()]
+    });
+    let Some(nodes) = drives.drives.iter().map(|drive| drive.node).collect::<Option<Vec<u32>>>() else {
+        return table(["ID", "STATE", "SIZE", "USED", "PATH"], &rows.collect::<Vec<_>>());
+    };
+    let with_node = |([id, state, size, used, path], node): ([String; 5], u32)| {
+        [id, node.to_string(), state, size, used, path]
+    };
+    table(
+        ["ID", "NODE", "STATE", "SIZE", "USED", "PATH"],
+        &rows.zip(nodes).map(with_node).collect::<Vec<_>>(),
+    )
 }
 
 pub(crate) fn fsck(report: &FsckReport) -> String {
@@ -189,12 +188,17 @@ mod tests {
             state: DriveState::Serving,
             size: 8 << 30,
             used: 1536,
+            node: None,
         };
         assert_eq!(
             drives(&Drives { drives: vec![drive(1, "/a"), drive(10, "/b")] }),
             "ID  STATE    SIZE     USED     PATH\n\
              1   serving  8.0 GiB  1.5 KiB  /a\n\
              10  serving  8.0 GiB  1.5 KiB  /b\n"
+        );
+        assert_eq!(
+            drives(&Drives { drives: vec![Drive { node: Some(2), ..drive(1, "/a") }] }),
+            "ID  NODE  STATE    SIZE     USED     PATH\n1   2     serving  8.0 GiB  1.5 KiB  /a\n"
         );
     }
 

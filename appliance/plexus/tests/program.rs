@@ -61,6 +61,7 @@ impl Control for Damaged {
             smb: None,
             webhooks: Vec::new(),
             uptime_seconds: 0,
+            cluster: None,
         })
     }
 

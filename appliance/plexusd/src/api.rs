@@ -237,6 +237,7 @@ impl Control for Daemon {
             smb: self.doors.smb.clone(),
             webhooks: self.webhooks(),
             uptime_seconds: self.started.elapsed().as_secs(),
+            cluster: None,
         })
     }
 
@@ -260,6 +261,7 @@ impl Control for Daemon {
                 },
                 size: bay.size,
                 used: stat.map_or(0, |stat| stat.total - stat.free),
+                node: None,
             }
         };
         Ok(admin::Drives { drives: current.bays.iter().map(report).collect() })

@@ -1,0 +1,104 @@
+//! Requests and reports about the nodes of a cluster.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A cluster to create, with this daemon as its first node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreateCluster {
+    /// The number of nodes that must have joined before the cluster serves; 3 if omitted.
+    pub nodes: Option<u16>,
+    /// `D+P`; if omitted 2+1, or 4+2 from six failure domains.
+    pub protection: Option<String>,
+    /// `IP` or `IP:PORT` of this node's cluster port; if omitted, that of the configuration.
+    pub address: Option<String>,
+    /// This node's failure domain; if omitted, the node is a domain of its own.
+    pub domain: Option<String>,
+}
+
+/// A one-time token that lets one node join. `Debug` does not print it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinTokenReport {
+    /// The token.
+    pub token: String,
+    /// When it expires, in seconds since 1970.
+    pub expires: i64,
+}
+
+impl fmt::Debug for JoinTokenReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinTokenReport").field("expires", &self.expires).finish_non_exhaustive()
+    }
+}
+
+/// A request that this daemon join a cluster. `Debug` does not print the token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinCluster {
+    /// A token from a node of the cluster.
+    pub token: String,
+    /// As [`CreateCluster::address`].
+    pub address: Option<String>,
+    /// As [`CreateCluster::domain`].
+    pub domain: Option<String>,
+}
+
+impl fmt::Debug for JoinCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let JoinCluster { address, domain, .. } = self;
+        f.debug_struct("JoinCluster")
+            .field("address", address)
+            .field("domain", domain)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Whether a node is reachable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    /// It answers.
+    Up,
+    /// It does not answer.
+    Down,
+}
+
+/// One node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// Its number, from 1.
+    pub id: u32,
+    /// Its IP address, without a port.
+    pub address: String,
+    /// Its cluster port; `None` on a single node.
+    pub port: Option<u16>,
+    /// Whether it is reachable.
+    pub state: NodeState,
+    /// The label of its failure domain; `None` if the node is a domain of its own.
+    pub domain: Option<String>,
+    /// Whether it owns the metadata shards now.
+    pub owner: bool,
+    /// Whether it holds a replica of the metadata and votes in elections.
+    pub voter: bool,
+}
+
+/// `plexus node list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Nodes {
+    /// All nodes, by id.
+    pub nodes: Vec<NodeReport>,
+}
+
+/// The cluster's part of `plexus status`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// The number of nodes.
+    pub nodes: u32,
+    /// The number of nodes that are up.
+    pub nodes_up: u32,
+    /// The id of the node that owns the metadata shards.
+    pub owner: u32,
+    /// `D+P`.
+    pub protection: String,
+}

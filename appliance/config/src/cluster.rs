@@ -1,0 +1,46 @@
+//! The options of a cluster node.
+
+use crate::Config;
+use crate::option::{OptionSpec, Reload};
+
+/// The cluster port of a node whose address names none.
+pub const CLUSTER_PORT: u16 = 7440;
+
+const REPLACE_AFTER_SECONDS_MAX: u64 = 365 * 86_400;
+
+pub(crate) const LISTEN: OptionSpec<Config> = OptionSpec {
+    key: "cluster.listen",
+    flag: None,
+    default: "\"auto\"",
+    unit: "",
+    meaning: "The address of the cluster port, used if `plexus cluster create` or `join` is given no \
+              --address; \"auto\" is the machine's routed address with port 7440. A node keeps the address \
+              that it joined with. A single node does not open the port.",
+    fits: "\"auto\", or an address and a port that the other nodes can reach, such as \"10.0.0.1:7440\"",
+    reload: Reload::Cold,
+    read: |config, value| {
+        config.cluster_listen = if value.is("auto") {
+            None
+        } else {
+            Some(value.listen_address().filter(|at| !at.ip().is_unspecified() && at.port() != 0)?)
+        };
+        Some(())
+    },
+    show: |config| config.cluster_listen.map_or("\"auto\"".to_owned(), |address| format!("\"{address}\"")),
+};
+
+pub(crate) const REPLACE_AFTER: OptionSpec<Config> = OptionSpec {
+    key: "cluster.replace_after",
+    flag: None,
+    default: "600",
+    unit: "seconds",
+    meaning: "A node that is down for this long is replaced: its data and metadata are rebuilt on other \
+              nodes, if any can take them.",
+    fits: "a number from 1 to 31536000",
+    reload: Reload::Cold,
+    read: |config, value| {
+        config.cluster_replace_after = value.duration(1..=REPLACE_AFTER_SECONDS_MAX)?;
+        Some(())
+    },
+    show: |config| config.cluster_replace_after.as_secs().to_string(),
+};

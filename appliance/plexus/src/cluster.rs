@@ -1,0 +1,195 @@
+//! `plexus cluster` and `plexus node`: forming a cluster and managing its nodes.
+
+use crate::run::{Failure, Output};
+use crate::text::{table, word};
+use admin::{Client, CreateCluster, JoinCluster, NodeReport, Nodes};
+use clap::{Args, Subcommand};
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a daemon may take to restart as a cluster node.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// More than the longest token.
+const TOKEN_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ClusterCommand {
+    /// Make this daemon, which must hold no files, the first node of a new cluster
+    Create {
+        /// The cluster serves once this many nodes, this one included, have joined [default: 3]
+        #[arg(long, value_name = "N")]
+        nodes: Option<u16>,
+        /// Data and parity chunks per stripe; any P failure domains may fail [default: 2+1, from 6 domains 4+2]
+        #[arg(long, value_name = "D+P")]
+        protection: Option<String>,
+        #[command(flatten)]
+        node: NodeOptions,
+    },
+    /// Print a token that lets one node join within an hour
+    Token,
+    /// Make this daemon, which must hold no files, a node of an existing cluster
+    Join {
+        /// The output of `plexus cluster token` on a node of the cluster
+        #[arg(required_unless_present = "token_file")]
+        token: Option<String>,
+        /// Read the token from a file, which keeps it out of the process list
+        #[arg(long, value_name = "FILE", conflicts_with = "token")]
+        token_file: Option<PathBuf>,
+        #[command(flatten)]
+        node: NodeOptions,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NodeOptions {
+    /// The address at which the other nodes reach this one [default: cluster.listen]
+    #[arg(long, value_name = "IP[:PORT]")]
+    address: Option<String>,
+    /// This node's failure domain, such as its rack [default: the node itself]
+    #[arg(long, value_name = "LABEL")]
+    domain: Option<String>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum NodeCommand {
+    /// List the nodes and their state
+    List,
+    /// Permanently remove a node that is down; its data is rebuilt on other nodes
+    Remove {
+        /// The node's id
+        id: u32,
+    },
+}
+
+pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        ClusterCommand::Create { nodes, protection, node: NodeOptions { address, domain } } => {
+            let node = client.cluster_create(&CreateCluster { nodes, protection, address, domain }).await?;
+            out.say(&restarted(client, node.id).await?, |node| {
+                format!(
+                    "created a cluster; this is node {} at {}\n\
+                     for each further node, run `plexus cluster token` here and `plexus cluster join TOKEN` there\n",
+                    node.id,
+                    endpoint(node)
+                )
+            })?;
+        }
+        ClusterCommand::Token => out.say(&client.cluster_token().await?, |it| format!("{}\n", it.token))?,
+        ClusterCommand::Join { token, token_file, node: NodeOptions { address, domain } } => {
+            let token = token_file.map_or(Ok(token.unwrap_or_default()), |path| read_token(&path))?;
+            let request = JoinCluster { token: token.trim().to_owned(), address, domain };
+            let node = client.cluster_join(&request).await?;
+            out.say(&restarted(client, node.id).await?, |node| {
+                format!("joined the cluster as node {} at {}\n", node.id, endpoint(node))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        NodeCommand::List => out.say(&client.nodes().await?, list)?,
+        NodeCommand::Remove { id } => {
+            client.node_remove(id).await?;
+            out.done(&format!("removed node {id}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the daemon, which restarts after a create or join, answers as the cluster node `id`.
+pub(crate) async fn restarted(client: &Client, id: u32) -> io::Result<NodeReport> {
+    let poll = async {
+        loop {
+            let nodes = client.nodes().await.map(|list| list.nodes).unwrap_or_default();
+            if let Some(node) = nodes.into_iter().find(|node| node.id == id && node.port.is_some()) {
+                return node;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(RESTART_TIMEOUT, poll).await.map_err(|_| {
+        let seconds = RESTART_TIMEOUT.as_secs();
+        io::Error::other(format!(
+            "the daemon is node {id} now, but has not restarted after {seconds} s; see its log"
+        ))
+    })
+}
+
+fn read_token(path: &Path) -> io::Result<String> {
+    let failed =
+        |why: String| io::Error::other(format!("cannot read a token from {}: {why}", path.display()));
+    let mut token = String::new();
+    File::open(path)
+        .and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut token))
+        .map_err(|error| failed(error.to_string()))?;
+    if token.len() as u64 > TOKEN_BYTES_MAX {
+        return Err(failed("the file is too large".to_owned()));
+    }
+    Ok(token)
+}
+
+/// The node's address, with its cluster port if it has one.
+fn endpoint(node: &NodeReport) -> String {
+    match (node.address.parse(), node.port) {
+        (Ok(ip), Some(port)) => SocketAddr::new(ip, port).to_string(),
+        _ => node.address.clone(),
+    }
+}
+
+fn list(nodes: &Nodes) -> String {
+    let row = |node: &NodeReport| {
+        let roles = [(node.owner, "owner"), (node.voter, "voter")];
+        let roles: Vec<_> = roles.into_iter().filter_map(|(has, role)| has.then_some(role)).collect();
+        let domain = node.domain.clone().unwrap_or_else(|| "-".to_owned());
+        [node.id.to_string(), endpoint(node), word(&node.state), domain, roles.join(",")]
+    };
+    table(["ID", "ADDRESS", "STATE", "DOMAIN", "ROLES"], &nodes.nodes.iter().map(row).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use admin::NodeState;
+
+    #[test]
+    fn nodes_are_listed_with_port_and_roles() {
+        let owner = NodeReport {
+            id: 1,
+            address: "::1".to_owned(),
+            port: Some(7440),
+            state: NodeState::Up,
+            domain: Some("rack-a".to_owned()),
+            owner: true,
+            voter: true,
+        };
+        let other = NodeReport {
+            id: 2,
+            state: NodeState::Down,
+            domain: None,
+            owner: false,
+            voter: false,
+            ..owner.clone()
+        };
+        assert_eq!(
+            list(&Nodes { nodes: vec![owner, other] }),
+            "ID  ADDRESS     STATE  DOMAIN  ROLES\n\
+             1   [::1]:7440  up     rack-a  owner,voter\n\
+             2   [::1]:7440  down   -\n"
+        );
+    }
+
+    #[test]
+    fn a_token_file_that_is_missing_or_too_large_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        assert!(read_token(&path).unwrap_err().to_string().contains("cannot read a token from"));
+        std::fs::write(&path, vec![b'a'; 1 << 20]).unwrap();
+        assert!(read_token(&path).unwrap_err().to_string().ends_with("too large"));
+    }
+}
