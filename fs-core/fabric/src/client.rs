@@ -39,7 +39,7 @@ impl<Q, A> Clone for Client<Q, A> {
 }
 
 enum Way<Q, A> {
-    InProcess(Box<Local<Q, A>>),
+    InProcess(Box<Local<Q, A>>, Peer),
     Wire(Wire<A>),
 }
 
@@ -79,12 +79,13 @@ impl<Q: Query, A: Message> Client<Q, A> {
     /// Calls a handler in this process; values move without being written down.
     pub fn in_process<H: Handler<Q, A>>(handler: Arc<H>, limits: &Limits) -> Client<Q, A> {
         let peer = Peer::new(Who::InProcess);
+        let caller = peer.clone();
         let local = move |query: Q, payload| -> Pin<Box<dyn Future<Output = (A, Bytes)> + Send>> {
-            let (handler, peer) = (handler.clone(), peer.clone());
+            let (handler, peer) = (handler.clone(), caller.clone());
             Box::pin(async move { handler.handle(&peer, query, payload).await })
         };
         let room = Arc::new(Semaphore::new(limits.in_flight));
-        Client { way: Arc::new(Way::InProcess(Box::new(local))), room }
+        Client { way: Arc::new(Way::InProcess(Box::new(local), peer)), room }
     }
 
     /// Connects to the Unix socket at `path` for `service`.
@@ -115,7 +116,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
         Self::greet(from, to, hello, limits).await
     }
 
-    async fn greet<R, W>(from: R, to: W, hello: Hello, limits: Limits) -> Result<Self, FabricError>
+    pub(crate) async fn greet<R, W>(from: R, to: W, hello: Hello, limits: Limits) -> Result<Self, FabricError>
     where
         R: AsyncRead + Unpin + Send + 'static,
         W: Sink,
@@ -179,8 +180,9 @@ impl<Q: Query, A: Message> Client<Q, A> {
             Some(self.room.clone().acquire_owned().await.map_err(|_| FabricError::Closed)?)
         };
         match &*self.way {
-            Way::InProcess(local) if waits => Ok(local(query, payload).await),
-            Way::InProcess(local) => {
+            Way::InProcess(_, peer) if peer.is_disconnected() => Err(FabricError::Closed),
+            Way::InProcess(local, peer) if waits => unless_disconnected(peer, local(query, payload)).await,
+            Way::InProcess(local, peer) => {
                 // As over a wire: what was sent is carried out, though the caller may go away.
                 let work = local(query, payload);
                 let task = tokio::spawn(async move {
@@ -188,7 +190,9 @@ impl<Q: Query, A: Message> Client<Q, A> {
                     drop(permit);
                     answer
                 });
-                task.await.map_err(|_| FabricError::Protocol("the peer has dropped the request"))
+                unless_disconnected(peer, task)
+                    .await?
+                    .map_err(|_| FabricError::Protocol("the peer has dropped the request"))
             }
             Way::Wire(wire) => wire.call(&query, waits, payload).await,
         }
@@ -200,10 +204,21 @@ impl<Q: Query, A: Message> Client<Q, A> {
         Arc::ptr_eq(&self.way, &other.way)
     }
 
-    /// Waits until the connection has ended; for ever in this process.
+    /// Ends the connection for all clones. Calls under way fail with [`FabricError::Closed`].
+    pub fn close(&self) {
+        match &*self.way {
+            Way::InProcess(_, peer) => peer.disconnect(),
+            Way::Wire(wire) => {
+                wire.pending.close();
+                wire.frames.close();
+            }
+        }
+    }
+
+    /// Waits until the connection has ended.
     pub async fn closed(&self) {
         match &*self.way {
-            Way::InProcess(_) => std::future::pending().await,
+            Way::InProcess(_, peer) => peer.disconnected().await,
             Way::Wire(wire) => {
                 // The reading task keeps the sender until the connection ends.
                 let mut open = wire.open.clone();
@@ -216,9 +231,18 @@ impl<Q: Query, A: Message> Client<Q, A> {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         match &*self.way {
-            Way::InProcess(_) => false,
+            Way::InProcess(_, peer) => peer.is_disconnected(),
             Way::Wire(wire) => wire.pending.table().is_none(),
         }
+    }
+}
+
+/// The outcome of an in-process call, which is withheld once the connection has been ended.
+async fn unless_disconnected<T>(peer: &Peer, work: impl Future<Output = T>) -> Result<T, FabricError> {
+    tokio::select! {
+        biased;
+        outcome = work => if peer.is_disconnected() { Err(FabricError::Closed) } else { Ok(outcome) },
+        () = peer.disconnected() => Err(FabricError::Closed),
     }
 }
 

@@ -4,22 +4,31 @@
 //! and a payload that is never copied into it. Every queue and every length is bounded: a caller waits
 //! while too much is under way. A call ends with its reply, at its deadline, or when the connection does.
 //!
-//! TCP connections show a shared token in clear: they are for loopback and trusted wires.
+//! TCP connections show a shared token in clear: they are for loopback and trusted wires. Between machines,
+//! a node's [`Port`] carries all its services over TLS 1.3.
 
 #![forbid(unsafe_code)]
 
+mod channel;
 mod client;
 mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod identity;
 mod link;
 mod outbox;
+mod peer;
+mod port;
 mod server;
+mod tls;
 mod token;
 
 pub use client::{Answer, Client};
+pub use identity::{Credentials, Identity, fingerprint, node_name};
 pub use link::{Address, Link};
-pub use server::{Peer, Who, serve_tcp, serve_unix};
+pub use peer::{Peer, Who};
+pub use port::{Access, Port, Registration};
+pub use server::{serve_tcp, serve_unix};
 pub use token::Token;
 
 use bytes::Bytes;
@@ -62,7 +71,8 @@ pub struct Limits {
     pub in_flight: usize,
     /// Requests on a connection that wait for others; more are refused with [`FabricError::Busy`].
     pub waiting: usize,
-    /// Connections of a listener; more wait to be accepted.
+    /// Connections of a listener; more wait to be accepted. A [`Port`] refuses them, and counts nodes and
+    /// guests apart.
     pub connections: usize,
 }
 
@@ -84,6 +94,9 @@ pub enum FabricError {
     /// The peer does not let us in.
     #[error("the peer refuses: {0}")]
     Refused(String),
+    /// The peer's certificate is not the expected one, or this node's credentials are unusable.
+    #[error("{0}")]
+    Certificate(String),
     /// The peer has too many waiting requests.
     #[error("the peer is busy")]
     Busy,

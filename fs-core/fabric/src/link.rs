@@ -1,8 +1,10 @@
 //! A way to a peer: connected when it is needed, and again after it has ended.
 
 use crate::client::Answer;
-use crate::{Client, FabricError, Limits, Message, Query, Token};
+use crate::identity::pinned_config;
+use crate::{Client, FabricError, Identity, Limits, Message, Query, Token, node_name, tls};
 use bytes::Bytes;
+use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,6 +21,22 @@ pub enum Address {
     Unix(PathBuf),
     /// A TCP port, with the token that it knows.
     Tcp(SocketAddr, Token),
+    /// The port of a node, over mutual TLS.
+    Node {
+        /// The node's port.
+        address: SocketAddr,
+        /// The node whose certificate the server must show.
+        node: u32,
+        /// The caller's credentials. The server's must be from the same authority.
+        identity: Identity,
+    },
+    /// The port of any node of a cluster, as a guest without a certificate.
+    Pinned {
+        /// The node's port.
+        address: SocketAddr,
+        /// The SHA-256 of the authority's certificate, checked before anything is sent.
+        fingerprint: [u8; 32],
+    },
 }
 
 impl Address {
@@ -34,6 +52,16 @@ impl Address {
         match self {
             Address::Unix(path) => Client::connect_unix(path, service, limits).await,
             Address::Tcp(address, token) => Client::connect_tcp(*address, token, service, limits).await,
+            Address::Node { address, node, identity } => {
+                let name = ServerName::try_from(node_name(*node))
+                    .map_err(|error| FabricError::Certificate(error.to_string()))?;
+                tls::connect(*address, name, identity.configs().client, service, limits).await
+            }
+            Address::Pinned { address, fingerprint } => {
+                let config = pinned_config(*fingerprint)
+                    .map_err(|error| FabricError::Certificate(error.to_string()))?;
+                tls::connect(*address, address.ip().into(), config, service, limits).await
+            }
         }
     }
 }

@@ -2,16 +2,14 @@
 
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
-use crate::{FabricError, Handler, Limits, Message, Query, Token};
+use crate::{FabricError, Handler, Limits, Message, Peer, Query, Token, Who};
 use bytes::Bytes;
 use env::start_here;
 use std::collections::HashMap;
 use std::future::Future;
 use std::marker::PhantomData;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, BufReader};
 use tokio::net::{TcpListener, UnixListener};
@@ -21,49 +19,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 /// How long the first words may take.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long to leave a listener alone that has no descriptors left.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// Requests with a larger payload are not begun by the task that reads the next ones.
 const LIGHT_BYTES: usize = 64 << 10;
-
-/// Who calls, through which connection.
-#[derive(Clone, Debug)]
-pub struct Peer {
-    /// Which connection: a number of its own among all of this process.
-    pub connection: u64,
-    /// Who is at its other end.
-    pub who: Who,
-}
-
-/// Who is at the other end.
-#[derive(Clone, Debug)]
-pub enum Who {
-    /// This process.
-    InProcess,
-    /// A process of this machine.
-    Unix {
-        /// Its user.
-        uid: u32,
-        /// Its number, where this process can see it.
-        process: Option<u32>,
-    },
-    /// Somebody who knows the token.
-    Tcp(SocketAddr),
-}
-
-impl Peer {
-    /// A connection within this process, for who gives a handler requests himself.
-    #[must_use]
-    pub fn of_this_process() -> Peer {
-        Peer::new(Who::InProcess)
-    }
-
-    pub(crate) fn new(who: Who) -> Peer {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        Peer { connection: NEXT.fetch_add(1, Ordering::Relaxed), who }
-    }
-}
 
 /// Tells the handler when a connection has ended, however it has.
 struct Gone<'a, Q: Query, A: Message, H: Handler<Q, A>> {
@@ -218,23 +178,11 @@ impl<H> Door<H> {
             greet(&to, Frame::new(Kind::Refuse, 0, &reason, Bytes::new(), &self.limits)?).await?;
             return Err(FabricError::Refused(reason));
         }
-        let _gone = Gone { handler: &*self.handler, peer, form: PhantomData::<(Q, A)> };
-        greet(&to, Frame::bare(Kind::Welcome, 0)).await?;
-        // Closed and dropped with this function: the stream, its writer and handlers that wait end together.
-        let replies = Closing(Outbox::new(to, self.limits.in_flight));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(replies.0.clone().run());
-        self.requests::<Q, A>(peer, from, &replies.0, &mut tasks).await
+        serve_connection::<Q, A, H>(&self.handler, &self.limits, peer, from, to).await
     }
 
     async fn greet(&self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), String> {
-        let limits = Limits { meta_bytes: 1024, payload_bytes: 0, ..self.limits.clone() };
-        let frame = match Frame::read(from, &limits).await {
-            Ok(Some(frame)) if frame.kind == Kind::Hello => frame,
-            Ok(_) => return Err("no greeting".to_owned()),
-            Err(error) => return Err(error.to_string()),
-        };
-        let hello: Hello = postcard::from_bytes(&frame.meta).map_err(|error| error.to_string())?;
+        let hello = read_hello(from).await?;
         if hello.service != self.service {
             return Err(format!("this is {}", self.service));
         }
@@ -244,85 +192,116 @@ impl<H> Door<H> {
             (Some(_), _) => Err("wrong token".to_owned()),
         }
     }
+}
 
-    async fn requests<Q: Query, A: Message>(
-        &self,
-        peer: &Peer,
-        mut from: BufReader<impl AsyncRead + Unpin>,
-        replies: &Outbox,
-        tasks: &mut JoinSet<()>,
-    ) -> Result<(), FabricError>
-    where
-        H: Handler<Q, A>,
-    {
-        let room = Arc::new(Semaphore::new(self.limits.in_flight.max(1)));
-        let waiting = Arc::new(Semaphore::new(self.limits.waiting));
-        let mut cancellable: HashMap<u64, AbortHandle> = HashMap::new();
-        loop {
-            let frame = tokio::select! {
-                frame = Frame::read(&mut from, &self.limits) => frame?,
-                // The writer ends before us only when nobody reads any more.
-                () = replies.closed() => None,
-            };
-            let Some(frame) = frame else { return Ok(()) };
-            while tasks.try_join_next().is_some() {}
-            match frame.kind {
-                Kind::Request => {}
-                Kind::Cancel => {
-                    if let Some(task) = cancellable.remove(&frame.id) {
-                        task.abort();
-                    }
+/// Reads a client's greeting, or gives the reason for refusing it.
+pub(crate) async fn read_hello(from: &mut (impl AsyncRead + Unpin)) -> Result<Hello, String> {
+    let limits = Limits { meta_bytes: 1024, payload_bytes: 0, ..Limits::default() };
+    let frame = match Frame::read(from, &limits).await {
+        Ok(Some(frame)) if frame.kind == Kind::Hello => frame,
+        Ok(_) => return Err("no greeting".to_owned()),
+        Err(error) => return Err(error.to_string()),
+    };
+    postcard::from_bytes(&frame.meta).map_err(|error| error.to_string())
+}
+
+/// Welcomes an admitted client and handles its requests until the connection ends.
+pub(crate) async fn serve_connection<Q: Query, A: Message, H: Handler<Q, A>>(
+    handler: &Arc<H>,
+    limits: &Limits,
+    peer: &Peer,
+    from: BufReader<impl AsyncRead + Unpin>,
+    to: impl Sink,
+) -> Result<(), FabricError> {
+    let _gone = Gone { handler: &**handler, peer, form: PhantomData::<(Q, A)> };
+    greet(&to, Frame::bare(Kind::Welcome, 0)).await?;
+    // Closed and dropped with this function: the stream, its writer and handlers that wait end together.
+    let replies = Closing(Outbox::new(to, limits.in_flight));
+    peer.attach(&replies.0);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(replies.0.clone().run());
+    requests::<Q, A, H>(handler, limits, peer, from, &replies.0, &mut tasks).await
+}
+
+async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
+    handler: &Arc<H>,
+    limits: &Limits,
+    peer: &Peer,
+    mut from: BufReader<impl AsyncRead + Unpin>,
+    replies: &Outbox,
+    tasks: &mut JoinSet<()>,
+) -> Result<(), FabricError> {
+    let room = Arc::new(Semaphore::new(limits.in_flight.max(1)));
+    let waiting = Arc::new(Semaphore::new(limits.waiting));
+    let mut cancellable: HashMap<u64, AbortHandle> = HashMap::new();
+    loop {
+        let frame = tokio::select! {
+            frame = Frame::read(&mut from, limits) => frame?,
+            // The writer ends before us only when nobody reads any more.
+            () = replies.closed() => None,
+        };
+        let Some(frame) = frame.filter(|_| !peer.is_disconnected()) else { return Ok(()) };
+        while tasks.try_join_next().is_some() {}
+        match frame.kind {
+            Kind::Request => {}
+            Kind::Cancel => {
+                if let Some(task) = cancellable.remove(&frame.id) {
+                    task.abort();
+                }
+                continue;
+            }
+            _ => return Err(FabricError::Protocol("not a request")),
+        }
+        let id = frame.id;
+        let is_light = from.buffer().is_empty() && frame.payload.len() <= LIGHT_BYTES;
+        let Ok(query) = postcard::from_bytes::<Q>(&frame.meta) else {
+            fail(replies, id, &Failure::Form, limits).await?;
+            continue;
+        };
+        let waits = query.waits();
+        let permit = if waits {
+            match waiting.clone().try_acquire_owned() {
+                Ok(permit) => permit,
+                Err(_) => {
+                    fail(replies, id, &Failure::Busy, limits).await?;
                     continue;
                 }
-                _ => return Err(FabricError::Protocol("not a request")),
             }
-            let id = frame.id;
-            let is_light = from.buffer().is_empty() && frame.payload.len() <= LIGHT_BYTES;
-            let Ok(query) = postcard::from_bytes::<Q>(&frame.meta) else {
-                fail(replies, id, &Failure::Form, &self.limits).await?;
-                continue;
-            };
-            let waits = query.waits();
-            let permit = if waits {
-                match waiting.clone().try_acquire_owned() {
-                    Ok(permit) => permit,
-                    Err(_) => {
-                        fail(replies, id, &Failure::Busy, &self.limits).await?;
-                        continue;
-                    }
-                }
-            } else {
-                // No room: nothing more is read, and the peer feels it.
-                room.clone().acquire_owned().await.map_err(|_| FabricError::Closed)?
-            };
-            let (handler, peer, replies, limits) =
-                (self.handler.clone(), peer.clone(), replies.clone(), self.limits.clone());
-            // Moved several times from here on.
-            let work = Box::pin(async move {
-                let mut lost = Lost { replies: Some((replies.clone(), limits.clone())), id };
-                let (answer, payload) = handler.handle(&peer, query, frame.payload).await;
-                let sent = match Frame::new(Kind::Reply, id, &answer, payload, &limits) {
-                    Ok(frame) => replies.send(frame).await,
-                    Err(error) => {
-                        tracing::warn!(%error, "a reply cannot be sent");
-                        fail(&replies, id, &Failure::TooLarge, &limits).await
-                    }
-                };
-                if sent.is_err() {
-                    tracing::debug!("reply dropped: the request is no longer awaited");
-                }
-                lost.replies = None;
-                drop(permit);
-            });
-            if waits {
-                cancellable.retain(|_, task| !task.is_finished());
-                cancellable.insert(id, tasks.spawn(work));
-            } else if is_light {
-                // What was received is carried out, also when the connection ends. Nobody else is kept waiting.
-                start_here(&Handle::current(), work);
-            } else {
-                tokio::spawn(work);
+        } else {
+            // No room: nothing more is read, and the peer feels it.
+            tokio::select! {
+                biased;
+                permit = room.clone().acquire_owned() => permit.map_err(|_| FabricError::Closed)?,
+                () = peer.disconnected() => return Ok(()),
             }
+        };
+        let (handler, peer, replies, limits) =
+            (handler.clone(), peer.clone(), replies.clone(), limits.clone());
+        // Moved several times from here on.
+        let work = Box::pin(async move {
+            let mut lost = Lost { replies: Some((replies.clone(), limits.clone())), id };
+            let (answer, payload) = handler.handle(&peer, query, frame.payload).await;
+            let sent = match Frame::new(Kind::Reply, id, &answer, payload, &limits) {
+                Ok(frame) => replies.send(frame).await,
+                Err(error) => {
+                    tracing::warn!(%error, "a reply cannot be sent");
+                    fail(&replies, id, &Failure::TooLarge, &limits).await
+                }
+            };
+            if sent.is_err() {
+                tracing::debug!("reply dropped: the request is no longer awaited");
+            }
+            lost.replies = None;
+            drop(permit);
+        });
+        if waits {
+            cancellable.retain(|_, task| !task.is_finished());
+            cancellable.insert(id, tasks.spawn(work));
+        } else if is_light {
+            // What was received is carried out, also when the connection ends. Nobody else is kept waiting.
+            start_here(&Handle::current(), work);
+        } else {
+            tokio::spawn(work);
         }
     }
 }
@@ -336,7 +315,8 @@ impl Drop for Closing {
     }
 }
 
-/// Tells the caller when a handler goes down without an answer.
+/// Tells the caller when a handler panics. A handler that is dropped with its connection or its runtime sends
+/// nothing: its caller sees the connection close, and may retry.
 struct Lost {
     replies: Option<(Outbox, Limits)>,
     id: u64,
@@ -344,6 +324,9 @@ struct Lost {
 
 impl Drop for Lost {
     fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
         let (Some((replies, limits)), Ok(runtime)) = (self.replies.take(), Handle::try_current()) else {
             return;
         };

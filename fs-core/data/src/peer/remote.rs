@@ -47,6 +47,7 @@ fn failed(error: FabricError) -> DriveError {
         | FabricError::TimedOut
         | FabricError::Io(_)
         | FabricError::Busy
+        | FabricError::Certificate(_)
         | FabricError::Refused(_) => DriveError::Closed,
         error @ FabricError::TooLarge { .. } => DriveError::Invalid(error.to_string()),
         error @ (FabricError::Protocol(_) | FabricError::Form(_)) => DriveError::Failed(error.to_string()),

@@ -3,7 +3,7 @@
 use super::wire::{self, Ask, Tell};
 use bytes::Bytes;
 use drive::ChunkStore;
-use fabric::{Handler, Peer, Token};
+use fabric::{Access, Handler, Peer, Port, Registration, Token};
 use std::sync::Arc;
 use tokio::net::{TcpListener, UnixListener};
 
@@ -29,6 +29,12 @@ pub async fn serve_drive_unix(
 ) {
     let service = wire::service(cluster, store.drive());
     fabric::serve_unix(listener, &service, Arc::new(Door { store }), wire::limits(), shutdown).await;
+}
+
+/// Offers a drive of `cluster` to the nodes that connect to `port`, until the registration is dropped.
+pub fn register_drive(port: &Port, store: Arc<ChunkStore>, cluster: &[u8; 16]) -> Registration {
+    let service = wire::service(cluster, store.drive());
+    port.register(&service, Access::Nodes, Arc::new(Door { store }), wire::limits())
 }
 
 struct Door {

@@ -1,0 +1,355 @@
+//! A byte stream with flow control and keep-alives, on top of a TLS connection.
+//!
+//! A pump task owns the connection. [`Reader`] and [`Writer`] share only buffers with it, so they work on
+//! any runtime. The pump exchanges records: credit (`u32`), length (`u32`), both little endian, then that many
+//! bytes. A sender has at most [`WINDOW`] bytes outstanding that the receiver has not credited back. The pump
+//! can therefore always read, and sees keep-alives (records without data) however far the reader lags.
+
+use crate::outbox::Sink;
+use bytes::{Buf, BytesMut};
+use std::future::{Future, pending};
+use std::io::{self, ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+/// A peer that sends nothing for this long is disconnected.
+pub(crate) const SILENCE: Duration = Duration::from_secs(3);
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// A timer that fires later than this shows that this process was paused or starved.
+const LATE: Duration = Duration::from_millis(250);
+/// The time the pump gets to read what has arrived before the peer counts as silent.
+const LAST_READ: Duration = Duration::from_millis(50);
+/// How long the peer has to take the last bytes and close its end.
+const LINGER: Duration = Duration::from_secs(1);
+const WINDOW: usize = 4 << 20;
+/// The most data in a record that this end sends.
+const RECORD_BYTES: usize = 256 << 10;
+const HEADER_BYTES: usize = 8;
+/// The most plaintext in a TLS record.
+const READ_BYTES: usize = 16 << 10;
+
+struct Shared {
+    state: Mutex<State>,
+    /// Wakes the pump's sending half.
+    sendable: Notify,
+    writable: Notify,
+}
+
+struct State {
+    /// The next record, with room for its header; empty if there is no data to send.
+    outbound: Vec<u8>,
+    /// Bytes that the writer may still add.
+    send_credit: usize,
+    keep_alive_due: bool,
+    /// When the writer was dropped or sending failed.
+    finished: Option<Instant>,
+    inbound: BytesMut,
+    /// Bytes that the peer may still send.
+    receive_credit: usize,
+    /// Bytes that the reader has taken and the peer has not been credited for.
+    consumed: usize,
+    last_received: Instant,
+    reader: Option<Waker>,
+    reader_dropped: bool,
+    ended: bool,
+    /// Why the pump ended, until the reader has seen it.
+    error: Option<io::Error>,
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The receiving half.
+pub(crate) struct Reader(Arc<Shared>);
+/// The sending half. Dropping it sends what is buffered and closes the connection.
+pub(crate) struct Writer(Arc<Shared>);
+/// Moves bytes between the halves and the connection. Dropping it ends both halves.
+pub(crate) struct Pump(Arc<Shared>);
+
+pub(crate) fn channel() -> (Reader, Writer, Pump) {
+    let state = State {
+        outbound: Vec::new(),
+        send_credit: WINDOW,
+        keep_alive_due: false,
+        finished: None,
+        inbound: BytesMut::new(),
+        receive_credit: WINDOW,
+        consumed: 0,
+        last_received: Instant::now(),
+        reader: None,
+        reader_dropped: false,
+        ended: false,
+        error: None,
+    };
+    let shared =
+        Arc::new(Shared { state: Mutex::new(state), sendable: Notify::new(), writable: Notify::new() });
+    (Reader(shared.clone()), Writer(shared.clone()), Pump(shared))
+}
+
+impl AsyncRead for Reader {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.0.state();
+        if state.inbound.is_empty() {
+            if state.ended {
+                return Poll::Ready(state.error.take().map_or(Ok(()), Err));
+            }
+            state.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let bytes = state.inbound.len().min(to.remaining());
+        to.put_slice(&state.inbound[..bytes]);
+        state.inbound.advance(bytes);
+        state.consumed += bytes;
+        let credit_due = state.credit_due();
+        drop(state);
+        if credit_due {
+            self.0.sendable.notify_one();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        (state.reader_dropped, state.inbound) = (true, BytesMut::new());
+    }
+}
+
+impl State {
+    fn credit_due(&self) -> bool {
+        self.consumed >= WINDOW / 4
+    }
+
+    /// Bytes that the writer can add now.
+    fn writable_bytes(&self) -> io::Result<usize> {
+        if self.ended || self.finished.is_some() {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+        Ok(self.send_credit.min(RECORD_BYTES - self.outbound.len().saturating_sub(HEADER_BYTES)))
+    }
+
+    /// Takes the next record, if one is due.
+    fn take_record(&mut self) -> Option<Vec<u8>> {
+        if self.outbound.is_empty() && !self.keep_alive_due && !self.credit_due() {
+            return None;
+        }
+        let mut record = std::mem::take(&mut self.outbound);
+        let length = record.len().saturating_sub(HEADER_BYTES);
+        record.resize(HEADER_BYTES + length, 0);
+        record[..4].copy_from_slice(&(self.consumed as u32).to_le_bytes());
+        record[4..HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
+        self.receive_credit += std::mem::take(&mut self.consumed);
+        self.keep_alive_due = false;
+        Some(record)
+    }
+}
+
+impl Sink for Writer {
+    fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut state = self.0.state();
+        let bytes = state.writable_bytes()?.min(parts.iter().map(|part| part.len()).sum());
+        if bytes == 0 {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        state.outbound.reserve(HEADER_BYTES + bytes);
+        if state.outbound.is_empty() {
+            state.outbound.extend_from_slice(&[0; HEADER_BYTES]);
+        }
+        let mut left = bytes;
+        for part in parts {
+            let taken = left.min(part.len());
+            state.outbound.extend_from_slice(&part[..taken]);
+            left -= taken;
+        }
+        state.send_credit -= bytes;
+        drop(state);
+        self.0.sendable.notify_one();
+        Ok(bytes)
+    }
+
+    fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
+        Box::pin(async {
+            loop {
+                let changed = self.0.writable.notified();
+                let bytes = self.0.state().writable_bytes()?;
+                if bytes > 0 {
+                    return Ok(());
+                }
+                changed.await;
+            }
+        })
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.0.state().finished.get_or_insert_with(Instant::now);
+        self.0.sendable.notify_one();
+    }
+}
+
+impl Pump {
+    /// Runs until the connection ends, and returns whether it ended in order. `admitted` is checked once
+    /// per keep-alive; false ends the connection.
+    pub(crate) async fn run(self, stream: impl AsyncRead + AsyncWrite, admitted: impl Fn() -> bool) -> bool {
+        let (from, to) = tokio::io::split(stream);
+        let sending = async {
+            if let Err(error) = self.send(to).await {
+                tracing::debug!(%error, "cannot send");
+                self.0.state().finished.get_or_insert_with(Instant::now);
+            }
+            // What the peer has sent, such as the reason for a refusal, is still to be read.
+            pending().await
+        };
+        let outcome = tokio::select! {
+            outcome = self.receive(from) => outcome,
+            outcome = self.watch(admitted) => outcome,
+            outcome = sending => outcome,
+        };
+        let Err(error) = outcome else { return true };
+        tracing::debug!(%error, "connection failed");
+        self.0.state().error = Some(error);
+        false
+    }
+
+    async fn send(&self, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        loop {
+            let (record, finished) = {
+                let mut state = self.0.state();
+                (state.take_record(), state.finished.is_some())
+            };
+            match record {
+                Some(record) => {
+                    self.0.writable.notify_waiters();
+                    to.write_all(&record).await?;
+                    to.flush().await?;
+                }
+                None if finished => return to.shutdown().await,
+                None => self.0.sendable.notified().await,
+            }
+        }
+    }
+
+    async fn receive(&self, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut buffer = vec![0; READ_BYTES];
+        loop {
+            let credit = match from.read_u32_le().await {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+                credit => credit? as usize,
+            };
+            let mut left = from.read_u32_le().await? as usize;
+            {
+                let mut state = self.0.state();
+                if left > state.receive_credit || credit > WINDOW - state.send_credit {
+                    return Err(io::Error::new(ErrorKind::InvalidData, "the peer violates flow control"));
+                }
+                state.receive_credit -= left;
+                state.send_credit += credit;
+                state.last_received = Instant::now();
+            }
+            if credit > 0 {
+                self.0.writable.notify_waiters();
+            }
+            while left > 0 {
+                let bytes = from.read(&mut buffer[..left.min(READ_BYTES)]).await?;
+                if bytes == 0 {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                }
+                left -= bytes;
+                self.deliver(&buffer[..bytes]);
+            }
+        }
+    }
+
+    fn deliver(&self, bytes: &[u8]) {
+        let mut state = self.0.state();
+        state.last_received = Instant::now();
+        if !state.reader_dropped {
+            state.inbound.extend_from_slice(bytes);
+        }
+        let reader = state.reader.take();
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+    }
+
+    /// Schedules keep-alives, and returns when the connection must end.
+    async fn watch(&self, admitted: impl Fn() -> bool) -> io::Result<()> {
+        let mut heard = Instant::now();
+        let mut deadline = heard + SILENCE;
+        // Each extends the deadline once per silence, so that a starved process still reaches a verdict.
+        let (mut was_late, mut read_again) = (false, false);
+        let mut tick = next_tick(heard);
+        loop {
+            let due = tick.min(deadline);
+            sleep_until(due).await;
+            let now = Instant::now();
+            if now >= tick {
+                tick = next_tick(now);
+                if !admitted() {
+                    return Err(io::Error::new(ErrorKind::PermissionDenied, "the peer has been removed"));
+                }
+                self.request_keep_alive();
+            }
+            let state = self.0.state();
+            if state.finished.is_some_and(|finished| now >= finished + LINGER) {
+                return Ok(());
+            }
+            if state.last_received > heard {
+                heard = state.last_received;
+                (deadline, was_late, read_again) = (heard + SILENCE, false, false);
+            }
+            if now > due + LATE && !was_late {
+                // The peer may have been paused with this process, as when a machine is suspended.
+                (deadline, was_late) = (deadline.max(now + KEEP_ALIVE + LATE), true);
+            }
+            if now >= deadline {
+                if read_again {
+                    return Err(io::Error::new(ErrorKind::TimedOut, "the peer has been silent for 3 s"));
+                }
+                (deadline, read_again) = (now + LAST_READ, true);
+            }
+        }
+    }
+
+    fn request_keep_alive(&self) {
+        let mut state = self.0.state();
+        state.keep_alive_due = state.finished.is_none();
+        if state.inbound.is_empty() {
+            // An idle connection holds no receive buffer.
+            state.inbound = BytesMut::new();
+        }
+        drop(state);
+        self.0.sendable.notify_one();
+    }
+}
+
+impl Drop for Pump {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        (state.ended, state.outbound) = (true, Vec::new());
+        let reader = state.reader.take();
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+        self.0.writable.notify_waiters();
+    }
+}
+
+/// All connections of a process tick together, so that an idle process wakes once per keep-alive.
+fn next_tick(now: Instant) -> Instant {
+    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let into_period = now.saturating_duration_since(*EPOCH).as_nanos() % KEEP_ALIVE.as_nanos();
+    now + KEEP_ALIVE - Duration::from_nanos(into_period as u64)
+}

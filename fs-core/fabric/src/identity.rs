@@ -1,0 +1,232 @@
+//! A node's certificate, and the TLS 1.3 configurations that present and verify certificates.
+
+use crate::FabricError;
+use aws_lc_rs::digest::{SHA256, digest};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+
+/// The ALPN name. It is the version of the record layer in `channel`.
+const PROTOCOL: &[u8] = b"plexus/1";
+const NAME_PREFIX: &str = "node-";
+const NAME_SUFFIX: &str = ".plexus.invalid";
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+
+/// What a node needs to prove who it is and to verify other nodes, in DER.
+#[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
+pub struct Credentials {
+    /// The certificate of the cluster's authority.
+    pub authority: Vec<u8>,
+    /// The node's certificate, issued for [`node_name`].
+    pub certificate: Vec<u8>,
+    /// The node's private key (PKCS #8).
+    pub key: Vec<u8>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("node", &node_of(&self.certificate)).finish_non_exhaustive()
+    }
+}
+
+/// The DNS name in the certificate of `node`. It is never resolved.
+#[must_use]
+pub fn node_name(node: u32) -> String {
+    format!("{NAME_PREFIX}{node}{NAME_SUFFIX}")
+}
+
+/// The SHA-256 of a certificate in DER.
+#[must_use]
+pub fn fingerprint(certificate: &[u8]) -> [u8; 32] {
+    let mut fingerprint = [0; 32];
+    fingerprint.copy_from_slice(digest(&SHA256, certificate).as_ref());
+    fingerprint
+}
+
+/// The node that a certificate names. Does not verify the certificate.
+pub(crate) fn node_of(certificate: &[u8]) -> Option<u32> {
+    let certificate = CertificateDer::from(certificate);
+    let parsed = webpki::EndEntityCert::try_from(&certificate).ok()?;
+    let name = parsed.valid_dns_names().next()?;
+    name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.parse().ok()
+}
+
+/// A node's current credentials. Clones share them.
+#[derive(Clone)]
+pub struct Identity {
+    node: u32,
+    fingerprint: [u8; 32],
+    configs: Arc<RwLock<Configs>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Configs {
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Identity").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+impl Identity {
+    /// Loads `credentials`.
+    ///
+    /// # Errors
+    /// When they are malformed, or key, certificate and authority do not belong together.
+    pub fn new(credentials: &Credentials) -> Result<Identity, FabricError> {
+        let unusable = |why: String| FabricError::Certificate(format!("unusable node credentials: {why}"));
+        let node = node_of(&credentials.certificate)
+            .ok_or_else(|| unusable("the certificate is malformed or names no node".to_owned()))?;
+        let configs = configs(credentials).map_err(|error| unusable(error.to_string()))?;
+        let configs = Arc::new(RwLock::new(configs));
+        Ok(Identity { node, fingerprint: fingerprint(&credentials.authority), configs })
+    }
+
+    /// Uses renewed credentials for new connections. Established connections stay open.
+    ///
+    /// # Errors
+    /// As [`Identity::new`], and when they are those of another node or authority. The old ones stay in use.
+    pub fn replace(&self, credentials: &Credentials) -> Result<(), FabricError> {
+        let renewed = Identity::new(credentials)?;
+        if (renewed.node, renewed.fingerprint) != (self.node, self.fingerprint) {
+            let why = "the renewed certificate is for another node or cluster";
+            return Err(FabricError::Certificate(why.to_owned()));
+        }
+        *self.configs.write().unwrap_or_else(PoisonError::into_inner) = renewed.configs();
+        Ok(())
+    }
+
+    /// The node that the certificate names.
+    #[must_use]
+    pub fn node(&self) -> u32 {
+        self.node
+    }
+
+    /// The fingerprint of the authority.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 32] {
+        self.fingerprint
+    }
+
+    pub(crate) fn configs(&self) -> Configs {
+        self.configs.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn configs(credentials: &Credentials) -> Result<Configs, rustls::Error> {
+    let authority = CertificateDer::from(credentials.authority.clone());
+    let certificate = CertificateDer::from(credentials.certificate.clone());
+    // Peers judge the validity period: a node whose clock is wrong at boot must still start.
+    if let Err(
+        error @ rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ),
+    ) = verify(&certificate, &authority, UnixTime::now())
+    {
+        return Err(error);
+    }
+    let roots = Arc::new(roots(&authority)?);
+    let key = || PrivatePkcs8KeyDer::from(credentials.key.clone()).into();
+
+    let mut client = ClientConfig::builder_with_provider(PROVIDER.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .with_root_certificates(roots.clone())
+        .with_client_auth_cert(vec![certificate.clone()], key())?;
+    client.alpn_protocols = vec![PROTOCOL.to_vec()];
+    client.resumption = Resumption::disabled();
+
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone())
+        .allow_unauthenticated()
+        .build()
+        .map_err(|error| rustls::Error::General(error.to_string()))?;
+    // The chain includes the authority, for clients that know only its fingerprint.
+    let mut server = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(vec![certificate, authority], key())?;
+    server.alpn_protocols = vec![PROTOCOL.to_vec()];
+    server.send_tls13_tickets = 0;
+    Ok(Configs { client: Arc::new(client), server: Arc::new(server) })
+}
+
+fn roots(authority: &CertificateDer<'_>) -> Result<RootCertStore, rustls::Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add(authority.clone())?;
+    Ok(roots)
+}
+
+fn verify(
+    certificate: &CertificateDer<'_>,
+    authority: &CertificateDer<'_>,
+    now: UnixTime,
+) -> Result<(), rustls::Error> {
+    let parsed = ParsedCertificate::try_from(certificate)?;
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots(authority)?, &[], now, algorithms)
+}
+
+/// The configuration of a client without a certificate that accepts any node of one authority.
+pub(crate) fn pinned_config(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let mut config = ClientConfig::builder_with_provider(PROVIDER.clone())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(PinnedAuthority(fingerprint)))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
+}
+
+#[derive(Debug)]
+struct PinnedAuthority([u8; 32]);
+
+impl ServerCertVerifier for PinnedAuthority {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let authority = chain.iter().find(|link| fingerprint(link) == self.0);
+        verify(certificate, authority.ok_or(CertificateError::UnknownIssuer)?, now)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,318 @@
+//! A node's TLS port, which carries many services.
+//!
+//! A connection belongs to one service, named in its greeting. The handshake and the connection's pump run
+//! on the TLS runtime; its requests are handled on the runtime that registered the service.
+
+use crate::channel::{Reader, Writer, channel};
+use crate::frame::{Frame, Kind};
+use crate::identity::node_of;
+use crate::outbox::greet;
+use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
+use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, tls};
+use bytes::Bytes;
+use std::collections::{BTreeMap, HashMap};
+use std::future::{Future, pending};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use tokio::io::BufReader;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+/// Connections that no service has admitted yet.
+const MAX_HANDSHAKES: usize = 256;
+/// Guests of one service that its handler has not authenticated.
+const MAX_UNAUTHENTICATED_GUESTS: usize = 64;
+
+/// The peers that may use a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Nodes of the cluster.
+    Nodes,
+    /// Also clients without a certificate. The handler authenticates them; see [`Peer::set_authenticated`].
+    Anyone,
+}
+
+/// The services of a node. Clones share them.
+#[derive(Clone)]
+pub struct Port(Arc<Inner>);
+
+struct Inner {
+    identity: Identity,
+    admits: Arc<dyn Fn(u32) -> bool + Send + Sync>,
+    services: Mutex<HashMap<String, Arc<Service>>>,
+}
+
+struct Service {
+    access: Access,
+    max_connections: usize,
+    /// By connection number, so oldest first. `None` once the service is withdrawn.
+    peers: Mutex<Option<BTreeMap<u64, Peer>>>,
+    /// Serves an admitted connection on the service's runtime.
+    start: Box<dyn Fn(Peer, Reader, Writer) + Send + Sync>,
+}
+
+/// Keeps a service registered. Dropping it closes the service's connections.
+#[must_use = "the service is withdrawn when this is dropped"]
+pub struct Registration {
+    _withdrawal: Withdrawal,
+    sentinel: AbortHandle,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.sentinel.abort();
+    }
+}
+
+/// Withdraws a service when dropped.
+struct Withdrawal {
+    port: Weak<Inner>,
+    name: String,
+    service: Weak<Service>,
+}
+
+impl Drop for Withdrawal {
+    fn drop(&mut self) {
+        let Some(service) = self.service.upgrade() else { return };
+        if let Some(port) = self.port.upgrade() {
+            let mut services = lock(&port.services);
+            if services.get(&self.name).is_some_and(|current| Arc::ptr_eq(current, &service)) {
+                services.remove(&self.name);
+            }
+        }
+        service.close();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Port {
+    /// A port without services. `admits` is false for a removed node. It must not block: it is called for
+    /// each new connection of a node, and once a second for each established one.
+    #[must_use]
+    pub fn new(identity: Identity, admits: Arc<dyn Fn(u32) -> bool + Send + Sync>) -> Port {
+        Port(Arc::new(Inner { identity, admits, services: Mutex::default() }))
+    }
+
+    /// Offers `service`, replacing an older registration of that name. Handlers run on the current runtime.
+    /// The service is withdrawn when the registration is dropped or that runtime shuts down.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn register<Q: Query, A: Message, H: Handler<Q, A>>(
+        &self,
+        service: &str,
+        access: Access,
+        handler: Arc<H>,
+        limits: Limits,
+    ) -> Registration {
+        let (runtime, max_connections) = (Handle::current(), limits.connections.max(1));
+        let start = move |peer: Peer, from: Reader, to: Writer| {
+            let (handler, limits) = (handler.clone(), limits.clone());
+            runtime.spawn(async move {
+                let from = BufReader::new(from);
+                if let Err(error) = serve_connection::<Q, A, H>(&handler, &limits, &peer, from, to).await {
+                    tracing::debug!(%error, ?peer, "connection failed");
+                }
+            });
+        };
+        let peers = Mutex::new(Some(BTreeMap::new()));
+        let registered = Arc::new(Service { access, max_connections, peers, start: Box::new(start) });
+        let withdrawal = || Withdrawal {
+            port: Arc::downgrade(&self.0),
+            name: service.to_owned(),
+            service: Arc::downgrade(&registered),
+        };
+        let replaced = lock(&self.0.services).insert(service.to_owned(), registered.clone());
+        if let Some(replaced) = replaced {
+            replaced.close();
+        }
+        // A runtime that shuts down drops its tasks, and with this one the service.
+        let with_runtime = withdrawal();
+        let sentinel = tokio::spawn(async move {
+            let _withdrawal = with_runtime;
+            pending::<()>().await;
+        });
+        Registration { _withdrawal: withdrawal(), sentinel: sentinel.abort_handle() }
+    }
+
+    /// Accepts connections until `shutdown`; then they end.
+    pub async fn serve(&self, listener: TcpListener, shutdown: impl Future<Output = ()> + Send) {
+        let mut shutdown = pin!(shutdown);
+        let mut connections = JoinSet::new();
+        let mut handshakes = Vec::new();
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                Some(_) = connections.join_next() => continue,
+                () = &mut shutdown => return,
+            };
+            let accepted =
+                accepted.and_then(|(stream, address)| Ok((stream.into_std()?, address, tls::runtime()?)));
+            let (stream, address, runtime) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection on the cluster port");
+                    sleep(PAUSE).await;
+                    continue;
+                }
+            };
+            limit_handshakes(&mut handshakes);
+            let admitted = Arc::new(AtomicBool::new(false));
+            let (port, flag) = (self.0.clone(), admitted.clone());
+            let connection = async move {
+                if let Err(error) = port.connection(stream, address, &flag).await {
+                    tracing::debug!(%error, %address, "handshake failed");
+                }
+            };
+            let task = connections.spawn_on(connection, &runtime);
+            handshakes.push(Handshake { source: address.ip(), admitted, task });
+        }
+    }
+}
+
+struct Handshake {
+    source: IpAddr,
+    admitted: Arc<AtomicBool>,
+    task: AbortHandle,
+}
+
+/// Makes room for one more handshake by ending the oldest of the source address that has the most. Stalled
+/// connections therefore neither block the listener nor displace handshakes from other addresses.
+fn limit_handshakes(handshakes: &mut Vec<Handshake>) {
+    handshakes.retain(|entry| !entry.admitted.load(Ordering::Relaxed) && !entry.task.is_finished());
+    if handshakes.len() < MAX_HANDSHAKES {
+        return;
+    }
+    let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+    for entry in handshakes.iter() {
+        *counts.entry(entry.source).or_default() += 1;
+    }
+    let most = counts.values().max();
+    if let Some(index) = handshakes.iter().position(|entry| counts.get(&entry.source) == most) {
+        handshakes.remove(index).task.abort();
+    }
+}
+
+impl Inner {
+    async fn connection(
+        &self,
+        stream: std::net::TcpStream,
+        address: SocketAddr,
+        admitted: &AtomicBool,
+    ) -> Result<(), FabricError> {
+        stream.set_nodelay(true)?;
+        let accepting =
+            TlsAcceptor::from(self.identity.configs().server).accept(TcpStream::from_std(stream)?);
+        let stream = timeout(HANDSHAKE, accepting).await.map_err(|_| FabricError::TimedOut)??;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let node = certificate
+            .map(|leaf| node_of(leaf).ok_or(FabricError::Protocol("a certificate that names no node")))
+            .transpose()?;
+        let peer = Peer::new(node.map_or(Who::Guest(address), Who::Node));
+        let mut membership = Membership { peer: peer.clone(), service: Weak::new(), ended_in_order: false };
+        let (mut from, to, pump) = channel();
+        let admission = async {
+            let hello = timeout(HANDSHAKE, read_hello(&mut from)).await;
+            let hello = hello.unwrap_or_else(|_| Err("no greeting".to_owned()));
+            match hello.and_then(|hello| self.admit(&peer, &hello.service)) {
+                Ok(service) => {
+                    admitted.store(true, Ordering::Relaxed);
+                    membership.service = Arc::downgrade(&service);
+                    (service.start)(peer, from, to);
+                }
+                Err(reason) => {
+                    tracing::debug!(%address, reason, "connection refused");
+                    drop(from);
+                    if let Ok(frame) = Frame::new(Kind::Refuse, 0, &reason, Bytes::new(), &Limits::default())
+                    {
+                        // A peer that has gone needs no reason.
+                        let _ = greet(&to, frame).await;
+                    }
+                    drop(to);
+                }
+            }
+        };
+        // Until it is admitted, a removed node keeps its connection so that it can read the reason.
+        let is_admitted = || !admitted.load(Ordering::Relaxed) || node.is_none_or(|node| (self.admits)(node));
+        let (ended_in_order, ()) = tokio::join!(pump.run(stream, is_admitted), admission);
+        membership.ended_in_order = ended_in_order;
+        Ok(())
+    }
+
+    /// Adds `peer` to the service `name`, or gives the reason for refusing it.
+    fn admit(&self, peer: &Peer, name: &str) -> Result<Arc<Service>, String> {
+        if let Who::Node(node) = peer.who
+            && !(self.admits)(node)
+        {
+            return Err(format!("node {node} is not a member of this cluster"));
+        }
+        let missing = || format!("node {} does not offer the service {name:?}", self.identity.node());
+        let service = lock(&self.services).get(name).cloned().ok_or_else(missing)?;
+        if is_guest(peer) && service.access == Access::Nodes {
+            return Err(format!("the service {name:?} is only for nodes of the cluster"));
+        }
+        let mut guard = lock(&service.peers);
+        let peers = guard.as_mut().ok_or_else(missing)?;
+        // Guests and nodes are counted apart, so that guests cannot lock nodes out.
+        let alike = peers.values().filter(|other| is_guest(other) == is_guest(peer)).count();
+        let mut displaced = None;
+        if is_guest(peer) {
+            let unauthenticated =
+                || peers.values().filter(|other| is_guest(other) && !other.is_authenticated());
+            if alike >= service.max_connections || unauthenticated().count() >= MAX_UNAUTHENTICATED_GUESTS {
+                let oldest = unauthenticated().next().map(|oldest| oldest.connection);
+                displaced = oldest.and_then(|oldest| peers.remove(&oldest));
+            }
+        }
+        if alike >= service.max_connections && displaced.is_none() {
+            return Err(format!("the service {name:?} is at its limit of {alike} connections"));
+        }
+        peers.insert(peer.connection, peer.clone());
+        drop(guard);
+        if let Some(displaced) = displaced {
+            displaced.disconnect();
+        }
+        Ok(service)
+    }
+}
+
+fn is_guest(peer: &Peer) -> bool {
+    matches!(peer.who, Who::Guest(_))
+}
+
+impl Service {
+    /// Ends all connections; no reply is sent after this returns.
+    fn close(&self) {
+        let peers = lock(&self.peers).take();
+        peers.iter().flat_map(BTreeMap::values).for_each(Peer::disconnect);
+    }
+}
+
+/// Removes a connection from its service when the connection's task ends or is aborted.
+struct Membership {
+    peer: Peer,
+    service: Weak<Service>,
+    /// Requests that arrived before an orderly end are still handled.
+    ended_in_order: bool,
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        if let Some(service) = self.service.upgrade()
+            && let Some(peers) = lock(&service.peers).as_mut()
+        {
+            peers.remove(&self.peer.connection);
+        }
+        if !self.ended_in_order {
+            self.peer.disconnect();
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The runtime that drives all TLS connections of a process, and the client's handshake.
+
+use crate::channel::{SILENCE, channel};
+use crate::frame::Hello;
+use crate::{Client, FabricError, Limits, Message, Query};
+use rustls::pki_types::ServerName;
+use rustls::{CertificateError, ClientConfig};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+const MAX_THREADS: usize = 16;
+
+/// Starts at the first use and is never shut down. A connection therefore outlives the runtime that opened
+/// it, and its keep-alives do not wait behind handlers.
+pub(crate) fn runtime() -> io::Result<Handle> {
+    static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
+    let mut runtime = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(runtime) = &*runtime {
+        return Ok(runtime.handle().clone());
+    }
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
+    let started =
+        Builder::new_multi_thread().worker_threads(threads).thread_name("fabric-tls").enable_all().build()?;
+    Ok(runtime.insert(started).handle().clone())
+}
+
+/// Connects to `service` on the port at `address`. Nothing is sent before `config` has accepted the server.
+pub(crate) async fn connect<Q: Query, A: Message>(
+    address: SocketAddr,
+    name: ServerName<'static>,
+    config: Arc<ClientConfig>,
+    service: &str,
+    limits: Limits,
+) -> Result<Client<Q, A>, FabricError> {
+    let hello = Hello { service: service.to_owned(), token: None };
+    let connecting = async move {
+        let handshake = async {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            TlsConnector::from(config).connect(name, stream).await
+        };
+        let stream = timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
+        let (from, to, pump) = channel();
+        tokio::spawn(pump.run(stream, || true));
+        Client::<Q, A>::greet(from, to, hello, limits).await
+    };
+    // The set aborts the attempt if the caller gives up.
+    let mut attempt = JoinSet::new();
+    attempt.spawn_on(connecting, &runtime()?);
+    match attempt.join_next().await {
+        Some(Ok(Err(FabricError::Io(error)))) => Err(explain(address, error)),
+        Some(Ok(outcome)) => outcome,
+        _ => Err(FabricError::Closed),
+    }
+}
+
+/// Separates certificate problems from network errors.
+fn explain(address: SocketAddr, error: io::Error) -> FabricError {
+    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(problem)) => FabricError::Certificate(match problem {
+            UnknownIssuer | BadSignature => {
+                format!("{address} belongs to another cluster: its certificate is from another authority")
+            }
+            NotValidForName | NotValidForNameContext { .. } => {
+                format!("{address} is another node of this cluster than the one expected there")
+            }
+            other => format!("the certificate of {address} is not accepted: {other}"),
+        }),
+        Some(rustls::Error::AlertReceived(alert)) => {
+            FabricError::Refused(format!("{address} ended the TLS handshake with the alert {alert:?}"))
+        }
+        _ => FabricError::Io(error),
+    }
+}
