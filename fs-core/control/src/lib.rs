@@ -2,7 +2,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod authority;
 pub mod cluster_map;
 pub mod data_directory;
 pub mod documents;
 pub mod permissions;
+pub mod tokens;

@@ -1,0 +1,186 @@
+//! The cluster's certificate authority, which issues the certificates of nodes (ECDSA P-256).
+
+use fabric::Credentials;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose,
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use time::OffsetDateTime;
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Result, BERReader};
+
+const DAY: i64 = 24 * 60 * 60;
+/// Certificates are valid from this long before they are issued, for peers whose clocks are behind.
+const BACKDATING: i64 = DAY;
+const NODE_VALIDITY: i64 = 5 * 365 * DAY;
+const AUTHORITY_VALIDITY: i64 = 100 * 365 * DAY;
+
+/// Why a certificate could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthorityError {
+    /// The time is outside the range of a certificate.
+    #[error("cannot issue a certificate: the clock shows an impossible time ({0} s since 1970)")]
+    Clock(i64),
+    /// The key is damaged, or key generation or signing failed.
+    #[error("cannot issue a certificate: {0}")]
+    Signing(#[from] rcgen::Error),
+}
+
+/// The authority's certificate and private key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authority {
+    /// The common name in the certificate.
+    name: String,
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Authority {
+    /// Creates the authority of `cluster` with a new key. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// When `now` is out of range, or signing fails.
+    pub fn create(cluster: &[u8; 16], now: i64) -> Result<Authority, AuthorityError> {
+        let name = format!("Plexus cluster {:032x}", u128::from_be_bytes(*cluster));
+        let mut params = authority_params(&name);
+        set_validity(&mut params, now, AUTHORITY_VALIDITY)?;
+        let key = KeyPair::generate()?;
+        let certificate = params.self_signed(&key)?.der().to_vec();
+        Ok(Authority { name, certificate, key: key.serialize_der() })
+    }
+
+    /// The SHA-256 of the certificate, which tokens carry.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 32] {
+        fabric::fingerprint(&self.certificate)
+    }
+
+    /// The certificate in DER.
+    #[must_use]
+    pub fn certificate(&self) -> Vec<u8> {
+        self.certificate.clone()
+    }
+
+    /// Issues a new key and certificate for `node`, valid from a day before `now` for five years.
+    ///
+    /// # Errors
+    /// When `now` is out of range, or signing fails.
+    pub fn issue(&self, node: u32, now: i64) -> Result<Credentials, AuthorityError> {
+        let mut params = CertificateParams::new([fabric::node_name(node)])?;
+        params.distinguished_name = common_name(&format!("Plexus node {node}"));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        set_validity(&mut params, now, NODE_VALIDITY)?;
+        let issuer = Issuer::new(authority_params(&self.name), KeyPair::try_from(self.key.as_slice())?);
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &issuer)?.der().to_vec();
+        Ok(Credentials { authority: self.certificate(), certificate, key: key.serialize_der() })
+    }
+}
+
+/// Whether a tenth of the certificate's validity has passed, or it cannot be read. Early renewal lets a node
+/// that was off for years still connect.
+#[must_use]
+pub fn needs_renewal(credentials: &Credentials, now: i64) -> bool {
+    match validity(&credentials.certificate) {
+        Ok((from, until)) => now >= from + (until - from) / 10,
+        Err(_) => true,
+    }
+}
+
+fn common_name(name: &str) -> DistinguishedName {
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, name);
+    subject
+}
+
+fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = common_name(name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+}
+
+fn set_validity(params: &mut CertificateParams, now: i64, seconds: i64) -> Result<(), AuthorityError> {
+    // Verifiers reject dates before 1970.
+    let date =
+        |at: i64| OffsetDateTime::from_unix_timestamp(at.max(0)).map_err(|_| AuthorityError::Clock(now));
+    let from = now.saturating_sub(BACKDATING);
+    (params.not_before, params.not_after) = (date(from)?, date(from.saturating_add(seconds))?);
+    Ok(())
+}
+
+/// `notBefore` and `notAfter` of an X.509 v3 certificate (RFC 5280, 4.1), in Unix seconds.
+fn validity(certificate: &[u8]) -> ASN1Result<(i64, i64)> {
+    yasna::parse_der(certificate, |reader| {
+        reader.read_sequence(|signed| {
+            let validity = signed.next().read_sequence(|fields| {
+                // Version, serial number, signature algorithm and issuer.
+                for _ in 0..4 {
+                    fields.next().read_der()?;
+                }
+                let validity = fields
+                    .next()
+                    .read_sequence(|times| Ok((read_time(times.next())?, read_time(times.next())?)))?;
+                while fields.read_optional(|field| field.read_der())?.is_some() {}
+                Ok(validity)
+            })?;
+            while signed.read_optional(|field| field.read_der())?.is_some() {}
+            Ok(validity)
+        })
+    })
+}
+
+fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
+    Ok(if reader.lookahead_tag()? == TAG_UTCTIME {
+        reader.read_utctime()?.datetime().unix_timestamp()
+    } else {
+        reader.read_generalized_time()?.datetime().unix_timestamp()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fabric::Identity;
+
+    #[test]
+    fn a_stored_authority_issues_usable_credentials() {
+        let now = OffsetDateTime::now_utc().unix_timestamp();
+        let created = Authority::create(&[1; 16], now).unwrap();
+        let authority: Authority = serde_json::from_slice(&serde_json::to_vec(&created).unwrap()).unwrap();
+        let (first, second) = (authority.issue(7, now).unwrap(), authority.issue(7, now).unwrap());
+        assert_ne!(first.key, second.key);
+        let identity = Identity::new(&first).unwrap();
+        assert_eq!((identity.node(), identity.fingerprint()), (7, created.fingerprint()));
+        identity.replace(&second).unwrap();
+        assert!(identity.replace(&authority.issue(8, now).unwrap()).is_err());
+        assert!(Identity::new(&Credentials { key: second.key, ..first.clone() }).is_err());
+        let other = Authority::create(&[1; 16], now).unwrap().certificate();
+        assert!(Identity::new(&Credentials { authority: other, ..first }).is_err());
+    }
+
+    #[test]
+    fn renewal_is_due_after_a_tenth_of_the_validity() {
+        // The second certificate expires after 2049, where the encoding of dates changes.
+        for now in [1_800_000_000, 2_500_000_000] {
+            let mut credentials = Authority::create(&[1; 16], now).unwrap().issue(1, now).unwrap();
+            assert_eq!(validity(&credentials.certificate).unwrap(), (now - DAY, now - DAY + NODE_VALIDITY));
+            assert!(!needs_renewal(&credentials, now + 180 * DAY));
+            assert!(needs_renewal(&credentials, now + 183 * DAY));
+            credentials.certificate.truncate(100);
+            assert!(needs_renewal(&credentials, now));
+        }
+        assert!(matches!(Authority::create(&[1; 16], i64::MAX), Err(AuthorityError::Clock(_))));
+    }
+}

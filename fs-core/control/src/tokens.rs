@@ -1,0 +1,214 @@
+//! Join tokens: their text form, and the cluster's record of those it has issued.
+//!
+//! A token is one word: a prefix with its kind and version, then unpadded URL-safe Base64 of its fields
+//! (`postcard`) and their CRC32C.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64_simd::URL_SAFE_NO_PAD;
+use crc_fast::{CrcAlgorithm, checksum};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+const JOIN: &str = "join";
+const VERSION: &str = "1";
+const VALIDITY_SECONDS: i64 = 60 * 60;
+/// How long after its expiry a token is still reported as used or expired rather than unknown.
+const REMEMBERED_SECONDS: i64 = 24 * 60 * 60;
+const MAX_TOKENS: usize = 256;
+
+/// Why a token is not accepted. No message contains a part of the token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The text is not a token of the expected kind.
+    #[error("this is not a {0} token: it does not start with \"plexus-{0}-\"")]
+    WrongKind(&'static str),
+    /// The token has a version that this release does not know.
+    #[error("the token was made by a newer release of Plexus")]
+    Version,
+    /// The checksum or the encoding is wrong.
+    #[error("the token is incomplete or mistyped; copy it again")]
+    Damaged,
+    /// The join token is older than an hour.
+    #[error("the join token has expired; create a new one with `plexus cluster token`")]
+    Expired,
+    /// A node has joined with the token.
+    #[error("the join token has already been used; create a new one with `plexus cluster token`")]
+    Used,
+    /// The cluster has no record of the join token.
+    #[error("the cluster does not know this join token; create a new one with `plexus cluster token`")]
+    Unknown,
+    /// The secret is that of an earlier token.
+    #[error("a join token with this secret has already been issued")]
+    Duplicate,
+    /// Too many join tokens are outstanding.
+    #[error("{MAX_TOKENS} join tokens are unused; use one, or wait until one expires")]
+    TooMany,
+}
+
+/// What a new node needs to join a cluster.
+#[derive(Clone, PartialEq, Eq)]
+pub struct JoinToken {
+    /// Cluster ports of members.
+    pub addresses: Vec<SocketAddr>,
+    /// The fingerprint of the cluster's authority.
+    pub fingerprint: [u8; 32],
+    /// The one-time secret.
+    pub secret: [u8; 32],
+}
+
+impl fmt::Debug for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinToken").field("addresses", &self.addresses).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_token(f, JOIN, &(&self.addresses, self.fingerprint, self.secret))
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = TokenError;
+
+    /// Ignores surrounding white space, such as the last newline of a file.
+    fn from_str(text: &str) -> Result<JoinToken, TokenError> {
+        let (addresses, fingerprint, secret) = parse_token(text, JOIN)?;
+        Ok(JoinToken { addresses, fingerprint, secret })
+    }
+}
+
+fn crc(bytes: &[u8]) -> [u8; 4] {
+    (checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32).to_le_bytes()
+}
+
+pub(crate) fn write_token(f: &mut fmt::Formatter<'_>, kind: &str, fields: &impl Serialize) -> fmt::Result {
+    let mut bytes = postcard::to_stdvec(fields).map_err(|_| fmt::Error)?;
+    bytes.extend(crc(&bytes));
+    write!(f, "plexus-{kind}-{VERSION}-{}", URL_SAFE_NO_PAD.encode_to_string(bytes))
+}
+
+pub(crate) fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -> Result<T, TokenError> {
+    let rest = text.trim().strip_prefix(&format!("plexus-{kind}-")).ok_or(TokenError::WrongKind(kind))?;
+    let (version, encoded) = rest.split_once('-').ok_or(TokenError::Damaged)?;
+    if version != VERSION {
+        return Err(version.parse::<u16>().map_or(TokenError::Damaged, |_| TokenError::Version));
+    }
+    let bytes = URL_SAFE_NO_PAD.decode_to_vec(encoded).map_err(|_| TokenError::Damaged)?;
+    match bytes.split_last_chunk() {
+        Some((fields, sum)) if crc(fields) == *sum => {
+            postcard::from_bytes(fields).map_err(|_| TokenError::Damaged)
+        }
+        _ => Err(TokenError::Damaged),
+    }
+}
+
+/// The SHA-256 of a secret, which is all that the cluster stores of it.
+pub(crate) fn hash(secret: &[u8; 32]) -> [u8; 32] {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, secret).as_ref());
+    hash
+}
+
+/// The join tokens that the cluster has issued, oldest first. Times are in Unix seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedJoinTokens {
+    tokens: Vec<Issued>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Issued {
+    hash: [u8; 32],
+    expires: i64,
+    used: bool,
+}
+
+impl IssuedJoinTokens {
+    /// Records a token and returns its expiry, an hour after `now`.
+    ///
+    /// # Errors
+    /// When too many tokens are outstanding, or the secret is not new.
+    pub fn issue(&mut self, secret: &[u8; 32], now: i64) -> Result<i64, TokenError> {
+        let hash = hash(secret);
+        if self.tokens.iter().any(|token| token.hash == hash) {
+            return Err(TokenError::Duplicate);
+        }
+        self.tokens.retain(|token| now < token.expires.saturating_add(REMEMBERED_SECONDS));
+        if self.tokens.len() >= MAX_TOKENS {
+            let spent = self.tokens.iter().position(|token| token.used || now >= token.expires);
+            self.tokens.remove(spent.ok_or(TokenError::TooMany)?);
+        }
+        let expires = now.saturating_add(VALIDITY_SECONDS);
+        self.tokens.push(Issued { hash, expires, used: false });
+        Ok(expires)
+    }
+
+    /// Marks a token as used.
+    ///
+    /// # Errors
+    /// When it is unknown, used or expired. Nothing changes then.
+    pub fn redeem(&mut self, secret: &[u8; 32], now: i64) -> Result<(), TokenError> {
+        let hash = hash(secret);
+        match self.tokens.iter_mut().find(|token| token.hash == hash) {
+            None => Err(TokenError::Unknown),
+            Some(token) if token.used => Err(TokenError::Used),
+            Some(token) if now >= token.expires => Err(TokenError::Expired),
+            Some(token) => {
+                token.used = true;
+                Ok(())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_one_word_and_damage_is_detected() {
+        let addresses = vec!["127.0.0.11:7440".parse().unwrap(), "[::1]:7440".parse().unwrap()];
+        let token = JoinToken { addresses, fingerprint: [0xfb; 32], secret: [0xff; 32] };
+        let text = token.to_string();
+        assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{text}");
+        assert_eq!(format!(" {text}\n").parse(), Ok(token));
+        for index in 0..text.len() {
+            assert!(text[..index].parse::<JoinToken>().is_err());
+            let mut typo = text.clone();
+            typo.replace_range(index..=index, if &text[index..=index] == "A" { "B" } else { "A" });
+            assert!(typo.parse::<JoinToken>().is_err(), "character {index}");
+        }
+        assert_eq!(text.replacen("-1-", "-2-", 1).parse::<JoinToken>(), Err(TokenError::Version));
+        assert_eq!("é".parse::<JoinToken>(), Err(TokenError::WrongKind("join")));
+    }
+
+    #[test]
+    fn a_token_works_once_and_for_an_hour() {
+        let mut issued = IssuedJoinTokens::default();
+        assert_eq!(issued.issue(&[1; 32], 100), Ok(3700));
+        assert_eq!(issued.issue(&[2; 32], 100), Ok(3700));
+        assert_eq!(issued.redeem(&[1; 32], 3699), Ok(()));
+        assert_eq!(issued.redeem(&[1; 32], 3699), Err(TokenError::Used));
+        assert_eq!(issued.issue(&[1; 32], 3699), Err(TokenError::Duplicate));
+        assert_eq!(issued.redeem(&[2; 32], 3700), Err(TokenError::Expired));
+        assert_eq!(issued.redeem(&[3; 32], 100), Err(TokenError::Unknown));
+        assert!(issued.tokens.iter().all(|token| token.hash != [1; 32]));
+    }
+
+    #[test]
+    fn the_record_is_bounded_and_pruned() {
+        let mut issued = IssuedJoinTokens::default();
+        for byte in 0..=u8::MAX {
+            issued.issue(&[byte; 32], 0).unwrap();
+        }
+        assert_eq!(issued.issue(&hash(&[0; 32]), 0), Err(TokenError::TooMany));
+        issued.redeem(&[9; 32], 0).unwrap();
+        issued.issue(&hash(&[0; 32]), 0).unwrap();
+        assert_eq!(issued.tokens.len(), MAX_TOKENS);
+        issued.issue(&hash(&[1; 32]), VALIDITY_SECONDS + REMEMBERED_SECONDS).unwrap();
+        assert_eq!(issued.tokens.len(), 1);
+    }
+}
