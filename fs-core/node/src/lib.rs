@@ -8,6 +8,7 @@
 
 pub mod bays;
 pub mod drives;
+pub mod floating;
 pub mod headrooms;
 pub mod replica_monitor;
 pub mod shards;

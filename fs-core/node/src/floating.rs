@@ -1,0 +1,131 @@
+//! Floating addresses: IP addresses that move between the nodes of a cluster.
+//!
+//! [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the kernel
+//! drops the address when the daemon is killed or stopped, and another node can take it. The first refreshes
+//! also announce the address to the neighbours. This needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+
+mod announce;
+mod cidr;
+mod interfaces;
+mod netlink;
+
+pub use cidr::{Cidr, CidrError};
+
+use interfaces::Interface;
+use std::io;
+use std::time::Duration;
+
+/// How long the kernel keeps an address that is not refreshed. It checks about once a second.
+pub const LIFETIME: Duration = Duration::from_secs(3);
+/// How often [`HeldAddress::refresh`] is to be called.
+pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of announcements, one for each refresh. They outlast the former holder's [`LIFETIME`], in which
+/// its kernel may still answer for the address.
+const ANNOUNCEMENTS: u32 = 12;
+
+/// Why an address cannot be held.
+#[derive(Debug, thiserror::Error)]
+pub enum AddressError {
+    /// The named interface does not exist.
+    #[error("there is no interface {0:?}")]
+    NoSuchInterface(String),
+    /// No interface was named, and none is in the address's subnet.
+    #[error("no interface has an address in the subnet of {0}; name an interface")]
+    NoSubnet(Cidr),
+    /// The interface is down, or has no link.
+    #[error("interface {0} is down")]
+    Down(String),
+    /// The machine has this address already. It is left as it is.
+    #[error("the address is already configured on interface {0}")]
+    InUse(String),
+    /// The daemon lacks a capability.
+    #[error("not permitted: the daemon needs CAP_NET_ADMIN and CAP_NET_RAW")]
+    NotPermitted,
+    /// Another error of the kernel.
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl From<io::Error> for AddressError {
+    fn from(error: io::Error) -> AddressError {
+        match error.kind() {
+            io::ErrorKind::PermissionDenied => AddressError::NotPermitted,
+            _ => AddressError::Io(error),
+        }
+    }
+}
+
+/// Checks, without changing anything, that the machine has an interface for `address` and does not have the
+/// address itself.
+///
+/// # Errors
+/// The [`AddressError`] that [`HeldAddress::add`] would return, except for missing capabilities.
+pub fn check(address: Cidr, interface: Option<&str>) -> Result<(), AddressError> {
+    interfaces::choose(&interfaces::all()?, address, interface).map(drop)
+}
+
+/// An address on an interface of this machine. Dropping it removes the address.
+#[derive(Debug)]
+pub struct HeldAddress {
+    address: Cidr,
+    interface: Interface,
+    announcements_left: u32,
+}
+
+impl HeldAddress {
+    /// Adds `address` to the named interface, or else to the one that is in its subnet, and announces it.
+    ///
+    /// # Errors
+    /// See [`AddressError`].
+    pub fn add(address: Cidr, interface: Option<&str>) -> Result<HeldAddress, AddressError> {
+        let interface = interfaces::choose(&interfaces::all()?, address, interface)?.clone();
+        netlink::add(interface.index, address, LIFETIME)?;
+        let mut held = HeldAddress { address, interface, announcements_left: ANNOUNCEMENTS };
+        held.announce()?;
+        Ok(held)
+    }
+
+    /// The name of the interface.
+    #[must_use]
+    pub fn interface(&self) -> &str {
+        &self.interface.name
+    }
+
+    /// Renews the address for another [`LIFETIME`]. If it has expired, adds and announces it again.
+    ///
+    /// # Errors
+    /// When the interface is gone or down.
+    pub fn refresh(&mut self) -> Result<(), AddressError> {
+        let all = interfaces::all()?;
+        let interface = all.into_iter().find(|interface| interface.index == self.interface.index);
+        self.interface =
+            interface.ok_or_else(|| AddressError::NoSuchInterface(self.interface.name.clone()))?;
+        if !self.interface.is_up {
+            return Err(AddressError::Down(self.interface.name.clone()));
+        }
+        if !self.interface.has(self.address.ip()) {
+            self.announcements_left = ANNOUNCEMENTS;
+        }
+        netlink::renew(self.interface.index, self.address, LIFETIME)?;
+        self.announce()
+    }
+
+    fn announce(&mut self) -> Result<(), AddressError> {
+        if self.announcements_left > 0 {
+            announce::send(&self.interface, self.address.ip())?;
+            self.announcements_left -= 1;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for HeldAddress {
+    fn drop(&mut self) {
+        if let Err(error) = netlink::remove(self.interface.index, self.address) {
+            tracing::warn!(address = %self.address, %error, "cannot remove a floating address: it will expire");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,112 @@
+//! Floating addresses against the real kernel. Each test runs in a network namespace of its own.
+
+use super::*;
+use std::process::Command;
+use std::time::Instant;
+
+const INSIDE: &str = "PLEXUS_TEST_IN_NAMESPACE";
+const NEAR_MAC: &str = "02:00:00:00:00:01";
+
+/// Runs the calling test again in new user and network namespaces. Returns `true` there, after making the
+/// interface `near` with 192.0.2.1/24 and 2001:db8::1/64, and its peer `far` without addresses.
+fn in_namespace() -> bool {
+    if std::env::var_os(INSIDE).is_none() {
+        let test = std::thread::current().name().unwrap().to_owned();
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--net"]).arg(std::env::current_exe().unwrap());
+        let output = command.args(["--exact", &test]).env(INSIDE, "1").output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success() && text.contains("1 passed"), "{text}");
+        return false;
+    }
+    ip(&format!("link add near address {NEAR_MAC} type veth peer name far"));
+    ip("address add 192.0.2.1/24 dev near");
+    ip("address add 2001:db8::1/64 dev near nodad");
+    ip("link set near up");
+    ip("link set far up");
+    eventually("the link is up", || check(cidr("192.0.2.99/24"), None).is_ok());
+    true
+}
+
+fn ip(arguments: &str) -> String {
+    let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn cidr(text: &str) -> Cidr {
+    text.parse().unwrap()
+}
+
+fn is_on(interface: &str, address: &str) -> bool {
+    ip(&format!("address show dev {interface}")).contains(address)
+}
+
+fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn an_address_expires_unless_it_is_refreshed() {
+    if !in_namespace() {
+        return;
+    }
+    let addresses = ["192.0.2.10/24", "2001:db8::10/64"];
+    let mut held = addresses.map(|address| HeldAddress::add(cidr(address), None).unwrap());
+    assert!(held.iter().all(|held| held.interface() == "near"));
+    assert!(addresses.iter().all(|address| is_on("near", address)));
+
+    let mut refreshed =
+        ["192.0.2.11/24", "2001:db8::11/64"].map(|text| HeldAddress::add(cidr(text), None).unwrap());
+    eventually("the addresses expire", || {
+        refreshed.iter_mut().for_each(|held| held.refresh().unwrap());
+        !addresses.iter().any(|address| is_on("near", address))
+    });
+    assert!(is_on("near", "192.0.2.11/24") && is_on("near", "2001:db8::11/64"));
+
+    held.iter_mut().for_each(|held| held.refresh().unwrap());
+    assert!(addresses.iter().all(|address| is_on("near", address)));
+    drop(held);
+    assert!(!addresses.iter().any(|address| is_on("near", address)));
+    assert!(is_on("near", "192.0.2.1/24") && is_on("near", "2001:db8::1/64"));
+}
+
+#[test]
+fn a_neighbour_learns_the_new_link_layer_address() {
+    if !in_namespace() {
+        return;
+    }
+    // The neighbour is in this namespace too and would ignore an address of its own, so only announce.
+    let all = interfaces::all().unwrap();
+    let near = all.iter().find(|interface| interface.name == "near").unwrap();
+    for address in ["192.0.2.10", "2001:db8::10"] {
+        ip(&format!("neighbour add {address} lladdr 02:00:00:00:00:99 nud stale dev far"));
+        eventually("the neighbour has the new address", || {
+            announce::send(near, address.parse().unwrap()).unwrap();
+            ip(&format!("neighbour show {address} dev far")).contains(NEAR_MAC)
+        });
+    }
+}
+
+#[test]
+fn an_address_that_does_not_fit_the_machine_is_refused() {
+    if !in_namespace() {
+        return;
+    }
+    let refusal = |address, interface| HeldAddress::add(cidr(address), interface).unwrap_err();
+    assert!(matches!(refusal("192.0.2.1/24", None), AddressError::InUse(_)));
+    assert!(matches!(refusal("192.0.2.1/25", Some("far")), AddressError::InUse(_)));
+    assert!(ip("-4 address show dev near").contains("valid_lft forever"));
+    assert!(matches!(refusal("198.51.100.1/24", None), AddressError::NoSubnet(_)));
+    assert!(matches!(refusal("192.0.2.10/24", Some("none")), AddressError::NoSuchInterface(_)));
+
+    let mut named = HeldAddress::add(cidr("198.51.100.1/24"), Some("near")).unwrap();
+    assert!(is_on("near", "198.51.100.1/24"));
+    ip("link set near down");
+    assert!(matches!(named.refresh(), Err(AddressError::Down(_))));
+    assert!(matches!(refusal("192.0.2.10/24", None), AddressError::Down(_)));
+}
