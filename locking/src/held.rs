@@ -27,7 +27,8 @@ impl Held {
         mode: LockMode,
     ) -> impl Iterator<Item = &Conflict> {
         self.locks.iter().take_while(move |held| held.range.offset < range.end).filter(move |held| {
-            held.owner != owner && held.range.overlaps(&range) && held.mode.conflicts(mode)
+            let is_own = held.owner == owner || held.owner.client == owner.client.previous();
+            !is_own && held.range.overlaps(&range) && held.mode.conflicts(mode)
         })
     }
 
@@ -79,6 +80,18 @@ impl Held {
             self.locks.insert(at, held);
         }
         Ok(())
+    }
+
+    /// Moves the locks of the chosen clients to their [`Client::previous`]. Returns whether there were any.
+    pub(crate) fn set_aside(&mut self, chosen: impl Fn(Client) -> bool) -> bool {
+        let moved: Vec<Conflict> = self.locks.extract_if(.., |held| chosen(held.owner.client)).collect();
+        for held in &moved {
+            let owner = Owner { client: held.owner.client.previous(), ..held.owner };
+            // Only an earlier, unfinished reclaim can have left ranges that this one splits. They cover it, so
+            // nothing is released if the table is full.
+            let _ = self.set(owner, held.range, Some(held.mode), 0);
+        }
+        !moved.is_empty()
     }
 
     /// Drops all of one owner; whether there was any.

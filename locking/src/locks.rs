@@ -98,6 +98,16 @@ impl Locks {
         woken
     }
 
+    /// Moves the opens and locks of the chosen clients to their [`Client::previous`], so that these clients can
+    /// take them again while all others stay excluded.
+    pub fn set_aside(&mut self, chosen: impl Fn(Client) -> bool, waits: &mut Waits) {
+        self.shares.set_aside(&chosen);
+        self.flock.set_aside(&chosen);
+        if self.range.set_aside(&chosen) {
+            self.refresh(Space::Range, WHOLE_FILE, waits);
+        }
+    }
+
     /// The lock with the lowest offset that would be in the way of `request`.
     #[must_use]
     pub fn test(&self, request: &Request) -> Option<Conflict> {

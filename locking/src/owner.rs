@@ -6,6 +6,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Client(pub u128);
 
+impl Client {
+    /// The client under which the opens and locks that this one had before its head restarted are held
+    /// ([`crate::Locks::set_aside`]). They conflict with those of all clients but this one.
+    #[must_use]
+    pub const fn previous(self) -> Client {
+        Client(self.0 ^ (1 << 127))
+    }
+}
+
 /// One of a client's lock owners: a process, an open file description, an NFSv4 lock owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Owner {

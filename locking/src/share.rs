@@ -53,7 +53,9 @@ pub(crate) struct Shares {
 impl Shares {
     /// Adds an open, or gives one other rights; unchanged unless granted.
     pub(crate) fn set(&mut self, open: OpenKey, share: Share) -> Answer {
-        if self.refuses(share.access, share.deny, Some(open)) {
+        let mut others =
+            self.opens.iter().filter(|(key, other)| **key != open && other.client != share.client.previous());
+        if others.any(|(_, other)| share.access.meets(other.deny) || share.deny.meets(other.access)) {
             return Answer::ShareDenied;
         }
         if self.opens.len() >= OPENS_MAX && !self.opens.contains_key(&open) {
@@ -80,6 +82,13 @@ impl Shares {
         let others = self.opens.values().filter(|share| share.client != client);
         let none = (ShareAccess::NONE, ShareAccess::NONE);
         others.fold(none, |(access, deny), share| (access.or(share.access), deny.or(share.deny)))
+    }
+
+    /// Moves the opens of the chosen clients to their [`Client::previous`].
+    pub(crate) fn set_aside(&mut self, chosen: impl Fn(Client) -> bool) {
+        for share in self.opens.values_mut().filter(|share| chosen(share.client)) {
+            share.client = share.client.previous();
+        }
     }
 
     pub(crate) fn remove(&mut self, open: OpenKey) {

@@ -409,4 +409,5 @@ implement! {
     unremembered_whole reclaimed(Reclaimed) -> ();
     unremembered_whole forget_requests(ForgetRequests) -> ();
     may_end_early lookup_folded(LookupFolded) -> vfs::LookupFoldedReply;
+    unremembered_whole adopt_clients(AdoptClients) -> ();
 }

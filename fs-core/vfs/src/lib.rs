@@ -159,6 +159,7 @@ macro_rules! contract {
                         | Request::Retain(_)
                         | Request::SetGuard(_)
                         | Request::RemoveIf(_)
+                        | Request::AdoptClients(_)
                         | Request::Rename(Rename { how: RenameHow::Restore, .. })
                 )
             }
@@ -273,4 +274,6 @@ contract! {
     lookup_folded(LookupFolded) -> LookupFoldedReply;
     /// Removes a name if it still leads to a given inode.
     remove_if(RemoveIf) -> RemoveReply;
+    /// Lets the clients of a restarted head reclaim the opens and locks that are still held for them.
+    adopt_clients(AdoptClients) -> ();
 }

@@ -1,6 +1,7 @@
 //! One operation, one file.
 
 mod access;
+mod adopt_clients;
 mod allocate;
 mod clone_range;
 mod close;
@@ -37,6 +38,7 @@ mod write;
 mod xattr;
 
 pub use access::{Access, AccessReply};
+pub use adopt_clients::AdoptClients;
 pub use allocate::{Allocate, AllocateHow};
 pub use clone_range::CloneRange;
 pub use close::Close;

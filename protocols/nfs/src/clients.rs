@@ -63,6 +63,7 @@ pub(crate) struct ClientState {
 /// Numbers that the table needs of the configuration.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
+    pub(crate) server: u32,
     pub(crate) instance: u64,
     pub(crate) lease: Duration,
     pub(crate) clients: usize,
@@ -349,7 +350,7 @@ impl Clients {
         let reply = CreateSessionOk { session: id, sequence: args.sequence, flags, fore: fore.clone(), back };
         let session = Session::new(id, Arc::clone(&client), ordinal, (fore, channel), flags & PERSIST != 0);
         let session = Arc::new(session);
-        let record = table.kept_of(&client, Some(&session));
+        let record = table.kept_of(&client, Some(&session)).to_bytes(self.bounds.server);
         Ok(Planned::New(Box::new(Plan { client, session, reply, record })))
     }
 
@@ -403,7 +404,7 @@ impl Clients {
         let table = self.table();
         let client = table.by_vfs.get(&client.vfs).map_or(client, |client| client);
         let ended = client.state().ended;
-        (!ended).then(|| table.kept_of(client, None))
+        (!ended).then(|| table.kept_of(client, None).to_bytes(self.bounds.server))
     }
 
     /// The session with this id.
@@ -485,6 +486,17 @@ impl Clients {
             table.end(id, ended);
         }
         table.expire_former(now, after, ended);
+    }
+
+    /// Removes all clients, those of earlier runs included.
+    pub(crate) fn end_all(&self, ended: &mut Ended) {
+        let mut table = self.table();
+        for id in table.clients.keys().copied().collect::<Vec<_>>() {
+            table.end(id, ended);
+        }
+        for owner in table.former.keys().cloned().collect::<Vec<_>>() {
+            table.end_former(&owner, ended);
+        }
     }
 
     /// The client that the contract knows as `id`.

@@ -5,6 +5,9 @@ use identity::LocalFiles;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The server id of a single node.
+pub(crate) const FIRST_SERVER: u32 = 1;
+
 /// Everything that can be chosen. Times and identities come in from outside, so that a simulation can
 /// choose them too.
 #[derive(Clone, Debug)]
@@ -22,8 +25,9 @@ pub struct NfsConfig {
     /// The name of the cluster: servers with the same name share identities of clients and files (the
     /// server's owner and scope of RFC 8881 section 2.10.4).
     pub scope: String,
-    /// Which of them this is, the same over restarts.
-    pub server: u32,
+    /// Which server of a cluster this is, the same over restarts and on whichever node it runs; `None` on a
+    /// single node. Each server has its own clients. Server 1 continues with those of the single node.
+    pub server_id: Option<u32>,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -39,6 +43,11 @@ pub struct NfsConfig {
 }
 
 impl NfsConfig {
+    /// The id in the server's owner and in its client records.
+    pub(crate) fn server(&self) -> u32 {
+        self.server_id.unwrap_or(FIRST_SERVER)
+    }
+
     /// Defaults for everything but what has none.
     #[must_use]
     pub fn new(exports: ExportTable, instance: u64) -> NfsConfig {
@@ -49,7 +58,7 @@ impl NfsConfig {
             courtesy: Duration::from_secs(45),
             instance,
             scope: "plexus".to_owned(),
-            server: 1,
+            server_id: None,
             connections: 16_384,
             requests: 512,
             clients: 16_384,

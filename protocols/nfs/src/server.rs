@@ -13,14 +13,15 @@ use bytes::Bytes;
 use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Shutdown};
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::{Cred, FsError};
-use vfs::{Ctx, EndClient, ForgetRequests, Head, KeepClient, KeptClients, Vfs};
+use vfs::{AdoptClients, Ctx, EndClient, ForgetRequests, Head, KeepClient, KeptClients, Verifier, Vfs};
 use xdr::rpc::AuthSys;
 
 /// How long running requests may take to end at a shutdown.
@@ -62,6 +63,7 @@ impl<V: Vfs> Server<V> {
     /// Those of the file system, and [`FsError::Io`] when what was kept of a client cannot be understood.
     pub async fn open(vfs: Arc<V>, config: NfsConfig) -> Result<Server<V>, FsError> {
         let clients = Clients::new(Bounds {
+            server: config.server(),
             instance: config.instance,
             lease: config.lease,
             clients: config.clients,
@@ -80,6 +82,10 @@ impl<V: Vfs> Server<V> {
         };
         shared.recall().await?;
         let shared = Arc::new(shared);
+        if shared.config.server_id.is_some() {
+            // A server of a cluster grants no delegations.
+            return Ok(Server { shared });
+        }
         let weak = Arc::downgrade(&shared);
         shared.vfs.answer_for_holders(shared.config.lease, move |question| {
             let shared = weak.upgrade();
@@ -105,6 +111,24 @@ impl<V: Vfs> Server<V> {
             () = connections => {}
             () = shared.expire_forever() => {}
         }
+    }
+
+    /// Serves one accepted connection until it ends or `shutdown` fires, for servers that share a listener. The
+    /// caller also runs [`Server::expire_leases`].
+    pub async fn serve_connection(&self, stream: TcpStream, peer: SocketAddr, shutdown: Shutdown) {
+        connection::run(Arc::clone(&self.shared), stream, peer, shutdown).await;
+    }
+
+    /// Ends the clients whose lease has run out. Never returns.
+    pub async fn expire_leases(&self) {
+        self.shared.expire_forever().await;
+    }
+
+    /// Ends all clients and deletes their records, for a server id that will not be used again.
+    pub async fn end_all_clients(&self) {
+        let mut ended = Ended::new();
+        self.shared.clients.end_all(&mut ended);
+        self.shared.end_clients(ended).await;
     }
 
     /// Replaces the exports. Handles of exports that are gone become stale.
@@ -134,15 +158,28 @@ impl<V: Vfs> Shared<V> {
         known.unwrap_or_else(|| caller.gids.iter().copied().collect())
     }
 
-    /// Takes in the clients of a former life.
+    /// The write verifier that clients see. In a cluster it also changes when only this server restarts or moves,
+    /// because its session to the owner may have held the last copy of unstable data.
+    pub(crate) fn write_verifier(&self, of_vfs: Verifier) -> Verifier {
+        let run = if self.config.server_id.is_some() { self.config.instance } else { 0 };
+        Verifier((u64::from_be_bytes(of_vfs.0) ^ run).to_be_bytes())
+    }
+
+    /// Loads this server's clients of earlier runs. In a cluster the owner may still hold their state.
     async fn recall(&self) -> Result<(), FsError> {
         let (now, ctx) = (awake::now(), Ctx::new(Cred::root()));
         let mut after = None;
         loop {
             let reply = self.vfs.kept_clients(&ctx, KeptClients { head: Head::Nfs, after }).await?;
             after = reply.clients.last().map(|(client, _)| *client);
+            let mut clients = Vec::new();
             for (client, kept) in reply.clients {
-                self.clients.recall(client, kept, now)?;
+                if self.clients.recall(client, kept, now)? {
+                    clients.push(client);
+                }
+            }
+            if self.config.server_id.is_some() && !clients.is_empty() {
+                self.vfs.adopt_clients(&ctx, AdoptClients { clients }).await?;
             }
             if reply.end || after.is_none() {
                 break;
@@ -189,9 +226,12 @@ impl<V: Vfs> Shared<V> {
             let vfs = Arc::clone(&self.vfs);
             ending.spawn(async move {
                 if !ends(&*vfs, &client).await {
-                    // Nobody waits for it, but somebody may be waiting for what it holds.
+                    // Other clients may be waiting for its state. The retries end with the file system session.
+                    let vfs = Arc::downgrade(&vfs);
                     tokio::spawn(async move {
-                        while !ends(&*vfs, &client).await {
+                        while let Some(vfs) = vfs.upgrade()
+                            && !ends(&*vfs, &client).await
+                        {
                             tokio::time::sleep(END_PAUSE).await;
                         }
                     });

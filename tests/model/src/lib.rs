@@ -405,6 +405,11 @@ impl Vfs for Model {
         Ok(self.state().clients.list(&request))
     }
 
+    /// The model has one head, which restarts with it.
+    async fn adopt_clients(&self, _ctx: &Ctx, _request: vfs::AdoptClients) -> FsResult<()> {
+        Err(FsError::NotSupported)
+    }
+
     async fn reclaimed(&self, _ctx: &Ctx, request: Reclaimed) -> FsResult<()> {
         self.state().reclaimed(request.client);
         Ok(())

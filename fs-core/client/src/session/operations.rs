@@ -45,6 +45,7 @@ impl Vfs for VfsClient {
         change removexattr(RemoveXattr) -> SetXattrReply;
         ask keep_client(KeepClient) -> ();
         ask kept_clients(KeptClients) -> KeptClientsReply;
+        ask adopt_clients(AdoptClients) -> ();
         ask reclaimed(Reclaimed) -> ();
         ask forget_requests(ForgetRequests) -> ();
         ask_of_any list(List) -> ListReply;

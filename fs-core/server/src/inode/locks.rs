@@ -119,6 +119,14 @@ impl LockTable {
         self.0.lock().apply(request.file, request.event());
     }
 
+    /// Applies [`Locks::set_aside`] to every inode.
+    pub(crate) fn set_aside(&self, chosen: impl Fn(ClientId) -> bool) {
+        let Table { inodes, waits, .. } = &mut *self.0.lock();
+        for locks in inodes.values_mut() {
+            locks.set_aside(|client| chosen(ClientId(client.0)), waits);
+        }
+    }
+
     /// Ends a client's locks and waits everywhere.
     pub(crate) fn end_client(&self, client: ClientId) {
         let mut table = self.0.lock();

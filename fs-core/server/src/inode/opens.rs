@@ -55,6 +55,13 @@ impl Opens {
         }
     }
 
+    /// Gives each open the client that `to` returns for its present one.
+    pub(crate) fn reassign(&self, to: impl Fn(ClientId) -> ClientId) {
+        for opened in self.table.lock().values_mut() {
+            opened.client = to(opened.client);
+        }
+    }
+
     /// The number of opens in a filesystem.
     pub(crate) fn count_of(&self, fs: FsId) -> usize {
         self.table.lock().values().filter(|opened| opened.file.fs == fs).count()

@@ -8,7 +8,9 @@ use namespace::queries::client;
 use namespace::records::Kept;
 use types::FsError;
 use types::limits::CLIENT_RECORD_BYTES_MAX;
-use vfs::{ClientId, Ctx, ForgetRequests, Head, KeepClient, KeptClients, KeptClientsReply, Reclaimed};
+use vfs::{
+    AdoptClients, ClientId, Ctx, ForgetRequests, Head, KeepClient, KeptClients, KeptClientsReply, Reclaimed,
+};
 
 /// Approximate limit on the bytes of records in one listing.
 const LISTED_BYTES_MAX: usize = 256 * 1024;
@@ -52,6 +54,15 @@ pub(crate) async fn kept_clients<S: Shards, D: Stripes>(
     };
     let (clients, end) = fe.past(list).await?;
     Ok(KeptClientsReply { clients, end })
+}
+
+pub(crate) async fn adopt_clients<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    _: &Ctx,
+    request: AdoptClients,
+) -> Result<(), FsError> {
+    fe.adopt(request.clients).await;
+    Ok(())
 }
 
 pub(crate) async fn reclaimed<S: Shards, D: Stripes>(

@@ -1,8 +1,11 @@
 //! Durable client records. A client is recorded before it gets an open or a lock, so that it may reclaim them
 //! after a restart.
 
+mod adoption;
+
 use crate::metadata_read::read;
 use crate::{Frontend, Shards, ShardsView, Stripes};
+use adoption::Adoption;
 use env::awake;
 use locking::{Client, Grace, Holds, ShareAccess};
 use map::OrderedMap;
@@ -42,6 +45,10 @@ struct Table {
     /// The time of the last valid reclaim.
     claimed: Option<Instant>,
     grace: Grace,
+    /// The clients that are in a grace period of their own.
+    adopted: HashMap<ClientId, Adoption>,
+    /// The number of adoption requests so far.
+    adoptions: u64,
 }
 
 impl Clients {
@@ -59,7 +66,7 @@ impl Clients {
         let grace = Grace::new(holds.iter().map(|(client, holds)| (Client(client.0), *holds)));
         Ok(Clients {
             in_grace: AtomicBool::new(!grace.is_over()),
-            table: Mutex::new(Table { holds, regained: HashMap::new(), claimed: None, grace }),
+            table: Mutex::new(Table { holds, grace, ..Table::default() }),
             changing: [const { AsyncMutex::const_new(()) }; LOCKS],
             over: Notify::new(),
         })
@@ -71,11 +78,20 @@ impl Clients {
         self.changing[client.0 as usize % LOCKS].lock().await
     }
 
+    /// The locks to hold while updating the records of many clients.
+    async fn changing_all(&self) -> Vec<AsyncMutexGuard<'_, ()>> {
+        let mut all = Vec::with_capacity(LOCKS);
+        for lock in &self.changing {
+            all.push(lock.lock().await);
+        }
+        all
+    }
+
     /// A reclaim must come from a client entitled to it; any other request must not conflict with a possible
     /// reclaim.
     fn may(&self, client: ClientId, reclaim: bool, delays: impl Fn(&Grace) -> bool) -> Result<(), FsError> {
-        if !self.in_grace.load(Ordering::Acquire) {
-            return if reclaim { Err(FsError::NoGrace) } else { Ok(()) };
+        if !reclaim && !self.in_grace.load(Ordering::Acquire) {
+            return Ok(());
         }
         let mut table = self.table.lock();
         match reclaim {
@@ -83,7 +99,7 @@ impl Clients {
                 table.claimed = Some(awake::now());
                 Ok(())
             }
-            true => Err(FsError::NoGrace),
+            true => table.adopted.get_mut(&client).map_or(Err(FsError::NoGrace), Adoption::reclaim),
             false if delays(&table.grace) => Err(FsError::Grace),
             false => Ok(()),
         }
@@ -110,7 +126,9 @@ impl Clients {
     /// The client's updated record if it acquires `gets`, or `None` if the current record covers that.
     fn new_holds(&self, client: ClientId, gets: Holds) -> Result<Option<Holds>, FsError> {
         let mut table = self.table.lock();
-        if gets != Holds::NOTHING && table.grace.owes(Client(client.0)) {
+        if gets != Holds::NOTHING
+            && (table.grace.owes(Client(client.0)) || table.adopted.contains_key(&client))
+        {
             let regained = table.regained.entry(client).or_default();
             *regained = regained.and(gets);
         }
@@ -190,7 +208,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// record; if so, it stays recorded as ended until its cached replies have been deleted.
     pub(crate) async fn end_remembered(&self, client: ClientId) -> Result<bool, FsError> {
         let clients = &self.0.clients;
-        let _one = clients.changing(client).await;
+        let one = clients.changing(client).await;
         let remembered = clients.table.lock().holds.contains_key(&client);
         if remembered {
             let action = Action::EndClients { clients: vec![client.0] };
@@ -199,6 +217,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             table.holds.remove(&client);
             table.regained.remove(&client);
         }
+        let previous_opens = self.end_adoption(client);
+        drop(one);
+        self.close_previous(previous_opens).await;
         Ok(remembered)
     }
 
@@ -206,12 +227,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// knows what it lost, and is recorded again for the state that it regained.
     pub(crate) async fn end_claims(&self, client: ClientId) -> Result<(), FsError> {
         let clients = &self.0.clients;
-        let regained = {
+        let (previous_opens, regained) = {
             // Entirely before or entirely after the end of the grace period.
             let _one = clients.changing(client).await;
             self.settle_client(client);
-            clients.table.lock().regained.get(&client).copied()
+            let previous_opens = self.end_adoption(client);
+            (previous_opens, clients.table.lock().regained.get(&client).copied())
         };
+        self.close_previous(previous_opens).await;
         if let Some(regained) = regained {
             self.note_holds(client, regained).await?;
             clients.table.lock().regained.remove(&client);
@@ -231,20 +254,24 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// 8.4.3).
     pub(crate) async fn end_grace(&self) -> Result<(), FsError> {
         let clients = &self.0.clients;
-        let mut all = Vec::with_capacity(LOCKS);
-        for lock in &clients.changing {
-            all.push(lock.lock().await);
-        }
+        let _all = clients.changing_all().await;
         let late: Vec<ClientId> =
             clients.table.lock().grace.owed().map(|client| ClientId(client.0)).collect();
+        self.disown(&late).await?;
+        for client in late {
+            self.settle_client(client);
+        }
+        Ok(())
+    }
+
+    /// Records that these clients may reclaim nothing after a restart. The caller holds their `changing` locks.
+    async fn disown(&self, late: &[ClientId]) -> Result<(), FsError> {
+        let clients = &self.0.clients;
         for part in late.chunks(COMMAND_KEYS_MAX) {
             tracing::warn!(late = part.len(), "clients have not reclaimed in time");
             let action = Action::DisownClients { clients: part.iter().map(|client| client.0).collect() };
             self.propose_as(Cred::root(), CLUSTER, action).await?;
             clients.table.lock().holds.extend(part.iter().map(|client| (*client, Holds::NOTHING)));
-        }
-        for client in late {
-            self.settle_client(client);
         }
         Ok(())
     }

@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use types::{FileId, FsError};
 
 /// Delay before retrying to end the grace period.
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 /// A client that reclaimed something this recently may have more to reclaim.
-const CLAIMING: Duration = Duration::from_secs(2);
+pub(super) const CLAIMING: Duration = Duration::from_secs(2);
 /// Inodes dropped at the same time.
 const CONCURRENT_FILES: usize = 32;
 

@@ -17,15 +17,16 @@ use types::FsError;
 use vfs::ClientId;
 
 impl Clients {
-    /// Takes in a client that a former life has kept.
+    /// Loads the record of a client of an earlier run. Returns `false`, and ignores it, if it is another server's.
     ///
     /// # Errors
     /// When the record is of an unknown version or damaged.
-    pub(crate) fn recall(&self, vfs: ClientId, kept: Bytes, now: Instant) -> Result<(), FsError> {
-        let record = Record::from_bytes(kept).map_err(|error| {
+    pub(crate) fn recall(&self, vfs: ClientId, kept: Bytes, now: Instant) -> Result<bool, FsError> {
+        let record = Record::from_bytes(kept, self.bounds.server).map_err(|error| {
             tracing::error!(client = format!("{:032x}", vfs.0), %error, "the record of an NFS client cannot be used");
             FsError::Io
         })?;
+        let Some(record) = record else { return Ok(false) };
         let sessions: Vec<_> = record.sessions.iter().map(|session| session.id).collect();
         let state = ClientState {
             next_ordinal: record.next_ordinal,
@@ -55,7 +56,7 @@ impl Clients {
             );
             table.strays.push(other);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Former clients that others of the same owner have replaced.
@@ -111,7 +112,7 @@ impl Table {
     }
 
     /// Takes a former client out.
-    fn end_former(&mut self, owner: &Bytes, ended: &mut Ended) {
+    pub(super) fn end_former(&mut self, owner: &Bytes, ended: &mut Ended) {
         let Some(former) = self.former.remove(owner) else { return };
         self.forget_former(&former);
         ended.push(former);

@@ -1,14 +1,17 @@
 //! What is kept of a client over restarts of the server (`docs/formats/nfs-clients.md`).
 
 use super::{Client, SESSIONS_MAX, Table};
+use crate::config::FIRST_SERVER;
 use crate::session::Session;
 use bytes::Bytes;
 use nfs_wire::{ChannelAttrs, OWNER_BYTES_MAX, SessionId, Verifier};
 use std::sync::Arc;
 use xdr::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct};
 
-/// The only version that there is.
-const VERSION: u32 = 1;
+/// The version of the first server's records.
+const WITHOUT_SERVER: u32 = 1;
+/// The version that begins with a server id.
+const WITH_SERVER: u32 = 2;
 
 mod on_drive {
     use super::*;
@@ -39,30 +42,40 @@ pub(super) enum RecordError {
 }
 
 impl Record {
-    pub(super) fn to_bytes(&self) -> Bytes {
+    pub(super) fn to_bytes(&self, server: u32) -> Bytes {
         let mut e = Encoder::new();
-        e.u32(VERSION);
+        if server == FIRST_SERVER {
+            e.u32(WITHOUT_SERVER);
+        } else {
+            e.u32(WITH_SERVER);
+            e.u32(server);
+        }
         self.encode(&mut e);
         e.into_bytes()
     }
 
-    pub(super) fn from_bytes(bytes: Bytes) -> Result<Record, RecordError> {
+    /// `None` if the record belongs to a server other than `server`.
+    pub(super) fn from_bytes(bytes: Bytes, server: u32) -> Result<Option<Record>, RecordError> {
         let mut d = Decoder::new(bytes);
-        match d.u32()? {
-            VERSION => {}
+        let kept_by = match d.u32()? {
+            WITHOUT_SERVER => FIRST_SERVER,
+            WITH_SERVER => d.u32()?,
             version => return Err(RecordError::Version(version)),
+        };
+        if kept_by != server {
+            return Ok(None);
         }
         let record = Record::decode(&mut d)?;
         if d.remaining() > 0 {
             return Err(XdrError::Invalid.into());
         }
-        Ok(record)
+        Ok(Some(record))
     }
 }
 
 impl Table {
     /// The client with its persistent sessions, those of former lives, and `more`.
-    pub(super) fn kept_of(&self, client: &Client, more: Option<&Arc<Session>>) -> Bytes {
+    pub(super) fn kept_of(&self, client: &Client, more: Option<&Arc<Session>>) -> Record {
         let former = self.former.get(&client.owner);
         let former = former.filter(|former| former.vfs == client.vfs && !std::ptr::eq(&***former, client));
         let of_former = former.map(|former| former.state().former_sessions.clone()).unwrap_or_default();
@@ -77,14 +90,13 @@ impl Table {
             ordinal: session.ordinal,
             fore: session.fore.clone(),
         });
-        let record = Record {
+        Record {
             owner: client.owner.clone().into(),
             verifier: client.verifier,
             principal: client.principal.into_iter().collect::<Vec<_>>().into(),
             next_ordinal: state.next_ordinal,
             sessions: sessions.collect::<Vec<_>>().into(),
-        };
-        record.to_bytes()
+        }
     }
 }
 
@@ -117,27 +129,31 @@ mod tests {
     fn records_on_drives_are_frozen() {
         let bytes = b"\0\0\0\x01\0\0\0\x03own\0verifier\0\0\0\x01\0\0\0\x07\0\0\0\x08\0\0\0\x010123456789abcdef\0\0\0\x06\
             \0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\x03\0\0\0\x04\0\0\0\x05\0\0\0\0";
-        assert_eq!(record(1).to_bytes(), &bytes[..]);
-        assert_eq!(Record::from_bytes(Bytes::from_static(bytes)).unwrap(), record(1));
+        let with_server = Bytes::from([b"\0\0\0\x02\0\x01\0\x03", &bytes[4..]].concat());
+        for (server, bytes) in [(1, Bytes::from_static(bytes)), (0x1_0003, with_server)] {
+            assert_eq!(record(1).to_bytes(server), bytes);
+            assert_eq!(Record::from_bytes(bytes.clone(), server).unwrap(), Some(record(1)));
+            assert_eq!(Record::from_bytes(bytes, 2).unwrap(), None);
+        }
     }
 
     #[test]
     fn the_largest_record_is_small_enough() {
         let mut largest = record(2 * SESSIONS_MAX);
         largest.owner = Bytes::from(vec![1; OWNER_BYTES_MAX]).into();
-        assert!(largest.to_bytes().len() <= CLIENT_RECORD_BYTES_MAX);
+        assert!(largest.to_bytes(2).len() <= CLIENT_RECORD_BYTES_MAX);
     }
 
     #[test]
     fn what_is_no_record_is_refused() {
-        let good = record(2).to_bytes();
+        let good = record(2).to_bytes(2);
         for cut in 0..good.len() {
-            assert!(Record::from_bytes(good.slice(..cut)).is_err(), "{cut}");
+            assert!(Record::from_bytes(good.slice(..cut), 2).is_err(), "{cut}");
         }
         let mut other = good.to_vec();
-        other[3] = 2;
-        assert!(matches!(Record::from_bytes(other.into()), Err(RecordError::Version(2))));
+        other[3] = 3;
+        assert!(matches!(Record::from_bytes(other.into(), 2), Err(RecordError::Version(3))));
         let long: Bytes = [&good[..], b"0000"].concat().into();
-        assert!(Record::from_bytes(long).is_err());
+        assert!(Record::from_bytes(long, 2).is_err());
     }
 }

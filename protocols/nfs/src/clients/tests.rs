@@ -8,6 +8,7 @@ use xdr::{List, Opaque};
 
 fn clients() -> Clients {
     Clients::new(Bounds {
+        server: 1,
         instance: 7,
         lease: Duration::from_secs(10),
         clients: 3,

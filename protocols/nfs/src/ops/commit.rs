@@ -16,5 +16,5 @@ pub(super) async fn commit<V: Vfs>(c: &mut Compound<'_, V>, args: CommitArgs) ->
     };
     let request = Commit { file: file.file, range };
     let reply = c.vfs().commit(&c.ctx(&file)?, request).await.or_status()?;
-    Ok(VerifierOk { verifier: reply.verifier.0 })
+    Ok(VerifierOk { verifier: c.shared.write_verifier(reply.verifier).0 })
 }

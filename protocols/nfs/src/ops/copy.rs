@@ -38,7 +38,7 @@ pub(super) async fn copy<V: Vfs>(c: &mut Compound<'_, V>, args: CopyArgs) -> Res
     if count > 0 && clone_instead(c, &ends, &args, count).await? {
         let request = vfs::Commit { file: ends.to.file, range: ByteRange::new(args.dst_offset, count) };
         let verifier = c.vfs().commit(&c.ctx(&ends.to)?, request).await.or_status()?.verifier;
-        return Ok(reply(count, StableHow::FileSync, verifier));
+        return Ok(reply(count, StableHow::FileSync, c.shared.write_verifier(verifier)));
     }
     copy_bytes(c, &ends, &args, count.min(COPY_BYTES_MAX)).await
 }
@@ -124,7 +124,7 @@ async fn copy_bytes<V: Vfs>(
             c.vfs().commit(&ctx, request).await.or_status()?.verifier
         }
     };
-    Ok(reply(done, StableHow::Unstable, verifier))
+    Ok(reply(done, StableHow::Unstable, c.shared.write_verifier(verifier)))
 }
 
 fn reply(count: u64, committed: StableHow, verifier: Verifier) -> CopyOk {

@@ -31,5 +31,5 @@ pub(super) async fn write<V: Vfs>(c: &mut Compound<'_, V>, args: WriteArgs) -> R
         Durability::Data => StableHow::DataSync,
         Durability::File => StableHow::FileSync,
     };
-    Ok(WriteOk { count, committed, verifier: reply.verifier.0 })
+    Ok(WriteOk { count, committed, verifier: c.shared.write_verifier(reply.verifier).0 })
 }

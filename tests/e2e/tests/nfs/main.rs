@@ -14,5 +14,6 @@ mod leases;
 mod listing;
 mod removal;
 mod restart;
+mod servers;
 mod sessions;
 mod sparse;

@@ -134,6 +134,7 @@ operations! {
         release_owner(ReleaseOwner) -> ();
         keep_client(KeepClient) -> ();
         kept_clients(KeptClients) -> KeptClientsReply;
+        adopt_clients(AdoptClients) -> ();
         forget_requests(ForgetRequests) -> ();
     }
     look {
