@@ -1,22 +1,36 @@
-//! What is exported: what the configuration says, and over it what was set while running.
+//! NFS exports: those of this node's configuration, and over them those of `plexus export set`.
 
+use crate::table::{Format, Table, TableError};
 use admin::{ControlError, ErrorKind, ExportReport, ExportSource, SetExport};
 use config::{ConfigError, Given};
+use control::documents::Documents;
 use env::durable;
 use nfs::{ExportError, ExportTable, Server};
+use parking_lot::Mutex;
 use serve::Export;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::Mutex;
 use vfs::Vfs;
 
-/// What was set, in the data folder. Format: docs/formats/folder.md.
+/// The exports that were set. Format: docs/formats/folder.md.
 const FILE: &str = "exports";
-/// A file of more bytes is none of ours.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+const FORMAT: Format<Export> = Format {
+    name: FILE,
+    encode: |_, set| {
+        config::write_exports(set)
+            .ok_or_else(|| ControlError::new(ErrorKind::Conflict, "there are too many exports"))
+    },
+    decode: |name, text| {
+        let set = config::read_exports(name, text).map_err(|error| error.to_string())?;
+        ExportTable::new(set.clone()).map(|_| set).map_err(|error| error.to_string())
+    },
+    write: durable::replace,
+};
 
 /// Why what was set cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -27,12 +41,14 @@ pub(crate) enum ExportsError {
     Damaged(#[from] ConfigError),
     #[error("{error}; change the configuration, or remove the export from {path}")]
     Table { path: PathBuf, error: ExportError },
+    #[error(transparent)]
+    Document(#[from] TableError),
 }
 
 impl ExportsError {
     /// Whether it is of what somebody has written, and not of the machine.
     pub(crate) fn is_of_configuration(&self) -> bool {
-        !matches!(self, ExportsError::Io { .. })
+        !matches!(self, ExportsError::Io { .. } | ExportsError::Document(_))
     }
 }
 
@@ -43,18 +59,19 @@ struct Lists {
     set: Vec<Export>,
 }
 
-/// What is in force before anybody serves it.
+/// The exports before the NFS server has started.
 pub(crate) struct Loaded {
-    file: PathBuf,
-    lists: Lists,
+    rows: Arc<Table<Export>>,
+    configured: Vec<Export>,
     table: ExportTable,
 }
 
-/// What is in force; whatever changes it, changes what is served with it.
+/// The exports of a running NFS server, which receives every change.
 pub(crate) struct Exports<V> {
-    file: PathBuf,
-    lists: Mutex<Lists>,
-    server: Server<V>,
+    rows: Arc<Table<Export>>,
+    configured: Arc<Mutex<Vec<Export>>>,
+    /// Keeps a reload and a change from each being checked against the state before the other.
+    changing: tokio::sync::Mutex<()>,
     files: Arc<V>,
 }
 
@@ -69,6 +86,26 @@ impl Lists {
 
     fn table(&self) -> Result<ExportTable, ExportError> {
         ExportTable::new(self.merged().values().map(|(export, _)| (*export).clone()).collect())
+    }
+
+    /// Drops the configured exports that overlap one that was set, and returns the reasons. Another node of a
+    /// cluster can set such an export, since it does not know this node's configuration.
+    fn drop_overlapped(&mut self) -> Vec<ExportError> {
+        let mut reasons = Vec::new();
+        if self.table().is_err() {
+            self.configured.retain(|export| {
+                let alone = Lists { configured: vec![export.clone()], set: self.set.clone() };
+                alone.table().map_err(|reason| reasons.push(reason)).is_ok()
+            });
+        }
+        reasons
+    }
+
+    /// The lists that are in force.
+    fn in_force(configured: Vec<Export>, set: Vec<Export>) -> Lists {
+        let mut lists = Lists { configured, set };
+        lists.drop_overlapped();
+        lists
     }
 
     fn warn_of_overruled(&self) {
@@ -98,84 +135,138 @@ impl Loaded {
         let lists = Lists { configured, set };
         let table = lists.table().map_err(|error| ExportsError::Table { path: file.clone(), error })?;
         lists.warn_of_overruled();
-        Ok(Loaded { file, lists, table })
+        Ok(Loaded { rows: Table::in_file(folder, FORMAT, lists.set), configured: lists.configured, table })
     }
 
-    /// To begin serving with.
+    /// The exports that were set in a cluster, over those of this node's configuration.
+    pub(crate) fn replicated(
+        documents: Arc<dyn Documents>,
+        configured: Vec<Export>,
+    ) -> Result<Loaded, ExportsError> {
+        let rows = Table::replicated(documents, FORMAT, Vec::new())?;
+        let invalid = |error: ExportError| ConfigError {
+            place: "configuration".to_owned(),
+            problem: error.to_string(),
+        };
+        ExportTable::new(configured.clone()).map_err(invalid)?;
+        let lists = Lists::in_force(configured.clone(), rows.rows());
+        lists.warn_of_overruled();
+        Ok(Loaded { rows, configured, table: lists.table().map_err(invalid)? })
+    }
+
+    /// The table to start the server with.
     pub(crate) fn table(&self) -> ExportTable {
         self.table.clone()
     }
 
     /// The paths that clients mount.
     pub(crate) fn paths(&self) -> Vec<String> {
-        self.lists.merged().keys().map(|path| (*path).to_owned()).collect()
+        let lists = Lists::in_force(self.configured.clone(), self.rows.rows());
+        lists.merged().keys().map(|path| (*path).to_owned()).collect()
     }
 
     /// Served by `server` out of `files` from now on.
-    pub(crate) fn served<V>(self, server: Server<V>, files: Arc<V>) -> Exports<V> {
-        Exports { file: self.file, lists: Mutex::new(self.lists), server, files }
+    pub(crate) fn served<V: Vfs>(self, server: Server<V>, files: Arc<V>) -> Exports<V> {
+        let configured = Arc::new(Mutex::new(self.configured));
+        let current = configured.clone();
+        self.rows.publish_to(move |set| {
+            let mut lists = Lists { configured: current.lock().clone(), set: set.to_vec() };
+            for reason in lists.drop_overlapped() {
+                tracing::warn!("an export of this node's configuration is not served: {reason}");
+            }
+            match lists.table() {
+                Ok(table) => server.set_exports(table),
+                Err(error) => tracing::error!(%error, "exports not changed"),
+            }
+        });
+        Exports { rows: self.rows, configured, changing: tokio::sync::Mutex::default(), files }
     }
 }
 
 impl<V: Vfs> Exports<V> {
+    /// Puts the changes of other nodes in force.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        self.rows.follow().await;
+    }
+
+    fn lists(&self) -> Lists {
+        let configured = self.configured.lock().clone();
+        Lists::in_force(configured, self.rows.rows())
+    }
+
     /// All of them, by path.
     pub(crate) async fn list(&self) -> Vec<ExportReport> {
-        let lists = self.lists.lock().await;
-        lists.merged().values().map(|(export, source)| ExportReport::new(export, *source)).collect()
+        self.lists().merged().values().map(|(export, source)| ExportReport::new(export, *source)).collect()
     }
 
-    /// Adds an export or changes one: kept first, then served.
+    /// Adds an export or changes one: stored first, then served.
     pub(crate) async fn set(&self, change: SetExport) -> Result<(), ControlError> {
-        let mut lists = self.lists.lock().await;
-        let mut new = lists.clone();
-        let known = new.merged().get(change.path.as_str()).map(|(export, _)| (*export).clone());
-        let export = changed(known, change)?;
-        self.must_exist(&export.filesystem).await?;
-        new.set.retain(|other| other.path != export.path);
-        new.set.push(export);
-        self.keep_and_serve(&mut lists, new).await
+        let apply = move |lists: &Lists| {
+            let known = lists.merged().get(change.path.as_str()).map(|(export, _)| (*export).clone());
+            changed(known, change.clone())
+        };
+        let filesystem = apply(&self.lists())?.filesystem;
+        self.must_exist(&filesystem).await?;
+        self.update(move |lists| {
+            let export = apply(lists)?;
+            lists.set.retain(|other| other.path != export.path);
+            lists.set.push(export);
+            Ok(())
+        })
+        .await
     }
 
-    /// Takes back what was set of an export.
+    /// Removes an export that was set.
     pub(crate) async fn remove(&self, path: &str) -> Result<(), ControlError> {
-        let mut lists = self.lists.lock().await;
-        if !lists.set.iter().any(|export| export.path == path) {
-            let (kind, why) = match lists.merged().contains_key(path) {
-                true => {
-                    (ErrorKind::Conflict, "is from the configuration; change it there, or set --no-clients")
-                }
-                false => (ErrorKind::NotFound, "is not exported"),
-            };
-            return Err(ControlError::new(kind, format!("{path} {why}")));
-        }
-        let mut new = lists.clone();
-        new.set.retain(|export| export.path != path);
-        self.keep_and_serve(&mut lists, new).await
+        let path = path.to_owned();
+        self.update(move |lists| {
+            if !lists.set.iter().any(|export| export.path == path) {
+                let (kind, why) = match lists.merged().contains_key(path.as_str()) {
+                    true => (
+                        ErrorKind::Conflict,
+                        "is from the configuration; change it there, or set --no-clients",
+                    ),
+                    false => (ErrorKind::NotFound, "is not exported"),
+                };
+                return Err(ControlError::new(kind, format!("{path} {why}")));
+            }
+            lists.set.retain(|export| export.path != path);
+            Ok(())
+        })
+        .await
     }
 
     /// Paths under which a filesystem is exported.
     pub(crate) async fn of(&self, filesystem: &str) -> Vec<String> {
-        let lists = self.lists.lock().await;
+        let lists = self.lists();
         let merged = lists.merged();
         let of = merged.values().filter(|(export, _)| export.filesystem == filesystem);
         of.map(|(export, _)| export.path.clone()).collect()
     }
 
-    /// Takes back what was set of exports of a filesystem.
+    /// Removes the exports that were set for a filesystem.
     pub(crate) async fn remove_of(&self, filesystem: &str) -> Result<(), ControlError> {
-        let mut lists = self.lists.lock().await;
-        let mut new = lists.clone();
-        new.set.retain(|export| export.filesystem != filesystem);
-        if new.set.len() < lists.set.len() { self.keep_and_serve(&mut lists, new).await } else { Ok(()) }
+        let filesystem = filesystem.to_owned();
+        self.update(move |lists| {
+            lists.set.retain(|export| export.filesystem != filesystem);
+            Ok(())
+        })
+        .await
     }
 
     /// Takes over a configuration that was read again.
     pub(crate) async fn reload(&self, configured: Vec<Export>) -> Result<(), ExportError> {
-        let mut lists = self.lists.lock().await;
-        let new = Lists { configured, set: lists.set.clone() };
-        self.server.set_exports(new.table()?);
-        new.warn_of_overruled();
-        *lists = new;
+        let _changing = self.changing.lock().await;
+        let lists = Lists { configured, set: self.rows.rows() };
+        // In a cluster, as at a start, an overlap with an export that was set only hides the configured one.
+        if self.rows.is_replicated() {
+            ExportTable::new(lists.configured.clone())?
+        } else {
+            lists.table()?
+        };
+        lists.warn_of_overruled();
+        *self.configured.lock() = lists.configured;
+        self.rows.republish();
         Ok(())
     }
 
@@ -191,19 +282,21 @@ impl<V: Vfs> Exports<V> {
         }
     }
 
-    async fn keep_and_serve(&self, lists: &mut Lists, new: Lists) -> Result<(), ControlError> {
-        let failed = |why: String| ControlError::new(ErrorKind::Failed, why);
-        let table = new.table().map_err(|error| ControlError::new(ErrorKind::Conflict, error.to_string()))?;
-        let text = config::write_exports(&new.set)
-            .ok_or_else(|| ControlError::new(ErrorKind::Conflict, "there are too many exports".to_owned()))?;
-        let file = self.file.clone();
-        let written = tokio::task::spawn_blocking(move || durable::replace(&file, text.as_bytes())).await;
-        written
-            .map_err(|error| failed(error.to_string()))?
-            .map_err(|error| failed(format!("{}: {error}", self.file.display())))?;
-        self.server.set_exports(table);
-        *lists = new;
-        Ok(())
+    /// Changes the exports that were set, unless the result overlaps.
+    async fn update(
+        &self,
+        change: impl Fn(&mut Lists) -> Result<(), ControlError> + Send + 'static,
+    ) -> Result<(), ControlError> {
+        let _changing = self.changing.lock().await;
+        let configured = self.configured.lock().clone();
+        let update = move |set: &mut Vec<Export>| {
+            let mut lists = Lists::in_force(configured.clone(), set.clone());
+            change(&mut lists)?;
+            lists.table().map_err(|error| ControlError::new(ErrorKind::Conflict, error.to_string()))?;
+            *set = lists.set;
+            Ok(())
+        };
+        self.rows.update(update).await
     }
 }
 
@@ -277,6 +370,15 @@ mod tests {
         assert_eq!(loaded.paths(), ["/a/b", "/c"]);
         let error = Loaded::read(folder.path(), lists(&["/a"], &[]).configured).err().unwrap().to_string();
         assert!(error.contains("\"/a\" and \"/a/b\" overlap") && error.ends_with("/exports"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn in_a_cluster_an_export_that_was_set_hides_an_overlapping_configured_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let Lists { configured, set } = lists(&["/a", "/c"], &["/a/b"]);
+        std::fs::write(folder.path().join(FILE), config::write_exports(&set).unwrap()).unwrap();
+        let documents = crate::table::tests::MemoryDocuments::importing(folder.path(), FILE).await;
+        assert_eq!(Loaded::replicated(documents, configured).unwrap().paths(), ["/a/b", "/c"]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod s3_certificate;
 mod s3_keys;
 mod shares;
 mod smb;
+mod table;
 mod table_file;
 mod users;
 mod webhooks;

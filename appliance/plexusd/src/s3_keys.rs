@@ -1,6 +1,8 @@
-//! Access keys of S3 clients, kept in the data folder.
+//! Access keys of S3 clients: validation, storage, and the accounts that the S3 server reads.
 
+use crate::table::{Format, Table, TableError};
 use admin::{ControlError, CreateS3Key, ErrorKind, S3KeyReport};
+use control::documents::Documents;
 use env::{Random, durable};
 use identity::LocalFiles;
 use s3::{AccessKey, Account, Accounts, canonical_id};
@@ -9,7 +11,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::Mutex;
 use types::Cred;
 
 /// The keys. Format: docs/formats/folder.md.
@@ -23,6 +24,8 @@ const NAME_CHARS_MAX: usize = 64;
 const NOBODY: u32 = 65_534;
 /// Of access keys: what nobody takes for another.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+const FORMAT: Format<Key> = Format { name: FILE, encode, decode, write: durable::replace_secret };
 
 /// Why the keys cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +45,7 @@ struct Kept {
 }
 
 /// A key as the file has it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Key {
     access_key: String,
@@ -55,55 +58,27 @@ struct Key {
     email: Option<String>,
 }
 
-/// What is kept, and what of it is in force.
+/// The stored keys, and the accounts that are in force.
 pub(crate) struct S3Keys {
-    file: PathBuf,
-    cluster: [u8; 16],
+    rows: Arc<Table<Key>>,
     random: Arc<dyn Random>,
-    users: LocalFiles,
-    kept: Mutex<Vec<Key>>,
+    resolver: Arc<Resolver>,
     accounts: Accounts,
 }
 
-impl S3Keys {
-    /// What the data folder has.
-    pub(crate) fn read(
-        folder: &Path,
-        cluster: [u8; 16],
-        random: Arc<dyn Random>,
-    ) -> Result<S3Keys, S3KeysError> {
-        let file = folder.join(FILE);
-        let kept = match text(&file) {
-            Ok(text) => parse(&file, &text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(S3KeysError::Io { path: file, error }),
-        };
-        let accounts = Accounts::default();
-        let keys =
-            S3Keys { file, cluster, random, users: LocalFiles::system(), kept: Mutex::default(), accounts };
-        keys.put_in_force(&kept);
-        Ok(S3Keys { kept: Mutex::new(kept), ..keys })
-    }
+/// Turns stored keys into accounts with this machine's users.
+struct Resolver {
+    cluster: [u8; 16],
+    users: LocalFiles,
+}
 
-    /// For the head.
-    pub(crate) fn accounts(&self) -> Accounts {
-        self.accounts.clone()
-    }
-
-    /// Users may have come or gone.
-    pub(crate) fn look_again(&self) {
-        if let Ok(kept) = self.kept.try_lock() {
-            self.put_in_force(&kept);
-        }
-    }
-
-    fn put_in_force(&self, kept: &[Key]) {
-        let keys = kept.iter().map(|key| AccessKey {
+impl Resolver {
+    fn access_key(&self, key: &Key) -> AccessKey {
+        AccessKey {
             id: key.access_key.clone(),
             secret: key.secret_key.clone(),
             account: Arc::new(self.account(key)),
-        });
-        self.accounts.replace(keys.collect());
+        }
     }
 
     fn account(&self, key: &Key) -> Account {
@@ -132,11 +107,61 @@ impl S3Keys {
         let gid = accounts.primary_gid(uid).or((uid == NOBODY).then_some(NOBODY)).unwrap_or(uid);
         Some(Cred { uid, gid, groups: accounts.groups_of(uid).unwrap_or_else(|| Arc::from([])) })
     }
+}
+
+impl S3Keys {
+    /// The keys in the data directory.
+    pub(crate) fn read(
+        folder: &Path,
+        cluster: [u8; 16],
+        random: Arc<dyn Random>,
+    ) -> Result<S3Keys, S3KeysError> {
+        let path = folder.join(FILE);
+        let keys = match text(&path) {
+            Ok(text) => decode(FILE, &text).map_err(|why| S3KeysError::Damaged { path, why })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(S3KeysError::Io { path, error }),
+        };
+        Ok(S3Keys::new(Table::in_file(folder, FORMAT, keys), cluster, random))
+    }
+
+    /// The keys of a cluster.
+    pub(crate) fn replicated(
+        documents: Arc<dyn Documents>,
+        cluster: [u8; 16],
+        random: Arc<dyn Random>,
+    ) -> Result<S3Keys, TableError> {
+        Ok(S3Keys::new(Table::replicated(documents, FORMAT, Vec::new())?, cluster, random))
+    }
+
+    fn new(rows: Arc<Table<Key>>, cluster: [u8; 16], random: Arc<dyn Random>) -> S3Keys {
+        let resolver = Arc::new(Resolver { cluster, users: LocalFiles::system() });
+        let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
+        let accounts = keys.accounts();
+        keys.rows.publish_to(move |keys| {
+            accounts.replace(keys.iter().map(|key| resolver.access_key(key)).collect())
+        });
+        keys
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        self.rows.follow().await;
+    }
+
+    /// The accounts, for the S3 server.
+    pub(crate) fn accounts(&self) -> Accounts {
+        self.accounts.clone()
+    }
+
+    /// Looks up the accounts' users again.
+    pub(crate) fn look_again(&self) {
+        self.rows.republish();
+    }
 
     /// All keys, without secrets.
     pub(crate) async fn list(&self) -> Vec<S3KeyReport> {
-        let kept = self.kept.lock().await;
-        let mut keys: Vec<_> = kept.iter().map(|key| self.report(key, false)).collect();
+        let mut keys: Vec<_> = self.rows.rows().iter().map(|key| self.report(key, false)).collect();
         keys.sort_by(|a, b| (&a.name, &a.access_key).cmp(&(&b.name, &b.access_key)));
         keys
     }
@@ -146,14 +171,14 @@ impl S3Keys {
             access_key: key.access_key.clone(),
             secret_key: secret.then(|| key.secret_key.clone()),
             name: key.name.clone(),
-            canonical_id: canonical_id(&self.cluster, &key.name),
+            canonical_id: canonical_id(&self.resolver.cluster, &key.name),
             display_name: key.name.clone(),
             user: key.user.clone(),
             email: key.email.clone(),
         }
     }
 
-    /// Makes a key, kept before it is told.
+    /// Creates a key, and returns it once it is stored.
     pub(crate) async fn create(&self, request: CreateS3Key) -> Result<S3KeyReport, ControlError> {
         let invalid = |why: &str| Err(ControlError::new(ErrorKind::Invalid, why));
         let CreateS3Key { name, user, email } = request;
@@ -166,60 +191,52 @@ impl S3Keys {
         if email.as_ref().is_some_and(|email| email.len() > 254 || !email.contains('@')) {
             return invalid("invalid e-mail address");
         }
-        let mut kept = self.kept.lock().await;
-        let known = kept.iter().find(|key| key.name == name).cloned();
-        if let (Some(known), Some(user)) = (&known, &user)
-            && known.user != *user
-        {
-            let why = format!("the account {name} uses files as {}; all its keys do", known.user);
-            return Err(ControlError::new(ErrorKind::Conflict, why));
-        }
-        let of_account = known.as_ref().map(|known| known.user.clone());
-        let user = user.or(of_account).unwrap_or_else(|| NOBODY.to_string());
-        if self.cred(&user).is_none() {
-            return Err(ControlError::new(ErrorKind::NotFound, format!("this machine has no user {user}")));
-        }
-        if kept.len() >= KEYS_MAX {
-            return Err(ControlError::new(
-                ErrorKind::Conflict,
-                "the limit of 10,000 keys is reached; delete unused keys",
-            ));
-        }
-        let key = Key {
-            access_key: self.draw(20),
-            secret_key: self.draw(40),
-            name,
-            user,
-            email: email.or(known.and_then(|known| known.email)),
+        let (access_key, secret_key, resolver) = (self.draw(20), self.draw(40), self.resolver.clone());
+        let add = move |keys: &mut Vec<Key>| {
+            let known = keys.iter().find(|key| key.name == name);
+            if let (Some(known), Some(user)) = (known, &user)
+                && known.user != *user
+            {
+                let why = format!("the account {name} uses files as {}; all its keys do", known.user);
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
+            let user =
+                user.clone().or(known.map(|known| known.user.clone())).unwrap_or_else(|| NOBODY.to_string());
+            if resolver.cred(&user).is_none() {
+                return Err(ControlError::new(
+                    ErrorKind::NotFound,
+                    format!("this machine has no user {user}"),
+                ));
+            }
+            if keys.len() >= KEYS_MAX {
+                let why = "the limit of 10,000 keys is reached; delete unused keys";
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
+            let key = Key {
+                access_key: access_key.clone(),
+                secret_key: secret_key.clone(),
+                name: name.clone(),
+                user,
+                email: email.clone().or(known.and_then(|known| known.email.clone())),
+            };
+            keys.push(key.clone());
+            Ok(key)
         };
-        let new = [&kept[..], std::slice::from_ref(&key)].concat();
-        self.keep(&mut kept, new).await?;
+        let key = self.rows.update(add).await?;
         Ok(self.report(&key, true))
     }
 
-    /// Takes a key back.
+    /// Deletes a key.
     pub(crate) async fn delete(&self, access_key: &str) -> Result<(), ControlError> {
-        let mut kept = self.kept.lock().await;
-        let new: Vec<Key> = kept.iter().filter(|key| key.access_key != access_key).cloned().collect();
-        if new.len() == kept.len() {
-            return Err(ControlError::new(ErrorKind::NotFound, format!("there is no key {access_key}")));
-        }
-        self.keep(&mut kept, new).await
-    }
-
-    async fn keep(&self, kept: &mut Vec<Key>, new: Vec<Key>) -> Result<(), ControlError> {
-        let failed = |why: String| ControlError::new(ErrorKind::Failed, why);
-        let text = toml::to_string(&Kept { version: VERSION, key: new.clone() });
-        let text = text.map_err(|error| failed(error.to_string()))?;
-        let file = self.file.clone();
-        let written =
-            tokio::task::spawn_blocking(move || durable::replace_secret(&file, text.as_bytes())).await;
-        written
-            .map_err(|error| failed(error.to_string()))?
-            .map_err(|error| failed(format!("{}: {error}", self.file.display())))?;
-        self.put_in_force(&new);
-        *kept = new;
-        Ok(())
+        let access_key = access_key.to_owned();
+        let delete = move |keys: &mut Vec<Key>| {
+            if !keys.iter().any(|key| key.access_key == access_key) {
+                return Err(ControlError::new(ErrorKind::NotFound, format!("there is no key {access_key}")));
+            }
+            keys.retain(|key| key.access_key != access_key);
+            Ok(())
+        };
+        self.rows.update(delete).await
     }
 
     /// Letters and digits that nobody can guess: 5 bits each.
@@ -230,11 +247,15 @@ impl S3Keys {
     }
 }
 
-fn parse(file: &Path, text: &str) -> Result<Vec<Key>, S3KeysError> {
-    let damaged = |why: String| S3KeysError::Damaged { path: file.into(), why };
-    let kept: Kept = toml::from_str(text).map_err(|error| damaged(error.message().to_owned()))?;
+fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
+    toml::to_string(&Kept { version: VERSION, key: keys.to_vec() })
+        .map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
+}
+
+fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
+    let kept: Kept = toml::from_str(text).map_err(|error| error.message().to_owned())?;
     if kept.version != VERSION {
-        return Err(damaged(format!("version {}", kept.version)));
+        return Err(format!("version {}", kept.version));
     }
     Ok(kept.key)
 }
@@ -278,6 +299,19 @@ mod tests {
         again.delete(&made.access_key).await.unwrap();
         assert_eq!(again.delete(&made.access_key).await.unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(open(folder.path()).list().await[0].access_key, second.access_key);
+    }
+
+    #[tokio::test]
+    async fn imported_keys_are_the_same_on_all_nodes() {
+        let folder = tempfile::tempdir().unwrap();
+        let made = open(folder.path()).create(ask("ann", Some("0"))).await.unwrap();
+        let documents = crate::table::tests::MemoryDocuments::importing(folder.path(), FILE).await;
+        let node = |()| S3Keys::replicated(documents.clone(), [7; 16], Arc::new(SystemRandom)).unwrap();
+        let [one, other] = [(); 2].map(node);
+        let second = other.create(ask("ann", None)).await.unwrap();
+        assert_eq!((&second.canonical_id, second.user.as_str()), (&made.canonical_id, "0"));
+        one.delete(&made.access_key).await.unwrap();
+        assert_eq!(other.list().await, [S3KeyReport { secret_key: None, ..second }]);
     }
 
     #[tokio::test]

@@ -1,16 +1,18 @@
 //! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
 
 use crate::core::DEFAULT_FILESYSTEM;
-use crate::table_file::{TableError, TableFile};
+use crate::table::{Table, TableError};
+use crate::table_file;
 use admin::{ControlError, ErrorKind, SetShare, ShareReport};
+use control::documents::Documents;
 use serde::{Deserialize, Serialize};
 use serve::{Share, Shares};
 use std::path::Path;
 use std::sync::Arc;
-use tokio::sync::Mutex;
 use types::{Cred, FileKind, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
 
+const NAME: &str = "shares";
 const SHARES_MAX: usize = 4096;
 /// In UTF-16 code units (MS-FSCC 2.1.6).
 const NAME_UNITS_MAX: usize = 80;
@@ -28,6 +30,12 @@ struct Row {
 }
 
 impl Row {
+    /// The share that exists until it is removed.
+    fn initial() -> Row {
+        let name = DEFAULT_FILESYSTEM.to_owned();
+        Row { filesystem: name.clone(), name, path: "/".into(), read_only: false }
+    }
+
     fn share(&self) -> Share {
         let Row { name, filesystem, path, read_only } = self.clone();
         Share { name, filesystem, path, read_only }
@@ -36,41 +44,63 @@ impl Row {
 
 /// The stored shares.
 pub(crate) struct ShareStore {
-    file: Arc<TableFile<Row>>,
-    /// Held from reading a share until its change is stored.
-    changing: Mutex<()>,
+    rows: Arc<Table<Row>>,
     /// The current shares, for the SMB server.
     pub(crate) table: Arc<Shares>,
 }
 
 impl ShareStore {
     pub(crate) fn open(data: &Path) -> Result<ShareStore, TableError> {
+        table_file::open(data, NAME, vec![Row::initial()]).map(ShareStore::new)
+    }
+
+    /// The shares of a cluster.
+    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<ShareStore, TableError> {
+        Table::replicated(documents, table_file::format(NAME), vec![Row::initial()]).map(ShareStore::new)
+    }
+
+    fn new(rows: Arc<Table<Row>>) -> ShareStore {
         let table = Arc::new(Shares::default());
         let published = table.clone();
-        let publish = move |rows: &[Row]| published.replace(rows.iter().map(Row::share));
-        let name = DEFAULT_FILESYSTEM.to_owned();
-        let default = Row { filesystem: name.clone(), name, path: "/".into(), read_only: false };
-        let file = TableFile::open(data, "shares", vec![default], publish)?;
-        Ok(ShareStore { file, changing: Mutex::default(), table })
+        rows.publish_to(move |rows| published.replace(rows.iter().map(Row::share)));
+        ShareStore { rows, table }
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        self.rows.follow().await;
     }
 
     pub(crate) fn list(&self) -> Vec<ShareReport> {
+        self.rows.refresh();
         self.table.list().into_iter().map(ShareReport::from).collect()
     }
 
     /// The names of the shares of a filesystem.
     pub(crate) fn of(&self, filesystem: &str) -> Vec<String> {
-        let shares = self.table.list().into_iter();
+        let shares = self.list().into_iter();
         shares.filter(|share| share.filesystem == filesystem).map(|share| share.name).collect()
     }
 
     /// Adds or changes a share. Its root must be a directory in `files`.
     pub(crate) async fn set(&self, files: &impl Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
+        check_name(&request.name)?;
+        loop {
+            if let Some(report) = self.try_set(files, request.clone()).await? {
+                return Ok(report);
+            }
+        }
+    }
+
+    /// Returns `None` if the share was changed while its path was being resolved.
+    async fn try_set(
+        &self,
+        files: &impl Vfs,
+        request: SetShare,
+    ) -> Result<Option<ShareReport>, ControlError> {
         let SetShare { name, filesystem, path, read_only } = request;
-        check_name(&name)?;
-        let _changing = self.changing.lock().await;
-        let old = self.table.get(&name);
-        let old = old.as_ref();
+        let before = find(&self.rows.rows(), &name).cloned();
+        let old = before.as_ref();
         let Some(filesystem) = filesystem.or(old.map(|old| old.filesystem.clone())) else {
             return Err(invalid(format!("share {name} does not exist yet: give --filesystem")));
         };
@@ -82,37 +112,45 @@ impl ShareStore {
             read_only: read_only.unwrap_or(old.is_some_and(|old| old.read_only)),
         };
         let store = move |rows: &mut Vec<Row>| {
+            if find(rows, &row.name) != before.as_ref() {
+                return Ok(None);
+            }
             rows.retain(|other| other.name != row.name);
             if rows.len() >= SHARES_MAX {
                 let message = format!("the limit of {SHARES_MAX} shares is reached");
                 return Err(ControlError::new(ErrorKind::Conflict, message));
             }
-            let report = row.share().into();
-            rows.push(row);
-            Ok(report)
+            rows.push(row.clone());
+            Ok(Some(row.share().into()))
         };
-        self.file.update(store).await
+        self.rows.update(store).await
     }
 
     pub(crate) async fn remove(&self, name: &str) -> Result<(), ControlError> {
-        let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no share {name:?}"));
-        let share = self.table.get(name).ok_or_else(missing)?;
-        self.remove_if(move |row| row.name == share.name).await
+        let name = name.to_owned();
+        let remove = move |rows: &mut Vec<Row>| {
+            let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no share {name:?}"));
+            let share = find(rows, &name).cloned().ok_or_else(missing)?;
+            rows.retain(|row| *row != share);
+            Ok(())
+        };
+        self.rows.update(remove).await
     }
 
     /// Removes the shares of a deleted filesystem, so that they do not expose a later one of the same name.
     pub(crate) async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
-        self.remove_if(move |row| row.filesystem == filesystem).await
-    }
-
-    async fn remove_if(&self, matches: impl Fn(&Row) -> bool + Send + 'static) -> Result<(), ControlError> {
-        let _changing = self.changing.lock().await;
         let remove = move |rows: &mut Vec<Row>| {
-            rows.retain(|row| !matches(row));
+            rows.retain(|row| row.filesystem != filesystem);
             Ok(())
         };
-        self.file.update(remove).await
+        self.rows.update(remove).await
     }
+}
+
+/// The share of this name, ignoring case as [`Shares::get`] does.
+fn find<'a>(rows: &'a [Row], name: &str) -> Option<&'a Row> {
+    let name = name.to_uppercase();
+    rows.iter().find(|row| row.name.to_uppercase() == name)
 }
 
 fn invalid(message: String) -> ControlError {
@@ -186,6 +224,16 @@ mod tests {
         store.remove("DEFAULT").await.unwrap();
         assert_eq!(store.remove("default").await.unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(ShareStore::open(data.path()).unwrap().list(), []);
+    }
+
+    #[tokio::test]
+    async fn a_share_that_one_node_removes_is_gone_on_another() {
+        let documents = Arc::new(crate::table::tests::MemoryDocuments::default());
+        let [one, other] = [(); 2].map(|()| Arc::new(ShareStore::replicated(documents.clone()).unwrap()));
+        tokio::spawn(other.clone().follow());
+        assert!(other.table.get("default").is_some());
+        one.remove("default").await.unwrap();
+        assert_eq!(other.table.get("default"), None);
     }
 
     #[test]

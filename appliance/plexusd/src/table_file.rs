@@ -1,94 +1,51 @@
-//! A small table in a file of the data directory: versioned, checksummed, mode 0600, replaced atomically.
+//! The stored form of users and shares: versioned, checksummed JSON rows, in a file of mode 0600.
 //!
 //! Format: docs/formats/users-and-shares.md.
 
+use crate::table::{Format, Table, TableError};
 use admin::{ControlError, ErrorKind};
 use crc_fast::{CrcAlgorithm, checksum};
 use env::durable;
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 const VERSION: u32 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Why a table cannot be loaded.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot load {path}: {reason}")]
-pub(crate) struct TableError {
-    path: PathBuf,
-    reason: String,
+pub(crate) fn format<R: Serialize + DeserializeOwned>(name: &'static str) -> Format<R> {
+    Format { name, encode, decode, write: durable::replace_secret }
 }
 
-/// Receives all rows, at load and after each durable change.
-type Publish<R> = Box<dyn Fn(&[R]) + Send + Sync>;
-
-/// The file, and the rows that it holds.
-pub(crate) struct TableFile<R> {
-    path: PathBuf,
+/// Loads the file `name`; without one, the table holds `initial`.
+pub(crate) fn open<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
+    data: &Path,
     name: &'static str,
-    rows: Mutex<Vec<R>>,
-    publish: Publish<R>,
+    initial: Vec<R>,
+) -> Result<Arc<Table<R>>, TableError> {
+    let path = data.join(name);
+    let mut text = String::new();
+    let rows = match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
+        Ok(_) => decode(name, &text),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(initial),
+        Err(error) => Err(error.to_string()),
+    };
+    let rows = rows.map_err(|reason| TableError { place: path.display().to_string(), reason })?;
+    Ok(Table::in_file(data, format(name), rows))
 }
 
-impl<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static> TableFile<R> {
-    /// Loads the file `name`; without one, the table holds `initial`.
-    pub(crate) fn open(
-        data: &Path,
-        name: &'static str,
-        initial: Vec<R>,
-        publish: impl Fn(&[R]) + Send + Sync + 'static,
-    ) -> Result<Arc<TableFile<R>>, TableError> {
-        let path = data.join(name);
-        let mut text = String::new();
-        let rows =
-            match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
-                Ok(_) => decode(name, &text),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(initial),
-                Err(error) => Err(error.to_string()),
-            };
-        let rows = rows.map_err(|reason| TableError { path: path.clone(), reason })?;
-        publish(&rows);
-        Ok(Arc::new(TableFile { path, name, rows: Mutex::new(rows), publish: Box::new(publish) }))
+fn encode<R: Serialize>(name: &str, rows: &[R]) -> Result<String, ControlError> {
+    let failed =
+        |why: String| ControlError::new(ErrorKind::Failed, format!("cannot write the {name}: {why}"));
+    let body = serde_json::to_string(rows).map_err(|error| failed(error.to_string()))? + "\n";
+    let text = format!("plexus-{name} {VERSION} {}\n{body}", crc(&body));
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(failed("the table would exceed 64 MiB".to_owned()));
     }
-
-    /// Applies `change`, makes the result durable, then publishes it. This runs to its end even if the caller
-    /// is cancelled, so the file and the published rows do not diverge.
-    pub(crate) async fn update<T: Send + 'static>(
-        self: &Arc<Self>,
-        change: impl FnOnce(&mut Vec<R>) -> Result<T, ControlError> + Send + 'static,
-    ) -> Result<T, ControlError> {
-        let table = self.clone();
-        let updated = tokio::task::spawn_blocking(move || {
-            let mut rows = table.rows.lock();
-            let mut new = rows.clone();
-            let result = change(&mut new)?;
-            if new != *rows {
-                table.write(&new).map_err(|error| table.write_failed(&error))?;
-                (table.publish)(&new);
-                *rows = new;
-            }
-            Ok(result)
-        });
-        updated.await.map_err(|error| self.write_failed(&error))?
-    }
-
-    fn write(&self, rows: &[R]) -> io::Result<()> {
-        let body = serde_json::to_string(rows)? + "\n";
-        let text = format!("plexus-{} {VERSION} {}\n{body}", self.name, crc(&body));
-        if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(io::Error::other("the table would exceed 64 MiB"));
-        }
-        durable::replace_secret(&self.path, text.as_bytes())
-    }
-
-    fn write_failed(&self, error: &dyn std::fmt::Display) -> ControlError {
-        ControlError::new(ErrorKind::Failed, format!("cannot write {}: {error}", self.path.display()))
-    }
+    Ok(text)
 }
 
 fn crc(body: &str) -> String {
@@ -115,8 +72,8 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn load(data: &Path) -> Result<Arc<TableFile<u32>>, TableError> {
-        TableFile::open(data, "numbers", vec![1], |_| {})
+    fn load(data: &Path) -> Result<Arc<Table<u32>>, TableError> {
+        open(data, "numbers", vec![1])
     }
 
     #[tokio::test]
@@ -127,7 +84,7 @@ mod tests {
             Ok(())
         };
         load(data.path()).unwrap().update(push).await.unwrap();
-        assert_eq!(*load(data.path()).unwrap().rows.lock(), [1, 2]);
+        assert_eq!(load(data.path()).unwrap().rows(), [1, 2]);
         let path = data.path().join("numbers");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let good = std::fs::read(&path).unwrap();

@@ -1,12 +1,15 @@
 //! Local users: validation, storage in the data directory, and the table that the SMB server reads.
 
-use crate::table_file::{TableError, TableFile};
+use crate::table::{Table, TableError};
+use crate::table_file;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
+use control::documents::Documents;
 use identity::{LocalUser, LocalUsers};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
 
+const NAME: &str = "users";
 const USERS_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 64;
 const GROUPS_MAX: usize = 256;
@@ -32,20 +35,35 @@ impl Row {
 
 /// The stored users.
 pub(crate) struct UserStore {
-    file: Arc<TableFile<Row>>,
+    rows: Arc<Table<Row>>,
     /// The current users, for protocol servers.
     pub(crate) table: Arc<LocalUsers>,
 }
 
 impl UserStore {
     pub(crate) fn open(data: &Path) -> Result<UserStore, TableError> {
+        table_file::open(data, NAME, Vec::new()).map(UserStore::new)
+    }
+
+    /// The users of a cluster.
+    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
+        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(UserStore::new)
+    }
+
+    fn new(rows: Arc<Table<Row>>) -> UserStore {
         let table = Arc::new(LocalUsers::default());
         let published = table.clone();
-        let publish = move |rows: &[Row]| published.replace(rows.iter().map(Row::user));
-        Ok(UserStore { file: TableFile::open(data, "users", Vec::new(), publish)?, table })
+        rows.publish_to(move |rows| published.replace(rows.iter().map(Row::user)));
+        UserStore { rows, table }
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        self.rows.follow().await;
     }
 
     pub(crate) fn list(&self) -> Vec<UserReport> {
+        self.rows.refresh();
         self.table.list().into_iter().map(report).collect()
     }
 
@@ -68,19 +86,19 @@ impl UserStore {
                 return conflict(format!("the limit of {USERS_MAX} users is reached"));
             }
             let created = report(row.user());
-            rows.push(row);
+            rows.push(row.clone());
             Ok(created)
         };
-        self.file.update(add).await
+        self.rows.update(add).await
     }
 
     pub(crate) async fn set_password(&self, name: String, password: &Password) -> Result<(), ControlError> {
         let nt_hash = hash(password)?;
-        self.file.update(move |rows| position(rows, &name).map(|at| rows[at].nt_hash = nt_hash)).await
+        self.rows.update(move |rows| position(rows, &name).map(|at| rows[at].nt_hash = nt_hash)).await
     }
 
     pub(crate) async fn delete(&self, name: String) -> Result<(), ControlError> {
-        self.file.update(move |rows| position(rows, &name).map(|at| drop(rows.remove(at)))).await
+        self.rows.update(move |rows| position(rows, &name).map(|at| drop(rows.remove(at)))).await
     }
 }
 
@@ -148,6 +166,18 @@ mod tests {
         let ann = LocalUser { name: "Ann".into(), uid: 1000, gid: 100, groups: vec![7], nt_hash };
         assert_eq!(store.table.list(), [ann]);
         assert_eq!(UserStore::open(data.path()).unwrap().table.list(), store.table.list());
+    }
+
+    #[tokio::test]
+    async fn an_imported_user_that_one_node_deletes_cannot_log_on_at_another() {
+        let data = tempfile::tempdir().unwrap();
+        UserStore::open(data.path()).unwrap().create(request("Ann", "first")).await.unwrap();
+        let documents = crate::table::tests::MemoryDocuments::importing(data.path(), NAME).await;
+        let [one, other] = [(); 2].map(|()| Arc::new(UserStore::replicated(documents.clone()).unwrap()));
+        tokio::spawn(other.clone().follow());
+        assert!(other.table.get("ann").is_some());
+        one.delete("ann".into()).await.unwrap();
+        assert_eq!(other.table.get("ann"), None);
     }
 
     #[tokio::test]

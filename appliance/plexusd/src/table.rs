@@ -1,0 +1,332 @@
+//! A table of settings: exports, S3 keys, users or shares.
+//!
+//! A single node keeps the table in a file of its data directory. A cluster keeps the same text in a
+//! replicated document of the same name, which any node changes by compare-and-set.
+
+use admin::{ControlError, ErrorKind};
+use bytes::Bytes;
+use control::documents::{DocumentError, Documents};
+use parking_lot::Mutex;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// How often a change is tried while other nodes keep changing the same document.
+const ATTEMPTS_MAX: usize = 100;
+
+/// Why a table cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot load {place}: {reason}")]
+pub(crate) struct TableError {
+    pub(crate) place: String,
+    pub(crate) reason: String,
+}
+
+/// How a table is stored.
+pub(crate) struct Format<R> {
+    /// The name of its file or document; the first argument of `encode` and `decode`.
+    pub(crate) name: &'static str,
+    pub(crate) encode: fn(&str, &[R]) -> Result<String, ControlError>,
+    pub(crate) decode: fn(&str, &str) -> Result<Vec<R>, String>,
+    /// Replaces the file durably, with the mode that it needs.
+    pub(crate) write: fn(&Path, &[u8]) -> io::Result<()>,
+}
+
+enum Storage {
+    File(PathBuf),
+    Cluster(Arc<dyn Documents>),
+}
+
+type Publish<R> = Box<dyn Fn(&[R]) + Send + Sync>;
+
+struct State<R> {
+    /// The last version of the document that was read; 0 for none, and for a file.
+    version: u64,
+    /// Why that version cannot be decoded. `rows` are then those of an earlier one.
+    unreadable: Option<String>,
+    rows: Vec<R>,
+    publish: Option<Publish<R>>,
+}
+
+/// The rows, and the place that stores them.
+pub(crate) struct Table<R> {
+    format: Format<R>,
+    storage: Storage,
+    state: Mutex<State<R>>,
+    /// Held during a change.
+    changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl<R: Clone + PartialEq + Send + 'static> Table<R> {
+    /// A table in the data directory `data`, whose file holds `rows`.
+    pub(crate) fn in_file(data: &Path, format: Format<R>, rows: Vec<R>) -> Arc<Table<R>> {
+        Table::new(Storage::File(data.join(format.name)), format, rows)
+    }
+
+    /// A table of the cluster; without a document it holds `initial`.
+    pub(crate) fn replicated(
+        documents: Arc<dyn Documents>,
+        format: Format<R>,
+        initial: Vec<R>,
+    ) -> Result<Arc<Table<R>>, TableError> {
+        let table = Table::new(Storage::Cluster(documents), format, initial);
+        table.current()?;
+        Ok(table)
+    }
+
+    fn new(storage: Storage, format: Format<R>, rows: Vec<R>) -> Arc<Table<R>> {
+        let state = Mutex::new(State { version: 0, unreadable: None, rows, publish: None });
+        Arc::new(Table { format, storage, state, changing: Arc::default() })
+    }
+
+    /// Passes all rows to `publish`, now and after each change. `publish` must not call this table.
+    pub(crate) fn publish_to(&self, publish: impl Fn(&[R]) + Send + Sync + 'static) {
+        self.refresh();
+        self.state.lock().publish = Some(Box::new(publish));
+        self.republish();
+    }
+
+    /// Publishes the unchanged rows again.
+    pub(crate) fn republish(&self) {
+        self.state.lock().publish();
+    }
+
+    pub(crate) fn is_replicated(&self) -> bool {
+        matches!(self.storage, Storage::Cluster(_))
+    }
+
+    pub(crate) fn rows(&self) -> Vec<R> {
+        self.refresh();
+        self.state.lock().rows.clone()
+    }
+
+    /// Publishes this node's copy of the document, if it is newer than the rows.
+    pub(crate) fn refresh(&self) {
+        let Storage::Cluster(documents) = &self.storage else { return };
+        let Some(document) = documents.get(self.format.name) else { return };
+        let mut state = self.state.lock();
+        if document.version <= state.version {
+            return;
+        }
+        state.version = document.version;
+        let text = str::from_utf8(&document.content).map_err(|error| error.to_string());
+        match text.and_then(|text| (self.format.decode)(self.format.name, text)) {
+            Ok(rows) => {
+                (state.rows, state.unreadable) = (rows, None);
+                state.publish();
+            }
+            Err(reason) => {
+                tracing::error!(
+                    "cannot load {}: {reason}; the previous settings stay in force",
+                    self.place()
+                );
+                state.unreadable = Some(reason);
+            }
+        }
+    }
+
+    /// Publishes the changes of other nodes for as long as there can be any.
+    pub(crate) async fn follow(&self) {
+        let Storage::Cluster(documents) = &self.storage else { return };
+        let mut changes = documents.changes();
+        loop {
+            self.refresh();
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Applies `change`, makes the result durable, then publishes it. In a cluster `change` runs again if
+    /// another node changed the table first.
+    ///
+    /// This runs to its end even if the caller is cancelled, so the stored and the published rows do not diverge.
+    pub(crate) async fn update<T: Send + 'static>(
+        self: &Arc<Self>,
+        mut change: impl FnMut(&mut Vec<R>) -> Result<T, ControlError> + Send + 'static,
+    ) -> Result<T, ControlError> {
+        let changing = self.changing.clone().lock_owned().await;
+        let table = self.clone();
+        let updated = match &self.storage {
+            Storage::File(path) => {
+                let path = path.clone();
+                tokio::task::spawn_blocking(move || {
+                    let _changing = changing;
+                    table.update_file(&path, &mut change)
+                })
+            }
+            Storage::Cluster(documents) => {
+                let documents = documents.clone();
+                tokio::spawn(async move {
+                    let _changing = changing;
+                    table.update_document(&*documents, change).await
+                })
+            }
+        };
+        updated.await.map_err(|error| self.write_failed(ErrorKind::Failed, &error))?
+    }
+
+    fn update_file<T>(
+        &self,
+        path: &Path,
+        change: impl FnOnce(&mut Vec<R>) -> Result<T, ControlError>,
+    ) -> Result<T, ControlError> {
+        let mut rows = self.rows();
+        let result = change(&mut rows)?;
+        if rows != self.state.lock().rows {
+            let text = (self.format.encode)(self.format.name, &rows)?;
+            (self.format.write)(path, text.as_bytes())
+                .map_err(|error| self.write_failed(ErrorKind::Failed, &error))?;
+            let mut state = self.state.lock();
+            state.rows = rows;
+            state.publish();
+        }
+        Ok(result)
+    }
+
+    async fn update_document<T>(
+        &self,
+        documents: &dyn Documents,
+        mut change: impl FnMut(&mut Vec<R>) -> Result<T, ControlError>,
+    ) -> Result<T, ControlError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (version, mut rows) =
+                self.current().map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
+            let result = change(&mut rows)?;
+            // Also when the rows are unchanged: only the put shows that this node's copy was not stale.
+            let content = Bytes::from((self.format.encode)(self.format.name, &rows)?);
+            match documents.put(self.format.name, version, content).await {
+                Ok(()) => {
+                    self.refresh();
+                    return Ok(result);
+                }
+                Err(DocumentError::Conflict) => {}
+                Err(error @ DocumentError::TooLarge(_)) => {
+                    return Err(self.write_failed(ErrorKind::Conflict, &error));
+                }
+                Err(error @ DocumentError::Unavailable(_)) => {
+                    return Err(ControlError::new(
+                        ErrorKind::Failed,
+                        format!("{error}; it may still take effect"),
+                    ));
+                }
+            }
+        }
+        Err(self.write_failed(ErrorKind::Conflict, &"other nodes keep changing them; try again"))
+    }
+
+    /// The newest version that this node has, with its rows.
+    fn current(&self) -> Result<(u64, Vec<R>), TableError> {
+        self.refresh();
+        let state = self.state.lock();
+        match &state.unreadable {
+            None => Ok((state.version, state.rows.clone())),
+            Some(reason) => Err(TableError { place: self.place(), reason: reason.clone() }),
+        }
+    }
+
+    fn place(&self) -> String {
+        match &self.storage {
+            Storage::File(path) => path.display().to_string(),
+            Storage::Cluster(_) => format!("the cluster's {}", self.format.name),
+        }
+    }
+
+    fn write_failed(&self, kind: ErrorKind, error: &dyn std::fmt::Display) -> ControlError {
+        ControlError::new(kind, format!("cannot write {}: {error}", self.place()))
+    }
+}
+
+impl<R> State<R> {
+    fn publish(&self) {
+        if let Some(publish) = &self.publish {
+            publish(&self.rows);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use control::documents::{DOCUMENT_BYTES_MAX, Document, PutFuture};
+    use std::collections::BTreeMap;
+    use tokio::sync::watch;
+
+    /// Documents in memory. A put yields first, so that concurrent changes conflict.
+    #[derive(Default)]
+    pub(crate) struct MemoryDocuments {
+        documents: Mutex<BTreeMap<String, Document>>,
+        revision: watch::Sender<u64>,
+    }
+
+    impl MemoryDocuments {
+        /// Documents that hold the file `name` of a single node.
+        pub(crate) async fn importing(data: &Path, name: &str) -> Arc<MemoryDocuments> {
+            let documents = Arc::new(MemoryDocuments::default());
+            documents.put(name, 0, std::fs::read(data.join(name)).unwrap().into()).await.unwrap();
+            documents
+        }
+    }
+
+    impl Documents for MemoryDocuments {
+        fn get(&self, name: &str) -> Option<Document> {
+            self.documents.lock().get(name).cloned()
+        }
+
+        fn put<'a>(&'a self, name: &'a str, expected: u64, content: Bytes) -> PutFuture<'a> {
+            Box::pin(async move {
+                tokio::task::yield_now().await;
+                if content.len() > DOCUMENT_BYTES_MAX {
+                    return Err(DocumentError::TooLarge(content.len()));
+                }
+                if self.get(name).map_or(0, |document| document.version) != expected {
+                    return Err(DocumentError::Conflict);
+                }
+                self.documents.lock().insert(name.to_owned(), Document { version: expected + 1, content });
+                self.revision.send_modify(|revision| *revision += 1);
+                tokio::task::yield_now().await;
+                Ok(())
+            })
+        }
+
+        fn changes(&self) -> watch::Receiver<u64> {
+            self.revision.subscribe()
+        }
+    }
+
+    fn numbers(documents: &Arc<MemoryDocuments>) -> Result<Arc<Table<u32>>, TableError> {
+        Table::replicated(documents.clone(), crate::table_file::format("numbers"), Vec::new())
+    }
+
+    async fn push(table: &Arc<Table<u32>>, number: u32, count: usize) -> Result<(), ControlError> {
+        let push = move |rows: &mut Vec<u32>| {
+            rows.resize(rows.len() + count, number);
+            Ok(())
+        };
+        table.update(push).await
+    }
+
+    #[tokio::test]
+    async fn concurrent_changes_on_several_nodes_are_all_kept() {
+        let documents = Arc::default();
+        let [a, b, c] = [(); 3].map(|()| numbers(&documents).unwrap());
+        tokio::try_join!(push(&a, 1, 1), push(&b, 2, 1), push(&c, 3, 1), push(&a, 4, 1)).unwrap();
+        for table in [a, b, c] {
+            let mut rows = table.rows();
+            rows.sort_unstable();
+            assert_eq!(rows, [1, 2, 3, 4]);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_oversized_or_unreadable_document_changes_nothing() {
+        let documents = Arc::default();
+        let table = numbers(&documents).unwrap();
+        push(&table, 1, 1).await.unwrap();
+        assert_eq!(push(&table, 2, DOCUMENT_BYTES_MAX).await.unwrap_err().kind, ErrorKind::Conflict);
+        documents.put("numbers", 1, Bytes::from("plexus-numbers 2 0\n")).await.unwrap();
+        assert!(push(&table, 3, 1).await.unwrap_err().message.contains("format version 2"));
+        assert_eq!((table.rows(), documents.get("numbers").unwrap().version), (vec![1], 2));
+        assert!(numbers(&documents).is_err());
+    }
+}
