@@ -5,10 +5,10 @@ use admin::{Client, S3KeyReport, Status};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::mpsc;
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 /// Where a drive has the tables of its map of names, in its folder `map` (docs/formats/log.md).
@@ -64,12 +64,29 @@ pub struct DaemonOptions {
     pub program: Option<PathBuf>,
 }
 
+/// Where a cluster node listens.
+#[derive(Clone, Debug)]
+pub struct Network {
+    /// The file of its network namespace, such as `/run/netns/NAME`; `None` is the test's own namespace.
+    pub namespace: Option<PathBuf>,
+    /// The address of all its ports.
+    pub address: IpAddr,
+}
+
+impl Default for Network {
+    fn default() -> Network {
+        Network { namespace: None, address: Ipv4Addr::LOCALHOST.into() }
+    }
+}
+
 /// A running daemon; killed when dropped.
 #[derive(Debug)]
 pub struct Daemon {
     child: Child,
+    ready: Mutex<mpsc::Receiver<()>>,
     folder: PathBuf,
     options: DaemonOptions,
+    namespace: Option<PathBuf>,
     nfs: SocketAddr,
     admin: SocketAddr,
     s3: SocketAddr,
@@ -82,21 +99,28 @@ impl Daemon {
     /// # Errors
     /// See [`DaemonError`].
     pub fn start(folder: &Path, options: &DaemonOptions) -> Result<Daemon, DaemonError> {
+        let mut daemon =
+            Daemon::spawn(folder, options, None, Daemon::free_ports(Ipv4Addr::LOCALHOST.into())?)?;
+        daemon.wait_ready()?;
+        Ok(daemon)
+    }
+
+    /// Addresses for NFS, administration and S3 at `ip`, with ports that are free on 127.0.0.1.
+    pub(crate) fn free_ports(ip: IpAddr) -> io::Result<[SocketAddr; 3]> {
         // All ports are held together, so that they differ; then given up for the daemon to take.
         let bind = || free_listener("127.0.0.1");
         let free = [bind()?, bind()?, bind()?];
-        let [nfs, admin, s3] = [free[0].local_addr()?, free[1].local_addr()?, free[2].local_addr()?];
-        drop(free);
-        Daemon::start_at(folder, options, nfs, admin, s3)
+        let bound = [free[0].local_addr()?, free[1].local_addr()?, free[2].local_addr()?];
+        Ok(bound.map(|address| SocketAddr::new(ip, address.port())))
     }
 
-    fn start_at(
+    /// Starts `plexusd`, in a network namespace if one is given, without waiting for it.
+    pub(crate) fn spawn(
         folder: &Path,
         options: &DaemonOptions,
-        nfs: SocketAddr,
-        admin: SocketAddr,
-        s3: SocketAddr,
-    ) -> Result<Daemon, DaemonError> {
+        namespace: Option<PathBuf>,
+        [nfs, admin, s3]: [SocketAddr; 3],
+    ) -> io::Result<Daemon> {
         std::fs::create_dir_all(folder)?;
         let configuration = folder.join("plexus.toml");
         let mut text = format!(
@@ -113,7 +137,15 @@ impl Daemon {
         std::fs::write(&configuration, text)?;
         let log = File::options().create(true).append(true).open(folder.join("log"))?;
         let program = options.program.clone().map_or_else(|| program("plexusd"), Ok)?;
-        let mut command = Command::new(program);
+        let mut command = match &namespace {
+            None => Command::new(program),
+            // nsenter executes the program under its own pid.
+            Some(namespace) => {
+                let mut command = Command::new("nsenter");
+                command.arg(format!("--net={}", namespace.display())).arg(program);
+                command
+            }
+        };
         command
             .arg("--data")
             .arg(folder.join("data"))
@@ -127,15 +159,27 @@ impl Daemon {
             command.env("PLEXUS_LOG", filter);
         }
         let mut child = command.spawn()?;
-        let ready = ready(&mut child);
-        let mut daemon =
-            Daemon { child, folder: folder.to_owned(), options: options.clone(), nfs, admin, s3 };
-        match ready.recv_timeout(READY_LIMIT) {
-            Ok(()) => Ok(daemon),
-            Err(mpsc::RecvTimeoutError::Timeout) => Err(DaemonError::Late { log: daemon.log() }),
+        let ready = Mutex::new(ready(&mut child));
+        Ok(Daemon {
+            child,
+            ready,
+            folder: folder.to_owned(),
+            options: options.clone(),
+            namespace,
+            nfs,
+            admin,
+            s3,
+        })
+    }
+
+    /// Waits until it next prints that it is ready.
+    pub(crate) fn wait_ready(&mut self) -> Result<(), DaemonError> {
+        match self.ready.get_mut().unwrap_or_else(PoisonError::into_inner).recv_timeout(READY_LIMIT) {
+            Ok(()) => Ok(()),
+            Err(mpsc::RecvTimeoutError::Timeout) => Err(DaemonError::Late { log: self.log() }),
             Err(mpsc::RecvTimeoutError::Disconnected) => {
-                let status = daemon.child.wait()?;
-                Err(DaemonError::Ended { status, log: daemon.log() })
+                let status = self.child.wait()?;
+                Err(DaemonError::Ended { status, log: self.log() })
             }
         }
     }
@@ -155,9 +199,15 @@ impl Daemon {
     /// # Errors
     /// See [`DaemonError`].
     pub fn revive(&mut self) -> Result<(), DaemonError> {
+        self.respawn()?;
+        self.wait_ready()
+    }
+
+    /// As [`Daemon::revive`], without waiting.
+    pub(crate) fn respawn(&mut self) -> io::Result<()> {
         self.kill()?;
-        let (folder, options) = (self.folder.clone(), self.options.clone());
-        *self = Daemon::start_at(&folder, &options, self.nfs, self.admin, self.s3)?;
+        let ports = [self.nfs, self.admin, self.s3];
+        *self = Daemon::spawn(&self.folder, &self.options, self.namespace.clone(), ports)?;
         Ok(())
     }
 

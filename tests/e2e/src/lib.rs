@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod attached;
+mod cluster;
 mod coherence;
 mod daemon;
 mod disk;
@@ -30,8 +31,9 @@ mod steady;
 mod workload;
 
 pub use attached::{attach, make, run};
+pub use cluster::{Cluster, ClusterOptions};
 pub use coherence::{Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way, lead_hands};
-pub use daemon::{Daemon, DaemonError, DaemonOptions, TABLES};
+pub use daemon::{Daemon, DaemonError, DaemonOptions, Network, TABLES};
 pub use disk::Disk;
 pub use doors::{Doors, DoorsError, DoorsReport, serve};
 pub use environment::isolate;
