@@ -276,6 +276,14 @@ impl Client {
         self.ask(Method::DELETE, &format!("/v1/nodes/{id}"), &()).await
     }
 
+    /// The id of the process that listens on the socket, as the kernel reports it; `None` if none does.
+    pub async fn daemon_pid(&self) -> Option<u32> {
+        let (path, _directory) = short_path(&self.data).ok()?;
+        let pid = UnixStream::connect(&path).await.ok()?.peer_cred().ok()?.pid()?;
+        // A process of another pid namespace is reported as 0.
+        u32::try_from(pid).ok().filter(|pid| *pid != 0)
+    }
+
     async fn ask<T: DeserializeOwned>(
         &self,
         method: Method,

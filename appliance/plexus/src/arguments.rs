@@ -89,6 +89,15 @@ pub(crate) enum Command {
     /// Manage the nodes of a cluster
     #[command(subcommand)]
     Node(crate::cluster::NodeCommand),
+    /// Run a cluster on this machine's loopback addresses; stays in the foreground until interrupted
+    Demo {
+        /// The directory for the nodes' data, configuration and logs; a demo that is there is resumed
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+        /// The number of nodes, 3 to 16; protection is 2+1, from 6 nodes 4+2 [default: 3]
+        #[arg(long, value_name = "N", allow_negative_numbers = true)]
+        nodes: Option<i64>,
+    },
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),

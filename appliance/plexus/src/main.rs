@@ -6,6 +6,7 @@ mod arguments;
 mod called_by_mount;
 mod cluster;
 mod delete;
+mod demo;
 mod fsck;
 mod mount;
 mod mount_options;

@@ -2,11 +2,11 @@
 
 use crate::arguments::{
     Arguments, Command, DriveCommand, ExplainCommand, ExportCommand, FilesystemCommand, S3Command,
-    S3KeyCommand,
+    S3KeyCommand, with_home,
 };
 use crate::mount_options::Options;
 use crate::printable::printable;
-use crate::{cluster, delete, fsck, mount, reference, share, status, text, user};
+use crate::{cluster, delete, demo, fsck, mount, reference, share, status, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
@@ -59,6 +59,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Man { directory } => reference::man_pages(&directory)?,
         Command::Cluster(command) => cluster::run(command, &client, &out).await?,
         Command::Node(command) => cluster::run_node(command, &client, &out).await?,
+        Command::Demo { dir, nodes } => demo::run(&with_home(dir), nodes, &out).await?,
         Command::Drive(DriveCommand::List) => out.say(&client.drives().await?, text::drives)?,
         Command::Drive(DriveCommand::Fail { id }) => {
             client.drive_fail(id).await?;
