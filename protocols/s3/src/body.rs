@@ -1,7 +1,7 @@
 //! Bytes on their way from a client into a file. Never an object as a whole.
 
 use crate::budget::{Budget, Room, SMALL_STEP};
-use crate::error::{custom, from_fs};
+use crate::error::{custom, from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::hasher::{Awaited, Hasher};
 use crate::md5::Md5;
@@ -300,7 +300,7 @@ impl<V: Vfs> Intake<'_, V> {
             self.leave(size - rest.len() as u64, rest).await?;
         }
         let Some(held) = self.staged.take() else { return Err(from_fs(FsError::Io)) };
-        self.files.commit(held.file).await.map_err(from_fs)?;
+        self.files.commit(&held).await?;
         let md5 = self.md5().await?.finish();
         Ok((Content::Staged(Box::new(held)), size, md5))
     }
@@ -320,5 +320,7 @@ pub(crate) async fn write<V: Vfs>(
         data,
         durability: Durability::Unstable,
     };
-    files.vfs.write(&files.ctx, request).await.map(drop).map_err(from_fs)
+    let reply = files.vfs.write(&files.ctx, request).await.map_err(from_staged)?;
+    held.first_write.get_or_init(|| reply.verifier);
+    Ok(())
 }

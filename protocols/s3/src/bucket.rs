@@ -2,10 +2,11 @@
 
 use crate::account::Account;
 use crate::acl::{Acl, Of};
-use crate::error::from_fs;
+use crate::error::{from_fs, slow_down};
 use crate::files::Files;
 use crate::head::Head;
-use crate::records::{self, BucketRecord, decode, encode, of_bucket};
+use crate::object::Object;
+use crate::records::{self, BucketRecord, Versioning, decode, encode, of_bucket};
 use bytes::Bytes;
 use s3s::{S3Result, s3_error};
 use types::{Attr, Cred, FileId, FsError, Mode, Name};
@@ -68,31 +69,49 @@ impl<V: Vfs> Head<V> {
     /// The directory that buckets are in, made when it is not there.
     pub(crate) async fn buckets(&self) -> S3Result<FileId> {
         let known = self.0.buckets.lock().last().copied();
-        if let Some(known) = known {
+        if let Some(known) = known.filter(|_| !self.is_clustered()) {
             return Ok(known);
         }
         self.way_to_buckets().await?.pop().ok_or_else(|| s3_error!(InternalError))
     }
 
-    /// The root of the filesystem, and all directories from there to that which buckets are in; made when they are not
-    /// there.
+    /// The directories from the filesystem's root to the one that buckets are in; missing ones are created. A head in
+    /// a cluster caches only the root: after a rename or removal of the others, all heads must find the same buckets.
     pub(crate) async fn way_to_buckets(&self) -> S3Result<Vec<FileId>> {
         let known = self.0.buckets.lock().clone();
-        if !known.is_empty() {
+        if !known.is_empty() && !self.is_clustered() {
             return Ok(known);
         }
-        let files = self.files(Cred::root());
-        let request = vfs::Filesystem { name: self.0.config.filesystem.clone() };
-        let root = self.0.vfs.filesystem(&files.ctx, request).await.map_err(from_fs)?.root;
-        let mut way = vec![root];
-        let mut dir = root;
-        for part in self.0.config.root.split('/').filter(|part| !part.is_empty()) {
-            let name =
-                Name::new(part.as_bytes().to_vec()).map_err(|_| s3_error!(InternalError, "s3.root"))?;
-            dir = files.sub(dir, &name, Mode(0o755)).await.map_err(from_fs)?.0.file;
+        let way = match self.way_from(known.first().copied()).await {
+            Err(FsError::Stale) => self.way_from(None).await,
+            way => way,
+        };
+        let way = way.map_err(from_fs)?;
+        self.0.buckets.lock().clone_from(&way);
+        Ok(way)
+    }
+
+    async fn way_from(&self, root: Option<FileId>) -> Result<Vec<FileId>, FsError> {
+        let (files, config) = (self.files(Cred::root()), &self.0.config);
+        let names: Vec<Name> = config
+            .root
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .map(|part| Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid))
+            .collect::<Result<_, _>>()?;
+        // Only a lookup in the cached root shows that it is stale.
+        let mut dir = match root.filter(|_| !names.is_empty()) {
+            Some(root) => root,
+            None => {
+                let request = vfs::Filesystem { name: config.filesystem.clone() };
+                self.0.vfs.filesystem(&files.ctx, request).await?.root
+            }
+        };
+        let mut way = vec![dir];
+        for name in names {
+            dir = files.sub(dir, &name, Mode(0o755)).await?.0.file;
             way.push(dir);
         }
-        self.0.buckets.lock().clone_from(&way);
         Ok(way)
     }
 
@@ -139,6 +158,20 @@ impl<V: Vfs> Head<V> {
             values: kept.values,
             warnings: self.0.warnings.clone(),
         }))
+    }
+
+    /// Fails if versioning was enabled since the request read `bucket`, and has given `there` an id. Without this check a
+    /// slow upload would replace that version for good.
+    pub(crate) async fn check_versioning(&self, bucket: &Bucket, there: Option<&Object>) -> S3Result<()> {
+        let has_id = there.and_then(|there| there.record.as_ref()).is_some_and(|own| !own.version.is_empty());
+        if bucket.record.versioning != Versioning::Never || !has_id {
+            return Ok(());
+        }
+        // Another protocol may also have moved the file here from a bucket with versions.
+        match self.bucket_at(&bucket.name, bucket.dir).await? {
+            Some(now) if now.record.versioning != Versioning::Never => Err(slow_down()),
+            _ => Ok(()),
+        }
     }
 
     /// Changes a bucket's record, in one step, whoever else changes something in it.

@@ -51,19 +51,30 @@ pub(crate) fn from_fs(error: FsError) -> S3Error {
         | FsError::Interrupted
         | FsError::LockConflict
         | FsError::ShareConflict
-        | FsError::Deadlock => s3_error!(SlowDown, "Please try again."),
+        | FsError::Deadlock
+        // An open or a cached reply did not survive a fail-over.
+        | FsError::BadOpen
+        | FsError::NoGrace
+        | FsError::NotDone
+        | FsError::StaleRequest => slow_down(),
         FsError::Invalid
         | FsError::CrossFilesystem
         | FsError::TooManyLinks
-        | FsError::BadOpen
         | FsError::NoAttribute
         | FsError::NothingThere
         | FsError::NotSupported
-        | FsError::NoGrace
-        | FsError::NotDone
-        | FsError::StaleRequest
         | FsError::Io => s3_error!(InternalError, "{}", error),
     }
+}
+
+/// The error of a request on a staged file. If that file is gone, a fail-over has lost it; the key is not at fault.
+pub(crate) fn from_staged(error: FsError) -> S3Error {
+    if error == FsError::Stale { slow_down() } else { from_fs(error) }
+}
+
+/// The error that every client retries.
+pub(crate) fn slow_down() -> S3Error {
+    s3_error!(SlowDown, "Please try again.")
 }
 
 /// For what was refused by a condition.

@@ -1,14 +1,14 @@
 //! The file system on somebody's behalf, in the words of S3.
 
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged, slow_down};
 use bytes::Bytes;
 use s3s::S3Result;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use types::{Attr, Cred, FileId, FsError, Mode, Name, SetAttr};
 use vfs::{
     CloneRange, Close, Commit, Ctx, FsResult, GetSystem, GetSystemReply, List, ListReply, Lookup, Mkdir,
     Open, OpenAccess, OpenId, OpenTarget, Put, Read, ReadReply, RemoveIf, Rename, RenameHow, Rmdir,
-    SetSystem, Stage, Unlink, Vfs,
+    SetSystem, Stage, Unlink, Verifier, Vfs,
 };
 
 /// Who may read and write what S3 makes: the directory of the bucket itself is only its owner's.
@@ -129,9 +129,14 @@ impl<V: Vfs> Files<V> {
         self.vfs.read(&self.ctx, Read { file, open, offset, length }).await
     }
 
-    pub(crate) async fn commit(&self, file: FileId) -> FsResult<()> {
-        let range = types::ByteRange { offset: 0, end: u64::MAX };
-        self.vfs.commit(&self.ctx, Commit { file, range }).await.map(drop)
+    /// Makes a staged file's writes durable. Fails with `SlowDown` if a fail-over has lost some.
+    pub(crate) async fn commit(&self, held: &Held<V>) -> S3Result<()> {
+        let request = Commit { file: held.file, range: types::ByteRange { offset: 0, end: u64::MAX } };
+        let reply = self.vfs.commit(&self.ctx, request).await.map_err(from_staged)?;
+        match held.first_write.get() {
+            Some(verifier) if *verifier != reply.verifier => Err(slow_down()),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn clone_range(
@@ -182,7 +187,7 @@ impl<V: Vfs> Files<V> {
         let files = self.clone();
         let opened = tokio::spawn(async move {
             let reply = open.await?;
-            Ok(Held { file: reply.attr.file, open: reply.open, files })
+            Ok(Held { file: reply.attr.file, open: reply.open, first_write: OnceLock::new(), files })
         });
         opened.await.unwrap_or(Err(FsError::Io))
     }
@@ -192,6 +197,8 @@ impl<V: Vfs> Files<V> {
 pub(crate) struct Held<V: Vfs> {
     pub(crate) file: FileId,
     pub(crate) open: OpenId,
+    /// The verifier of the first unstable write.
+    pub(crate) first_write: OnceLock<Verifier>,
     files: Files<V>,
 }
 

@@ -93,6 +93,9 @@ impl<V: Vfs> Head<V> {
             guard = guard.with(Guard { until: needed.until.saturating_add(AHEAD), ..needed });
             self.set_guard(dir, Some(guard)).await?;
         }
+        if self.is_clustered() {
+            return Ok(());
+        }
         let mut known = self.0.guards.lock();
         if known.len() >= KNOWN_MAX {
             known.clear();

@@ -6,18 +6,16 @@ use crate::events::{Events, Webhook};
 use crate::files::Files;
 use crate::hasher::Hasher;
 use crate::joining::Joining;
-use crate::key::ObjectPath;
+use crate::key_locks::KeyLocks;
 use env::{Clock, Random};
 use parking_lot::Mutex;
 use s3s::auth::Credentials;
 use s3s::{S3Result, s3_error};
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
 use types::{Cred, FileId, Guard, Time};
-use vfs::Vfs;
+use vfs::{ClientId, Vfs};
 
 /// What an administrator decides.
 #[derive(Clone, Debug)]
@@ -40,6 +38,9 @@ pub struct S3Config {
     pub lifecycle_period: Duration,
     /// The length of a day of these rules, in seconds; another than that of a day is for trials.
     pub lifecycle_day: i64,
+    /// In a cluster, the client that owns this head's opens and locks: random, and new for each run. `None`: no other
+    /// S3 head serves the filesystem.
+    pub cluster_client: Option<ClientId>,
 }
 
 impl Default for S3Config {
@@ -54,6 +55,7 @@ impl Default for S3Config {
             webhooks: Vec::new(),
             lifecycle_period: Duration::from_secs(3600),
             lifecycle_day: 86_400,
+            cluster_client: None,
         }
     }
 }
@@ -71,16 +73,12 @@ pub(crate) struct Inner<V: Vfs> {
     pub(crate) hasher: Hasher,
     /// The way from the root to the directory that buckets are in, once it was found.
     pub(crate) buckets: Mutex<Vec<FileId>>,
-    /// Guards that directories are known to have at least.
+    /// Guards that directories are known to have at least. Empty in a cluster, where another head may remove one.
     pub(crate) guards: Mutex<HashMap<FileId, Guard>>,
     /// Parts of uploads on their way to one object.
     pub(crate) joining: Joining<V>,
-    /// Changes of one key come one after the other; a lock is of many keys.
-    pub(crate) keys: Vec<AsyncMutex<()>>,
+    pub(crate) locks: KeyLocks,
 }
-
-/// Locks of keys.
-pub(crate) const KEY_LOCKS: usize = 1024;
 
 /// Serves one file system as S3. Cheap to clone.
 pub(crate) struct Head<V: Vfs>(pub(crate) Arc<Inner<V>>);
@@ -96,7 +94,16 @@ pub(crate) type Caller = Option<Arc<Account>>;
 
 impl<V: Vfs> Head<V> {
     pub(crate) fn files(&self, cred: Cred) -> Files<V> {
-        Files::new(self.0.vfs.clone(), cred)
+        let mut files = Files::new(self.0.vfs.clone(), cred);
+        if let Some(client) = self.0.config.cluster_client {
+            files.ctx.client = client;
+        }
+        files
+    }
+
+    /// Whether other S3 heads serve the same filesystem.
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.0.config.cluster_client.is_some()
     }
 
     /// Whose key a request was signed with.
@@ -113,15 +120,6 @@ impl<V: Vfs> Head<V> {
     /// The present.
     pub(crate) fn now(&self) -> Time {
         self.0.clock.now()
-    }
-
-    /// Until it is dropped, nobody else changes what stands at a key.
-    pub(crate) async fn lock_key(&self, dir: &FileId, path: &ObjectPath) -> MutexGuard<'_, ()> {
-        let mut hasher = DefaultHasher::new();
-        dir.hash(&mut hasher);
-        path.hash(&mut hasher);
-        let at = usize::try_from(hasher.finish() % KEY_LOCKS as u64).unwrap_or(0);
-        self.0.keys[at].lock().await
     }
 
     /// Bits that nobody can guess.

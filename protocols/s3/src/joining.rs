@@ -1,8 +1,9 @@
 //! Parts of uploads that have many are joined as they come, so that little is left to be done when one is completed. What is
-//! joined is a file without a name: when the daemon ends it goes, and whoever completes the upload joins all.
+//! joined is a file without a name: when the daemon ends it goes, and whoever completes the upload joins all. In a cluster,
+//! only the head that receives part [`BEGIN`] joins ahead; a completion on another head joins all.
 
 use crate::bucket::Bucket;
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::head::Head;
 use crate::md5::Md5;
@@ -10,8 +11,8 @@ use crate::uploads::{Part, Upload};
 use parking_lot::Mutex;
 use s3s::{S3Result, s3_error};
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ const UPLOADS_MAX: usize = 1024;
 const IDLE: Duration = Duration::from_secs(3600);
 /// Parts looked at together.
 const PAGE: usize = 100;
+/// How often a head checks whether another has completed or aborted an upload whose parts it has joined.
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Uploads that parts come to, by their directories.
 pub(crate) struct Joining<V: Vfs>(Mutex<HashMap<FileId, Arc<Joined<V>>>>);
@@ -41,6 +44,8 @@ pub(crate) struct Joined<V: Vfs> {
     pub(crate) whole: AsyncMutex<Option<Whole<V>>>,
     /// Somebody is about to look for further parts.
     asked: AtomicBool,
+    /// A task waits for another head to end the upload.
+    watched: AtomicBool,
     used: Mutex<Instant>,
 }
 
@@ -61,11 +66,21 @@ impl<V: Vfs> Joining<V> {
         }
         let new = || {
             let (whole, asked) = (AsyncMutex::default(), AtomicBool::default());
-            Arc::new(Joined { whole, asked, used: Mutex::new(Instant::now()) })
+            Arc::new(Joined {
+                whole,
+                asked,
+                watched: AtomicBool::default(),
+                used: Mutex::new(Instant::now()),
+            })
         };
         let one = all.entry(upload.dir).or_insert_with(new);
         *one.used.lock() = Instant::now();
         one.clone()
+    }
+
+    /// The upload's entry, if it has one.
+    pub(crate) fn find(&self, dir: FileId) -> Option<Arc<Joined<V>>> {
+        self.0.lock().get(&dir).cloned()
     }
 
     fn is_full(&self) -> bool {
@@ -95,10 +110,12 @@ impl<V: Vfs> Whole<V> {
         let length = part.record.size;
         if length > 0 {
             let (from, to) = (((part.attr.file, None), 0), (&self.held, self.size));
-            root.clone_range(from, to, length).await.map_err(|error| match error {
-                FsError::Stale => s3_error!(InvalidPart, "A part was replaced meanwhile."),
-                error => from_fs(error),
-            })?;
+            match root.clone_range(from, to, length).await {
+                Err(FsError::Stale) if matches!(root.kept(part.attr.file).await, Err(FsError::Stale)) => {
+                    return Err(s3_error!(InvalidPart, "A part was replaced meanwhile."));
+                }
+                cloned => cloned.map_err(from_staged)?,
+            }
         }
         self.parts += 1;
         self.size += length;
@@ -118,12 +135,16 @@ fn after(mark: [u8; 16], part: &Part) -> [u8; 16] {
 impl<V: Vfs> Head<V> {
     /// A part has come: whatever can be joined by now is, in the background.
     pub(crate) fn join_soon(&self, bucket: &Bucket, upload: Upload, part: i32) {
-        if part < BEGIN {
+        let is_elsewhere = self.is_clustered() && part != BEGIN && self.0.joining.find(upload.dir).is_none();
+        if part < BEGIN || is_elsewhere {
             return;
         }
         let one = self.0.joining.of(&upload);
         if self.0.joining.is_full() || one.asked.swap(true, Ordering::AcqRel) {
             return;
+        }
+        if self.is_clustered() && !one.watched.swap(true, Ordering::AcqRel) {
+            tokio::spawn(self.clone().watch(upload.dir, Arc::downgrade(&one)));
         }
         let (head, bucket) = (self.clone(), bucket.clone());
         tokio::spawn(async move {
@@ -134,6 +155,17 @@ impl<V: Vfs> Head<V> {
                 *whole = None;
             }
         });
+    }
+
+    /// Drops the joined file, which pins the space of the parts, once the upload has lost them.
+    async fn watch(self, dir: FileId, joined: Weak<Joined<V>>) {
+        while joined.strong_count() > 0 {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let entries = self.files(Cred::root()).kept(dir).await.map(|kept| kept.attr.size);
+            if matches!(entries, Ok(0) | Err(FsError::Stale)) {
+                return self.0.joining.forget(dir);
+            }
+        }
     }
 
     async fn join_next(

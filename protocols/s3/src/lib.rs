@@ -26,6 +26,7 @@ mod head;
 mod incoming;
 mod joining;
 mod key;
+mod key_locks;
 mod lasting;
 mod leavings;
 mod lifecycle;

@@ -19,17 +19,22 @@ use crate::versions::{key_and_order, time_of};
 use crate::walk::{Found, Walk};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use serve::Shutdown;
+use std::time::Duration;
 use types::Cred;
 use vfs::Vfs;
 
 /// How long a completed upload is remembered, for clients that repeat the request.
 const COMPLETED_UPLOAD_SECONDS: i64 = 86_400;
+/// The delay of a new owner's first pass. With a whole period, frequent fail-overs would prevent every pass.
+const FIRST_PASS_DELAY: Duration = Duration::from_secs(60);
 
 /// Runs passes, and cleans up after removed buckets, until `shutdown`.
 pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
     let passes = async {
+        let period = head.0.config.lifecycle_period;
+        let mut delay = if head.is_clustered() { period.min(FIRST_PASS_DELAY) } else { period };
         loop {
-            tokio::time::sleep(head.0.config.lifecycle_period).await;
+            tokio::time::sleep(std::mem::replace(&mut delay, period)).await;
             if let Err(error) = all_buckets(&head).await {
                 tracing::warn!(%error, "lifecycle pass failed; the next one tries again");
             }
@@ -152,7 +157,7 @@ impl<V: Vfs> Pass<'_, V> {
     async fn expire_current(&self, key: &[u8]) -> S3Result<()> {
         let (head, bucket, text) = (self.head, &self.bucket, text_of(key));
         let (files, path) = (head.acting(bucket)?, ObjectPath::of(&text)?);
-        let _lock = head.lock_key(&bucket.dir, &path).await;
+        let _lock = head.lock_key(bucket, &path).await?;
         if !self.is_unchanged().await? {
             return Ok(());
         }
@@ -200,7 +205,7 @@ impl<V: Vfs> Pass<'_, V> {
     async fn expire_noncurrent(&self, key: &[u8], order: &str, found: &Found) -> S3Result<()> {
         let (head, bucket, text) = (self.head, &self.bucket, text_of(key));
         let (files, path) = (head.acting(bucket)?, ObjectPath::of(&text)?);
-        let _lock = head.lock_key(&bucket.dir, &path).await;
+        let _lock = head.lock_key(bucket, &path).await?;
         if !self.is_unchanged().await? {
             return Ok(());
         }

@@ -4,7 +4,7 @@
 //! it replaces a file that the user could have overwritten in place, it keeps that file's permission bits, owner and
 //! group. If it replaces any other, it is a new file, but with no permission bit that the old one lacked.
 
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::head::Head;
 use crate::object::Object;
@@ -62,18 +62,18 @@ impl<V: Vfs> Head<V> {
                 let staged = files.stage(dir.file, FILE_MODE).await.map_err(from_fs)?;
                 if !data.is_empty() {
                     crate::body::write(files, &staged, 0, data.clone()).await?;
-                    files.commit(staged.file).await.map_err(from_fs)?;
+                    files.commit(&staged).await?;
                 }
                 (staged.file, Some(staged))
             }
         };
-        let now = attributes(&root, file).await.map_err(from_fs)?;
+        let now = attributes(&root, file).await.map_err(from_staged)?;
         if (now.mode, now.uid, now.gid) != (mode, uid, gid) {
             let set = SetAttr { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
             root.vfs
                 .setattr(&root.ctx, SetAttrOf { file, open: None, set, if_ctime: None })
                 .await
-                .map_err(from_fs)?;
+                .map_err(from_staged)?;
         }
         let needs_root = uid != user.uid && user.uid != 0;
         Ok(Some(Prepared { source: PutSource::Staged(file), needs_root, _staged: staged }))

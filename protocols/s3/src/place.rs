@@ -8,7 +8,7 @@ use crate::head::Head;
 use crate::key::ObjectPath;
 use crate::object::Object;
 use crate::records::{LockRecord, ObjectRecord, Versioning, decode, encode, name, of_object};
-use crate::versions::{Old, dirs_of, new_version};
+use crate::versions::{Old, dirs_of};
 use bytes::Bytes;
 use s3s::dto::ETagCondition;
 use s3s::{S3Result, s3_error};
@@ -76,7 +76,7 @@ impl<V: Vfs> Head<V> {
             new.values.into_iter().partition::<Vec<_>, _>(|(own, _)| *own == name(of_object::LOCK));
         let lock = locks.first().and_then(|(_, lock)| decode::<LockRecord>(lock)).unwrap_or_default();
         let retention = lock.as_retention();
-        let _one = self.lock_key(&bucket.dir, path).await;
+        let _one = self.lock_key(bucket, path).await?;
         for _ in 0..TRIES {
             let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
             self.guard_way(bucket, &path.dirs, retention).await?;
@@ -91,6 +91,7 @@ impl<V: Vfs> Head<V> {
                 None => None,
             };
             conditions.check(there.as_ref())?;
+            self.check_versioning(bucket, there.as_ref()).await?;
             let Some(prepared) = self.prepare_file(files, dir, &source, there.as_ref()).await? else {
                 continue;
             };
@@ -111,7 +112,7 @@ impl<V: Vfs> Head<V> {
                 keep: None,
                 retention,
             };
-            let newer = new_version(self, there.as_ref());
+            let newer = self.new_version(bucket, path, there.as_ref()).await?;
             if bucket.record.versioning == Versioning::Enabled {
                 record.version.clone_from(&newer);
             }
@@ -158,7 +159,7 @@ impl<V: Vfs> Head<V> {
         new: &New,
         conditions: &Conditions,
     ) -> S3Result<Done> {
-        let _one = self.lock_key(&bucket.dir, path).await;
+        let _one = self.lock_key(bucket, path).await?;
         'again: for _ in 0..TRIES {
             let dir = make_dirs(files, bucket.dir, &path.dirs).await?;
             let there = files.object_of(dir).await?.filter(|there| there.record.is_some());
@@ -211,25 +212,25 @@ impl<V: Vfs> Head<V> {
         Ok(())
     }
 
-    /// Removes the object at a key for good, and the directories that were only there for it. With `only`,
-    /// any other file at the key stays.
+    /// Removes the object `expected` from a key for good, and the directories that were only there for it. Returns
+    /// `false`, and removes nothing, if the key's object is another one by now.
     pub(crate) async fn remove_at(
         &self,
         files: &Files<V>,
         bucket: &Bucket,
         path: &ObjectPath,
-        only: Option<FileId>,
-    ) -> S3Result<()> {
-        let Some(place) = files.place(bucket.dir, path).await? else { return Ok(()) };
-        let Some(attr) = place.attr else { return Ok(()) };
-        if place.is_directory != (attr.kind == FileKind::Directory)
-            || only.is_some_and(|file| file != attr.file)
-        {
-            return Ok(());
+        expected: Option<FileId>,
+    ) -> S3Result<bool> {
+        let Some(place) = files.place(bucket.dir, path).await? else { return Ok(expected.is_none()) };
+        let attr = place.attr.filter(|attr| place.is_directory == (attr.kind == FileKind::Directory));
+        let Some(attr) = attr else { return Ok(expected.is_none()) };
+        if expected.map_or(attr.kind == FileKind::File, |file| file != attr.file) {
+            return Ok(false);
         }
         let mut emptied = dirs_of(path);
         match files.remove_if(place.dir, &place.name, attr.file).await {
-            Ok(()) | Err(FsError::NotFound | FsError::Stale) => {}
+            Ok(()) => {}
+            Err(FsError::NotFound | FsError::Stale) => return Ok(false),
             // The directory stops being an object. Its last key may be going right now, so it is pruned too.
             Err(FsError::NotEmpty) => {
                 let made = (of_object::RECORD, Some(encode(&ObjectRecord::made())));
@@ -245,7 +246,8 @@ impl<V: Vfs> Head<V> {
             }
             Err(error) => return Err(from_fs(error)),
         }
-        prune_made(files, bucket.dir, emptied).await
+        prune_made(files, bucket.dir, emptied).await?;
+        Ok(true)
     }
 
     /// The object that stood at a key goes to the old versions, behind a newer one.
@@ -258,6 +260,9 @@ impl<V: Vfs> Head<V> {
     ) -> S3Result<()> {
         let files = self.files(types::Cred::root());
         let Some(place) = files.place(bucket.dir, path).await? else { return Ok(()) };
+        if place.attr.is_none_or(|attr| attr.file != there.attr.file) {
+            return Ok(());
+        }
         let order = self.order_when_replaced(bucket, path, there, newer).await?;
         let (versions, kept) = self.version_place(bucket, path, &order).await?;
         match files.restore((place.dir, &place.name), (versions, &kept)).await {

@@ -439,5 +439,23 @@ mod tests {
         };
         assert!(of("") && of(r#","Condition":{"StringEquals":{"s3:prefix":"a"}}"#));
         assert!(!of(r#","Condition":{"IpAddress":{"aws:SourceIp":"10.0.0.0/8"}}"#));
+        assert!(!of(r#","Condition":{"StringLike":{"aws:PrincipalArn":"arn:aws:iam::ann:root"}}"#));
+        for condition in [
+            r#"{"IpAddress":{"aws:SourceIp":["0.0.0.0/1","128.0.0.0/1"]}}"#,
+            r#"{"IpAddress":{"aws:SourceIp":"2000::/16"}}"#,
+            r#"{"StringLike":{"aws:SourceIp":"*.*"}}"#,
+            r#"{"ArnLike":{"aws:PrincipalArn":"arn:aws:iam::*"}}"#,
+            r#"{"Null":{"aws:userid":"false"}}"#,
+            r#"{"ForAnyValue:StringNotEquals":{"aws:userid":"eve"}}"#,
+        ] {
+            assert!(of(&format!(r#","Condition":{condition}"#)), "{condition}");
+        }
+    }
+
+    #[test]
+    fn the_expansion_of_variables_is_bounded() {
+        let template = Template::parse(&"${aws:referer}".repeat(1000), true).unwrap();
+        assert_eq!(template.text(&|_| vec!["x".repeat(10)]).map(|text| text.len()), Some(10_000));
+        assert!(template.text(&|_| vec!["x".repeat(10_000)]).is_none());
     }
 }

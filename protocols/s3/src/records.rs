@@ -42,9 +42,9 @@ pub(crate) mod of_event {
     pub(crate) const RECORD: &str = "s3.event";
 }
 
-/// One of the names above.
+/// A constant name, such as those above.
 pub(crate) fn name(text: &'static str) -> Name {
-    #[expect(clippy::expect_used, reason = "only called with the constants above, which are names")]
+    #[expect(clippy::expect_used, reason = "only called with constants that are names")]
     Name::new(text.as_bytes()).expect("a constant is a name")
 }
 

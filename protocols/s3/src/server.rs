@@ -7,8 +7,9 @@ use crate::cors;
 use crate::crowd::{Crowd, Use, Watched};
 use crate::events::{self, Events, WebhookState};
 use crate::hasher::Hasher;
-use crate::head::{Head, Inner, KEY_LOCKS, S3Config};
+use crate::head::{Head, Inner, S3Config};
 use crate::joining::Joining;
+use crate::key_locks::KeyLocks;
 use crate::request::{Peer, Pipeline};
 
 use crate::tls::Certificates;
@@ -71,23 +72,25 @@ impl<V: Vfs> Server<V> {
             buckets: parking_lot::Mutex::default(),
             guards: parking_lot::Mutex::default(),
             joining: Joining::default(),
-            keys: (0..KEY_LOCKS).map(|_| tokio::sync::Mutex::default()).collect(),
+            locks: KeyLocks::default(),
         };
         let head = Head(Arc::new(inner));
         Server { pipeline: Arc::new(Pipeline::new(head.clone())), head }
     }
 
-    /// Does what lifecycle rules say, and forgets what removed buckets have left, until `shutdown`.
+    /// Applies lifecycle rules and cleans up after removed buckets, until `shutdown`. One head of a cluster runs this;
+    /// it can be started again, and may overlap with its run on another head.
     pub async fn keep_house(self, shutdown: Shutdown) {
         crate::lifecycle::run(self.head, shutdown).await;
     }
 
-    /// Sends events to their targets, until `shutdown`.
+    /// Delivers the events that any head has queued, until `shutdown`. One head of a cluster runs this; it can be
+    /// started again, and an overlap with its run on another head only delivers events twice.
     pub async fn send_events(self, shutdown: Shutdown) {
         events::run(self.head, shutdown).await;
     }
 
-    /// How the targets of events are doing.
+    /// How the targets of events are doing. In a cluster, only the head that delivers events counts those that wait.
     #[must_use]
     pub fn webhooks(&self) -> Vec<WebhookState> {
         self.head.0.events.states()

@@ -1,6 +1,6 @@
 //! Files that share the bytes of objects, and stay what they are whatever becomes of these.
 
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::object::Object;
 use s3s::{S3Result, s3_error};
@@ -23,7 +23,7 @@ pub(crate) async fn share<V: Vfs>(
     let source = from.open(object.attr.file).await.map_err(from_fs)?;
     let target = to.stage(near, FILE_MODE).await.map_err(from_fs)?;
     if length > 0 {
-        to.clone_range((source.as_opened(), offset), (&target, 0), length).await.map_err(from_fs)?;
+        to.clone_range((source.as_opened(), offset), (&target, 0), length).await.map_err(from_staged)?;
     }
     let now = from.vfs.getattr(&from.ctx, GetAttr { file: source.file }).await.map_err(from_fs)?.attr;
     if object.fresh && now.content != object.attr.content {
@@ -40,7 +40,7 @@ pub(crate) async fn read<V: Vfs>(
 ) -> S3Result<()> {
     let mut offset = 0;
     loop {
-        let read = files.read(held, offset, IO_BYTES_MAX as u32).await.map_err(from_fs)?;
+        let read = files.read(held, offset, IO_BYTES_MAX as u32).await.map_err(from_staged)?;
         see(&read.data);
         offset += read.data.len() as u64;
         match read.end {

@@ -62,7 +62,10 @@ impl<V: Vfs> Head<V> {
             Name::new(id.as_bytes().to_vec()).ok().filter(|_| well_formed).ok_or_else(no_such_upload)?;
         let root = self.files(Cred::root());
         let attr = root.find(uploads, &own).await?.ok_or_else(no_such_upload)?;
-        let kept = root.kept(attr.file).await.map_err(|_| no_such_upload())?;
+        let kept = root.kept(attr.file).await.map_err(|error| match error {
+            FsError::Stale => no_such_upload(),
+            error => from_fs(error),
+        })?;
         let record =
             find(&kept.values, of_object::UPLOAD).and_then(|value| decode::<UploadRecord>(&value.value));
         let record = record.filter(|record| record.key == key).ok_or_else(no_such_upload)?;

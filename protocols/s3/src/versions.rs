@@ -7,7 +7,7 @@ use crate::files::Files;
 use crate::head::Head;
 use crate::key::ObjectPath;
 use crate::object::Object;
-use crate::records::ObjectRecord;
+use crate::records::{ObjectRecord, Versioning};
 use crate::walk::Found;
 use bytes::Bytes;
 use s3s::{S3Result, s3_error};
@@ -93,26 +93,12 @@ pub(crate) fn key_and_order(found: &Found) -> Option<(Vec<u8>, String)> {
 
 /// Seconds since 1970 of the time in an order.
 pub(crate) fn time_of(order: &str) -> i64 {
-    let digits = order.get(..TIME_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    i64::try_from(backwards(digits.unwrap_or(0)) / 1_000_000_000).unwrap_or(i64::MAX)
+    i64::try_from(backwards(time_digits(order).unwrap_or(0)) / 1_000_000_000).unwrap_or(i64::MAX)
 }
 
-/// A new version, before (newer than) `current` whatever the clock says.
-pub(crate) fn new_version<V: Vfs>(head: &Head<V>, current: Option<&Object>) -> String {
-    let now = head.now();
-    let nanoseconds =
-        u64::try_from(now.seconds).unwrap_or(0).saturating_mul(1_000_000_000) + u64::from(now.nanoseconds);
-    let order = match current.and_then(order_of) {
-        Some(order) => backwards(nanoseconds).min(order.saturating_sub(1)),
-        None => backwards(nanoseconds),
-    };
-    format!("{order:016x}{:016x}", head.random())
-}
-
-/// Where a current object stands among versions.
-fn order_of(object: &Object) -> Option<u64> {
-    let version = &object.record.as_ref()?.version;
-    u64::from_str_radix(version.get(..16)?, 16).ok()
+/// The time digits of a version or an order, as a number.
+fn time_digits(order: &str) -> Option<u64> {
+    u64::from_str_radix(order.get(..TIME_DIGITS)?, 16).ok()
 }
 
 /// The id of the version that is in the tree with this order and record.
@@ -125,6 +111,31 @@ pub(crate) fn version_of<'a>(order: &'a str, record: Option<&'a ObjectRecord>) -
 }
 
 impl<V: Vfs> Head<V> {
+    /// A new version id, which sorts before (is newer than) `current` whatever the clock says. In a cluster, where the
+    /// clocks of heads differ, it also sorts before the key's noncurrent versions and delete markers.
+    pub(crate) async fn new_version(
+        &self,
+        bucket: &Bucket,
+        path: &ObjectPath,
+        current: Option<&Object>,
+    ) -> S3Result<String> {
+        let now = self.now();
+        let seconds = u64::try_from(now.seconds).unwrap_or(0);
+        let mut order = backwards(seconds.saturating_mul(1_000_000_000) + u64::from(now.nanoseconds));
+        if let Some(current) = current.and_then(|object| time_digits(&object.record.as_ref()?.version)) {
+            order = order.min(current.saturating_sub(1));
+        }
+        if self.is_clustered()
+            && bucket.record.versioning != Versioning::Never
+            && let Some((newest, ..)) = self.old_versions(bucket, path, "", 1).await?.pop()
+            && let Some(newest) = time_digits(&newest)
+        {
+            // A current null version gets the place in between.
+            order = order.min(newest.saturating_sub(2));
+        }
+        Ok(format!("{order:016x}{:016x}", self.random()))
+    }
+
     /// A directory that the head keeps for a bucket, made where `make` says so.
     pub(crate) async fn kept_dir(
         &self,
@@ -187,8 +198,7 @@ impl<V: Vfs> Head<V> {
         if object.version() != "null" {
             return Ok(object.version());
         }
-        let newer = newer.get(..TIME_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        let time = newer.unwrap_or(0).saturating_add(1);
+        let time = time_digits(newer).unwrap_or(0).saturating_add(1);
         // A file that another protocol has created is a null version too, and a key has only one.
         Ok(match self.old_version(bucket, path, "null").await? {
             Some(_) => format!("{time:016x}{:016x}", self.random()),

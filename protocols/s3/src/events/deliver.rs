@@ -37,6 +37,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// From the first pause after a failure to the longest.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+/// How often an empty queue is checked for events from other heads.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends events to all targets until `shutdown`.
 pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
@@ -47,6 +49,13 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
     tokio::select! {
         () = shutdown.fired() => {}
         () = async { while tasks.join_next().await.is_some() {} } => {}
+    }
+    if head.is_clustered() {
+        tasks.shutdown().await;
+        // The next owner counts them.
+        for target in head.0.events.names().filter_map(|name| head.0.events.target(name)) {
+            target.waiting.store(0, Ordering::Relaxed);
+        }
     }
 }
 
@@ -60,7 +69,10 @@ async fn one<V: Vfs>(head: Head<V>, name: String) {
         match pass(&head, &courier, &mut counted).await {
             Ok(true) => {
                 pause = PAUSES.0;
-                target.news.notified().await;
+                tokio::select! {
+                    () = target.news.notified() => {}
+                    () = tokio::time::sleep(POLL_INTERVAL), if head.is_clustered() => {}
+                }
                 continue;
             }
             Ok(false) => {}
@@ -74,21 +86,13 @@ async fn one<V: Vfs>(head: Head<V>, name: String) {
 /// Tries all that waits once; whether all was taken.
 async fn pass<V: Vfs>(head: &Head<V>, courier: &Courier<'_>, counted: &mut bool) -> S3Result<bool> {
     let root = head.files(Cred::root());
-    let dir = head.events_dir(&root, &courier.target.webhook.name).await?;
-    if !*counted {
-        let mut from: Option<Name> = None;
-        let mut left_over = 0;
-        loop {
-            let page = head.page_of_events(&root, dir, from.as_ref(), 1000).await?;
-            left_over += page.entries.len() as u64;
-            from = page.entries.last().map(|entry| entry.name.clone());
-            if page.end {
-                break;
-            }
-        }
-        // What has come since the start is counted by both; it is few, and the next start puts it right.
-        courier.target.waiting.fetch_max(left_over, Ordering::Relaxed);
-        *counted = true;
+    let queue = head.events_dir(&root, &courier.target.webhook.name).await?;
+    let dir = queue.file;
+    if head.is_clustered() {
+        courier.target.waiting.store(queue.size, Ordering::Relaxed);
+    } else if !std::mem::replace(counted, true) {
+        // Events that were queued since the start are in both numbers.
+        courier.target.waiting.fetch_max(queue.size, Ordering::Relaxed);
     }
     let failures = AtomicU64::new(0);
     let mut from: Option<Name> = None;

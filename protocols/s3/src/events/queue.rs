@@ -15,7 +15,7 @@ use s3s::S3Result;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
-use types::{Cred, FileId, FsError, Mode, Name, Retention};
+use types::{Attr, Cred, FileId, FsError, Mode, Name, Retention};
 use vfs::{List, ListReply, Put, PutIf, PutSource, Vfs};
 
 /// Events that wait for one target.
@@ -120,25 +120,27 @@ impl<V: Vfs> Head<V> {
 
     async fn put_event(&self, rule: &Rule, event: EventRecord) {
         let Some(target) = self.0.events.target(&rule.target) else { return };
-        if target.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
-            tracing::warn!(target = rule.target, "event queue is full: an event was dropped");
-        } else if let Err(error) = self.keep_event(&rule.target, &event).await {
-            tracing::error!(target = rule.target, %error, "cannot store an event: dropped");
-        } else {
-            return target.news.notify_one();
+        match self.keep_event(target, &event).await {
+            Ok(true) => return target.news.notify_one(),
+            Ok(false) => tracing::warn!(target = rule.target, "event queue is full: an event was dropped"),
+            Err(error) => tracing::error!(target = rule.target, %error, "cannot store an event: dropped"),
         }
-        target.waiting.fetch_sub(1, Ordering::Relaxed);
         target.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    async fn keep_event(&self, target: &str, event: &EventRecord) -> S3Result<()> {
+    /// Stores an event, unless the queue is full.
+    async fn keep_event(&self, target: &Target, event: &EventRecord) -> S3Result<bool> {
         let root = self.files(Cred::root());
+        let queue = self.events_dir(&root, &target.webhook.name).await?;
+        if queue.size >= WAITING_MAX {
+            return Ok(false);
+        }
         let nanoseconds = u64::try_from(event.seconds).unwrap_or(0).saturating_mul(1_000_000_000);
         let order = nanoseconds.saturating_add(u64::from(event.nanoseconds));
         let own = Name::new(format!("{order:016x}-{:016x}", self.random()));
         let own = own.map_err(|_| from_fs(FsError::Invalid))?;
         let put = Put {
-            dir: self.events_dir(&root, target).await?,
+            dir: queue.file,
             name: own,
             source: PutSource::Content { data: Bytes::new(), mode: Mode(0o600) },
             values: vec![(name(of_event::RECORD), encode(event))],
@@ -146,19 +148,25 @@ impl<V: Vfs> Head<V> {
             keep: None,
             retention: Retention::default(),
         };
-        root.put(put).await.map_err(from_fs)?;
-        Ok(())
+        // In a cluster, the head that delivers events reads their number from the directory.
+        let counted = u64::from(!self.is_clustered());
+        target.waiting.fetch_add(counted, Ordering::Relaxed);
+        if let Err(error) = root.put(put).await {
+            target.waiting.fetch_sub(counted, Ordering::Relaxed);
+            return Err(from_fs(error));
+        }
+        Ok(true)
     }
 
-    /// Where the events of a target wait.
-    pub(super) async fn events_dir(&self, root: &Files<V>, target: &str) -> S3Result<FileId> {
+    /// The directory where the events of a target wait. Its size is their number.
+    pub(super) async fn events_dir(&self, root: &Files<V>, target: &str) -> S3Result<Attr> {
         let top = self.way_to_buckets().await?.first().copied().ok_or_else(|| from_fs(FsError::Stale))?;
         let mut dir = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
-        for part in ["s3", "events", target] {
-            let name = Name::new(part.to_owned()).map_err(|_| from_fs(FsError::Invalid))?;
-            dir = root.sub(dir, &name, MODE).await.map_err(from_fs)?.0.file;
+        for part in ["s3", "events"] {
+            dir = root.sub(dir, &name(part), MODE).await.map_err(from_fs)?.0.file;
         }
-        Ok(dir)
+        let own = Name::new(target.to_owned()).map_err(|_| from_fs(FsError::Invalid))?;
+        Ok(root.sub(dir, &own, MODE).await.map_err(from_fs)?.0)
     }
 
     /// Events of a target from a place on, oldest first.

@@ -1,7 +1,7 @@
 //! Where a bucket's lifecycle configuration is stored: in its attribute, or in a file if it is too large for that.
 
 use crate::bucket::Bucket;
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged};
 use crate::head::Head;
 use crate::records::{self, decode, encode, of_bucket};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl<V: Vfs> Head<V> {
     /// Replaces or removes the configuration.
     pub(crate) async fn store_lifecycle(&self, bucket: &Bucket, xml: Option<Bytes>) -> S3Result<()> {
         let no_key = crate::key::ObjectPath { dirs: Vec::new(), file: None };
-        let _lock = self.lock_key(&bucket.dir, &no_key).await;
+        let _lock = self.lock_path(bucket.dir, &no_key).await?;
         let Some(large) = xml.as_ref().filter(|xml| xml.len() > XATTR_VALUE_BYTES_MAX) else {
             self.keep_with(bucket, of_bucket::LIFECYCLE, xml).await?;
             return self.remove_lifecycle_file(bucket).await;
@@ -59,7 +59,7 @@ impl<V: Vfs> Head<V> {
         for (index, chunk) in large.chunks(IO_BYTES_MAX).enumerate() {
             crate::body::write(&root, &file, (index * IO_BYTES_MAX) as u64, large.slice_ref(chunk)).await?;
         }
-        root.commit(file.file).await.map_err(from_fs)?;
+        root.commit(&file).await?;
         let put = Put {
             dir,
             name: records::name(of_bucket::LIFECYCLE),
@@ -69,7 +69,7 @@ impl<V: Vfs> Head<V> {
             keep: None,
             retention: Retention::default(),
         };
-        root.put(put).await.map_err(from_fs)?;
+        root.put(put).await.map_err(from_staged)?;
         self.keep_with(bucket, of_bucket::LIFECYCLE, Some(encode(&InFile { generation: self.random() })))
             .await
     }

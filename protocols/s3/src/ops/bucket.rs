@@ -66,6 +66,9 @@ pub(crate) async fn create_bucket<V: Vfs>(
     let root = head.files(Cred::root());
     let name_of_dir = Name::new(input.bucket.clone()).map_err(|_| s3_error!(InvalidBucketName))?;
     let buckets = head.buckets().await?;
+    // The record is written last. The ACL and tags of a request that loses the race must not reach the bucket.
+    let path = crate::key::ObjectPath { dirs: Vec::new(), file: Some(name_of_dir.clone()) };
+    let _lock = head.lock_path(buckets, &path).await?;
     let set = SetAttr { uid: Some(cred.uid), gid: Some(cred.gid), ..SetAttr::default() };
     let (attr, made) = match root.mkdir(buckets, &name_of_dir, MODE, set).await {
         Ok(attr) => (attr, true),
@@ -284,7 +287,7 @@ pub(crate) async fn delete_bucket<V: Vfs>(
     // Nothing of it is locked any more.
     head.set_guard(bucket.dir, None).await?;
     let name_of_dir = Name::new(input.bucket.clone()).map_err(|_| s3_error!(InvalidBucketName))?;
-    match root.rmdir(head.buckets().await?, &name_of_dir).await {
+    match root.remove_if(head.buckets().await?, &name_of_dir, bucket.dir).await {
         Ok(()) => {}
         Err(error) => {
             head.set_guard(bucket.dir, Some(guard)).await?;

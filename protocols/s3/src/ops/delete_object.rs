@@ -2,16 +2,15 @@
 
 use crate::acl::Permission;
 use crate::bucket::Bucket;
-use crate::error::{access_denied, from_fs};
+use crate::error::{access_denied, from_fs, slow_down};
 use crate::events::{Kind, Told};
 use crate::head::{Caller, Head};
 use crate::key::ObjectPath;
-use crate::object::Object;
+use crate::object::{LOOKS, Object};
 use crate::ops::{Parts, Request, parts};
 use crate::permit::{Act, Facts};
 use crate::place::Conditions;
-use crate::records::{ObjectRecord, Versioning, encode, name, of_object};
-use crate::versions::new_version;
+use crate::records::{ObjectRecord, Versioning, encode, name, of_bucket, of_object};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
@@ -33,7 +32,7 @@ pub(crate) struct Removed {
 }
 
 /// Conditions of a removal.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Only {
     pub(crate) conditions: Conditions,
     pub(crate) size: Option<i64>,
@@ -141,27 +140,8 @@ pub(crate) async fn delete_objects<V: Vfs>(
     })
 }
 
-/// Removes an object or a version for whoever may, and tells of it.
+/// Removes an object or a version if the caller may, and queues the event.
 async fn remove<V: Vfs>(
-    head: &Head<V>,
-    parts: &Parts,
-    caller: &Caller,
-    bucket: &Bucket,
-    at: (&str, Option<&str>),
-    only: &Only,
-    bypass: bool,
-) -> S3Result<Removed> {
-    let removed = remove_one(head, parts, caller, bucket, at, only, bypass).await?;
-    if removed.changed {
-        let kind = if removed.marker && at.1.is_none() { Kind::DeleteMarker } else { Kind::Delete };
-        let version = removed.version.as_deref();
-        let told = Told { kind, key: at.0, size: 0, etag: "", version, at: head.now() };
-        head.tell(bucket, parts, told).await;
-    }
-    Ok(removed)
-}
-
-async fn remove_one<V: Vfs>(
     head: &Head<V>,
     parts: &Parts,
     caller: &Caller,
@@ -186,36 +166,88 @@ async fn remove_one<V: Vfs>(
     };
     // What no file can be called was never there.
     let Ok(path) = ObjectPath::of(key) else { return Ok(Removed::default()) };
+    let lock = head.lock_key(bucket, &path).await?;
+    if bucket.record.versioning == Versioning::Never {
+        return remove_locked(head, parts, bucket, (key, &path, version), only, bypass).await;
+    }
+    // This takes several steps. A client that disconnects must not stop it halfway, with the key's versions hidden.
+    let (head, parts, bucket, only) = (head.clone(), parts.clone(), bucket.clone(), only.clone());
+    let (key, version) = (key.to_owned(), version.map(str::to_owned));
+    let removing = tokio::spawn(async move {
+        let _lock = lock;
+        remove_locked(&head, &parts, &bucket, (&key, &path, version.as_deref()), &only, bypass).await
+    });
+    removing.await.map_err(|error| s3_error!(InternalError, "{}", error))?
+}
+
+/// The part of [`remove`] that runs under the key's lock.
+async fn remove_locked<V: Vfs>(
+    head: &Head<V>,
+    parts: &Parts,
+    bucket: &Bucket,
+    (key, path, version): (&str, &ObjectPath, Option<&str>),
+    only: &Only,
+    bypass: bool,
+) -> S3Result<Removed> {
     let files = head.acting(bucket)?;
-    let _one = head.lock_key(&bucket.dir, &path).await;
-    let there = files.object(bucket.dir, key).await?;
-    if bucket.record.versioning != Versioning::Never {
-        // Versions and markers are moved and removed as the superuser.
-        files.check_removal(bucket.dir, &path, there.as_ref()).await?;
-    }
-    match version {
-        None => {
-            let (_, marker) = crate::ops::get_object::look(head, &files, bucket, key, None).await?;
-            only.check(there.as_ref().or(marker.as_ref()))?;
-            if only.is_some() && there.is_none() && marker.is_none() {
-                return Ok(Removed::default());
-            }
-            if bucket.record.versioning == Versioning::Never || path.file.is_none() {
-                let now = head.now().seconds;
-                if there.as_ref().is_some_and(|there| there.lock().holds(now, bypass)) {
-                    return Err(access_denied());
-                }
-                release(head, there.as_ref(), bypass).await?;
-                // A directory that is only a prefix is not deleted by its key.
-                if there.is_some() || path.file.is_some() {
-                    head.remove_at(&files, bucket, &path, None).await?;
-                }
-                return Ok(Removed { changed: there.is_some(), ..Removed::default() });
-            }
-            mark(head, bucket, &path, there).await
+    for _ in 0..LOOKS {
+        let there = files.object(bucket.dir, key).await?;
+        head.check_versioning(bucket, there.as_ref()).await?;
+        if bucket.record.versioning != Versioning::Never {
+            // Versions and markers are moved and removed as the superuser.
+            files.check_removal(bucket.dir, path, there.as_ref()).await?;
         }
-        Some(version) => remove_version(head, bucket, (&path, version), there, only, bypass).await,
+        // Taken here, the event's time is after the ctime of `there` and before that of the key's next object.
+        let at = match bucket.value(of_bucket::EVENTS) {
+            Some(_) => head.file_time(bucket.dir).await.map_err(from_fs)?,
+            None => head.now(),
+        };
+        let removed = match version {
+            Some(version) => Some(remove_version(head, bucket, (path, version), there, only, bypass).await?),
+            None => remove_current(head, bucket, (key, path), there, only, bypass).await?,
+        };
+        let Some(removed) = removed else { continue };
+        if removed.changed {
+            let kind = if removed.marker && version.is_none() { Kind::DeleteMarker } else { Kind::Delete };
+            let version = removed.version.as_deref();
+            head.tell(bucket, parts, Told { kind, key, size: 0, etag: "", version, at }).await;
+        }
+        return Ok(removed);
     }
+    Err(slow_down())
+}
+
+/// Removes the key's object, or hides it behind a marker. `None`: it is not `there` any more.
+async fn remove_current<V: Vfs>(
+    head: &Head<V>,
+    bucket: &Bucket,
+    (key, path): (&str, &ObjectPath),
+    there: Option<Object>,
+    only: &Only,
+    bypass: bool,
+) -> S3Result<Option<Removed>> {
+    let files = head.acting(bucket)?;
+    if only.is_some() {
+        let marker = match &there {
+            Some(_) => None,
+            None => crate::ops::get_object::look(head, &files, bucket, key, None).await?.1,
+        };
+        let Some(newest) = there.as_ref().or(marker.as_ref()) else { return Ok(Some(Removed::default())) };
+        only.check(Some(newest))?;
+    }
+    if bucket.record.versioning != Versioning::Never && path.file.is_some() {
+        return mark(head, bucket, path, there).await.map(Some);
+    }
+    if there.as_ref().is_some_and(|there| there.lock().holds(head.now().seconds, bypass)) {
+        return Err(access_denied());
+    }
+    release(head, there.as_ref(), bypass).await?;
+    let file = there.map(|there| there.attr.file);
+    // A directory that is only a prefix is not deleted by its key.
+    if (file.is_some() || path.file.is_some()) && !head.remove_at(&files, bucket, path, file).await? {
+        return Ok(None);
+    }
+    Ok(Some(Removed { changed: file.is_some(), ..Removed::default() }))
 }
 
 /// What is removed by whoever may go around governance is not retained any more.
@@ -235,16 +267,15 @@ pub(crate) async fn mark<V: Vfs>(
 ) -> S3Result<Removed> {
     let root = head.files(types::Cred::root());
 
-    let newer = new_version(head, there.as_ref());
+    let newer = head.new_version(bucket, path, there.as_ref()).await?;
     let suspended = bucket.record.versioning == Versioning::Suspended;
     if suspended {
         // The marker is the null version, and takes the place of the one before.
         if let Some((old, _)) = head.old_version(bucket, path, "null").await? {
             head.forget_old(bucket, path, &old).await?;
         }
-        if there.as_ref().is_some_and(|there| there.version() == "null") {
-            let files = head.acting(bucket)?;
-            head.remove_at(&files, bucket, path, None).await?;
+        if let Some(there) = there.as_ref().filter(|there| there.version() == "null") {
+            head.remove_at(&head.acting(bucket)?, bucket, path, Some(there.attr.file)).await?;
         }
     }
     let (version, order) = if suspended {
@@ -268,7 +299,7 @@ pub(crate) async fn mark<V: Vfs>(
         match root.put(put).await {
             Ok(_) => break,
             // The directory was empty, and went, in between.
-            Err(FsError::Stale | FsError::NotFound) if attempt < crate::object::LOOKS => {}
+            Err(FsError::Stale | FsError::NotFound) if attempt < LOOKS => {}
             Err(error) => return Err(from_fs(error)),
         }
     }
@@ -302,7 +333,9 @@ async fn remove_version<V: Vfs>(
         }
         release(head, Some(there), bypass).await?;
         let files = head.acting(bucket)?;
-        head.remove_at(&files, bucket, path, None).await?;
+        if !head.remove_at(&files, bucket, path, Some(there.attr.file)).await? {
+            return Err(slow_down());
+        }
         head.bring_back(bucket, path).await?;
         return Ok(gone(true, false));
     }
@@ -310,7 +343,10 @@ async fn remove_version<V: Vfs>(
         return Ok(gone(false, false));
     }
     let Some((old, object)) = head.old_version(bucket, path, version).await? else {
-        only.check(None)?;
+        if there.is_none() {
+            // This may be the retry of a request whose head died before it had brought back the previous version.
+            head.bring_back(bucket, path).await?;
+        }
         return Ok(gone(false, false));
     };
     only.check(Some(&object))?;

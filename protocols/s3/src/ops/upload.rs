@@ -2,7 +2,7 @@
 
 use crate::acl::Permission;
 use crate::body::{Expected, Received, receive};
-use crate::error::from_fs;
+use crate::error::{from_fs, from_staged};
 use crate::files::Files;
 use crate::head::Head;
 use crate::incoming::{headers, wishes_of};
@@ -15,7 +15,7 @@ use crate::sums::{Algorithm, Claimed, dto, hex};
 use crate::uploads::{Upload, part_name};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
-use types::{Cred, Name, Retention};
+use types::{Cred, FsError, Name, Retention};
 use vfs::{Put, PutIf, Vfs};
 
 /// See the S3 reference.
@@ -161,11 +161,13 @@ pub(crate) async fn keep_part<V: Vfs>(
         keep: None,
         retention: Retention::default(),
     };
-    root.put(put).await.map_err(|error| match error {
-        types::FsError::Stale => s3_error!(NoSuchUpload, "The upload was completed or aborted meanwhile."),
-        error => from_fs(error),
-    })?;
-    Ok(record)
+    match root.put(put).await {
+        Ok(_) => Ok(record),
+        Err(FsError::Stale) if matches!(root.kept(upload.dir).await, Err(FsError::Stale)) => {
+            Err(s3_error!(NoSuchUpload, "The upload was completed or aborted meanwhile."))
+        }
+        Err(error) => Err(from_staged(error)),
+    }
 }
 
 /// See the S3 reference.

@@ -36,7 +36,27 @@ pub(crate) async fn complete<V: Vfs>(
     if asked.is_empty() {
         return Err(s3_error!(MalformedXML, "The request names no parts."));
     }
-    let chosen = choose(head, &upload, &asked).await?;
+    let chosen = choose(head, &upload, &asked).await;
+    let conditions =
+        Conditions { if_match: input.if_match.take(), if_none_match: input.if_none_match.take() };
+    let files = head.acting(&bucket)?;
+    let checked = match conditions.is_any() {
+        true => Ok(()),
+        false => conditions.check(files.object(bucket.dir, &input.key).await?.as_ref()),
+    };
+    if chosen.is_err() || checked.is_err() {
+        // An earlier try of this request may just have put the object and removed the parts.
+        let joined = head.0.joining.find(upload.dir);
+        let _local = match &joined {
+            Some(joined) => Some(joined.whole.lock().await),
+            None => None,
+        };
+        let _lock = head.lock_upload(upload.dir).await?;
+        if let Some(done) = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?.record.done {
+            return reply(output(&parts.context.url, &input.bucket, &input.key, done));
+        }
+    }
+    let chosen = chosen?;
     let size: u64 = chosen.iter().map(|part| part.record.size).sum();
     if input.mpu_object_size.is_some_and(|asked| u64::try_from(asked) != Ok(size)) {
         return Err(s3_error!(
@@ -78,18 +98,15 @@ pub(crate) async fn complete<V: Vfs>(
             ));
         }
     }
-    let conditions =
-        Conditions { if_match: input.if_match.take(), if_none_match: input.if_none_match.take() };
-    let files = head.acting(&bucket)?;
-    if conditions.if_match.is_some() || conditions.if_none_match.is_some() {
-        conditions.check(files.object(bucket.dir, &input.key).await?.as_ref())?;
-    }
+    checked?;
 
     parts.found_good();
-    // Who has lost patience asks again while the first request is still at work.
+    // A client that timed out may retry, on any head, while its first request is still running.
     let joined = head.0.joining.of(&upload);
     let mut joined = joined.whole.lock().await;
+    let _lock = head.lock_upload(upload.dir).await?;
     if let Some(done) = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?.record.done {
+        head.0.joining.forget(upload.dir);
         return reply(output(&parts.context.url, &input.bucket, &input.key, done));
     }
     let whole = head.join_all(&bucket, joined.take(), &chosen).await?;
