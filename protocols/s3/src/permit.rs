@@ -70,7 +70,7 @@ impl Bucket {
             && acl::counts(&self.record)
         {
             let allowed = if act.of_object {
-                self.object_grants(caller, act.object, permission, !public.ignore_acls)
+                self.object_grants(caller, act, permission, !public.ignore_acls)
             } else {
                 self.acl().grants(caller, permission, !public.ignore_acls)
             };
@@ -108,11 +108,11 @@ impl Bucket {
     fn object_grants(
         &self,
         caller: Option<&Account>,
-        object: Option<&Object>,
+        act: &Act<'_>,
         permission: Permission,
         public: bool,
     ) -> bool {
-        let Some(object) = object else {
+        let Some(object) = act.object else {
             // Who may list hears that it is not there.
             return true;
         };
@@ -120,7 +120,9 @@ impl Bucket {
         if caller.is_some_and(|caller| caller.canonical_id == owner) {
             return true;
         }
-        object.acl(Of { id: owner, name: "" }).grants(caller, permission, public)
+        // No grant allows changing another account's object lock.
+        !matches!(act.action, "s3:PutObjectRetention" | "s3:PutObjectLegalHold")
+            && object.acl(Of { id: owner, name: "" }).grants(caller, permission, public)
     }
 
     fn policy_says(&self, caller: Option<&Account>, facts: &Facts<'_>, act: &Act<'_>) -> Decision {

@@ -155,8 +155,10 @@ async fn remove<V: Vfs>(
         true => crate::ops::get_object::look(head, &head.acting(bucket)?, bucket, key, version).await?.0,
         false => None,
     };
-    let mut act =
-        Act { key: Some(key), object: object.as_ref(), ..Act::bucket(action, Some(Permission::Write)) };
+    // As on AWS, WRITE in the bucket's ACL does not allow destroying what versioning keeps.
+    let by_acl = version.is_none() || bucket.record.versioning == Versioning::Never;
+    let permission = by_acl.then_some(Permission::Write);
+    let mut act = Act { key: Some(key), object: object.as_ref(), ..Act::bucket(action, permission) };
     let facts = Facts { version, ..parts.facts(&[]) };
     bucket.permit(caller, &facts, &act)?;
     let bypass = bypass && {

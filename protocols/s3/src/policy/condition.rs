@@ -126,7 +126,7 @@ impl Condition {
         self.key.starts_with("aws:") && keys::is_always_absent(&self.key) && !self.holds(&|_| Vec::new())
     }
 
-    /// Whether it keeps out most of the world.
+    /// Whether it limits a statement to fixed callers or a narrow network, which makes it not public on AWS.
     pub(super) fn restricts(&self) -> bool {
         let of_callers = [
             "aws:sourceip",
@@ -139,9 +139,18 @@ impl Condition {
             "aws:sourcearn",
             "aws:sourceaccount",
         ];
-        let is_open = |text: &String| text == "*" || text.ends_with("/0") || text.contains("${");
+        let is_fixed = |text: &String| match self.operator {
+            Operator::Equals | Operator::EqualsIgnoreCase | Operator::Like => {
+                !text.contains(['*', '?']) && !text.contains("${")
+            }
+            Operator::IpAddress => text.split_once('/').is_none_or(|(address, bits)| {
+                bits.parse::<u8>().is_ok_and(|bits| bits >= if address.contains(':') { 32 } else { 8 })
+            }),
+            _ => false,
+        };
         of_callers.contains(&self.key.as_str())
-            && !self.texts.iter().any(is_open)
+            && !self.negated
+            && self.texts.iter().all(is_fixed)
             && !self.holds(&|_| Vec::new())
     }
 }

@@ -2,6 +2,9 @@
 
 use super::keys::{self, Lookup};
 
+/// Characters of an expanded template. A longer one could match no key and nothing in a request's head.
+const EXPANDED_MAX: usize = 128 * 1024;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Token {
     Literal(char),
@@ -87,7 +90,8 @@ impl Template {
         Ok(Template(pieces))
     }
 
-    /// `None` if a variable has no value in this request. A variable's value never acts as a wildcard.
+    /// `None` if a variable has no value in this request, or the result is too long. A variable's value never acts as
+    /// a wildcard.
     fn expand(&self, lookup: Lookup<'_>) -> Option<Vec<Token>> {
         let mut expanded = Vec::new();
         for piece in &self.0 {
@@ -98,6 +102,9 @@ impl Template {
                     let value = lookup(key).into_iter().next().or_else(|| default.clone())?;
                     expanded.extend(value.chars().map(Token::Literal));
                 }
+            }
+            if expanded.len() > EXPANDED_MAX {
+                return None;
             }
         }
         Some(expanded)
