@@ -96,6 +96,7 @@ where
                     answering.spawn(async move { answer(&client, question).await });
                 }
                 Callback::Fenced { passing } => drop(passed.send_replace(Some((client, passing)))),
+                Callback::Moved { client } => shared.lose_clients(&[client]),
                 Callback::Recall { file, id } => {
                     answering.spawn(async move { shared.return_file(&client, file, id).await });
                 }

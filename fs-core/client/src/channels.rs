@@ -1,6 +1,7 @@
 //! Request IDs for modifying requests: a pool of channels, each carrying one request at a time.
 
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use types::{FsError, RequestId};
 use vfs::FsResult;
@@ -13,6 +14,8 @@ pub(crate) struct Channels {
     session: u128,
     /// Free channels, each with its last sequence number.
     free: Mutex<Vec<(u32, u64)>>,
+    /// The first channel that has never been used.
+    next: AtomicU32,
     room: Semaphore,
 }
 
@@ -26,13 +29,28 @@ pub(crate) struct Channel<'a> {
 
 impl Channels {
     pub(crate) fn new(session: u128) -> Channels {
-        let free = Mutex::new((0..CHANNELS).map(|number| (number, 0)).collect());
-        Channels { session, free, room: Semaphore::new(CHANNELS as usize) }
+        Channels::at_most(session, CHANNELS)
+    }
+
+    /// Channels for heads, which limit their requests themselves. A request that waits out the grace period
+    /// keeps its channel, and must not block the reclaims that end it.
+    pub(crate) fn unlimited(session: u128) -> Channels {
+        Channels::at_most(session, 1 << 24)
+    }
+
+    fn at_most(session: u128, count: u32) -> Channels {
+        Channels {
+            session,
+            free: Mutex::default(),
+            next: AtomicU32::new(0),
+            room: Semaphore::new(count as usize),
+        }
     }
 
     pub(crate) async fn take(&self) -> FsResult<Channel<'_>> {
         let permit = self.room.acquire().await.map_err(|_| FsError::Io)?;
-        let (number, last) = self.free.lock().pop().ok_or(FsError::Io)?;
+        let (number, last) =
+            self.free.lock().pop().unwrap_or_else(|| (self.next.fetch_add(1, Ordering::Relaxed), 0));
         Ok(Channel { channels: self, number, sequence: last + 1, _permit: permit })
     }
 }

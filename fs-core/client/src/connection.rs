@@ -1,21 +1,38 @@
 //! Connecting to the daemon: its address, the client's options and the handshake.
 
+use crate::owner;
 use bytes::Bytes;
 use fabric::{Client, FabricError};
-use rpc::endpoint;
 use rpc::wire::{self, Answer, Call};
+use rpc::{ClusterEndpoint, endpoint};
+use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
-use types::FsId;
 use vfs::ClientId;
 
+/// Lists the current addresses of a cluster's nodes.
+pub(crate) type Nodes = Arc<dyn Fn() -> Vec<fabric::Address> + Send + Sync>;
+
 /// Where the daemon listens.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub enum Address {
     /// A fixed address.
     At(fabric::Address),
     /// The address that the daemon advertises in this data directory, looked up for each connection.
     Folder(PathBuf),
+    /// The nodes of a cluster. All are tried at once, and only the owner accepts.
+    Cluster(Nodes),
+}
+
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::At(address) => f.debug_tuple("At").field(address).finish(),
+            Address::Folder(path) => f.debug_tuple("Folder").field(path).finish(),
+            Address::Cluster(nodes) => f.debug_tuple("Cluster").field(&nodes()).finish(),
+        }
+    }
 }
 
 /// How a mount deals with its daemon.
@@ -64,6 +81,9 @@ pub enum ConnectError {
     /// The daemon's reply does not match the request.
     #[error("unexpected handshake reply from the daemon")]
     Confused,
+    /// No node of the cluster serves the files now.
+    #[error("no node of the cluster serves files now: {0}")]
+    NoOwner(String),
 }
 
 /// A connection that has completed the handshake.
@@ -73,21 +93,39 @@ pub(crate) struct Connection {
     pub(crate) instance: u64,
     /// Whether the daemon still has this mount's opens and locks.
     pub(crate) known: bool,
+    /// The nodes of the cluster, if the daemon is a cluster's owner.
+    pub(crate) nodes: Option<Nodes>,
 }
 
+/// Connects, and sends the call that `hello` builds.
 pub(crate) async fn connect(
     address: &Address,
-    client: ClientId,
-    mounted: Option<FsId>,
-    listens: bool,
+    hello: impl Fn() -> Call + Sync,
 ) -> Result<Connection, ConnectError> {
-    let address = match address {
+    let single = match address {
         Address::At(address) => address.clone(),
-        Address::Folder(folder) => endpoint::of(folder)?,
+        Address::Cluster(nodes) => return owner::find(nodes, hello, None).await,
+        Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
+            None => endpoint::of(folder)?,
+            Some(cluster) => {
+                let addresses = cluster.addresses()?;
+                let nodes: Nodes = Arc::new(move || addresses.clone());
+                return owner::find(&nodes, hello, None).await;
+            }
+        },
     };
-    let peer: Client<Call, Answer> = address.connect(wire::SERVICE, wire::limits()).await?;
-    match peer.call(Call::Hello { client, mounted, listens }, Bytes::new(), None).await?.0 {
-        Answer::Hello { instance, known } => Ok(Connection { client: peer, instance, known }),
+    greet(single, wire::limits(), hello()).await
+}
+
+/// Connects to one daemon.
+pub(crate) async fn greet(
+    address: fabric::Address,
+    limits: fabric::Limits,
+    hello: Call,
+) -> Result<Connection, ConnectError> {
+    let client: Client<Call, Answer> = address.connect(wire::SERVICE, limits).await?;
+    match client.call(hello, Bytes::new(), None).await?.0 {
+        Answer::Hello { instance, known } => Ok(Connection { client, instance, known, nodes: None }),
         _ => Err(ConnectError::Confused),
     }
 }

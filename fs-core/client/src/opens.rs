@@ -1,7 +1,7 @@
 //! Maps the open IDs that callers hold to those of the daemon's current run.
 
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use types::{FileId, FsError};
 use vfs::{ClientId, FsResult, OpenAccess, OpenId, Request};
 
@@ -76,6 +76,29 @@ impl Opens {
         }
     }
 
+    /// Like [`Self::lose`], for the opens that `is_lost` picks.
+    pub(crate) fn lose_where(&self, is_lost: impl Fn(&OpenFile) -> bool) {
+        for open in self.table.lock().opens.values_mut().filter(|open| is_lost(open)) {
+            open.is_lost = true;
+        }
+    }
+
+    /// Records that the daemon has no opens of these clients any more. Returns the clients that had some.
+    pub(crate) fn orphan(&self, clients: &HashSet<ClientId>) -> HashSet<ClientId> {
+        let mut table = self.table.lock();
+        let opens = table.opens.values_mut().filter(|open| clients.contains(&open.client));
+        opens.filter_map(|open| open.there.take().map(|_| open.client)).collect()
+    }
+
+    /// Whether any open of the file is lost.
+    pub(crate) fn has_lost(&self, file: FileId) -> bool {
+        self.table
+            .lock()
+            .opens
+            .values()
+            .any(|open| open.file == file && (open.is_lost || open.there.is_none()))
+    }
+
     /// Records that a buffered write will never reach the file. As on Linux, every open of the file gets the
     /// error.
     pub(crate) fn note_loss(&self, file: FileId, why: FsError) {
@@ -117,6 +140,11 @@ impl Opens {
             Request::Allocate(request) => opens[0] = request.open.as_mut(),
             Request::Lock(request) => opens[0] = request.open.as_mut(),
             Request::Reopen(request) => opens[0] = Some(&mut request.open),
+            // An open that has lost a write or a lock can still be closed.
+            Request::Close(request) => {
+                let there = self.table.lock().opens.get(&request.open).and_then(|open| open.there);
+                request.open = there.ok_or(FsError::BadOpen)?;
+            }
             Request::CloneRange(request) => {
                 opens = [request.from_open.as_mut(), request.to_open.as_mut()];
             }

@@ -1,6 +1,8 @@
 //! Reconnects to the daemon, and restores the state that it lost in a restart.
 
-use crate::connection::{self, Connection};
+use crate::connection::{self, ConnectError, Connection};
+use crate::heads;
+use crate::owner;
 use crate::pending_changes::Effect;
 use crate::session::Backoff;
 use crate::session::{Shared, again, once};
@@ -13,42 +15,70 @@ use std::time::Instant;
 use types::{ByteRange, Cred, FsError, SetAttr, SetTime};
 use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf};
 
-/// Keeps a connection to the daemon open for as long as the mount exists.
-pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
+/// Keeps a connection to the daemon open for as long as the client exists.
+pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Connection>) {
     loop {
-        // The guard of the watch must not be held over an await.
-        let present = shared.link.borrow().clone();
-        if let Some(client) = present {
-            client.closed().await;
-        }
-        shared.link.send_replace(None);
-        tracing::warn!("lost the connection to the daemon; requests wait until it is back");
-        let (mut pauses, mut restored) = (Backoff::new(), instance);
-        let (client, same_life) = loop {
-            let (mounted, listens) = (*shared.mounted.lock(), shared.listens.load(Ordering::Acquire));
-            match connection::connect(&shared.address, shared.options.client(), mounted, listens).await {
-                Ok(greeted) => match restore(&shared, &greeted, instance, &mut restored).await {
-                    Ok(()) => {
-                        let same_life = greeted.instance == instance;
-                        instance = greeted.instance;
-                        break (greeted.client, same_life);
-                    }
-                    Err(error) => tracing::warn!(%error, "connection to the daemon failed during recovery"),
-                },
-                Err(error) => tracing::debug!(%error, "daemon still unreachable"),
+        let instance = current.as_ref().map(|current| current.instance);
+        if let Some(current) = current.take() {
+            tokio::select! {
+                () = current.client.closed() => {}
+                () = owner::replaced(&current) => current.client.close(),
             }
-            pauses.pause().await;
-        };
-        tracing::info!("the daemon is back");
+            shared.link.send_replace(None);
+            tracing::warn!("lost the connection to the daemon; requests wait until it is back");
+        }
+        let greeted = reconnect(&shared, instance).await;
+        if instance.is_some() {
+            tracing::info!("the daemon is back");
+        }
         // Callbacks sent while the mount was disconnected are lost.
         shared.known.clear();
-        shared.link.send_replace(Some(client));
-        if same_life {
+        shared.link.send_replace(Some(greeted.client.clone()));
+        if instance == Some(greeted.instance) {
             // The mount may have been fenced, and other clients may have overwritten data that it would
             // replay after a restart.
             let shared = shared.clone();
             tokio::spawn(async move { shared.commit_older(Instant::now()).await });
         }
+        current = Some(greeted);
+    }
+}
+
+/// Connects and restores the client's state. `instance` is the daemon run that it last worked with.
+async fn reconnect(shared: &Shared, instance: Option<u64>) -> Connection {
+    let (mut pauses, mut restored) = (Backoff::new(), instance);
+    let hello = || {
+        let client = shared.options.client();
+        match shared.head {
+            Some(_) => Call::HeadHello { session: client, is_new: instance.is_none() },
+            None => {
+                let (mounted, listens) = (*shared.mounted.lock(), shared.listens.load(Ordering::Acquire));
+                Call::Hello { client, mounted, listens }
+            }
+        }
+    };
+    loop {
+        match connection::connect(&shared.address, &hello).await {
+            Ok(greeted) => {
+                let restoring = async {
+                    match &shared.head {
+                        Some(head) => shared.restore_heads(head, &greeted, &mut restored).await,
+                        None => restore(shared, &greeted, instance, &mut restored).await,
+                    }
+                };
+                match restoring.await {
+                    Ok(()) => return greeted,
+                    Err(error) => tracing::warn!(%error, "connection to the daemon failed during recovery"),
+                }
+            }
+            // The search has taken its time, and a new owner waits only briefly.
+            Err(error @ ConnectError::NoOwner(_)) => {
+                tracing::warn!(%error, "requests keep waiting");
+                continue;
+            }
+            Err(error) => tracing::debug!(%error, "daemon still unreachable"),
+        }
+        pauses.pause().await;
     }
 }
 
@@ -58,13 +88,13 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut instance: u64) {
 async fn restore(
     shared: &Shared,
     greeted: &Connection,
-    instance: u64,
-    restored: &mut u64,
+    instance: Option<u64>,
+    restored: &mut Option<u64>,
 ) -> Result<(), FabricError> {
     let client = &greeted.client;
     // Once this lock is held, every reply from the previous run is recorded.
     let _alone = shared.life.write().await;
-    let same_life = greeted.instance == *restored;
+    let same_life = Some(greeted.instance) == *restored;
     if !(same_life && greeted.known) {
         opens(shared, client).await?;
         locks(shared, client).await?;
@@ -76,8 +106,8 @@ async fn restore(
     if !(same_life && greeted.known) {
         shared.claim_behind(client).await?;
     }
-    *restored = greeted.instance;
-    if greeted.instance != instance {
+    *restored = Some(greeted.instance);
+    if *restored != instance {
         reclaimed(shared, client).await?;
     }
     Ok(())
@@ -96,7 +126,7 @@ async fn reclaimed(shared: &Shared, client: &Client<Call, Answer>) -> Result<(),
     Ok(())
 }
 
-fn restoring(owner: vfs::ClientId) -> Ctx {
+pub(crate) fn restoring(owner: vfs::ClientId) -> Ctx {
     Ctx { client: owner, restores: true, ..Ctx::new(Cred::root()) }
 }
 
@@ -127,7 +157,7 @@ async fn ask_for_all(
     Ok((Err(FsError::Delay), None))
 }
 
-async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
+pub(crate) async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     for (id, open) in shared.opens.all() {
         // A lost open stays lost: its user must get the error.
         if open.there.is_none() || open.is_lost {
@@ -144,9 +174,16 @@ async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), Fab
             for_execution: false,
         };
         // Reopen as root: access was checked at the original open.
-        let there = match ask(client, open.client, request(true).into()).await? {
-            // Too late to reclaim: an ordinary open is as good, unless a conflicting one has come since.
-            Err(FsError::NoGrace) => ask(client, open.client, request(false).into()).await?,
+        let claimed = match shared.head {
+            Some(_) => heads::reclaim_open(client, id, restoring(open.client), request(true)).await?,
+            None => ask(client, open.client, request(true).into()).await?,
+        };
+        let there = match claimed {
+            // Too late to reclaim: an ordinary open is as good, unless a conflicting one has come since. That
+            // does not hold for heads, whose opens carry share modes.
+            Err(FsError::NoGrace) if shared.head.is_none() => {
+                ask(client, open.client, request(false).into()).await?
+            }
             claimed => claimed,
         };
         let there = match there {
@@ -178,14 +215,14 @@ async fn close(
     Ok(())
 }
 
-async fn locks(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
+pub(crate) async fn locks(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     shared.behind.begin_anew();
     for lock in shared.behind.claims() {
         let (file, owner) = (lock.file, lock.owner);
         if let Err(error) = ask(client, owner.client, lock.into()).await? {
             tracing::error!(%error, %file, "a lock did not survive the restart");
             shared.behind.forget_owner(file, owner);
-            shared.opens.lose(file);
+            shared.lose_lock(file, owner.client);
         }
     }
     Ok(())
@@ -219,7 +256,7 @@ async fn unanswered(shared: &Shared, client: &Client<Call, Answer>) -> Result<()
     Ok(())
 }
 
-async fn data(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
+pub(crate) async fn data(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     shared.retained.new_life();
     for file in shared.retained.files() {
         let root = shared.options.client();
@@ -240,10 +277,14 @@ async fn data(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), Fabr
                 }
                 // The write is durable, or the file was removed and its data is no longer needed.
                 (Ok(Reply::Write(_)) | Err(FsError::Stale), _) => shared.retained.drop_all(file, &[place]),
+                // The file has been put under retention since, which made the write durable.
+                (Err(FsError::NotPermitted), _) if shared.head.is_some() => {
+                    shared.retained.drop_all(file, &[place])
+                }
                 _ => {
                     tracing::error!(%file, "written data did not survive the restart");
                     shared.retained.drop_all(file, &[place]);
-                    shared.opens.lose(file);
+                    shared.lose_data(file);
                 }
             }
         }

@@ -263,6 +263,11 @@ impl Retained {
         table.files.iter().filter(|(_, of_file)| old(of_file)).map(|(file, _)| *file).collect()
     }
 
+    /// Whether any write to the file is retained.
+    pub(crate) fn has(&self, file: FileId) -> bool {
+        self.table.lock().files.contains_key(&file)
+    }
+
     pub(crate) fn files(&self) -> Vec<FileId> {
         self.table.lock().files.keys().copied().collect()
     }

@@ -7,6 +7,7 @@ use crate::callbacks;
 use crate::channels::Channels;
 use crate::connection::{self, Address, ClientOptions, ConnectError, Connection};
 use crate::flush;
+use crate::heads::HeadSession;
 use crate::opens::{OpenFile, Opens};
 use crate::pending_changes::PendingChanges;
 use crate::post_op_attrs::PostOpAttrCache;
@@ -31,7 +32,7 @@ use vfs::*;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long ending this client waits for an unreachable daemon.
-const FAREWELL: Duration = Duration::from_secs(5);
+pub(crate) const FAREWELL: Duration = Duration::from_secs(5);
 
 /// The current connection to the daemon; `None` while disconnected.
 pub(crate) type CurrentConnection = Option<Client<Call, Answer>>;
@@ -61,13 +62,15 @@ pub(crate) struct Shared {
     /// The recovery lock. Each request holds it shared until the effects of its reply are recorded locally.
     /// Recovery holds it exclusively while it restores the daemon's state from those records.
     pub(crate) life: Arc<RwLock<()>>,
+    /// Set if the callers are the heads of a cluster node, not a mount.
+    pub(crate) head: Option<HeadSession>,
 }
 
 /// Blocks recovery until the reply is recorded. Must not be held while sending another request.
 pub(crate) struct RecoveryGuard {
     _life: OwnedRwLockReadGuard<()>,
     /// The write's sequence number.
-    written: WriteSeq,
+    pub(crate) written: WriteSeq,
     /// Whether the reply's information on a file is under an extended lease.
     lasts: bool,
 }
@@ -107,9 +110,32 @@ impl VfsClient {
     /// # Errors
     /// If the daemon is unreachable now, so that the attempt to mount reports it.
     pub async fn connect(address: Address, options: ClientOptions) -> Result<VfsClient, ConnectError> {
-        let Connection { client, instance, .. } =
-            connection::connect(&address, options.client(), None, false).await?;
-        let (link, _) = watch::channel(Some(client));
+        let hello = || Call::Hello { client: options.client(), mounted: None, listens: false };
+        let connection = connection::connect(&address, hello).await?;
+        Ok(VfsClient::start(address, options, Some(connection), None))
+    }
+
+    /// The client that the heads of one cluster node share. Returns at once; requests wait for an owner.
+    ///
+    /// It keeps each caller's client ID and request identity, and restores the opens, locks and unstable
+    /// writes of all callers at a new owner. Ending the client [`ClientOptions::client`] ends the session.
+    #[must_use]
+    pub fn for_heads(address: Address, options: ClientOptions) -> VfsClient {
+        let head = HeadSession::new(options.session);
+        let client = VfsClient::start(address, options, None, Some(head));
+        // The session holds no cache leases, but must discard retained writes that others overwrite.
+        let listening = callbacks::listen(client.shared.clone(), Arc::new(|_| std::future::ready(())));
+        client.tasks.lock().push(tokio::spawn(listening).abort_handle());
+        client
+    }
+
+    fn start(
+        address: Address,
+        options: ClientOptions,
+        connection: Option<Connection>,
+        head: Option<HeadSession>,
+    ) -> VfsClient {
+        let (link, _) = watch::channel(connection.as_ref().map(|connection| connection.client.clone()));
         let channels = Channels::new(options.session);
         let (opens, retained) = (Opens::default(), Retained::default());
         let (beside, behind) = (PostOpAttrCache::default(), WriteBehind::default());
@@ -128,11 +154,12 @@ impl VfsClient {
             listens: AtomicBool::new(false),
             mounted,
             life,
+            head,
         });
-        let keeper = tokio::spawn(recover::keep_connected(shared.clone(), instance)).abort_handle();
+        let keeper = tokio::spawn(recover::keep_connected(shared.clone(), connection)).abort_handle();
         let committer = tokio::spawn(commit_old(shared.clone())).abort_handle();
         let sender = tokio::spawn(flush::send(shared.clone())).abort_handle();
-        Ok(VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) })
+        VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) }
     }
 
     /// Makes all writes so far durable, for a clean unmount.
@@ -169,6 +196,11 @@ async fn commit_old(shared: Arc<Shared>) {
 }
 
 impl Shared {
+    /// Waits for a recovery in progress, and blocks the next one.
+    pub(crate) async fn recovery_guard(&self) -> RecoveryGuard {
+        RecoveryGuard { _life: self.life.clone().read_owned().await, written: 0, lasts: false }
+    }
+
     /// Commits the files with writes retained since before this instant. Returns whether all are durable.
     pub(crate) async fn commit_older(&self, before: Instant) -> bool {
         self.commit_all(self.retained.older(before)).await.is_ok()
@@ -197,6 +229,10 @@ impl Shared {
         request: &Request,
         saying: Option<Saying>,
     ) -> FsResult<(Reply, RecoveryGuard)> {
+        if let Some(head) = &self.head {
+            let noted = if let Some(Saying::Noted(noted)) = saying { Some(noted) } else { None };
+            return Box::pin(self.send_for_head(head, ctx, request, noted)).await;
+        }
         // When the daemon first asked for a retry, and whether an earlier attempt may have taken effect.
         let (mut put_off, mut is_repeated) = (None, false);
         let mut pauses = Backoff::new();
@@ -205,8 +241,7 @@ impl Shared {
         let forgotten = self.known.change(&places);
         loop {
             let client = self.present().await?;
-            let mut noting =
-                RecoveryGuard { _life: self.life.clone().read_owned().await, written: 0, lasts: false };
+            let mut noting = self.recovery_guard().await;
             let mut request = request.clone();
             self.opens.translate(&mut request)?;
             let remark = match saying {
@@ -277,7 +312,7 @@ impl Shared {
 
     /// Sends a request that changes nothing.
     pub(crate) async fn ask(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
-        let ctx = Ctx { request: None, ..ctx.clone() };
+        let ctx = Ctx { request: ctx.request.filter(|_| self.head.is_some()), ..ctx.clone() };
         self.send(&ctx, &request, None).await
     }
 
@@ -298,7 +333,11 @@ impl Shared {
     }
 
     /// Sends a modifying request under a request ID of this session.
-    async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+    pub(crate) async fn change(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
+        if self.head.is_some() {
+            Box::pin(self.commit_before(ctx, &request)).await?;
+            return self.send(ctx, &request, None).await;
+        }
         let channel = self.channels.take().await?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
         let _asked = self.unanswered.note(channel.id(), &request);
@@ -308,6 +347,10 @@ impl Shared {
     /// Sends a request that durably replaces or truncates bytes of a file, and discards the retained writes
     /// to them, which must not be replayed.
     async fn cut(&self, ctx: &Ctx, file: FileId, gone: ByteRange, request: Request) -> FsResult<Reply> {
+        if self.head.is_some() {
+            // The owner has the session discard them first, as for any other client's overwrite.
+            return Ok(self.change(ctx, request).await?.0);
+        }
         let _pause = self.behind.pause(Some(file));
         self.deliver(file).await;
         let gate = self.retained.gate(file);
@@ -430,8 +473,10 @@ impl Shared {
         }
     }
 
-    async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+    pub(crate) async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let (access, deny, size) = (request.access, request.deny, request.size());
+        // For heads, the owner has the session discard the writes that a truncate removes.
+        let size = size.filter(|_| self.head.is_none());
         let cuts = size.is_some();
         let target = if let OpenTarget::File(file) = request.target { Some(file) } else { None };
         let _pause = cuts.then(|| self.behind.pause(target));
@@ -516,8 +561,17 @@ pub(crate) async fn once(
     remark: Option<RequestNote>,
 ) -> Result<(FsResult<Reply>, Option<Piggyback>), FabricError> {
     let (request, data): (Request, Bytes) = wire::split_request(request);
+    exchange(client, Call::Request { ctx, request, remark }, data).await
+}
+
+/// Sends a call that carries a request, with the request's data.
+pub(crate) async fn exchange(
+    client: &Client<Call, Answer>,
+    call: Call,
+    data: Bytes,
+) -> Result<(FsResult<Reply>, Option<Piggyback>), FabricError> {
     let asked = Instant::now();
-    match client.call(Call::Request { ctx, request, remark }, data, None).await? {
+    match client.call(call, data, None).await? {
         (Answer::Done(reply, beside), data) => {
             let reply = callbacks::since(asked, wire::join_reply(reply, data));
             let beside = beside.map(|beside| match beside {

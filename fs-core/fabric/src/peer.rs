@@ -84,7 +84,9 @@ impl Peer {
         self.control.authenticated.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_disconnected(&self) -> bool {
+    /// Whether [`Peer::disconnect`] has been called.
+    #[must_use]
+    pub fn is_disconnected(&self) -> bool {
         self.control.disconnected.load(Ordering::SeqCst)
     }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, Leased};
+use vfs::ClientId;
 
 /// How long a mount may use a cache lease, counted from when it sent the request.
 pub const LEASE_TTL: Duration = Duration::from_secs(1);
@@ -60,5 +61,10 @@ pub enum Callback {
     Fenced {
         /// The epoch to report with [`crate::wire::Call::CaughtUp`].
         passing: FenceEpoch,
+    },
+    /// A client of this head session has come back through another one. This session must drop its state.
+    Moved {
+        /// The client.
+        client: ClientId,
     },
 }

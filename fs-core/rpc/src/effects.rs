@@ -1,5 +1,6 @@
 //! The effect of each operation on the state that clients may cache.
 
+use crate::wire::HeadClient;
 use locking::Need;
 use types::{ByteRange, FileId, Leased, Name};
 use vfs::*;
@@ -142,6 +143,48 @@ pub fn places(request: &Request) -> Vec<Target> {
         Request::Rmdir(request) => request.touches(),
         Request::Rename(request) => request.touches(),
         Request::Open(request) => request.touches(),
+        _ => Vec::new(),
+    }
+}
+
+/// Whether executing a request twice is the same as executing it once, whatever happens in between.
+pub fn is_read_only(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Filesystem(_)
+            | Request::StatFs(_)
+            | Request::Lookup(_)
+            | Request::LookupFolded(_)
+            | Request::LookupParent(_)
+            | Request::Find(_)
+            | Request::GetAttr(_)
+            | Request::Access(_)
+            | Request::ReadLink(_)
+            | Request::ReadDir(_)
+            | Request::List(_)
+            | Request::Read(_)
+            | Request::Seek(_)
+            | Request::Commit(_)
+            | Request::GetXattr(_)
+            | Request::ListXattr(_)
+            | Request::System(_)
+            | Request::GetSystem(_)
+            | Request::TestLock(_)
+            | Request::KeptClients(_)
+    )
+}
+
+/// The clients that a head's request gives state at the owner. From then on they belong to the head's session.
+pub fn clients(ctx: &Ctx, request: &Request) -> Vec<HeadClient> {
+    match request {
+        Request::Open(_) | Request::Stage(_) => vec![HeadClient { client: ctx.client, is_kept: false }],
+        Request::Lock(lock) if lock.kind != LockKind::Unlock => {
+            vec![HeadClient { client: lock.owner.client, is_kept: false }]
+        }
+        Request::KeepClient(keep) => vec![HeadClient { client: keep.client, is_kept: true }],
+        Request::AdoptClients(adopt) => {
+            adopt.clients.iter().map(|client| HeadClient { client: *client, is_kept: true }).collect()
+        }
         _ => Vec::new(),
     }
 }

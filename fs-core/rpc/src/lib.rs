@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod callback;
+mod cluster_endpoint;
 pub mod effects;
 pub mod endpoint;
 #[cfg(feature = "example")]
@@ -11,4 +12,5 @@ pub mod example;
 pub mod fuzz;
 pub mod wire;
 
+pub use cluster_endpoint::ClusterEndpoint;
 pub use endpoint::{SOCKET, TcpEndpoint};

@@ -9,7 +9,7 @@ use fabric::{Limits, Query};
 use serde::{Deserialize, Serialize};
 use types::limits::IO_BYTES_MAX;
 use types::{Attr, DelegationId, FileId, FsError, FsId, Name};
-use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Reply, Request};
+use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Put, PutSource, Reply, Request};
 
 /// The protocol's name and version. A daemon of another version refuses the connection.
 pub const SERVICE: &str = "vfs/14";
@@ -22,6 +22,33 @@ pub enum RequestNote {
     Late(DelegationId, WriteSeq),
     /// Once this commit completes, the mount retains no write to the file up to this sequence number.
     Noted(WriteSeq),
+}
+
+/// Identifies a head's call to one owner, which executes it once however often it is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CallId {
+    /// Where the owner caches the reply.
+    pub slot: CallSlot,
+    /// Counts the calls of the slot. A new call replaces the cached reply.
+    pub sequence: u64,
+}
+
+/// A place in the reply cache of a head session.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum CallSlot {
+    /// A channel, which carries one request at a time.
+    Channel(u32),
+    /// The reclaim of the open with this local number. Cached until [`Call::Restored`].
+    Reclaim(u64),
+}
+
+/// A client whose opens and locks go through a head session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HeadClient {
+    /// The client.
+    pub client: ClientId,
+    /// Whether it has a record ([`vfs::KeepClient`]), with which it can move to another node.
+    pub is_kept: bool,
 }
 
 /// A message from a client to the daemon.
@@ -106,6 +133,44 @@ pub enum Call {
         /// The epoch that [`Callback::Fenced`] carried.
         passing: FenceEpoch,
     },
+    /// Asks a cluster's owner for its instance, and changes nothing. The reply is [`Answer::Hello`].
+    Probe,
+    /// The first call on a connection of a node's heads. In the reply, `known` says that the cached replies
+    /// to the requests of the session's own clients have been kept.
+    HeadHello {
+        /// The session.
+        session: ClientId,
+        /// Whether the session has never worked with an owner.
+        is_new: bool,
+    },
+    /// Names the clients of a head session, after each [`Call::HeadHello`].
+    Attach {
+        /// The clients.
+        clients: Vec<HeadClient>,
+        /// Whether the session has restored their state at this owner before.
+        is_same_owner: bool,
+    },
+    /// Ends the recovery of a head session.
+    Restored {
+        /// The clients that have nothing more to reclaim.
+        reclaimed: Vec<ClientId>,
+    },
+    /// A VFS request of a head. The data of a write or a put is the payload.
+    Head {
+        /// `None` for a request that changes nothing.
+        id: Option<CallId>,
+        /// The caller's context.
+        ctx: Ctx,
+        /// The operation, without its data.
+        request: Request,
+        /// Extra information for a commit.
+        remark: Option<RequestNote>,
+    },
+    /// Interrupts a head's blocked lock request.
+    CancelLock {
+        /// The request. Its open is not compared.
+        lock: Lock,
+    },
 }
 
 impl Query for Call {
@@ -118,6 +183,8 @@ impl Query for Call {
             | Call::Done { .. }
             | Call::ReturnDelegation { .. } => true,
             Call::WriteBehind { .. } | Call::IsOurs { .. } | Call::Locks { .. } => true,
+            // A head session limits its requests itself, so that those that block cannot starve the rest.
+            Call::Probe | Call::Head { .. } | Call::CancelLock { .. } => true,
             _ => false,
         }
     }
@@ -159,6 +226,8 @@ pub enum Answer {
     IsOurs(bool),
     /// Reply to a call that has no result.
     Noted,
+    /// Reply to [`Call::Attach`]: the clients that have been ended, or have moved to another session.
+    Attached(Vec<ClientId>),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.
@@ -166,19 +235,27 @@ pub fn limits() -> Limits {
     Limits { meta_bytes: 1 << 20, payload_bytes: IO_BYTES_MAX as u32 + 4096, ..Limits::default() }
 }
 
-/// Splits the data off a write request.
+/// Message size limits in a cluster, where heads also list system attributes and name all their clients.
+pub fn cluster_limits() -> Limits {
+    Limits { meta_bytes: 16 << 20, ..limits() }
+}
+
+/// Splits the data off a write or put request.
 pub fn split_request(mut request: Request) -> (Request, Bytes) {
     let data = match &mut request {
         Request::Write(write) => std::mem::take(&mut write.data),
+        Request::Put(Put { source: PutSource::Content { data, .. }, .. }) => std::mem::take(data),
         _ => Bytes::new(),
     };
     (request, data)
 }
 
-/// Puts the payload back into a write request.
+/// Puts the payload back into a write or put request.
 pub fn join_request(mut request: Request, payload: Bytes) -> Request {
-    if let Request::Write(write) = &mut request {
-        write.data = payload;
+    match &mut request {
+        Request::Write(write) => write.data = payload,
+        Request::Put(Put { source: PutSource::Content { data, .. }, .. }) => *data = payload,
+        _ => {}
     }
     request
 }

@@ -48,7 +48,8 @@ pub use recall::coherent::Coherent;
 pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;
 pub use removals::{FilesystemRemoval, RemoveError};
-pub use sessions::mounts::MountRegistry;
+pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease, serve_cluster};
+pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
 
 use env::{Clock, Random, Workers};
@@ -336,6 +337,10 @@ macro_rules! implement {
 
             fn may_claim(&self, client: Option<vfs::ClientId>) -> bool {
                 self.0.clients.in_grace() && client.is_none_or(|client| self.0.clients.owes(client))
+            }
+
+            fn reclaiming(&self) -> Vec<vfs::ClientId> {
+                self.0.clients.owed()
             }
 
             async fn all_claimed(&self) {

@@ -1,7 +1,9 @@
 //! Clients and mounts: their connections, their records for reclaim, and the grace period.
 
 pub(crate) mod clients;
+pub(crate) mod cluster;
 pub(crate) mod grace;
+pub(crate) mod heads;
 pub(crate) mod mounts;
 pub(crate) mod reply_expiry;
 pub(crate) mod serve;

@@ -118,6 +118,11 @@ macro_rules! contract {
                 false
             }
 
+            /// The clients that may still reclaim what they had before a restart.
+            fn reclaiming(&self) -> Vec<ClientId> {
+                Vec::new()
+            }
+
             /// Waits until nobody may claim anything any more.
             fn all_claimed(&self) -> impl Future<Output = ()> + Send {
                 async {}

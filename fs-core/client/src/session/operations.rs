@@ -1,6 +1,6 @@
 //! The VFS operations. Each one first waits for the buffered writes that it must not overtake.
 
-use super::{FAREWELL, VfsClient};
+use super::{FAREWELL, Shared, VfsClient};
 use crate::callbacks;
 use std::future::Future;
 use std::sync::Arc;
@@ -45,10 +45,16 @@ impl Vfs for VfsClient {
         change removexattr(RemoveXattr) -> SetXattrReply;
         ask keep_client(KeepClient) -> ();
         ask kept_clients(KeptClients) -> KeptClientsReply;
-        ask adopt_clients(AdoptClients) -> ();
         ask reclaimed(Reclaimed) -> ();
         ask forget_requests(ForgetRequests) -> ();
         ask_of_any list(List) -> ListReply;
+        change put(Put) -> PutReply;
+        ask system(System) -> SystemReply;
+        ask getsystem(GetSystem) -> GetSystemReply;
+        change setsystem(SetSystem) -> GetAttrReply;
+        change retain(Retain) -> GetAttrReply;
+        change remove_if(RemoveIf) -> RemoveReply;
+        change set_guard(SetGuard) -> GetAttrReply;
     }
 
     async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
@@ -90,36 +96,18 @@ impl Vfs for VfsClient {
         Ok(reply)
     }
 
-    async fn stage(&self, _ctx: &Ctx, _request: Stage) -> FsResult<OpenReply> {
-        Err(FsError::NotSupported)
+    async fn stage(&self, ctx: &Ctx, request: Stage) -> FsResult<OpenReply> {
+        if self.shared.head.is_none() {
+            return Err(FsError::NotSupported);
+        }
+        self.shared.detached(ctx, |shared, ctx| async move { shared.stage(&ctx, request).await }).await
     }
 
-    async fn put(&self, _ctx: &Ctx, _request: Put) -> FsResult<PutReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn system(&self, _ctx: &Ctx, _request: System) -> FsResult<SystemReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn getsystem(&self, _ctx: &Ctx, _request: GetSystem) -> FsResult<GetSystemReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn setsystem(&self, _ctx: &Ctx, _request: SetSystem) -> FsResult<GetAttrReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn retain(&self, _ctx: &Ctx, _request: Retain) -> FsResult<GetAttrReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn remove_if(&self, _ctx: &Ctx, _request: RemoveIf) -> FsResult<RemoveReply> {
-        Err(FsError::NotSupported)
-    }
-
-    async fn set_guard(&self, _ctx: &Ctx, _request: SetGuard) -> FsResult<GetAttrReply> {
-        Err(FsError::NotSupported)
+    async fn adopt_clients(&self, ctx: &Ctx, request: AdoptClients) -> FsResult<()> {
+        // An earlier head of this node may have left opens and locks of theirs. They now reclaim by themselves.
+        self.shared.lose_clients(&request.clients);
+        request.clients.iter().for_each(|client| self.shared.opens.forget_client(*client));
+        self.shared.ask(ctx, request.into()).await.map(drop)
     }
 
     async fn filesystem(&self, ctx: &Ctx, request: Filesystem) -> FsResult<FilesystemReply> {
@@ -152,25 +140,47 @@ impl Vfs for VfsClient {
     }
 
     async fn open(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
+        if self.shared.head.is_some() {
+            return self
+                .shared
+                .detached(ctx, |shared, ctx| async move { shared.open(&ctx, request).await })
+                .await;
+        }
         self.shared.open(ctx, request).await
     }
 
     async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {
-        let Reopen { open, access, deny } = request;
-        let (_, _noting) = self.shared.ask(ctx, request.into()).await?;
-        self.shared.opens.change(open, access, deny);
-        Ok(())
+        let reopen = |shared: Arc<Shared>, ctx: Ctx| async move {
+            let Reopen { open, access, deny } = request;
+            let (_, _noting) = shared.ask(&ctx, request.into()).await?;
+            shared.opens.change(open, access, deny);
+            Ok(())
+        };
+        match self.shared.head {
+            Some(_) => self.shared.detached(ctx, reopen).await,
+            None => reopen(self.shared.clone(), ctx.clone()).await,
+        }
     }
 
     async fn close(&self, ctx: &Ctx, request: Close) -> FsResult<()> {
+        if self.shared.head.is_some() {
+            return self.shared.close_for_head(ctx, request).await;
+        }
         self.shared.close(ctx, request).await
     }
 
     async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        if let Some(head) = &self.shared.head {
+            return self.shared.write_for_head(head, ctx, request).await;
+        }
         self.shared.write(ctx, request).await
     }
 
     async fn commit(&self, _ctx: &Ctx, request: Commit) -> FsResult<CommitReply> {
+        if let Some(head) = &self.shared.head {
+            self.shared.commit(request.file, request.range).await?;
+            return Ok(CommitReply { verifier: head.verifier(request.file) });
+        }
         match self.shared.deliver_and_commit(request.file).await {
             Some(reply) => Ok(reply),
             None => self.shared.commit(request.file, request.range).await,
@@ -197,14 +207,24 @@ impl Vfs for VfsClient {
     }
 
     async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        if let Some(head) = &self.shared.head {
+            return self.shared.lock_for_head(head, ctx, request).await;
+        }
         self.shared.lock(ctx, request).await
     }
 
-    async fn test_lock(&self, ctx: &Ctx, request: TestLock) -> FsResult<TestLockReply> {
+    async fn test_lock(&self, ctx: &Ctx, mut request: TestLock) -> FsResult<TestLockReply> {
+        request.owner.client = self.shared.client_at_owner(request.owner.client);
         self.shared.test_lock(ctx, request).await
     }
 
-    async fn release_owner(&self, ctx: &Ctx, request: ReleaseOwner) -> FsResult<()> {
+    async fn release_owner(&self, ctx: &Ctx, mut request: ReleaseOwner) -> FsResult<()> {
+        if self.shared.head.is_some() {
+            request.owner.client = self.shared.client_at_owner(request.owner.client);
+            let release =
+                |shared: Arc<Shared>, ctx: Ctx| async move { shared.release_owner(&ctx, request).await };
+            return self.shared.run_detached(ctx, release).await;
+        }
         self.shared.release_owner(ctx, request).await
     }
 
@@ -238,6 +258,9 @@ impl Vfs for VfsClient {
     }
 
     async fn end_client(&self, ctx: &Ctx, request: EndClient) -> FsResult<()> {
+        if let Some(head) = &self.shared.head {
+            return self.shared.end_for_head(head, ctx, request.client, self.flush()).await;
+        }
         let client = request.client;
         let own = client == self.shared.options.client();
         let flushed = if own { self.flush().await } else { Ok(()) };

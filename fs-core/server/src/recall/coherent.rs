@@ -2,6 +2,7 @@
 //! through here and first recalls the conflicting leases and delegations of other clients.
 
 mod extended_leases;
+mod head_sessions;
 mod operations;
 mod overwrites;
 mod subscribers;
@@ -164,6 +165,13 @@ impl<V: Vfs> Coherent<V> {
             delegating,
             unsynced,
         }
+    }
+
+    /// Wraps `files` for one tenure of a cluster's owner. Uses no local file: it assumes that the previous
+    /// owner granted cache leases, and `mounts` lists that owner's sessions.
+    #[must_use]
+    pub fn for_cluster(files: Arc<V>, mounts: MountRegistry) -> Coherent<V> {
+        Coherent::new(files, std::time::Instant::now()).awaiting(mounts)
     }
 
     /// Adds the marker that records whether the previous run granted leases, and whether this one does.

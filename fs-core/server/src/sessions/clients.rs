@@ -150,6 +150,11 @@ impl Clients {
         self.table.lock().grace.owes(Client(client.0))
     }
 
+    /// The clients that may still reclaim.
+    pub(crate) fn owed(&self) -> Vec<ClientId> {
+        self.table.lock().grace.owed().map(|client| ClientId(client.0)).collect()
+    }
+
     /// Waits for the end of the grace period.
     pub(crate) async fn grace_is_over(&self) {
         let over = self.over.notified();
@@ -255,8 +260,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     pub(crate) async fn end_grace(&self) -> Result<(), FsError> {
         let clients = &self.0.clients;
         let _all = clients.changing_all().await;
-        let late: Vec<ClientId> =
-            clients.table.lock().grace.owed().map(|client| ClientId(client.0)).collect();
+        let late = clients.owed();
         self.disown(&late).await?;
         for client in late {
             self.settle_client(client);

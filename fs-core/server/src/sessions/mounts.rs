@@ -6,17 +6,22 @@
 //!
 //! The file has the line `plexus-mounts 1`, then one line per mount: its client ID as 32 hexadecimal digits
 //! and, if its process is on this machine, the process ID and the start time that the kernel reports.
+//!
+//! A cluster's registry also lists head sessions, which replay and are fenced like mounts. Its text has the
+//! line `plexus-sessions 1`, then one line per session: its client ID, and `head` or `mount`.
 
 use crate::recall::lease_marker::off_runtime;
 use env::{ProcessState, awake, durable};
 use parking_lot::Mutex;
 use rpc::callback::FenceEpoch;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, timeout_at};
@@ -24,8 +29,13 @@ use types::FsError;
 use vfs::{ClientId, Ctx};
 
 const FIRST_LINE: &str = "plexus-mounts 1";
+const CLUSTER_FIRST_LINE: &str = "plexus-sessions 1";
 /// How long mounts that may still be alive are waited for, from when this run starts to serve.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a head session has to connect to a new owner. Once it has, it gets [`RECONNECT_TIMEOUT`].
+pub(crate) const HEAD_RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before a failed save of a cluster's registry is retried.
+const SAVE_RETRY: Duration = Duration::from_millis(250);
 /// Interval between checks that their processes are alive.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -64,6 +74,25 @@ impl Process {
 
 type Mounts = BTreeMap<ClientId, Option<Process>>;
 
+/// Durably stores the text of a cluster's registry where the next owner finds it. It must fail for an owner
+/// that has been replaced. A failed call is retried.
+pub type SaveMounts =
+    Arc<dyn Fn(String) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> + Send + Sync>;
+
+/// Where the registry is stored.
+enum Store {
+    File(PathBuf),
+    Replicated(SaveMounts),
+}
+
+/// The sessions that belong to heads.
+#[derive(Default)]
+struct HeadSessions {
+    all: BTreeSet<ClientId>,
+    /// Those of the previous owner that have not connected to this one.
+    absent: BTreeSet<ClientId>,
+}
+
 /// The state of a fenced mount: other clients proceed without it.
 struct Passed {
     /// The epoch of the latest fence.
@@ -74,7 +103,8 @@ struct Passed {
 
 /// The mounts that requests wait for after a restart, and the file that lists mounts for the next run.
 pub struct MountRegistry {
-    path: PathBuf,
+    store: Store,
+    heads: Mutex<HeadSessions>,
     /// Mounts that are connected or may reconnect. Locked while the file is written.
     known: Arc<AsyncMutex<Mounts>>,
     missing: Mutex<Mounts>,
@@ -82,7 +112,8 @@ pub struct MountRegistry {
     passings: AtomicU64,
     all_back: AtomicBool,
     back: Notify,
-    until: Instant,
+    /// When this run started to serve.
+    begun: OnceLock<Instant>,
 }
 
 impl MountRegistry {
@@ -101,18 +132,61 @@ impl MountRegistry {
             Err(error) if error.kind() == ErrorKind::NotFound => Mounts::new(),
             Err(error) => return Err(error),
         };
+        let registry = MountRegistry::new(Store::File(path), known, BTreeSet::new());
+        registry.start();
+        Ok(registry)
+    }
+
+    /// The registry of a cluster's owner. `stored` is the text that the previous owner saved last. The time
+    /// for sessions to reconnect runs from when the service starts to answer.
+    ///
+    /// # Errors
+    /// `stored` has an unknown version.
+    pub fn replicated(stored: Option<&str>, save: SaveMounts) -> io::Result<MountRegistry> {
+        let (known, heads) =
+            stored.map_or_else(|| Some(Default::default()), parse_cluster).ok_or_else(|| {
+                io::Error::new(
+                    ErrorKind::InvalidData,
+                    "the cluster's list of sessions has an unknown version",
+                )
+            })?;
+        Ok(MountRegistry::new(Store::Replicated(save), known, heads))
+    }
+
+    fn new(store: Store, known: Mounts, heads: BTreeSet<ClientId>) -> MountRegistry {
         let (missing, all_back) = (Mutex::new(known.clone()), AtomicBool::new(known.is_empty()));
         let known = Arc::new(AsyncMutex::new(known));
-        Ok(MountRegistry {
-            path,
+        MountRegistry {
+            store,
+            heads: Mutex::new(HeadSessions { absent: heads.clone(), all: heads }),
             known,
             missing,
             passed: Mutex::default(),
             passings: AtomicU64::new(0),
             all_back,
             back: Notify::new(),
-            until: awake::now() + RECONNECT_TIMEOUT,
-        })
+            begun: OnceLock::new(),
+        }
+    }
+
+    /// Starts the time in which the previous run's sessions must reconnect.
+    pub(crate) fn start(&self) {
+        self.begun.get_or_init(awake::now);
+    }
+
+    /// Records that a head session has connected. Returns whether it may still restore its state.
+    pub(crate) fn head_connected(&self, session: ClientId) -> bool {
+        let mut heads = self.heads.lock();
+        heads.all.insert(session);
+        heads.absent.remove(&session);
+        drop(heads);
+        self.may_return(session)
+    }
+
+    /// The previous owner's head sessions that have not recovered yet.
+    pub(crate) fn missing_heads(&self) -> Vec<ClientId> {
+        let heads = self.heads.lock().all.clone();
+        heads.into_iter().filter(|session| self.may_return(*session)).collect()
     }
 
     /// Registers a mount, so that the next run waits for it. `is_new`: it has no state to restore yet.
@@ -138,6 +212,7 @@ impl MountRegistry {
         let written = self
             .edit(|known| {
                 self.passed.lock().remove(&client);
+                self.heads.lock().all.remove(&client);
                 known.remove(&client).is_some()
             })
             .await;
@@ -207,9 +282,21 @@ impl MountRegistry {
         if !edit(&mut known) {
             return Ok(());
         }
-        let path = self.path.clone();
-        // The lock moves into the blocking task, because the caller may be cancelled.
-        off_runtime(move || durable::replace(&path, content(&known).as_bytes())).await
+        // The lock moves into a task, because the caller may be cancelled.
+        match &self.store {
+            Store::File(path) => {
+                let path = path.clone();
+                off_runtime(move || durable::replace(&path, content(&known).as_bytes())).await
+            }
+            Store::Replicated(save) => {
+                let (save, text) = (save.clone(), cluster_content(&known, &self.heads.lock().all));
+                let saving = tokio::spawn(async move {
+                    save_until_stored(&save, &text).await;
+                    drop(known);
+                });
+                saving.await.map_err(io::Error::other)
+            }
+        }
     }
 
     /// The previous run's local mounts that have not recovered yet.
@@ -262,12 +349,17 @@ impl MountRegistry {
 
     /// Gives up on mounts that have exited or missed the timeout. The next run does not wait for them either:
     /// their state would be older than what other clients do from now on.
-    async fn look(&self) {
-        let too_late = awake::now() >= self.until;
+    pub(crate) async fn look(&self) {
+        let Some(begun) = self.begun.get() else { return };
+        let waited = awake::now().saturating_duration_since(*begun);
+        let absent = self.heads.lock().absent.clone();
+        let too_late = |client: &ClientId| {
+            waited >= if absent.contains(client) { HEAD_RECONNECT_TIMEOUT } else { RECONNECT_TIMEOUT }
+        };
         let gone: Vec<(ClientId, bool)> = {
             let missing = self.missing.lock();
             let known = missing.iter().map(|(client, process)| (*client, process.is_none_or(Process::lives)));
-            known.filter(|(_, lives)| too_late || !lives).collect()
+            known.filter(|(client, lives)| too_late(client) || !lives).collect()
         };
         for (client, lives) in gone {
             // A live mount may be replaying right now. It is notified of the fence when it finishes.
@@ -282,6 +374,44 @@ impl MountRegistry {
             tracing::warn!(client = format!("{:032x}", client.0), "mount did not recover: giving up on it");
         }
     }
+}
+
+/// Never gives up: a fence that the next owner does not know would let a session replay over newer data.
+async fn save_until_stored(save: &SaveMounts, text: &str) {
+    let mut has_warned = false;
+    while let Err(error) = save(text.to_owned()).await {
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(%error, "cannot store the cluster's list of sessions: retrying");
+        }
+        tokio::time::sleep(SAVE_RETRY).await;
+    }
+}
+
+fn cluster_content(sessions: &Mounts, heads: &BTreeSet<ClientId>) -> String {
+    let mut text = format!("{CLUSTER_FIRST_LINE}\n");
+    for session in sessions.keys() {
+        // Writing to a string does not fail.
+        let _ =
+            writeln!(text, "{:032x} {}", session.0, if heads.contains(session) { "head" } else { "mount" });
+    }
+    text
+}
+
+fn parse_cluster(text: &str) -> Option<(Mounts, BTreeSet<ClientId>)> {
+    let mut lines = text.lines();
+    lines.next().filter(|first| *first == CLUSTER_FIRST_LINE)?;
+    let (mut sessions, mut heads) = (Mounts::new(), BTreeSet::new());
+    for line in lines {
+        let (session, kind) = line.split_once(' ')?;
+        let session = ClientId(u128::from_str_radix(session, 16).ok()?);
+        match kind {
+            "head" => heads.extend([session]),
+            "mount" => {}
+            _ => return None,
+        }
+        sessions.insert(session, None);
+    }
+    Some((sessions, heads))
 }
 
 fn content(mounts: &Mounts) -> String {
@@ -377,6 +507,19 @@ mod tests {
         assert!(next.may_pass(one) && !open().may_return(one));
         next.caught_up(one, None, next.passed(one).unwrap()).await.unwrap();
         assert!(open().may_return(one));
+    }
+
+    #[test]
+    fn the_cluster_format_is_frozen_and_invalid_texts_are_refused() {
+        let text = "plexus-sessions 1\n00000000000000000000000000000007 head\n\
+                    ffffffffffffffffffffffffffffffff mount\n";
+        let sessions = Mounts::from([(ClientId(7), None), (ClientId(u128::MAX), None)]);
+        let heads = BTreeSet::from([ClientId(7)]);
+        assert_eq!(cluster_content(&sessions, &heads), text);
+        assert_eq!(parse_cluster(text), Some((sessions, heads)));
+        for wrong in ["", "plexus-sessions 2\n", "plexus-sessions 1\n7\n", "plexus-sessions 1\n7 tail\n"] {
+            assert_eq!(parse_cluster(wrong), None, "{wrong}");
+        }
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub async fn serve_tcp<V: Vfs>(
 }
 
 /// Shared with the tasks that end clients.
-struct Service<V> {
+pub(super) struct Service<V> {
     vfs: Arc<Coherent<V>>,
     options: ServeOptions,
     clients: Arc<Mutex<Clients>>,
@@ -81,8 +81,13 @@ struct Clients {
 }
 
 impl<V: Vfs> Service<V> {
-    fn new(vfs: Arc<Coherent<V>>, options: ServeOptions) -> Arc<Service<V>> {
+    pub(super) fn new(vfs: Arc<Coherent<V>>, options: ServeOptions) -> Arc<Service<V>> {
         Arc::new(Service { vfs, options, clients: Arc::default() })
+    }
+
+    /// Whether `client` is a mount that has connected and has not been ended.
+    pub(super) fn has_mount(&self, client: ClientId) -> bool {
+        self.clients.lock().of.contains_key(&client)
     }
 
     /// Grants `client` leases on the contents of a reply, read after `mark`, and sets their TTLs in it.
@@ -306,6 +311,12 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
                 Box::pin(self.vfs.caught_up(client, process_of(peer), passing)).await;
                 (Answer::Noted, Bytes::new())
             }
+            Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
+            Call::HeadHello { .. }
+            | Call::Attach { .. }
+            | Call::Restored { .. }
+            | Call::Head { .. }
+            | Call::CancelLock { .. } => (Answer::Done(Err(FsError::NotSupported), None), Bytes::new()),
         }
     }
 

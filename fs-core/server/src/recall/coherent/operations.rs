@@ -303,6 +303,14 @@ operations! {
         self.inner.may_claim(client)
     }
 
+    fn reclaiming(&self) -> Vec<ClientId> {
+        self.inner.reclaiming()
+    }
+
+    async fn expect_back(&self, client: ClientId) -> FsResult<()> {
+        self.inner.expect_back(client).await
+    }
+
     async fn all_claimed(&self) {
         self.inner.all_claimed().await;
     }

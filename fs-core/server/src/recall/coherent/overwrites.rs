@@ -138,9 +138,19 @@ impl<V: Vfs> Coherent<V> {
 
     /// Writes, and returns the sequence number under which the client must keep the data until it is durable.
     pub(super) async fn write_noted(&self, ctx: &Ctx, request: Write) -> FsResult<(WriteReply, WriteSeq)> {
+        self.write_retained_by(ctx, ctx, request).await
+    }
+
+    /// Like [`Self::write_noted`] for a write of `writer` that the client of `ctx` retains.
+    pub(super) async fn write_retained_by(
+        &self,
+        ctx: &Ctx,
+        writer: &Ctx,
+        request: Write,
+    ) -> FsResult<(WriteReply, WriteSeq)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
         let mut alone = self.alone(ctx, &request).await?;
-        let mut reply = alone.make(|| self.inner.write(ctx, request)).await?;
+        let mut reply = alone.make(|| self.inner.write(writer, request)).await?;
         // A client that cannot receive callbacks keeps replay data at its own risk.
         let is_told = self.listeners.has(ctx.client);
         let Some(replacing) = alone.replacing.first().filter(|_| is_told) else { return Ok((reply, 0)) };

@@ -11,7 +11,7 @@ use vfs::{ClientId, Vfs};
 impl<V: Vfs> Coherent<V> {
     /// Subscribes `client`, which runs in `process`, to callbacks. Returns `false` if it must not be granted
     /// leases.
-    async fn listens(&self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {
+    pub(super) async fn listens(&self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {
         if !self.is_noted().await {
             return false;
         }

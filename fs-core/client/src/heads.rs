@@ -1,0 +1,244 @@
+//! The session that the heads of a cluster node share: many clients over one connection to the owner.
+//!
+//! The session uses a mount's tables of opens, locks and retained writes, and its recovery. It differs from a
+//! mount in these ways:
+//!
+//! - Each change carries a call ID, by which the owner executes it once over a reconnect, and a request
+//!   identity, by which the shards do so over a change of owner.
+//! - It is granted no cache leases and no delegations.
+//! - Its write verifier stays the same over a change of owner, because it replays the writes itself.
+//! - State that the owner has taken from a client is never acquired again silently: the opens fail.
+
+mod operations;
+mod recover;
+mod write_order;
+
+use crate::channels::Channels;
+use crate::retained::Noted;
+use crate::session::{Backoff, RecoveryGuard, Shared, exchange};
+use fabric::FabricError;
+use parking_lot::Mutex;
+pub(crate) use recover::reclaim_open;
+use rpc::effects;
+use rpc::wire::{self, Call, CallId, CallSlot, Piggyback, RequestNote};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+use tokio::sync::Semaphore;
+use types::{FileId, FsError};
+use vfs::{ClientId, Ctx, FsResult, Reply, Request, Verifier};
+use write_order::WriteOrder;
+
+/// Limits on the calls in flight. Each kind has its own, so that none starves another; together they stay
+/// below the connection's limit, which leaves room for callbacks.
+const READS_MAX: usize = 256;
+const CHANGES_MAX: usize = 512;
+const BLOCKED_LOCKS_MAX: usize = 2048;
+/// The limit on files with a write verifier of their own. Beyond it, the verifier of all files changes.
+const LOSSES_MAX: usize = 1 << 16;
+
+/// The state that only a head session has.
+pub(crate) struct HeadSession {
+    session: ClientId,
+    channels: Channels,
+    reads: Semaphore,
+    changes: Semaphore,
+    blocked_locks: Semaphore,
+    /// The clients that have, or have had, state at the owner.
+    clients: Mutex<HashMap<ClientId, ClientState>>,
+    /// Counts how often the owner has ended the session's own clients, and deleted their stored replies.
+    expiries: AtomicU64,
+    verifiers: Mutex<Verifiers>,
+    write_order: Arc<WriteOrder>,
+}
+
+#[derive(Default)]
+struct ClientState {
+    /// The client has a stored record, with which it can move to another node.
+    is_kept: bool,
+    /// The client reclaims its state by itself, and has not finished.
+    is_reclaiming: bool,
+    /// Set when the client loses state, which fails its pending changes. They may rely on a lock.
+    has_lost: Arc<AtomicBool>,
+}
+
+struct Verifiers {
+    /// The verifier of files that have lost no write.
+    common: u64,
+    /// The latest verifier that has been used.
+    latest: u64,
+    of_file: HashMap<FileId, u64>,
+}
+
+impl HeadSession {
+    pub(crate) fn new(session: u128) -> HeadSession {
+        let verifier = (session >> 64) as u64 ^ session as u64;
+        HeadSession {
+            session: ClientId(session),
+            channels: Channels::unlimited(session),
+            reads: Semaphore::new(READS_MAX),
+            changes: Semaphore::new(CHANGES_MAX),
+            blocked_locks: Semaphore::new(BLOCKED_LOCKS_MAX),
+            clients: Mutex::default(),
+            expiries: AtomicU64::new(0),
+            verifiers: Mutex::new(Verifiers { common: verifier, latest: verifier, of_file: HashMap::new() }),
+            write_order: Arc::default(),
+        }
+    }
+
+    /// The ID under which the owner knows `client`. Callers without an ID of their own share one, so that
+    /// their opens are recorded for reclaim. It differs from the session's, under which writes are retained.
+    fn client_at_owner(&self, client: ClientId) -> ClientId {
+        if client == ClientId(0) || client == self.session { ClientId(!self.session.0) } else { client }
+    }
+
+    /// The write verifier of `file`. It changes when a retained write is lost.
+    pub(crate) fn verifier(&self, file: FileId) -> Verifier {
+        let verifiers = self.verifiers.lock();
+        Verifier(verifiers.of_file.get(&file).unwrap_or(&verifiers.common).to_be_bytes())
+    }
+
+    fn change_verifier(&self, file: FileId) {
+        let verifiers = &mut *self.verifiers.lock();
+        verifiers.latest = verifiers.latest.wrapping_add(1);
+        verifiers.of_file.insert(file, verifiers.latest);
+        if verifiers.of_file.len() > LOSSES_MAX {
+            verifiers.of_file.clear();
+            verifiers.common = verifiers.latest;
+        }
+    }
+
+    fn is_kept(&self, client: ClientId) -> bool {
+        self.clients.lock().get(&client).is_some_and(|state| state.is_kept)
+    }
+
+    /// Records the clients that `request` may give state. A kept client is recorded only on success, because
+    /// until then it belongs to another session.
+    fn before(&self, ctx: &Ctx, request: &Request) {
+        for named in effects::clients(ctx, request).into_iter().filter(|named| !named.is_kept) {
+            self.clients.lock().entry(named.client).or_default();
+        }
+    }
+
+    /// Records what a successful request shows of its clients.
+    fn after(&self, ctx: &Ctx, request: &Request) {
+        for named in effects::clients(ctx, request).into_iter().filter(|named| named.is_kept) {
+            let mut clients = self.clients.lock();
+            let state = clients.entry(named.client).or_default();
+            state.is_reclaiming |= !std::mem::replace(&mut state.is_kept, true);
+        }
+        let finished = match request {
+            Request::Reclaimed(reclaimed) => reclaimed.client,
+            Request::Open(open) if !open.reclaim && !ctx.again => ctx.client,
+            _ => return,
+        };
+        if let Some(state) = self.clients.lock().get_mut(&finished) {
+            state.is_reclaiming = false;
+        }
+    }
+
+    fn limit_for(&self, request: &Request) -> &Semaphore {
+        match request {
+            Request::Lock(lock) if lock.wait => &self.blocked_locks,
+            _ if effects::is_read_only(request) => &self.reads,
+            _ => &self.changes,
+        }
+    }
+}
+
+/// Whether a request only gives state up, which is right whatever its client has lost.
+fn releases(request: &Request) -> bool {
+    matches!(request, Request::Close(_) | Request::ReleaseOwner(_) | Request::EndClient(_))
+}
+
+impl Shared {
+    /// The ID under which the daemon knows `client`.
+    pub(crate) fn client_at_owner(&self, client: ClientId) -> ClientId {
+        self.head.as_ref().map_or(client, |head| head.client_at_owner(client))
+    }
+
+    /// Sends a head's request, and resends it until an owner replies. `noted` is the watermark of a commit.
+    pub(crate) async fn send_for_head(
+        &self,
+        head: &HeadSession,
+        ctx: &Ctx,
+        request: &Request,
+        noted: Option<Noted>,
+    ) -> FsResult<(Reply, RecoveryGuard)> {
+        let mut ctx = Ctx { client: head.client_at_owner(ctx.client), ..ctx.clone() };
+        let channel = if effects::is_read_only(request) { None } else { Some(head.channels.take().await?) };
+        let own_id = channel.as_ref().map(|channel| channel.id());
+        let id = own_id.map(|id| CallId { slot: CallSlot::Channel(id.channel), sequence: id.sequence });
+        ctx.request = ctx.request.or(own_id);
+        let relies_on_state = id.is_some() && !releases(request);
+        let has_lost = head.clients.lock().get(&ctx.client).map(|state| state.has_lost.clone());
+        // Once an attempt may have taken effect: the number of expiries before it.
+        let mut in_doubt_since = None;
+        let (mut deferred_since, mut pauses) = (None, Backoff::new());
+        loop {
+            let permit = head.limit_for(request).acquire().await.map_err(|_| FsError::Io)?;
+            let client = self.present().await?;
+            let mut guard = self.recovery_guard().await;
+            if client.is_closed() {
+                self.lost(&client);
+                continue;
+            }
+            let expiries = head.expiries.load(Ordering::Acquire);
+            if relies_on_state {
+                if has_lost.as_ref().is_some_and(|has_lost| has_lost.load(Ordering::Acquire)) {
+                    return Err(FsError::Io);
+                }
+                // The stored reply is gone, so a resend could take effect a second time.
+                let is_kept = ctx.request != own_id && head.is_kept(ctx.client);
+                if in_doubt_since.is_some_and(|since| since != expiries) && !is_kept {
+                    return Err(FsError::Uncertain);
+                }
+            }
+            let mut sent = request.clone();
+            self.opens.translate(&mut sent)?;
+            head.before(&ctx, request);
+            let (sent, data) = wire::split_request(sent);
+            let remark = noted.map(|noted| RequestNote::Noted(self.retained.turn_of(noted)));
+            match exchange(&client, Call::Head { id, ctx: ctx.clone(), request: sent, remark }, data).await {
+                Ok((Err(error @ (FsError::Delay | FsError::Grace | FsError::Uncertain)), _)) => {
+                    if error == FsError::Uncertain && id.is_some() {
+                        in_doubt_since.get_or_insert(expiries);
+                    }
+                    // A caller that retries by itself does so under a new identity, which is safe only if no
+                    // attempt has taken effect.
+                    if ctx.impatient && in_doubt_since.is_none() {
+                        return Err(error);
+                    }
+                    if deferred_since.get_or_insert_with(Instant::now).elapsed() >= self.options.patience {
+                        return Err(if in_doubt_since.is_some() { FsError::Uncertain } else { error });
+                    }
+                }
+                Ok((reply, piggyback)) => {
+                    let reply = reply?;
+                    head.after(&ctx, request);
+                    if let Some(Piggyback::Written(written)) = piggyback {
+                        guard.written = written;
+                    }
+                    return Ok((reply, guard));
+                }
+                Err(FabricError::Closed | FabricError::TimedOut) => {
+                    client.close();
+                    self.lost(&client);
+                    if id.is_some() {
+                        in_doubt_since.get_or_insert(expiries);
+                    }
+                    deferred_since = None;
+                    continue;
+                }
+                Err(FabricError::Busy) => {}
+                Err(error) => {
+                    tracing::error!(%error, request = request.name(), "cannot send a request to the owner");
+                    return Err(FsError::Io);
+                }
+            }
+            drop((guard, permit));
+            pauses.pause().await;
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the owner among the nodes of a cluster, and notices when another node has taken its place.
+
+use crate::connection::{self, ConnectError, Connection, Nodes};
+use bytes::Bytes;
+use rpc::wire::{self, Call};
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Interval between attempts to connect to a node that has refused.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long one search lasts: several elections.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between probes of the current owner.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a probe may be unanswered before the other nodes are asked.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Greets all nodes at once, again and again, and returns the first connection that is answered by an
+/// instance other than `except`. A node that does not respond delays no other.
+pub(crate) async fn find(
+    nodes: &Nodes,
+    hello: impl Fn() -> Call + Sync,
+    except: Option<u64>,
+) -> Result<Connection, ConnectError> {
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let (mut attempts, mut pending, mut errors) = (JoinSet::new(), HashSet::new(), BTreeMap::new());
+    while Instant::now() < deadline {
+        for (index, address) in nodes().into_iter().enumerate() {
+            if pending.insert(index) {
+                let greeting = connection::greet(address, wire::cluster_limits(), hello());
+                attempts.spawn(async move { (index, greeting.await) });
+            }
+        }
+        let next_round = Instant::now() + POLL_INTERVAL;
+        loop {
+            let (index, outcome) = tokio::select! {
+                biased;
+                Some(Ok(attempt)) = attempts.join_next() => attempt,
+                () = sleep_until(next_round) => break,
+            };
+            pending.remove(&index);
+            match outcome {
+                Ok(found) if Some(found.instance) != except => {
+                    return Ok(Connection { nodes: Some(nodes.clone()), ..found });
+                }
+                Ok(_) => {}
+                Err(ConnectError::Unreachable(error)) => drop(errors.insert(index, error.to_string())),
+                Err(error) => drop(errors.insert(index, error.to_string())),
+            }
+        }
+    }
+    let reasons = errors.into_values().collect::<Vec<_>>().join("; ");
+    Err(ConnectError::NoOwner(if reasons.is_empty() { "no node answers".to_owned() } else { reasons }))
+}
+
+/// Returns once there is a newer owner than that of `current`. An owner that is stopped or cut off keeps its
+/// connections for longer than its successor waits for them.
+pub(crate) async fn replaced(current: &Connection) {
+    let Some(nodes) = &current.nodes else { return std::future::pending().await };
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let successor = async {
+            sleep(PROBE_TIMEOUT).await;
+            while find(nodes, || Call::Probe, Some(current.instance)).await.is_err() {}
+        };
+        tokio::select! {
+            _ = current.client.call(Call::Probe, Bytes::new(), None) => {}
+            () = successor => return,
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The endpoint file in a cluster node's data directory, from which mounts learn how to reach the owner.
+//!
+//! The file has the line `plexus-vfs-cluster 1`; the authority's certificate, the node's certificate and its
+//! key, each as one line of hexadecimal digits; and one line per node with its ID and cluster address. Only
+//! its owner can read it. It stays while the daemon is down.
+
+use fabric::{Address, Credentials, Identity};
+use std::fmt::Write;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::net::SocketAddr;
+use std::path::Path;
+
+const NAME: &str = "vfs.cluster";
+const FIRST_LINE: &str = "plexus-vfs-cluster 1";
+const BYTES_MAX: u64 = 1 << 20;
+
+/// The nodes of a cluster, and the credentials with which mounts on this node reach them.
+#[derive(PartialEq, Eq, Debug)]
+pub struct ClusterEndpoint {
+    credentials: Credentials,
+    nodes: Vec<(u32, SocketAddr)>,
+}
+
+impl ClusterEndpoint {
+    /// Writes the endpoint file in `data_dir`, unless it is up to date.
+    ///
+    /// # Errors
+    /// Any file system error.
+    pub fn write(data_dir: &Path, credentials: &Credentials, nodes: &[(u32, SocketAddr)]) -> io::Result<()> {
+        let endpoint = ClusterEndpoint { credentials: credentials.clone(), nodes: nodes.to_vec() };
+        if ClusterEndpoint::read(data_dir).is_ok_and(|stored| stored.as_ref() == Some(&endpoint)) {
+            return Ok(());
+        }
+        env::durable::replace_secret(&data_dir.join(NAME), endpoint.text().as_bytes())
+    }
+
+    /// Reads the endpoint file in `data_dir`. Returns `None` for a node that is not in a cluster.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has an unknown format.
+    pub fn read(data_dir: &Path) -> io::Result<Option<ClusterEndpoint>> {
+        let mut text = String::new();
+        match File::open(data_dir.join(NAME)) {
+            Ok(file) => file.take(BYTES_MAX).read_to_string(&mut text)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let unknown = || io::Error::new(ErrorKind::InvalidData, format!("{NAME} has an unknown format"));
+        ClusterEndpoint::parse(&text).map(Some).ok_or_else(unknown)
+    }
+
+    /// The addresses of all nodes.
+    ///
+    /// # Errors
+    /// The credentials are unusable.
+    pub fn addresses(&self) -> io::Result<Vec<Address>> {
+        let identity = Identity::new(&self.credentials).map_err(io::Error::other)?;
+        let address = |&(node, address)| Address::Node { address, node, identity: identity.clone() };
+        Ok(self.nodes.iter().map(address).collect())
+    }
+
+    fn text(&self) -> String {
+        let Credentials { authority, certificate, key } = &self.credentials;
+        let mut text = format!("{FIRST_LINE}\n");
+        // Writing to a string does not fail.
+        for bytes in [authority, certificate, key] {
+            for byte in bytes {
+                let _ = write!(text, "{byte:02x}");
+            }
+            text.push('\n');
+        }
+        for (node, address) in &self.nodes {
+            let _ = writeln!(text, "{node} {address}");
+        }
+        text
+    }
+
+    fn parse(text: &str) -> Option<ClusterEndpoint> {
+        let mut lines = text.lines();
+        lines.next().filter(|first| *first == FIRST_LINE)?;
+        let mut bytes = || -> Option<Vec<u8>> {
+            let line = lines.next()?;
+            (0..line.len()).step_by(2).map(|at| u8::from_str_radix(line.get(at..at + 2)?, 16).ok()).collect()
+        };
+        let credentials = Credentials { authority: bytes()?, certificate: bytes()?, key: bytes()? };
+        let node = |line: &str| {
+            let (node, address) = line.split_once(' ')?;
+            Some((node.parse().ok()?, address.parse().ok()?))
+        };
+        Some(ClusterEndpoint { credentials, nodes: lines.map(node).collect::<Option<_>>()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_file_is_private_and_its_format_is_frozen() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(ClusterEndpoint::read(dir.path()).unwrap(), None);
+        let credentials = Credentials { authority: vec![1, 0xab], certificate: vec![2], key: vec![3] };
+        let nodes = vec![(1, "127.0.0.11:7".parse().unwrap()), (2, "[::1]:8".parse().unwrap())];
+        ClusterEndpoint::write(dir.path(), &credentials, &nodes).unwrap();
+        let path = dir.path().join(NAME);
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        let text = "plexus-vfs-cluster 1\n01ab\n02\n03\n1 127.0.0.11:7\n2 [::1]:8\n";
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        assert_eq!(ClusterEndpoint::read(dir.path()).unwrap(), Some(ClusterEndpoint { credentials, nodes }));
+        for (right, wrong) in [(" 1\n", " 2\n"), ("01ab", "01a"), ("01ab", "0é0"), (":7", ""), (text, "")] {
+            fs::write(&path, text.replace(right, wrong)).unwrap();
+            assert!(ClusterEndpoint::read(dir.path()).is_err(), "{wrong}");
+        }
+    }
+}

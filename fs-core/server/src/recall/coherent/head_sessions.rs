@@ -1,0 +1,64 @@
+//! Coherence for head sessions. A session retains the unstable writes of all its clients, so the session is
+//! the party that receives callbacks and is fenced. It is granted no cache leases.
+
+use super::{ALL, Coherent};
+use crate::sessions::mounts::MountRegistry;
+use rpc::callback::{Callback, WriteSeq};
+use types::{FileId, FsError};
+use vfs::*;
+
+impl<V: Vfs> Coherent<V> {
+    /// The registry of sessions, if there is one.
+    pub(crate) fn registry(&self) -> Option<&MountRegistry> {
+        self.returning.as_deref()
+    }
+
+    /// Subscribes a head session that has connected. `is_new`: it has no state from an earlier connection.
+    pub(crate) async fn subscribe_head(&self, session: ClientId, is_new: bool) {
+        self.listeners.remove(session);
+        self.listens(session, None, is_new).await;
+    }
+
+    /// Fences a disconnected head session, so that overwrites no longer wait for it.
+    pub(crate) async fn fence_head(&self, session: ClientId) {
+        if self.delegating.pass(session).await.is_ok() {
+            self.unsynced.end_client(session);
+        }
+    }
+
+    /// Notifies a head session that `client` now belongs to another one.
+    pub(crate) fn notify_moved(&self, session: ClientId, client: ClientId) {
+        // A disconnected session learns it when it attaches its clients again.
+        let _ = self.listeners.tell(session, Callback::Moved { client });
+    }
+
+    /// Handles a write that `session` retains until it is durable.
+    ///
+    /// # Errors
+    /// Also [`FsError::Io`] for a replay after other clients have proceeded without it.
+    pub(crate) async fn write_of_head(
+        &self,
+        session: ClientId,
+        ctx: &Ctx,
+        request: Write,
+    ) -> FsResult<(WriteReply, WriteSeq)> {
+        if ctx.restores && !self.may_return(session) {
+            return Err(FsError::Io);
+        }
+        let (file, of_session) = (request.file, Ctx { client: session, ..ctx.clone() });
+        match self.write_retained_by(&of_session, ctx, request).await? {
+            // The session was disconnected, so the write is not tracked and must not be retained.
+            (reply, 0) => Ok((self.made_durable(file, reply).await?, 0)),
+            tracked => Ok(tracked),
+        }
+    }
+
+    /// Commits the write that `reply` acknowledges, unless it is durable.
+    pub(crate) async fn made_durable(&self, file: FileId, reply: WriteReply) -> FsResult<WriteReply> {
+        if reply.durability != Durability::Unstable {
+            return Ok(reply);
+        }
+        Box::pin(self.inner.commit(&Ctx::new(types::Cred::root()), Commit { file, range: ALL })).await?;
+        Ok(WriteReply { durability: Durability::File, ..reply })
+    }
+}

@@ -1,0 +1,152 @@
+//! The VFS service of a cluster's owner. It serves mounts and head sessions on the cluster port, and only
+//! under the leader lease.
+
+use crate::recall::coherent::Coherent;
+use crate::sessions::heads::Heads;
+use crate::sessions::serve::{ServeOptions, Service};
+use bytes::Bytes;
+use fabric::{Access, Handler, Peer, Port, Registration, Who};
+use rpc::wire::{self, Answer, Call};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use vfs::Vfs;
+
+/// Interval between checks for a lease that has lapsed.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Whether this node is certain to be the only owner now.
+pub type HasLease = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// The leader lease, for as long as the service exists.
+pub(super) struct LeaseGate {
+    has_lease: HasLease,
+    has_ended: AtomicBool,
+}
+
+impl LeaseGate {
+    /// Waits until the lease is held. Never returns after the service has ended; the tenure's runtime then
+    /// drops the caller.
+    pub(super) async fn held(&self) {
+        while !self.has_ended.load(Ordering::Acquire) {
+            if (self.has_lease)() {
+                return;
+            }
+            Box::pin(tokio::time::sleep(LEASE_POLL_INTERVAL)).await;
+        }
+        std::future::pending().await
+    }
+}
+
+/// Answers the calls of mounts and heads for one tenure.
+pub struct ClusterHandler<V> {
+    mounts: Arc<Service<V>>,
+    heads: Arc<Heads<V>>,
+    lease: Arc<LeaseGate>,
+}
+
+/// Keeps the VFS service registered. Dropping it closes all connections.
+#[must_use = "the service ends when this is dropped"]
+pub struct ClusterService {
+    lease: Arc<LeaseGate>,
+    _registration: Registration,
+}
+
+impl Drop for ClusterService {
+    fn drop(&mut self) {
+        self.lease.has_ended.store(true, Ordering::Release);
+    }
+}
+
+/// Serves `vfs` to the nodes of the cluster. Call on the runtime of the tenure.
+///
+/// A call starts, and its answer is released, only while `has_lease` is true. A deposed owner therefore gives
+/// neither a stale answer nor an error: its clients resend to the next owner.
+pub fn serve_cluster<V: Vfs>(
+    vfs: Arc<Coherent<V>>,
+    port: &Port,
+    options: ServeOptions,
+    has_lease: HasLease,
+) -> ClusterService {
+    ClusterHandler::new(vfs, options, has_lease).serve(port, Access::Nodes, |handler| handler)
+}
+
+impl<V: Vfs> ClusterHandler<V> {
+    /// The handler of [`serve_cluster`].
+    #[must_use]
+    pub fn new(vfs: Arc<Coherent<V>>, options: ServeOptions, has_lease: HasLease) -> ClusterHandler<V> {
+        let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });
+        let mounts = Service::new(vfs.clone(), options.clone());
+        let heads = Heads::new(vfs, options, mounts.clone(), lease.clone());
+        ClusterHandler { mounts, heads, lease }
+    }
+
+    /// Registers the handler that `wrap` builds around this one. Call on the runtime of the tenure.
+    pub fn serve<H: Handler<Call, Answer>>(
+        self,
+        port: &Port,
+        access: Access,
+        wrap: impl FnOnce(ClusterHandler<V>) -> H,
+    ) -> ClusterService {
+        tokio::spawn(self.heads.clone().recover());
+        let lease = self.lease.clone();
+        let registration = port.register(wire::SERVICE, access, Arc::new(wrap(self)), wire::cluster_limits());
+        ClusterService { lease, _registration: registration }
+    }
+
+    async fn dispatch(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
+        match (call, self.heads.session_of(peer)) {
+            (Call::HeadHello { session, is_new }, None) if matches!(peer.who, Who::Node(_)) => {
+                (Box::pin(self.heads.hello(peer, session, is_new)).await, Bytes::new())
+            }
+            (Call::Attach { clients, is_same_owner }, Some(session)) => {
+                let lost = Box::pin(self.heads.attach(session, clients, is_same_owner)).await;
+                (Answer::Attached(lost), Bytes::new())
+            }
+            (Call::Restored { reclaimed }, Some(session)) => {
+                Box::pin(self.heads.restored(session, reclaimed)).await;
+                (Answer::Noted, Bytes::new())
+            }
+            (Call::Head { id, ctx, request, remark }, Some(session)) => {
+                let request = wire::join_request(request, payload);
+                self.heads.request(peer, session, id, (ctx, request, remark)).await
+            }
+            (Call::Request { ctx, request, remark }, Some(session)) => {
+                let request = wire::join_request(request, payload);
+                self.heads.request(peer, session, None, (ctx, request, remark)).await
+            }
+            (Call::CancelLock { lock }, Some(session)) => {
+                self.heads.cancel_lock(session, &lock);
+                (Answer::Noted, Bytes::new())
+            }
+            (call, _) => Box::pin(self.mounts.handle(peer, call, payload)).await,
+        }
+    }
+}
+
+impl<V: Vfs> Handler<Call, Answer> for ClusterHandler<V> {
+    async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
+        self.lease.held().await;
+        // The client has resent the call on a new connection, and may have moved on since.
+        if peer.is_disconnected() {
+            return (Answer::Noted, Bytes::new());
+        }
+        let is_hello = matches!(call, Call::Hello { .. } | Call::HeadHello { .. });
+        let answer = self.dispatch(peer, call, payload).await;
+        // The connection may have ended before the greeting registered it.
+        if is_hello && peer.is_disconnected() {
+            self.gone(peer);
+        }
+        self.lease.held().await;
+        answer
+    }
+
+    fn gone(&self, peer: &Peer) {
+        peer.disconnect();
+        // The sessions belong to the next owner.
+        if !self.lease.has_ended.load(Ordering::Acquire) {
+            self.heads.gone(peer);
+            self.mounts.gone(peer);
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Head sessions over TLS connections to a real frontend whose owner changes.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod cluster;
+mod expiry;
+mod fail_over;
+mod proxy;
+mod reconnect;
+mod requests;
