@@ -48,6 +48,9 @@ pub struct ClientOptions {
     pub commit_after: Duration,
     /// How long to retry a request that the daemon defers, before returning the error to the caller.
     pub patience: Duration,
+    /// For a head session that serves a floating address. Once the address has moved, the owner refuses the
+    /// session, and its requests wait until [`crate::VfsClient::abandon`].
+    pub holding: Option<wire::Holding>,
 }
 
 impl ClientOptions {
@@ -59,6 +62,7 @@ impl ClientOptions {
             retained_bytes: 64 << 20,
             commit_after: Duration::from_secs(5),
             patience: Duration::from_secs(120),
+            holding: None,
         }
     }
 

@@ -50,7 +50,11 @@ async fn reconnect(shared: &Shared, instance: Option<u64>) -> Connection {
     let hello = || {
         let client = shared.options.client();
         match shared.head {
-            Some(_) => Call::HeadHello { session: client, is_new: instance.is_none() },
+            Some(_) => Call::HeadHello {
+                session: client,
+                is_new: instance.is_none(),
+                holding: shared.options.holding,
+            },
             None => {
                 let (mounted, listens) = (*shared.mounted.lock(), shared.listens.load(Ordering::Acquire));
                 Call::Hello { client, mounted, listens }

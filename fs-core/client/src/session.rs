@@ -21,7 +21,7 @@ use rpc::callback::WriteSeq;
 use rpc::effects;
 use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, watch};
 use tokio::task::AbortHandle;
@@ -64,6 +64,8 @@ pub(crate) struct Shared {
     pub(crate) life: Arc<RwLock<()>>,
     /// Set if the callers are the heads of a cluster node, not a mount.
     pub(crate) head: Option<HeadSession>,
+    /// Set by [`VfsClient::abandon`].
+    is_abandoned: AtomicBool,
 }
 
 /// Blocks recovery until the reply is recorded. Must not be held while sending another request.
@@ -155,11 +157,21 @@ impl VfsClient {
             mounted,
             life,
             head,
+            is_abandoned: AtomicBool::new(false),
         });
         let keeper = tokio::spawn(recover::keep_connected(shared.clone(), connection)).abort_handle();
         let committer = tokio::spawn(commit_old(shared.clone())).abort_handle();
         let sender = tokio::spawn(flush::send(shared.clone())).abort_handle();
         VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) }
+    }
+
+    /// Disconnects for good, as if the process had died. Waiting and later requests fail with [`FsError::Io`].
+    pub fn abandon(&self) {
+        self.shared.is_abandoned.store(true, Ordering::Release);
+        self.tasks.lock().iter().for_each(AbortHandle::abort);
+        if let Some(client) = self.shared.link.send_replace(None) {
+            client.close();
+        }
     }
 
     /// Makes all writes so far durable, for a clean unmount.
@@ -295,8 +307,10 @@ impl Shared {
     /// Waits for a connection and returns it.
     pub(crate) async fn present(&self) -> FsResult<Client<Call, Answer>> {
         let mut link = self.link.subscribe();
-        let present = link.wait_for(Option::is_some).await.map_err(|_| FsError::Io)?;
-        present.clone().ok_or(FsError::Io)
+        let is_abandoned = || self.is_abandoned.load(Ordering::Acquire);
+        let present =
+            link.wait_for(|link| link.is_some() || is_abandoned()).await.map_err(|_| FsError::Io)?;
+        present.clone().filter(|_| !is_abandoned()).ok_or(FsError::Io)
     }
 
     /// Marks this connection as lost, so that no further request uses it.

@@ -51,6 +51,15 @@ pub struct HeadClient {
     pub is_kept: bool,
 }
 
+/// The right of one head session to serve a floating address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Holding {
+    /// The id of the address's NFS server.
+    pub server_id: u32,
+    /// Grows whenever the address gets another holder. The owner serves only the latest.
+    pub generation: u64,
+}
+
 /// A message from a client to the daemon.
 #[derive(Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "a greeting comes once a connection")]
@@ -142,6 +151,8 @@ pub enum Call {
         session: ClientId,
         /// Whether the session has never worked with an owner.
         is_new: bool,
+        /// The floating address that the session serves, if any.
+        holding: Option<Holding>,
     },
     /// Names the clients of a head session, after each [`Call::HeadHello`].
     Attach {

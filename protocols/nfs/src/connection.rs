@@ -12,6 +12,7 @@ use serve::{Peer, Shutdown};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
@@ -114,7 +115,9 @@ async fn read_requests<V: Vfs>(
         let light = record.len() <= LIGHT_BYTES && reader.buffer().is_empty();
         let work = async move {
             let _alarm = alarm;
-            if let Some(pieces) = answer(&shared, (peer, line), record).await {
+            if let Some(pieces) = answer(&shared, (peer, line), record).await
+                && shared.is_replying.load(Ordering::Acquire)
+            {
                 replies.send(Outgoing::reply(pieces, (slot, request)));
             }
         };

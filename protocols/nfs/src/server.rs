@@ -13,10 +13,11 @@ use bytes::Bytes;
 use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Shutdown};
-use std::net::SocketAddr;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -52,7 +53,9 @@ pub(crate) struct Shared<V> {
     pub(crate) seen: Seen,
     pub(crate) refusals: RefusalLog,
     pub(crate) requests: Arc<Semaphore>,
-    exports: RwLock<ExportTable>,
+    /// Cleared by [`Server::stop_replying`].
+    pub(crate) is_replying: AtomicBool,
+    exports: Arc<RwLock<ExportTable>>,
     groups: Option<Groups>,
 }
 
@@ -62,6 +65,23 @@ impl<V: Vfs> Server<V> {
     /// # Errors
     /// Those of the file system, and [`FsError::Io`] when what was kept of a client cannot be understood.
     pub async fn open(vfs: Arc<V>, config: NfsConfig) -> Result<Server<V>, FsError> {
+        let exports = Arc::new(RwLock::new(config.exports.clone()));
+        Server::open_with(vfs, config, exports).await
+    }
+
+    /// Opens another server that always has this one's exports, instead of those in `config`.
+    ///
+    /// # Errors
+    /// As [`Server::open`].
+    pub async fn open_sibling(&self, vfs: Arc<V>, config: NfsConfig) -> Result<Server<V>, FsError> {
+        Server::open_with(vfs, config, Arc::clone(&self.shared.exports)).await
+    }
+
+    async fn open_with(
+        vfs: Arc<V>,
+        config: NfsConfig,
+        exports: Arc<RwLock<ExportTable>>,
+    ) -> Result<Server<V>, FsError> {
         let clients = Clients::new(Bounds {
             server: config.server(),
             instance: config.instance,
@@ -76,7 +96,8 @@ impl<V: Vfs> Server<V> {
             seen: Seen::default(),
             refusals: RefusalLog::default(),
             requests: Arc::new(Semaphore::new(config.requests)),
-            exports: RwLock::new(config.exports.clone()),
+            is_replying: AtomicBool::new(true),
+            exports,
             groups: config.groups.clone().map(Groups::new),
             config,
         };
@@ -101,11 +122,28 @@ impl<V: Vfs> Server<V> {
 
     /// Serves connections of `listener` until `shutdown`, then ends the running requests and returns.
     pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) {
+        self.serve_except(listener, shutdown, |_| false).await;
+    }
+
+    /// As [`Server::serve`], but closes connections to the local addresses that `is_foreign` names. A listener on
+    /// the wildcard address can get those of another server, whose clients would lose their state here.
+    pub async fn serve_except(
+        &self,
+        listener: TcpListener,
+        shutdown: Shutdown,
+        is_foreign: impl Fn(IpAddr) -> bool,
+    ) {
         let limits =
             Limits { connections: self.shared.config.connections, drain: DRAIN, ..Limits::default() };
         let shared = &self.shared;
         let connections = serve::run(listener, limits, shutdown.clone(), |stream, peer| {
-            connection::run(Arc::clone(shared), stream, peer, shutdown.clone())
+            let is_own = stream.local_addr().is_ok_and(|local| !is_foreign(local.ip().to_canonical()));
+            let (shared, shutdown) = (Arc::clone(shared), shutdown.clone());
+            async move {
+                if is_own {
+                    connection::run(shared, stream, peer, shutdown).await;
+                }
+            }
         });
         tokio::select! {
             () = connections => {}
@@ -113,15 +151,10 @@ impl<V: Vfs> Server<V> {
         }
     }
 
-    /// Serves one accepted connection until it ends or `shutdown` fires, for servers that share a listener. The
-    /// caller also runs [`Server::expire_leases`].
-    pub async fn serve_connection(&self, stream: TcpStream, peer: SocketAddr, shutdown: Shutdown) {
-        connection::run(Arc::clone(&self.shared), stream, peer, shutdown).await;
-    }
-
-    /// Ends the clients whose lease has run out. Never returns.
-    pub async fn expire_leases(&self) {
-        self.shared.expire_forever().await;
+    /// Sends no more replies, because another server takes over and the session to the file system is about to
+    /// fail. Clients repeat their pending requests there.
+    pub fn stop_replying(&self) {
+        self.shared.is_replying.store(false, Ordering::Release);
     }
 
     /// Ends all clients and deletes their records, for a server id that will not be used again.

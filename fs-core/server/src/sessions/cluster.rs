@@ -6,7 +6,9 @@ use crate::sessions::heads::Heads;
 use crate::sessions::serve::{ServeOptions, Service};
 use bytes::Bytes;
 use fabric::{Access, Handler, Peer, Port, Registration, Who};
-use rpc::wire::{self, Answer, Call};
+use parking_lot::Mutex;
+use rpc::wire::{self, Answer, Call, Holding};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -43,6 +45,9 @@ pub struct ClusterHandler<V> {
     mounts: Arc<Service<V>>,
     heads: Arc<Heads<V>>,
     lease: Arc<LeaseGate>,
+    /// The connections whose sessions serve a floating address.
+    holdings: Mutex<HashMap<u64, Holding>>,
+    is_current: Box<dyn Fn(Holding) -> bool + Send + Sync>,
 }
 
 /// Keeps the VFS service registered. Dropping it closes all connections.
@@ -78,7 +83,21 @@ impl<V: Vfs> ClusterHandler<V> {
         let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });
         let mounts = Service::new(vfs.clone(), options.clone());
         let heads = Heads::new(vfs, options, mounts.clone(), lease.clone());
-        ClusterHandler { mounts, heads, lease }
+        ClusterHandler { mounts, heads, lease, holdings: Mutex::default(), is_current: Box::new(|_| false) }
+    }
+
+    /// Serves the sessions of floating addresses, each for as long as `is_current` accepts its holding. It is
+    /// asked before every call, so a former holder cannot end, reclaim or change the state of moved clients.
+    #[must_use]
+    pub fn with_holdings(self, is_current: impl Fn(Holding) -> bool + Send + Sync + 'static) -> Self {
+        ClusterHandler { is_current: Box::new(is_current), ..self }
+    }
+
+    /// Whether the call is from a former holder of a floating address.
+    fn is_fenced(&self, peer: &Peer, call: &Call) -> bool {
+        let greeted = if let Call::HeadHello { holding, .. } = call { *holding } else { None };
+        let holding = greeted.or_else(|| self.holdings.lock().get(&peer.connection).copied());
+        holding.is_some_and(|holding| !(self.is_current)(holding))
     }
 
     /// Registers the handler that `wrap` builds around this one. Call on the runtime of the tenure.
@@ -96,7 +115,8 @@ impl<V: Vfs> ClusterHandler<V> {
 
     async fn dispatch(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
         match (call, self.heads.session_of(peer)) {
-            (Call::HeadHello { session, is_new }, None) if matches!(peer.who, Who::Node(_)) => {
+            (Call::HeadHello { session, is_new, holding }, None) if matches!(peer.who, Who::Node(_)) => {
+                self.holdings.lock().extend(holding.map(|holding| (peer.connection, holding)));
                 (Box::pin(self.heads.hello(peer, session, is_new)).await, Bytes::new())
             }
             (Call::Attach { clients, is_same_owner }, Some(session)) => {
@@ -127,6 +147,10 @@ impl<V: Vfs> ClusterHandler<V> {
 impl<V: Vfs> Handler<Call, Answer> for ClusterHandler<V> {
     async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
         self.lease.held().await;
+        if self.is_fenced(peer, &call) {
+            // An error would reach the session's clients. Without a reply they retry at the new holder.
+            peer.disconnect();
+        }
         // The client has resent the call on a new connection, and may have moved on since.
         if peer.is_disconnected() {
             return (Answer::Noted, Bytes::new());
@@ -143,6 +167,7 @@ impl<V: Vfs> Handler<Call, Answer> for ClusterHandler<V> {
 
     fn gone(&self, peer: &Peer) {
         peer.disconnect();
+        self.holdings.lock().remove(&peer.connection);
         // The sessions belong to the next owner.
         if !self.lease.has_ended.load(Ordering::Acquire) {
             self.heads.gone(peer);

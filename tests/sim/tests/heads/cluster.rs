@@ -7,12 +7,15 @@ use env::{Clock, SeededRandom, SystemClock};
 use fabric::{Credentials, Identity, Port};
 use metadata::ShardSet;
 use parking_lot::Mutex;
-use server::{ClusterService, Coherent, Frontend, MountRegistry, Options, SaveMounts, ServeOptions};
+use rpc::wire::Holding;
+use server::{
+    ClusterHandler, ClusterService, Coherent, Frontend, MountRegistry, Options, SaveMounts, ServeOptions,
+};
 use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};
 use sim::weather::Weather;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -26,6 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) credentials: Credentials,
     pub(crate) nodes: Vec<(u32, SocketAddr)>,
     pub(crate) client_lease: Duration,
+    /// The current generation of every floating address.
+    generation: Arc<AtomicU64>,
     ports: Vec<Port>,
     shards: MemoryShards,
     stripes: MemoryStripes,
@@ -81,6 +86,7 @@ impl Cluster {
             credentials: authority.issue(3, now).unwrap(),
             nodes,
             client_lease: Duration::from_secs(90),
+            generation: Arc::default(),
             ports,
             shards: MemoryShards::new(2, &Weather::default()).unwrap(),
             stripes: MemoryStripes::new(1 << 20),
@@ -132,6 +138,7 @@ impl Cluster {
             (self.ports[instance as usize % 2].clone(), life.clone(), lease.clone());
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let generation = self.generation.clone();
         let starting = runtime.spawn(async move {
             let (clock, random) = (Arc::new(SystemClock::new()), SeededRandom::new(instance));
             let shards = shards.open(&of_shards, instance as u32, clock.clone(), &random).await.unwrap();
@@ -143,11 +150,9 @@ impl Cluster {
             let vfs = Arc::new(Coherent::for_cluster(files.clone(), registry));
             let outliving = vfs.clone();
             tokio::spawn(async move { outliving.outlive().await });
-            (
-                files,
-                fs,
-                server::serve_cluster(vfs, &port, serve, Arc::new(move || held.load(Ordering::SeqCst))),
-            )
+            let handler = ClusterHandler::new(vfs, serve, Arc::new(move || held.load(Ordering::SeqCst)))
+                .with_holdings(move |holding| holding.generation == generation.load(Ordering::SeqCst));
+            (files, fs, handler.serve(&port, fabric::Access::Nodes, |handler| handler))
         });
         let (files, fs, service) = starting.await.unwrap();
         self.root = FileId::root(fs);
@@ -157,6 +162,16 @@ impl Cluster {
 
     /// Starts the heads of a node.
     pub(crate) async fn node(&self, session: u128) -> Node {
+        self.session(session, None).await
+    }
+
+    /// Moves the floating address to a new session.
+    pub(crate) async fn holder(&self, session: u128) -> Node {
+        let generation = self.generation.fetch_add(1, Ordering::SeqCst) + 1;
+        self.session(session, Some(Holding { server_id: 1 << 16, generation })).await
+    }
+
+    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
         let (link, identity) = (watch::Sender::new(Link::Up), Identity::new(&self.credentials).unwrap());
         let mut addresses = Vec::new();
         for &(node, address) in &self.nodes {
@@ -164,7 +179,7 @@ impl Cluster {
             addresses.push(fabric::Address::Node { address, node, identity: identity.clone() });
         }
         let options =
-            ClientOptions { commit_after: Duration::from_secs(3600), ..ClientOptions::new(session) };
+            ClientOptions { commit_after: Duration::from_secs(3600), holding, ..ClientOptions::new(session) };
         let vfs = VfsClient::for_heads(Address::Cluster(Arc::new(move || addresses.clone())), options);
         Node { vfs: Arc::new(vfs), link }
     }

@@ -5,6 +5,7 @@
 mod cluster;
 mod expiry;
 mod fail_over;
+mod floating;
 mod proxy;
 mod reconnect;
 mod requests;
