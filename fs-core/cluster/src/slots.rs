@@ -35,6 +35,12 @@ impl SlotTable {
         Ok(SlotTable((0..shards).map(run).collect()))
     }
 
+    /// One shard with all slots.
+    #[must_use]
+    pub fn single(shard: ShardId) -> SlotTable {
+        SlotTable(vec![Run { first: Slot(0), shard }])
+    }
+
     /// Whether every slot has one shard.
     ///
     /// # Errors

@@ -47,6 +47,20 @@ impl Clock for SystemClock {
     }
 }
 
+/// A clock for leases: its monotonic time goes on while the process is stopped or the machine is suspended.
+pub struct BootClock;
+
+impl Clock for BootClock {
+    fn now(&self) -> Time {
+        SystemClock::new().now()
+    }
+
+    fn monotonic(&self) -> Duration {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

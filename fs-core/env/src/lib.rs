@@ -18,7 +18,7 @@ pub mod workers;
 
 pub use aligned::AlignedBuf;
 pub use block::{BlockError, BlockFile, Engine, IoFuture, OpenBlockFile};
-pub use clock::{Clock, SystemClock};
+pub use clock::{BootClock, Clock, SystemClock};
 pub use process::ProcessState;
 pub use random::{Random, SeededRandom, SystemRandom};
 pub use started::{answer_and_go_on, start_here};

@@ -29,6 +29,10 @@ pub enum Mark {
     Purged,
     /// Who this home of the log is.
     Home,
+    /// The id of the voter that the log belongs to, in a cluster.
+    Voter,
+    /// The id of the last entry in the snapshot that the voter installed last.
+    Snapshot,
 }
 
 impl Mark {
@@ -38,6 +42,8 @@ impl Mark {
             Mark::Vote => b"vote",
             Mark::Purged => b"purged",
             Mark::Home => b"home",
+            Mark::Voter => b"voter",
+            Mark::Snapshot => b"snapshot",
         }
     }
 }

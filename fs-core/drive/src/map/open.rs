@@ -73,8 +73,35 @@ impl DriveMap {
         gone.into_iter().try_for_each(|generation| self.copies.delete(shard, generation))
     }
 
+    /// As [`DriveMap::create`], but `current` stays writable until the shard's store is opened again.
+    ///
+    /// # Errors
+    /// Those of [`DriveMap::create`].
+    pub fn create_alongside(
+        &self,
+        shard: ShardId,
+        generation: u64,
+        current: &ShardMap,
+    ) -> Result<ShardMap, MapOpenError> {
+        if let Some(last) = self.generations(shard).into_iter().max().filter(|last| *last >= generation) {
+            return Err(MapOpenError::Engine(format!("generation {generation} after {last}")));
+        }
+        let map = ShardMap::new(self.copies.open(shard, generation)?, generation, current.pass());
+        self.copies.keep_new()?;
+        Ok(map)
+    }
+
+    /// Deletes one generation of `shard`'s store.
+    ///
+    /// # Errors
+    /// Those of [`DriveMap::keep_only`].
+    pub fn delete(&self, shard: ShardId, generation: u64) -> Result<(), MapOpenError> {
+        self.copies.delete(shard, generation)
+    }
+
     /// The generations of `shard` that are here.
-    fn generations(&self, shard: ShardId) -> Vec<u64> {
+    #[must_use]
+    pub fn generations(&self, shard: ShardId) -> Vec<u64> {
         let all = self.copies.all().into_iter();
         all.filter(|(of, _)| *of == shard).map(|(_, generation)| generation).collect()
     }

@@ -30,6 +30,10 @@ impl ShardMap {
         ShardMap { cells, generation, pass }
     }
 
+    pub(super) fn pass(&self) -> Pass {
+        self.pass.clone()
+    }
+
     /// Which of the copies that this drive has had.
     #[must_use]
     pub fn generation(&self) -> u64 {
