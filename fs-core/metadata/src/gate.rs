@@ -50,8 +50,8 @@ impl Gate {
         }
     }
 
-    /// Whether an answer from the map would be right. A lone voter is its own quorum, so its
-    /// lease never ends; a voter among others must look at its lease here.
+    /// Whether an answer from the map would be right. A lone voter is its own quorum;
+    /// in a cluster the tenure and its lease must be checked as well.
     pub(crate) fn check(&self) -> Result<(), MetadataError> {
         match self.stopped.get() {
             Some(reason) => Err(reason.clone()),

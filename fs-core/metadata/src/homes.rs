@@ -15,7 +15,7 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use recover::recover;
+pub(crate) use recover::{complete_mark, recover};
 
 use crate::Home;
 use crate::roll::{HomeStanding, Roll};
@@ -158,9 +158,9 @@ impl Homes {
         Err(error)
     }
 
-    /// A mark, from the first home.
+    /// A mark, from the first log replica. An empty one was erased.
     pub(crate) fn mark(&self, mark: Mark) -> Result<Option<Bytes>, LogError> {
-        self.0.logs.first().map_or(Ok(None), |log| log.mark(mark))
+        Ok(self.0.logs.first().map_or(Ok(None), |log| log.mark(mark))?.filter(|value| !value.is_empty()))
     }
 
     /// First and last index that the homes hold.

@@ -6,6 +6,8 @@
 //! (drives), the map, in one or more copies, on drives too, unsynced, and is brought up from the log
 //! after a crash.
 //!
+//! In a cluster, a [`ReplicaSet`] is one node's voter of every shard, and commands go through a [`Tenure`].
+//!
 //! A command that needs the slots of several shards is a [`transaction`]. What a shard's log decides is the
 //! [`Host`]'s: the machine on the shard's slots, and what transactions hold of them.
 
@@ -16,6 +18,7 @@ mod board;
 mod command;
 mod config;
 mod error;
+mod fence;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod gate;
@@ -25,6 +28,7 @@ mod maps;
 mod member;
 mod raft;
 mod remote;
+mod replicas;
 mod roll;
 mod shard;
 mod shards;
@@ -39,9 +43,11 @@ pub use config::{Home, MapSeat, PersistBudget, ShardConfig, ShardOptions};
 pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range};
 pub use member::{Member, ShardView, UnderWay};
+pub use raft::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
 pub use remote::{
     AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardDoor, ShardLimits, ShardTell, serve_shard_tcp,
 };
+pub use replicas::{LeaderShard, ReplicaSet, ReplicaSetConfig, Tenure};
 pub use roll::{HomeStanding, MapStanding, MapState, Standing};
 pub use shard::Shard;
 pub use shards::{Course, ShardSet, ShardSetConfig, Views};

@@ -12,6 +12,7 @@ mod open;
 mod plan;
 
 pub(crate) use copy::Copy;
+pub(crate) use fill::read_part;
 pub(crate) use open::{Opened, open};
 
 use crate::MetadataError;
@@ -73,6 +74,8 @@ impl Shared {
 pub(crate) struct Maps {
     shared: Arc<Shared>,
     feeds: Mutex<Vec<Feed>>,
+    /// Held while syncing and while installing a snapshot, which deletes the store that it replaces.
+    pub(crate) exclusive: tokio::sync::Mutex<()>,
 }
 
 impl Maps {
@@ -98,7 +101,7 @@ impl Maps {
                 Err(e) => shared.roll.map_out(incarnation, &e),
             }
         }
-        Maps { shared, feeds: Mutex::new(feeds) }
+        Maps { shared, feeds: Mutex::new(feeds), exclusive: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn shared(&self) -> Arc<Shared> {
@@ -107,6 +110,12 @@ impl Maps {
 
     pub(crate) fn primary(&self) -> Copy {
         self.shared.primary()
+    }
+
+    /// Switches to the store that a snapshot has brought. Only for a voter with one store replica.
+    pub(crate) fn replace(&self, copy: Copy) {
+        debug_assert!(self.feeds().is_empty());
+        *self.shared.primary.write().unwrap_or_else(PoisonError::into_inner) = copy;
     }
 
     fn feeds(&self) -> MutexGuard<'_, Vec<Feed>> {

@@ -7,10 +7,15 @@ mod log;
 mod machine;
 mod mark;
 mod network;
+mod peers;
 mod persist;
+mod prepare;
+mod replica;
+mod snapshot;
 #[cfg(test)]
 mod suite;
 mod types;
+pub(crate) mod wire;
 
 #[cfg(feature = "fuzz")]
 pub(crate) use encode::{decode_stored, stored};
@@ -19,24 +24,29 @@ pub(crate) use log::RaftLog;
 pub(crate) use machine::{Applier, Since};
 pub(crate) use mark::{Mark, Progress};
 pub(crate) use network::NoPeers;
+pub(crate) use peers::Peers;
+pub use peers::{RaftTransport, TransportFuture};
+pub(crate) use prepare::prepare;
+pub(crate) use replica::{Members, Replica};
 pub(crate) use types::{LogId, Node, TypeConfig};
+pub use wire::RAFT_MESSAGE_BYTES_MAX;
 
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::sync::Arc;
 
 /// The Raft node of a shard.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Applier>;
 
-/// How our voters run. A lone voter needs no ticks: it is elected by a trigger, and its lease
-/// never ends. With peers: heartbeats every 500 ms, elections after 1.5 to 3 s, pre-vote.
+/// How our voters run. openraft's timers are off: a lone voter is elected by a trigger, and in a cluster
+/// the replica set triggers elections and keeps the lease.
 pub(crate) fn config(lone: bool) -> Result<Arc<Config>, String> {
-    let config = Config {
+    let mut config = Config {
         cluster_name: "plexus".to_owned(),
         heartbeat_interval: 500,
         election_timeout_min: 1500,
         election_timeout_max: 3000,
         enable_pre_vote: Some(true),
-        enable_tick: !lone,
+        enable_tick: false,
         // A leader restored without a vote would serve a map that is not synced.
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
@@ -49,5 +59,17 @@ pub(crate) fn config(lone: bool) -> Result<Arc<Config>, String> {
         state_machine_channel_size: Some(64),
         ..Config::default()
     };
+    if !lone {
+        // Without ticks, these two are only the timeouts of a heartbeat and of a vote request.
+        config.heartbeat_interval = 30_000;
+        config.election_timeout_min = 31_000;
+        // This one is openraft's own lease, without which a leader refuses writes. It must not run out
+        // in an idle shard. Vote requests bypass it.
+        config.election_timeout_max = 20 * 365 * 24 * 3600 * 1000;
+        // `Replica::snapshot` decides what is purged.
+        config.max_in_snapshot_log_to_keep = u64::MAX;
+        // A leader never removes itself.
+        config.removed_leader_step_down = StepDownPolicy::Never;
+    }
     config.validate().map(Arc::new).map_err(|e| e.to_string())
 }

@@ -4,9 +4,11 @@ mod aside;
 mod worker;
 
 use crate::board::Board;
+use crate::fence::Fence;
 use crate::gate::Gate;
 use crate::host::version;
 use crate::maps::Shared;
+use crate::raft::{Peers, Replica};
 use crate::roll::Roll;
 use crate::transaction::{Answer, Record};
 use crate::view::Locking;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use types::ShardId;
 use types::limits::COMMAND_BYTES_MAX;
-use worker::{Asked, Request};
+use worker::{Asked, Mode, Request};
 
 /// Commands that wait for their entry; their bytes have a budget of their own.
 const QUEUE: usize = 1024;
@@ -50,6 +52,19 @@ impl Shard {
 
     /// [`Shard::open`], where so many homes make an entry durable. That they are too few is a bug which tests plant.
     pub(crate) async fn open_counting(config: ShardConfig, needed: usize) -> Result<Shard, MetadataError> {
+        Ok(Shard::start(config, Mode::Lone { needed }).await?.0)
+    }
+
+    /// Opens one voter of a replicated shard, as a follower. Its log is prepared.
+    pub(crate) async fn open_replica(
+        config: ShardConfig,
+        peers: Arc<Peers>,
+    ) -> Result<(Shard, Arc<Replica>), MetadataError> {
+        let (shard, replica) = Shard::start(config, Mode::Replicated(peers)).await?;
+        Ok((shard, replica.ok_or(MetadataError::Closed)?))
+    }
+
+    async fn start(config: ShardConfig, mode: Mode) -> Result<(Shard, Option<Arc<Replica>>), MetadataError> {
         config.check()?;
         let (id, machine) = (config.id, config.machine.clone());
         let gate = Arc::new(Gate::new(id));
@@ -60,11 +75,16 @@ impl Shard {
         let board = Arc::new(Board::default());
         let of_worker = (gate.clone(), roll.clone(), board.clone());
         let workers = config.workers.clone();
-        let work = worker::run((config, needed), requests, of_worker, opened);
-        let running = workers.start(&format!("shard-{}", id.0), work);
+        let (name, is_lone) = (format!("shard-{}", id.0), matches!(mode, Mode::Lone { .. }));
+        let work = worker::run((config, mode), requests, of_worker, opened);
+        // The transport's futures run on this thread.
+        let running =
+            if is_lone { workers.start(&name, work) } else { workers.start_with_sockets(&name, work) };
         let running = running.map_err(|e| MetadataError::Stopped(format!("cannot start its thread: {e}")))?;
         match opening.await.unwrap_or_else(|_| Err(gate.reason())) {
-            Ok(maps) => Ok(Shard { id, machine, queue, budget, maps, gate, roll, board, running }),
+            Ok((maps, replica)) => {
+                Ok((Shard { id, machine, queue, budget, maps, gate, roll, board, running }, replica))
+            }
             Err(e) => {
                 running.ended().await;
                 Err(e)
@@ -86,7 +106,7 @@ impl Shard {
     /// [`MetadataError::TooLarge`] and [`MetadataError::Refused`]: it changed nothing.
     /// [`MetadataError::Stopped`] and [`MetadataError::Closed`]: it may yet take effect.
     pub async fn submit(&self, command: Bytes) -> Result<Bytes, MetadataError> {
-        self.request(Command::of_machine(command), false).await
+        self.request(Command::of_machine(command), false, None).await
     }
 
     /// [`Shard::submit`] for what nobody waits for: while others have commands, it goes into the log together with one of them,
@@ -95,7 +115,7 @@ impl Shard {
     /// # Errors
     /// Those of [`Shard::submit`].
     pub async fn submit_aside(&self, command: Bytes) -> Result<Bytes, MetadataError> {
-        self.request(Command::of_machine(command), true).await
+        self.request(Command::of_machine(command), true, None).await
     }
 
     /// Has a transaction's record decided here, as [`Shard::submit`] does with a command.
@@ -105,7 +125,7 @@ impl Shard {
     pub async fn tell(&self, record: &Record) -> Result<Answer, MetadataError> {
         let command =
             Command::of_transaction(record).ok_or(MetadataError::TooLarge(COMMAND_BYTES_MAX + 1))?;
-        Answer::decode(&self.request(command, false).await?)
+        Answer::decode(&self.request(command, false, None).await?)
     }
 
     /// The cluster version: 1 until it is raised.
@@ -120,7 +140,7 @@ impl Shard {
     /// # Errors
     /// Those of [`Shard::submit`]. A version that the machine does not implement is refused.
     pub async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
-        self.request(version::raise(version), false).await.map(|_| ())
+        self.request(version::raise(version), false, None).await.map(|_| ())
     }
 
     /// Keeps out of the log what would stop the shard at every start, or is not switched on yet.
@@ -135,7 +155,26 @@ impl Shard {
         }
     }
 
-    async fn request(&self, command: Command, aside: bool) -> Result<Bytes, MetadataError> {
+    /// Commits an empty entry for a tenure that begins. Afterwards everything that an earlier tenure
+    /// has logged is applied, or never will be.
+    pub(crate) async fn barrier(&self, fence: Fence) -> Result<(), MetadataError> {
+        let (done, passed) = oneshot::channel();
+        self.queue.send(Request::Barrier { fence, done }).await.map_err(|_| self.gate.reason())?;
+        passed.await.unwrap_or_else(|_| Err(self.gate.reason()))
+    }
+
+    /// Why the shard has stopped, if it has.
+    pub(crate) fn failure(&self) -> Option<MetadataError> {
+        self.gate.stopped()
+    }
+
+    /// Queues a command and waits for its reply. A replicated shard needs a `fence`.
+    pub(crate) async fn request(
+        &self,
+        command: Command,
+        aside: bool,
+        fence: Option<Fence>,
+    ) -> Result<Bytes, MetadataError> {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(MetadataError::TooLarge(command.len()));
         }
@@ -145,7 +184,7 @@ impl Shard {
         let budget = self.budget.clone().acquire_many_owned(cost).await;
         let budget = budget.map_err(|_| MetadataError::Closed)?;
         let (reply, answer) = oneshot::channel();
-        let asked = Asked { command, reply, budget };
+        let asked = Asked { command, reply, budget, fence };
         self.queue.send(Request::Command { asked, aside }).await.map_err(|_| self.gate.reason())?;
         answer.await.unwrap_or_else(|_| Err(self.gate.reason()))
     }

@@ -4,12 +4,12 @@ pub use crate::remote::slowly::far_away;
 
 use crate::host::{Host, OfMachine, Unlocked};
 use crate::{
-    Answer, Board, Command, Locking, Member, MetadataError, Pending, Record, Shard, ShardConfig, ShardSet,
-    ShardSetConfig, ShardView, TxId, UnderWay,
+    Answer, Board, Command, Locking, Member, MetadataError, Pending, Record, ReplicaSet, ReplicaSetConfig,
+    Shard, ShardConfig, ShardSet, ShardSetConfig, ShardView, TxId, UnderWay,
 };
 use bytes::Bytes;
 use cluster::SlotTable;
-use env::Random;
+use env::{Clock, Random};
 use map::{Machine, MapError, MemoryMap, OrderedMap, OrderedMapMut, Overlay, Visit, WriteSet};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -224,4 +224,27 @@ pub async fn open_without_asking<M: Member>(
     random: &dyn Random,
 ) -> Result<ShardSet<M>, MetadataError> {
     ShardSet::open_asking(config, random, false).await
+}
+
+/// A bug in replication that the simulation must find.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicationBug {
+    /// A leader counts a follower that it cannot reach towards the quorum.
+    Quorum,
+    /// The commands of a tenure that has ended are logged under the current one.
+    Fencing,
+    /// The leader's lease outlasts its followers' promises.
+    Lease,
+}
+
+/// [`ReplicaSet::open`] on a simulated clock, with or without a planted bug.
+///
+/// # Errors
+/// Those of [`ReplicaSet::open`].
+pub async fn open_replica_set(
+    config: ReplicaSetConfig,
+    clock: Arc<dyn Clock>,
+    bug: Option<ReplicationBug>,
+) -> Result<ReplicaSet, MetadataError> {
+    ReplicaSet::open_on(config, clock, bug).await
 }

@@ -26,6 +26,11 @@ fn home_mark(incarnation: u128, state: u8) -> (Mark, Bytes) {
     (Mark::Home, value.into())
 }
 
+/// The mark of a complete log replica.
+pub(crate) fn complete_mark(home: &Home) -> (Mark, Bytes) {
+    home_mark(home.incarnation, WHOLE)
+}
+
 fn place(mut id: Bytes) -> Result<Place, MetadataError> {
     if id.len() != 16 {
         return Err(MetadataError::Damaged("a log id of a wrong length".to_owned()));
@@ -61,7 +66,7 @@ fn forgotten(purged: Place) -> (Mark, Bytes) {
 fn find(home: &Home) -> Result<Found, MetadataError> {
     let counts = home.log.mark(Mark::Home)? == Some(home_mark(home.incarnation, WHOLE).1);
     let ballot = home.log.mark(Mark::Vote)?.map(ballot).transpose()?;
-    let purged = home.log.mark(Mark::Purged)?.map(place).transpose()?;
+    let purged = home.log.mark(Mark::Purged)?.filter(|id| !id.is_empty()).map(place).transpose()?;
     let mut last = purged;
     if let Some(bounds) = home.log.bounds() {
         let follows = purged.map_or(0, |p| p.index + 1);

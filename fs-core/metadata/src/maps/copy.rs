@@ -19,7 +19,7 @@ impl Copy {
     }
 
     /// The same while it is being filled: whoever finds it so knows that it is not whole.
-    pub(super) fn commit_part(&self, changes: &WriteSet) -> Result<(), MetadataError> {
+    pub(crate) fn commit_part(&self, changes: &WriteSet) -> Result<(), MetadataError> {
         self.commit_as(false, changes, Progress::default())
     }
 

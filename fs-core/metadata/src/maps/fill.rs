@@ -13,7 +13,7 @@ use crate::MetadataError;
 use crate::raft::{Mark, Progress};
 use crate::roll::MapState;
 use bytes::Bytes;
-use map::{OrderedMap, WriteSet};
+use map::{MapError, OrderedMap, WriteSet};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -91,24 +91,33 @@ pub(super) async fn fill(
 fn read(shared: &Shared, from: &[u8]) -> Result<(WriteSet, Option<Vec<u8>>, Progress), MetadataError> {
     let primary = shared.primary();
     let at = primary.map.snapshot();
+    let read = read_part(&at, from, shared.fill_bytes).and_then(|part| Ok((part, at.mark()?)));
+    let ((part, next), mark) = read.inspect_err(|_| {
+        shared.suspect(primary.incarnation);
+    })?;
+    let progress = mark.map_or_else(|| Ok(Progress::default()), |m| Mark::decode(&m).map(|m| m.progress))?;
+    Ok((part, next, progress))
+}
+
+/// About `bytes_max` bytes of `store` from the key `from` on, and the key at which the rest begins.
+pub(crate) fn read_part(
+    store: &dyn OrderedMap,
+    from: &[u8],
+    bytes_max: usize,
+) -> Result<(WriteSet, Option<Vec<u8>>), MapError> {
     let mut part = WriteSet::default();
     let mut bytes = 0;
     let mut next = None;
-    let mut visit = |key: &[u8], value: &[u8]| {
-        if bytes >= shared.fill_bytes || part.len() >= STEP_KEYS {
+    store.scan(from, END, &mut |key: &[u8], value: &[u8]| {
+        if bytes >= bytes_max || part.len() >= STEP_KEYS {
             next = Some(key.to_vec());
             return false;
         }
         bytes += key.len() + value.len();
         part.record(key, Some(Bytes::copy_from_slice(value)));
         true
-    };
-    let read = at.scan(from, END, &mut visit).and_then(|()| at.mark());
-    let mark = read.inspect_err(|_| {
-        shared.suspect(primary.incarnation);
     })?;
-    let progress = mark.map_or_else(|| Ok(Progress::default()), |m| Mark::decode(&m).map(|m| m.progress))?;
-    Ok((part, next, progress))
+    Ok((part, next))
 }
 
 impl Filling<'_> {

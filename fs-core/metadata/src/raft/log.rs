@@ -7,6 +7,7 @@ use crate::gate::Gate;
 use crate::homes::Homes;
 use drive::log::{LogWrite, Mark};
 use futures_util::Stream;
+use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -14,6 +15,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
 
 /// Entries kept in memory for readers, beside those that are not durable yet.
 const TAIL_ENTRIES: usize = 256;
@@ -29,6 +31,8 @@ pub(crate) struct RaftLog {
     state: Arc<Mutex<State>>,
     /// One past the last index known to be durable.
     durable: Arc<AtomicU64>,
+    /// Notified when an append has ended, well or not.
+    flushed: Arc<Notify>,
 }
 
 struct State {
@@ -63,7 +67,8 @@ impl RaftLog {
         }
         let state = State { vote, purged, last, first, tail: VecDeque::new() };
         let state = Arc::new(Mutex::new(state));
-        Ok(RaftLog { homes: Arc::new(homes), gate, state, durable: Arc::new(AtomicU64::new(end)) })
+        let durable = Arc::new(AtomicU64::new(end));
+        Ok(RaftLog { homes: Arc::new(homes), gate, state, durable, flushed: Arc::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -80,6 +85,35 @@ impl RaftLog {
     /// The term of the last vote.
     pub(crate) fn term(&self) -> u64 {
         self.state().vote.map_or(0, |vote| vote.leader_id().term)
+    }
+
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.state().vote
+    }
+
+    /// Records durably that a snapshot that ends with `id` is about to replace the store.
+    pub(super) async fn announce_snapshot(&self, id: &LogId) -> Result<(), MetadataError> {
+        let write = LogWrite { marks: vec![(Mark::Snapshot, encode::id(id))], ..LogWrite::default() };
+        Ok(self.homes.write_durably(write).await?)
+    }
+
+    /// Waits until the entries before `to` are durable. A quorum can commit an entry before this voter has
+    /// synced it, and the store must never be ahead of the log after a power loss.
+    async fn until_durable(&self, to: u64) -> Result<(), MetadataError> {
+        let is_durable = || {
+            let durable = self.durable.load(Ordering::Acquire);
+            durable >= to || self.state().last.is_none_or(|last| durable > last.index)
+        };
+        while !is_durable() {
+            let flushed = self.flushed.notified();
+            if let Some(error) = self.gate.stopped() {
+                return Err(error);
+            }
+            if !is_durable() {
+                flushed.await;
+            }
+        }
+        Ok(())
     }
 
     /// Whether `id` is an entry of this log, or the last one that was purged.
@@ -167,6 +201,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         let walk = Walk { log: self.clone(), next, to, ready: Vec::new().into_iter() };
         Box::pin(futures_util::stream::try_unfold(walk, |mut walk| async move {
             if walk.ready.len() == 0 && walk.next < walk.to {
+                walk.log.until_durable(walk.to).await.map_err(other)?;
                 walk.ready = walk.log.some(walk.next, walk.to).map_err(other)?.into_iter();
             }
             Ok(walk.ready.next().map(|entry| {
@@ -183,6 +218,25 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         let mut all = Vec::new();
         self.walk(limits(&range), |some| all.extend(some))?;
         Ok(all)
+    }
+
+    /// The entries of one append message: at least one, and no more than fit in [`READ_BYTES`].
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let mut entries = self.some(start, end).map_err(other)?;
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            // Purged under a replication stream that is being closed.
+            return Ok(Vec::new());
+        }
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            if let EntryPayload::Normal(batch) = &entry.payload {
+                bytes += batch.bytes();
+            }
+            bytes <= READ_BYTES as u64
+        };
+        let count = entries.iter().take_while(fits).count();
+        entries.truncate(count.max(1));
+        Ok(entries)
     }
 
     /// The last entry of each leader. The library would look for each of them by halving, a read of the drive for each look, which
@@ -246,7 +300,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             }
             state.last.map_or(0, |l| l.index + 1)
         };
-        let (durable, gate) = (self.durable.clone(), self.gate.clone());
+        let (durable, gate, flushed) = (self.durable.clone(), self.gate.clone(), self.flushed.clone());
         let write = LogWrite { entries: records, ..LogWrite::default() };
         let done = move |result: Result<(), drive::log::LogError>| {
             match &result {
@@ -255,6 +309,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 }
                 Err(e) => gate.stop(&e.clone().into()),
             }
+            flushed.notify_waiters();
             callback.io_completed(result.map_err(other));
         };
         self.homes.write(write, Box::new(done));
@@ -276,7 +331,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             self.durable.fetch_min(from, Ordering::AcqRel);
         }
         let write = LogWrite { cut_from: Some(from), ..LogWrite::default() };
-        self.homes.write_durably(write).await.map_err(other)
+        self.homes.write_durably(write).await.map_err(other)?;
+        // An earlier append may have ended meanwhile and counted entries that are gone now.
+        self.durable.fetch_min(from, Ordering::AcqRel);
+        Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {

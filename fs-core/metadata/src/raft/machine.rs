@@ -4,7 +4,8 @@ use super::ahead::Ahead;
 use super::execute::{self, COMMIT_KEYS};
 use super::mark::Progress;
 use super::persist::Persist;
-use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::snapshot::Received;
+use super::types::{Entry, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::batch::{Batch, Replies};
 use crate::board::Board;
 use crate::command::Command;
@@ -72,7 +73,11 @@ impl Persisted {
     }
 
     pub(super) fn set(&self, meta: SnapshotMeta) {
-        *self.locked() = Some(meta);
+        let mut persisted = self.locked();
+        // A sync that began before a snapshot was installed may end after it.
+        if persisted.as_ref().is_none_or(|before| before.last_log_id <= meta.last_log_id) {
+            *persisted = Some(meta);
+        }
     }
 }
 
@@ -92,6 +97,7 @@ type Answers = Vec<(ApplyResponder<TypeConfig>, Replies)>;
 
 impl Applier {
     /// The host over what `maps` have, which is `progress`; `purged` is how far the log relies on them.
+    /// `lone_voter` is the voter's id if it has no peers, and so must be a member.
     ///
     /// # Errors
     /// [`MetadataError::Config`] when the maps are another voter's.
@@ -101,10 +107,10 @@ impl Applier {
         (progress, since): (Progress, Since),
         gate: Arc<Gate>,
         purged: Option<LogId>,
-        voter: u64,
+        lone_voter: Option<u64>,
     ) -> Result<Applier, MetadataError> {
         let voters = progress.voters();
-        if !voters.is_empty() && !voters.contains(&voter) {
+        if let Some(voter) = lone_voter.filter(|voter| !voters.is_empty() && !voters.contains(voter)) {
             return Err(MetadataError::Config(format!("voter {voter} is none of {voters:?}")));
         }
         board.show(host.pending());
@@ -190,6 +196,18 @@ impl Applier {
         Ok(())
     }
 
+    /// Switches to a store that was received from the leader.
+    async fn install(&mut self, received: Received) -> Result<(), MetadataError> {
+        let _exclusive = self.maps.exclusive.lock().await;
+        let (copy, host, progress) = received.complete().await?;
+        self.maps.replace(copy);
+        self.board.show(host.pending());
+        self.gate.set_cluster_version(host.cluster_version());
+        self.persisted.set(progress.meta());
+        (self.host, self.progress, self.ahead) = (host, progress, None);
+        Ok(())
+    }
+
     async fn all<S>(&mut self, mut entries: S) -> Result<(), MetadataError>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
@@ -212,7 +230,7 @@ impl Applier {
 }
 
 impl RaftStateMachine<TypeConfig> for Applier {
-    type SnapshotData = ();
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Persist;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -242,14 +260,20 @@ impl RaftStateMachine<TypeConfig> for Applier {
         }
     }
 
-    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, _snapshot: ()) -> Result<(), io::Error> {
-        Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            "a single voter has no peer to copy the metadata store from",
-        ))
+    async fn install_snapshot(&mut self, _meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
+        let Some(received) = data else {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "a single voter has no peer to copy the metadata store from",
+            ));
+        };
+        self.install(received).await.map_err(|e| {
+            self.gate.stop(&e);
+            io::Error::other(e)
+        })
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.persisted.get().map(|meta| Snapshot { meta, snapshot: () }))
+        Ok(self.persisted.get().map(|meta| Snapshot { meta, snapshot: None }))
     }
 }

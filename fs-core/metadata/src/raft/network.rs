@@ -1,6 +1,6 @@
 //! The network of a voter that has no peers: nobody can be reached.
 
-use super::types::{Node, Snapshot, TypeConfig, Vote};
+use super::types::{Node, Snapshot, SnapshotData, TypeConfig, Vote};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
@@ -25,7 +25,7 @@ impl RaftNetworkFactory<TypeConfig> for NoPeers {
 }
 
 impl RaftNetworkV2<TypeConfig> for NoPeers {
-    type SnapshotData = ();
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,

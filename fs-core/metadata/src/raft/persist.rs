@@ -2,7 +2,7 @@
 
 use super::machine::{Persisted, Since};
 use super::mark::Progress;
-use super::types::{Snapshot, TypeConfig};
+use super::types::{Snapshot, SnapshotData, TypeConfig};
 use crate::gate::Gate;
 use crate::maps::Maps;
 use openraft::storage::RaftSnapshotBuilder;
@@ -22,9 +22,10 @@ pub(crate) struct Persist {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Persist {
-    type SnapshotData = ();
+    type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        let _exclusive = self.maps.exclusive.lock().await;
         let meta = match self.maps.persist().await {
             Ok(true) => {
                 self.since.settle(self.commands, self.bytes);
@@ -38,6 +39,6 @@ impl RaftSnapshotBuilder<TypeConfig> for Persist {
                 return Err(io::Error::other(e));
             }
         };
-        Ok(Snapshot { meta, snapshot: () })
+        Ok(Snapshot { meta, snapshot: None })
     }
 }

@@ -59,7 +59,8 @@ async fn fresh(home_count: usize) -> Result<(Folders, RaftLog, Applier), Metadat
     let maps = Arc::new(Maps::start(opened, roll, config.options.fill_bytes, config.workers.clone()));
     let since = Since::new(Arc::default());
     let host = config.hosting().over(&maps.primary().map)?;
-    let applier = Applier::open((host, Arc::default()), maps, (progress, since), gate, log.ends().0, 1)?;
+    let applier =
+        Applier::open((host, Arc::default()), maps, (progress, since), gate, log.ends().0, Some(1))?;
     Ok(((dir, logs, map), log, applier))
 }
 

@@ -22,7 +22,9 @@ pub(super) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(super) type Membership = openraft::Membership<u64, Node>;
 pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, ()>;
+pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
+/// The received store when a snapshot is installed. A snapshot that is built has no data: it is the store.
+pub(super) type SnapshotData = Option<super::snapshot::Received>;
 
 /// A log id from its parts.
 pub(super) fn log_id(term: u64, index: u64) -> LogId {

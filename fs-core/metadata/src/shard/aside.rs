@@ -70,7 +70,7 @@ mod tests {
 
     fn asked() -> Asked {
         let budget = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        Asked { command: Command::of_machine(Bytes::new()), reply: oneshot::channel().0, budget }
+        Asked { command: Command::of_machine(Bytes::new()), reply: oneshot::channel().0, budget, fence: None }
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,9 +4,10 @@ use super::aside::Aside;
 use crate::batch::{Batch, COMMANDS_MAX, Replies};
 use crate::board::Board;
 use crate::command::Command;
+use crate::fence::{Fence, tenure_ended};
 use crate::gate::Gate;
 use crate::maps::{self, Maps, Shared};
-use crate::raft::{Applier, NoPeers, Node, Raft, RaftLog, Since};
+use crate::raft::{Applier, NoPeers, Node, Peers, Raft, RaftLog, Replica, Since};
 use crate::roll::Roll;
 use crate::{MetadataError, PersistBudget, ShardConfig, ShardOptions, homes, raft};
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 
 /// Bytes of commands beyond which an entry takes no further one.
 const ENTRY_BYTES: usize = 1 << 20;
@@ -34,6 +36,21 @@ const FEW: usize = 2;
 /// What they do is one task within another.
 const STEPS: usize = 4 * FEW;
 
+/// How often a follower, which gets no commands, checks whether its store is due to be synced.
+const UPKEEP: Duration = Duration::from_secs(1);
+
+/// Whether the voter has peers.
+pub(super) enum Mode {
+    /// It has none; so many log replicas make an entry durable.
+    Lone {
+        needed: usize,
+    },
+    Replicated(Arc<Peers>),
+}
+
+/// What the shard's handle gets from a worker that has started.
+type Started = (Arc<Shared>, Option<Arc<Replica>>);
+
 type Reply = oneshot::Sender<Result<Bytes, MetadataError>>;
 
 pub(super) enum Request {
@@ -41,6 +58,10 @@ pub(super) enum Request {
         asked: Asked,
         /// Nobody waits for it.
         aside: bool,
+    },
+    Barrier {
+        fence: Fence,
+        done: oneshot::Sender<Result<(), MetadataError>>,
     },
     Close {
         done: oneshot::Sender<Result<(), MetadataError>>,
@@ -56,6 +77,7 @@ pub(super) struct Asked {
     pub(super) command: Command,
     pub(super) reply: Reply,
     pub(super) budget: OwnedSemaphorePermit,
+    pub(super) fence: Option<Fence>,
 }
 
 /// Commands of the next entry, and who waits for them.
@@ -65,15 +87,33 @@ pub(super) struct Group {
     replies: Vec<Reply>,
     budgets: Vec<OwnedSemaphorePermit>,
     bytes: usize,
+    /// The tenure that all the commands belong to, in a replicated shard.
+    fence: Option<Fence>,
 }
 
 impl Group {
     pub(super) fn add(&mut self, asked: Asked) {
-        let Asked { command, reply, budget } = asked;
+        let Asked { command, reply, budget, fence } = asked;
+        if let Some(fence) = fence {
+            if fence.has_ended() {
+                return drop(reply.send(Err(tenure_ended())));
+            }
+            // A tenure begins only after the one before has ended.
+            if self.fence.as_ref().is_some_and(|earlier| !earlier.is_same(&fence)) {
+                std::mem::take(self).refuse(&tenure_ended());
+            }
+            self.fence = Some(fence);
+        }
         self.bytes += command.len();
         self.commands.push(command);
         self.replies.push(reply);
         self.budgets.push(budget);
+    }
+
+    fn refuse(self, error: &MetadataError) {
+        for reply in self.replies {
+            let _ = reply.send(Err(error.clone()));
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -89,6 +129,7 @@ struct Running {
     options: ShardOptions,
     together: Arc<PersistBudget>,
     gate: Arc<Gate>,
+    replica: Option<Arc<Replica>>,
 }
 
 /// Shuts the gate however the worker ends.
@@ -105,19 +146,19 @@ impl Drop for Ending {
 
 /// The shard's life, from its opening to its end.
 pub(super) fn run(
-    (config, needed): (ShardConfig, usize),
+    (config, mode): (ShardConfig, Mode),
     requests: mpsc::Receiver<Request>,
     (gate, roll, board): (Arc<Gate>, Arc<Roll>, Arc<Board>),
-    opened: oneshot::Sender<Result<Arc<Shared>, MetadataError>>,
+    opened: oneshot::Sender<Result<Started, MetadataError>>,
 ) -> impl Future<Output = ()> + Send {
     // Made here, so that it ends with a future that never ran, too.
     let ending = Ending(gate.clone());
     async move {
         let _ending = ending;
-        match start((config, needed), gate.clone(), (roll, board)).await {
+        match start((config, mode), gate.clone(), (roll, board)).await {
             Ok(running) => {
                 gate.open();
-                let _ = opened.send(Ok(running.maps.shared()));
+                let _ = opened.send(Ok((running.maps.shared(), running.replica.clone())));
                 running.serve(requests).await;
             }
             Err(e) => {
@@ -133,27 +174,45 @@ fn stopped(e: impl std::fmt::Display) -> MetadataError {
 }
 
 async fn start(
-    (config, needed): (ShardConfig, usize),
+    (config, mode): (ShardConfig, Mode),
     gate: Arc<Gate>,
     (roll, board): (Arc<Roll>, Arc<Board>),
 ) -> Result<Running, MetadataError> {
+    let (needed, peers) = match mode {
+        Mode::Lone { needed } => (needed, None),
+        Mode::Replicated(peers) => (1, Some(peers)),
+    };
     let homes = homes::recover(&config, needed, roll.clone()).await?;
     let log = RaftLog::open(homes, gate.clone())?;
     let opened = maps::open(&config, &log).await?;
     let progress = opened.progress.clone();
     let maps = Arc::new(Maps::start(opened, roll, config.options.fill_bytes, config.workers.clone()));
-    let settings = raft::config(true).map_err(stopped)?;
+    let settings = raft::config(peers.is_none()).map_err(stopped)?;
     let running = async {
         let host = config.hosting().over(&maps.primary().map)?;
         let purged = log.ends().0;
         let host = (host, board);
         let progress = (progress, Since::new(config.together.clone()));
-        let applier = Applier::open(host, maps.clone(), progress, gate.clone(), purged, config.voter)?;
+        let lone_voter = peers.is_none().then_some(config.voter);
+        let applier = Applier::open(host, maps.clone(), progress, gate.clone(), purged, lone_voter)?;
         let since = applier.since();
-        let raft = Raft::new(config.voter, settings, NoPeers, log.clone(), applier).await.map_err(stopped)?;
+        let (raft, replica) = match peers {
+            Some(peers) => {
+                let replica =
+                    Replica::start(&config, settings, peers, (log.clone(), applier, maps.clone())).await?;
+                (replica.raft(), Some(replica))
+            }
+            None => (
+                Raft::new(config.voter, settings, NoPeers, log.clone(), applier).await.map_err(stopped)?,
+                None,
+            ),
+        };
         let (maps, gate, options) = (maps.clone(), gate.clone(), config.options);
         let together = config.together.clone();
-        let running = Running { raft, log, since, maps, options, together, gate };
+        let running = Running { raft, log, since, maps, options, together, gate, replica };
+        if running.replica.is_some() {
+            return Ok(running);
+        }
         match running.lead(config.voter).await {
             Ok(()) => Ok(running),
             Err(e) => {
@@ -193,13 +252,23 @@ impl Running {
         let mut closing = None;
         let mut aside = Aside::default();
         let mut persist_at = (self.options.persist_commands, self.options.persist_bytes);
+        let mut upkeep_at = Instant::now() + UPKEEP;
         loop {
             let mut next = tokio::select! {
                 // In an order that replays, and in which what is rare does not wait for ever.
                 biased;
                 () = self.log.pressed() => {
-                    if let Err(e) = self.raft.trigger().snapshot().await {
-                        self.gate.stop(&stopped(e));
+                    if let Err(e) = self.snapshot().await {
+                        self.gate.stop(&e);
+                    }
+                    continue;
+                }
+                () = async { sleep_until(upkeep_at).await }, if self.replica.is_some() => {
+                    upkeep_at = Instant::now() + UPKEEP;
+                    self.replica.iter().for_each(Replica::expire_transfer);
+                    persist_at = (self.options.persist_commands, self.options.persist_bytes);
+                    if !self.persist_when_due(&mut persist_at).await {
+                        break;
                     }
                     continue;
                 }
@@ -230,6 +299,11 @@ impl Running {
                         aside.meets();
                         group.add(asked);
                     }
+                    Request::Barrier { fence, done } => {
+                        let passed = self.write(Batch(Arc::default()), Some(&fence)).await;
+                        let _ =
+                            done.send(passed.and_then(|passed| passed.map(drop).ok_or_else(tenure_ended)));
+                    }
                     Request::Close { done } => {
                         requests.close();
                         closing = Some(done);
@@ -253,7 +327,9 @@ impl Running {
         while !aside.is_empty() {
             let mut group = Group::default();
             aside.join(&mut group);
-            self.entry(group).await;
+            if !group.commands.is_empty() {
+                self.entry(group).await;
+            }
         }
         // Dropping the receiver alone would leave a request that is on its way into the queue just
         // now there for ever, as the shard's own handle keeps the queue.
@@ -270,14 +346,21 @@ impl Running {
     }
 
     /// Writes one entry and answers; whether the shard goes on.
-    async fn entry(&self, group: Group) -> bool {
+    async fn entry(&self, mut group: Group) -> bool {
         let outcome = match self.gate.check() {
-            Ok(()) => self.write(Batch(group.commands.into())).await,
+            Ok(()) => {
+                self.write(Batch(std::mem::take(&mut group.commands).into()), group.fence.as_ref()).await
+            }
             Err(e) => Err(e),
         };
         match outcome {
-            Ok(written) => {
-                let steps = if group.replies.len() <= FEW { STEPS } else { 0 };
+            Ok(None) => {
+                group.refuse(&tenure_ended());
+                true
+            }
+            Ok(Some(written)) => {
+                // A tenure's tasks stay off this thread: it outlives their runtime.
+                let steps = if group.replies.len() <= FEW && group.fence.is_none() { STEPS } else { 0 };
                 answer_and_go_on(steps, || {
                     for (reply, result) in group.replies.into_iter().zip(written.0) {
                         let _ = reply.send(result.map_err(MetadataError::from));
@@ -287,23 +370,33 @@ impl Running {
             }
             Err(e) => {
                 self.gate.stop(&e);
-                for reply in group.replies {
-                    let _ = reply.send(Err(self.gate.reason()));
-                }
+                group.refuse(&self.gate.reason());
                 false
             }
         }
     }
 
-    /// Has `batch` written to the log, run meanwhile, and applied.
-    async fn write(&self, batch: Batch) -> Result<Replies, MetadataError> {
+    /// Has `batch` written to the log, run meanwhile, and applied. `None`: its tenure ended first.
+    async fn write(&self, batch: Batch, fence: Option<&Fence>) -> Result<Option<Replies>, MetadataError> {
+        if let Some(replica) = &self.replica {
+            let Some(fence) = fence else { return Ok(None) };
+            return replica.write(batch, fence).await;
+        }
         let written = self.raft.client_write(batch.clone());
         let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
             Box::pin(async move { applier.run_ahead(batch) })
         });
         // In this order, so that the homes have it first. That Raft has ended is told by the write.
         let (written, _) = join(written, run).await;
-        Ok(written.map_err(stopped)?.data)
+        Ok(Some(written.map_err(stopped)?.data))
+    }
+
+    /// Asks for the store to be synced and the log to be purged.
+    async fn snapshot(&self) -> Result<(), MetadataError> {
+        match &self.replica {
+            Some(replica) => replica.snapshot().await,
+            None => self.raft.trigger().snapshot().await.map_err(stopped),
+        }
     }
 
     /// Asks for the maps to be made durable when enough was applied since it was.
@@ -315,8 +408,8 @@ impl Running {
         } else if commands >= due.0 || bytes >= due.1 {
             // Asked once; again only if as much comes on top and it was not done.
             *due = (commands + limits.0, bytes + limits.1);
-            if let Err(e) = self.raft.trigger().snapshot().await {
-                self.gate.stop(&stopped(e));
+            if let Err(e) = self.snapshot().await {
+                self.gate.stop(&e);
                 return false;
             }
         }
@@ -328,7 +421,11 @@ impl Running {
         let _ = self.raft.shutdown().await;
         self.log.even_out();
         let persisted = match self.gate.check() {
-            Ok(()) => self.maps.persist().await.map(|_| ()),
+            Ok(()) => {
+                // A snapshot may still be being installed.
+                let _exclusive = self.maps.exclusive.lock().await;
+                self.maps.persist().await.map(|_| ())
+            }
             Err(e) => Err(e),
         };
         self.maps.end().await;

@@ -1,0 +1,281 @@
+//! One voter of one replicated shard, as the replica set drives it. Usable from any thread.
+
+use super::peers::Network;
+use super::snapshot::{Receiver, Sender};
+use super::types::{Membership, TypeConfig, Vote};
+use super::wire::{Append, Position, Reply, ShardState, SnapshotStep, malformed};
+use super::{Applier, Peers, Raft, RaftLog};
+use crate::batch::{Batch, Replies};
+use crate::fence::Fence;
+use crate::maps::Maps;
+use crate::{MetadataError, ShardConfig};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::impls::ProgressResponder;
+use openraft::raft::VoteRequest;
+use openraft::{Config, EntryPayload, Precondition, ServerState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use types::ShardId;
+
+/// The pause before a write is repeated that openraft refused because no quorum has answered in this term yet.
+const REFUSED_PAUSE: Duration = Duration::from_millis(10);
+
+/// The membership of a shard.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Members {
+    /// One set of voters, or two during a change. None in a voter that waits to be added.
+    pub(crate) configs: Vec<BTreeSet<u64>>,
+    /// Voters and learners.
+    pub(crate) nodes: BTreeSet<u64>,
+}
+
+impl Members {
+    pub(crate) fn voters(&self) -> BTreeSet<u64> {
+        self.configs.iter().flatten().copied().collect()
+    }
+
+    pub(crate) fn is_voter(&self, voter: u64) -> bool {
+        self.configs.iter().any(|config| config.contains(&voter))
+    }
+
+    /// Whether the voters for which `agrees` holds are a majority of every set.
+    pub(crate) fn is_quorum(&self, agrees: impl Fn(u64) -> bool) -> bool {
+        let is_majority = |set: &BTreeSet<u64>| 2 * set.iter().filter(|id| agrees(**id)).count() > set.len();
+        !self.configs.is_empty() && self.configs.iter().all(is_majority)
+    }
+}
+
+pub(crate) struct Replica {
+    pub(crate) shard: ShardId,
+    voter: u64,
+    raft: Raft,
+    log: RaftLog,
+    sender: Arc<Sender>,
+    receiver: Arc<Mutex<Receiver>>,
+    /// The runtime of the shard's thread.
+    runtime: Handle,
+    /// Incremented when a write begins and when it ends.
+    writes: AtomicU64,
+}
+
+fn stopped(error: impl std::fmt::Display) -> MetadataError {
+    MetadataError::Stopped(error.to_string())
+}
+
+impl Replica {
+    /// Starts Raft on the current runtime.
+    pub(crate) async fn start(
+        config: &ShardConfig,
+        settings: Arc<Config>,
+        peers: Arc<Peers>,
+        (log, applier, maps): (RaftLog, Applier, Arc<Maps>),
+    ) -> Result<Arc<Replica>, MetadataError> {
+        let (shard, voter) = (config.id, config.voter);
+        let sender = Arc::new(Sender::new(config, maps.clone()));
+        let receiver = Arc::new(Mutex::new(Receiver::new(config, maps, log.clone())));
+        let network = Network { shard, peers, snapshots: sender.clone() };
+        let raft = Raft::new(voter, settings, network, log.clone(), applier).await.map_err(stopped)?;
+        // The metrics are valid once the core has answered.
+        raft.is_initialized().await.map_err(stopped)?;
+        let (runtime, writes) = (Handle::current(), AtomicU64::new(0));
+        Ok(Arc::new(Replica { shard, voter, raft, log, sender, receiver, runtime, writes }))
+    }
+
+    pub(crate) fn raft(&self) -> Raft {
+        self.raft.clone()
+    }
+
+    /// The term in which this voter leads, if it does.
+    pub(crate) fn leading(&self) -> Option<u64> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.vote.leader_id();
+        let leads = metrics.state == ServerState::Leader && metrics.vote.is_committed();
+        (leads && leader.voted_for == self.voter).then_some(leader.term)
+    }
+
+    /// The latest membership in the log, committed or not.
+    pub(crate) fn members(&self) -> Members {
+        let stored = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let nodes = stored.nodes().map(|(id, _)| *id).collect();
+        Members { configs: stored.get_joint_config().clone(), nodes }
+    }
+
+    /// The term of the last durable vote.
+    pub(crate) fn term(&self) -> u64 {
+        self.log.term()
+    }
+
+    pub(crate) fn last(&self) -> Option<Position> {
+        self.log.ends().1.map(Position::from)
+    }
+
+    pub(crate) fn state(&self) -> ShardState {
+        let is_voter = self.members().is_voter(self.voter);
+        ShardState { shard: self.shard, term: self.term(), last: self.last(), is_voter }
+    }
+
+    /// How many entries `peer` lacks. `None` unless this voter leads and the peer has an entry of its term.
+    pub(crate) fn lag(&self, peer: u64) -> Option<u64> {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let (matched, last) = ((*metrics.replication.as_ref()?.get(&peer)?)?, metrics.last_log?);
+        (matched.leader_id == last.leader_id).then(|| last.index.saturating_sub(matched.index))
+    }
+
+    /// A number that identifies the write in flight, if there is one.
+    pub(crate) fn write_in_flight(&self) -> Option<u64> {
+        Some(self.writes.load(Ordering::Relaxed)).filter(|count| count % 2 == 1)
+    }
+
+    /// Calls `changed` after each change of vote, role or membership. Returns the reason when Raft has ended.
+    pub(crate) async fn watch(&self, changed: impl Fn()) -> MetadataError {
+        let mut metrics = self.raft.server_metrics();
+        while metrics.changed().await.is_ok() {
+            changed();
+        }
+        match &self.raft.metrics().borrow_watched().running_state {
+            Err(fatal) => stopped(fatal),
+            Ok(()) => stopped("Raft has ended unexpectedly"),
+        }
+    }
+
+    /// Starts an election, or sends heartbeats if this voter leads. Returns its term afterwards.
+    pub(crate) async fn campaign(&self) -> Result<u64, MetadataError> {
+        self.raft.trigger().elect(false).await.map_err(stopped)?;
+        self.heartbeat().await;
+        self.raft.with_raft_state(|state| state.vote_ref().leader_id().term).await.map_err(stopped)
+    }
+
+    /// If this voter leads, tells the followers what is committed, and steps down if one is in a later term.
+    pub(crate) async fn heartbeat(&self) {
+        // `watch` reports that Raft has ended.
+        let _ = self.raft.trigger().heartbeat().await;
+    }
+
+    pub(crate) async fn on_vote(
+        &self,
+        from: u64,
+        term: u64,
+        last: Option<Position>,
+    ) -> Result<Reply, MetadataError> {
+        if last.is_some_and(|last| !last.fits(term)) {
+            return Err(malformed("a log id beyond the candidate's term"));
+        }
+        // `leadership_transfer` bypasses openraft's lease. The replica set has checked its own.
+        let (vote, last_log_id) = (Vote::new(term, from), last.map(Position::id));
+        let response = self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
+        let response = response.map_err(stopped)?;
+        let last = response.last_log_id.map(Position::from);
+        Ok(Reply::Vote { granted: response.vote_granted, ballot: response.vote.into(), last })
+    }
+
+    pub(crate) async fn on_append(&self, from: u64, append: Append) -> Result<Reply, MetadataError> {
+        Ok(self.raft.append_entries(append.into_request(from)?).await.map_err(stopped)?.into())
+    }
+
+    pub(crate) async fn on_snapshot(&self, from: u64, step: SnapshotStep) -> Result<Reply, MetadataError> {
+        let (mut receiver, raft) = (self.receiver.clone().lock_owned().await, self.raft.clone());
+        // A task of its own, so that the caller's timeout cannot cancel it halfway.
+        self.runtime.spawn(async move { receiver.step(&raft, from, step).await }).await.map_err(stopped)?
+    }
+
+    /// Deletes what has arrived of a snapshot whose sender has fallen silent.
+    pub(crate) fn expire_transfer(self: &Arc<Self>) {
+        let receiver = self.receiver.clone().try_lock_owned().ok();
+        if let Some(mut receiver) = receiver.filter(|receiver| receiver.is_abandoned()) {
+            self.runtime.spawn(async move {
+                if let Err(error) = receiver.delete_others().await {
+                    tracing::warn!(%error, "cannot delete an incomplete snapshot of the metadata store");
+                }
+            });
+        }
+    }
+
+    /// Purges the log up to the previous snapshot and asks for a new one. The entries in between stay for
+    /// followers that are briefly absent.
+    pub(crate) async fn snapshot(&self) -> Result<(), MetadataError> {
+        let previous = self.raft.data_metrics().borrow_watched().snapshot;
+        if let Some(previous) = previous.filter(|_| !self.sender.pins_log()) {
+            self.raft.trigger().purge_log(previous.index).await.map_err(stopped)?;
+        }
+        self.raft.trigger().snapshot().await.map_err(stopped)
+    }
+
+    /// Commits and applies `batch`. `None`: the tenure has ended, and the outcome is unknown.
+    ///
+    /// Only the shard's worker calls this, one entry at a time. So an entry that passed the check of its
+    /// tenure is in openraft's queue before the barrier of any later tenure.
+    pub(crate) async fn write(&self, batch: Batch, fence: &Fence) -> Result<Option<Replies>, MetadataError> {
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        let written = tokio::select! {
+            biased;
+            () = fence.end.wait() => Ok(None),
+            written = self.write_in_term(batch, fence.term) => written,
+        };
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        if !matches!(written, Ok(Some(_))) {
+            fence.end.set();
+        }
+        written
+    }
+
+    async fn write_in_term(&self, batch: Batch, term: u64) -> Result<Option<Replies>, MetadataError> {
+        loop {
+            let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
+            self.raft.write(batch.clone()).with_leader(term).responder(responder).await.map_err(stopped)?;
+            let ahead = batch.clone();
+            let run = self.raft.external_state_machine_request(move |applier: &mut Applier| {
+                Box::pin(async move { applier.run_ahead(ahead) })
+            });
+            run.await.map_err(stopped)?;
+            match outcome.await.map_err(|_| stopped("Raft has ended during a write"))? {
+                Ok(response) => return Ok(Some(response.data)),
+                // Refused before it was appended.
+                Err(ClientWriteError::ForwardToLeader(_)) if self.leading() == Some(term) => {
+                    tokio::time::sleep(REFUSED_PAUSE).await;
+                }
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+
+    /// Commits the membership `to`, if the shard is still in `term` and has the membership `from`. `to` must
+    /// keep one set of voters of `from`. Returns whether it was committed; if not, the caller may try again.
+    pub(crate) async fn change_members(
+        &self,
+        term: u64,
+        from: &Members,
+        to: Members,
+    ) -> Result<bool, MetadataError> {
+        let last_membership_log_id = *self.raft.server_metrics().borrow_watched().membership_config.log_id();
+        if self.members() != *from {
+            return Ok(false);
+        }
+        let preconditions = [
+            Precondition::CommittedLeaderId { committed_leader_id: term.into() },
+            Precondition::LastMembershipLogId { last_membership_log_id },
+        ];
+        let membership = Membership::new_with_defaults(to.configs, to.nodes);
+        match self.raft.append_membership(membership, EntryPayload::Blank, preconditions).await {
+            Ok(_) => Ok(true),
+            Err(RaftError::APIError(error)) => {
+                tracing::debug!(shard = self.shard.0, %error, "membership change refused");
+                Ok(false)
+            }
+            Err(RaftError::Fatal(fatal)) => Err(stopped(fatal)),
+        }
+    }
+
+    /// Whether the latest membership is committed.
+    pub(crate) fn members_are_committed(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+    }
+}

@@ -1,0 +1,104 @@
+//! Elections for the anchor. A voter polls the others first, so that one that is cut off or behind does not
+//! raise the term.
+
+use super::Voter;
+use crate::raft::wire::{Reply, Request};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How often a follower checks its promise.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Voters campaign in the order of their ids, this far apart.
+const STAGGER: Duration = Duration::from_millis(200);
+
+/// The least pause after a poll that failed.
+const POLL_PAUSE: Duration = Duration::from_millis(150);
+
+/// A check that comes this late means that the process was not running, and pings may be waiting.
+const STARVED: Duration = Duration::from_millis(700);
+
+/// How long to wait for the outcome of an election before the next. It grows, for slow disks.
+pub(super) fn election_timeout(attempts: u32) -> Duration {
+    Duration::from_millis(500 << attempts.min(4))
+}
+
+/// Campaigns whenever this voter knows of no leader. Never returns.
+pub(super) async fn run(voter: Arc<Voter>) {
+    let anchor = voter.anchor();
+    let (mut attempts, mut polls) = (0, 0_u64);
+    let mut checked = voter.now();
+    let (started, mut not_before) = (checked, checked);
+    loop {
+        let now = voter.now();
+        if now > checked + STARVED {
+            not_before = not_before.max(now + STARVED);
+        }
+        let (free_at, is_successor) = {
+            let promises = voter.promises.lock();
+            (promises.may_campaign_at().max(started), promises.is_successor)
+        };
+        if now < free_at && !voter.promises.lock().may_vote(now) || anchor.leading().is_some() {
+            attempts = 0;
+        }
+        if (now >= free_at || is_successor) && now >= not_before && anchor.leading().is_none() {
+            let rank = anchor.members().voters().iter().position(|id| *id == voter.id);
+            let is_due = rank.is_some_and(|rank| is_successor || now >= free_at + STAGGER * rank as u32);
+            if is_due && !voter.closing.is_set() {
+                polls += 1;
+                let mixed = (voter.id ^ polls.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let jitter = |pause: Duration| pause + pause * u32::from((mixed >> 56) as u8) / 256;
+                let has_campaigned = poll(&voter).await && campaign(&voter).await;
+                let pause = if has_campaigned { election_timeout(attempts) } else { POLL_PAUSE };
+                not_before = voter.now() + jitter(pause);
+                attempts += u32::from(has_campaigned);
+            }
+        }
+        checked = voter.now();
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Whether a quorum would vote for this voter.
+async fn poll(voter: &Voter) -> bool {
+    let (members, last) = (voter.anchor().members(), voter.anchor().last());
+    let released = voter.promises.lock().released;
+    let mut calls = JoinSet::new();
+    for peer in members.voters().into_iter().filter(|peer| *peer != voter.id) {
+        let peers = voter.peers.clone();
+        calls.spawn(async move { (peer, peers.call(peer, Request::Poll { last, released }).await) });
+    }
+    let mut supporters = BTreeSet::from([voter.id]);
+    let mut deadline = Instant::now() + Duration::from_secs(60);
+    while !members.is_quorum(|id| supporters.contains(&id)) {
+        match timeout_at(deadline, calls.join_next()).await {
+            Ok(Some(Ok((peer, Ok(Reply::Answer { granted: true, .. }))))) => drop(supporters.insert(peer)),
+            // Its promise may be about to end. Do not wait out a dead peer before asking it again.
+            Ok(Some(Ok((_, Ok(_))))) => deadline = deadline.min(Instant::now() + POLL_PAUSE),
+            Ok(Some(_)) => {}
+            Ok(None) | Err(_) => break,
+        }
+    }
+    // A slow peer's connection should still come up.
+    calls.detach_all();
+    members.is_quorum(|id| supporters.contains(&id))
+}
+
+/// Starts the election, unless a leader or another candidate has appeared during the poll.
+async fn campaign(voter: &Voter) -> bool {
+    {
+        let (mut promises, now) = (voter.promises.lock(), voter.now());
+        let defers = now < promises.may_campaign_at() && !promises.is_successor;
+        if defers || !promises.begin_campaign(now) {
+            return false;
+        }
+    }
+    match voter.anchor().campaign().await {
+        Ok(term) => voter.promises.lock().campaigned(term),
+        Err(error) => voter.stop(error),
+    }
+    true
+}

@@ -1,0 +1,120 @@
+//! Changes the voters of all shards.
+//!
+//! Whoever wins the anchor must be able to win every other shard. So every shard always has one of the anchor's
+//! sets of voters among its own: the others enter the joint configuration before the anchor, and leave it after.
+//! Every step starts from what the logs say, so any tenure can resume a change or turn it to another goal.
+
+use super::{Tenure, Voter};
+use crate::MetadataError;
+use crate::fence::tenure_ended;
+use crate::raft::Members;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A voter that lacks at most so many entries of each shard counts as caught up.
+const LAG_MAX: u64 = 64;
+
+/// How long a change waits for a voter that does not answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+type Voters = BTreeSet<u64>;
+
+/// This voter, and the peers that answered lately and are caught up.
+pub(super) fn current_nodes(voter: &Voter) -> Voters {
+    let mut nodes = voter.live_peers();
+    nodes.retain(|peer| voter.replicas().all(|replica| replica.lag(*peer).is_some_and(|lag| lag <= LAG_MAX)));
+    nodes.insert(voter.id);
+    nodes
+}
+
+pub(super) async fn set_voters(tenure: &Tenure, voters: &[u64]) -> Result<(), MetadataError> {
+    let voter = &*tenure.voter;
+    let goal: Voters = voters.iter().copied().collect();
+    if goal.is_empty() || goal.contains(&0) {
+        return Err(MetadataError::Config("no voters, or voter 0 among them".to_owned()));
+    }
+    let _only_one = voter.changing.lock().await;
+    let (anchor, others) = (0..1, 1..voter.groups.len());
+    // The learners come along in every step.
+    let with = |configs: &[&Voters]| {
+        let configs: Vec<Voters> = configs.iter().map(|set| (*set).clone()).collect();
+        Members { nodes: configs.iter().flatten().chain(&goal).copied().collect(), configs }
+    };
+
+    // Settle an interrupted change on a set that has this voter, the newer one if possible.
+    let configs = voter.anchor().members().configs;
+    let own = configs.iter().filter(|set| set.contains(&voter.id)).max_by_key(|set| **set == goal);
+    let old = own.ok_or_else(tenure_ended)?;
+    // Only the same change can go on from a joint configuration.
+    let is_resumed = *old != goal && configs.contains(&goal);
+    if !is_resumed {
+        commit(tenure, anchor.clone(), &with(&[old])).await?;
+        commit(tenure, others.clone(), &with(&[old])).await?;
+    }
+    if *old == goal {
+        return Ok(());
+    }
+
+    until_caught_up(voter, old, &goal).await?;
+    if !is_resumed {
+        commit(tenure, others.clone(), &with(&[old, &goal])).await?;
+        commit(tenure, anchor.clone(), &with(&[old, &goal])).await?;
+    }
+    if !goal.contains(&voter.id) {
+        *voter.successors.lock() = Some((tenure.term(0), goal));
+        voter.changed.notify_one();
+        tenure.ended().await;
+        return Err(tenure_ended());
+    }
+    commit(tenure, anchor, &with(&[&goal])).await?;
+    commit(tenure, others, &with(&[&goal])).await?;
+    tracing::info!(voters = ?goal, "the metadata voters have changed");
+    Ok(())
+}
+
+/// Commits `members` in the shards at `positions`.
+async fn commit(tenure: &Tenure, positions: Range<usize>, members: &Members) -> Result<(), MetadataError> {
+    let commit_one = |position: usize| async move {
+        let replica = &tenure.voter.groups[position].replica;
+        loop {
+            let present = replica.members();
+            let is_committed = match present == *members {
+                true => replica.members_are_committed(),
+                false => replica.change_members(tenure.term(position), &present, members.clone()).await?,
+            };
+            if is_committed {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    join_all(positions.map(commit_one)).await.into_iter().collect()
+}
+
+/// Waits until the new voters and a majority of `goal` are caught up. Before that, a joint configuration would
+/// hold up every command.
+async fn until_caught_up(voter: &Voter, old: &Voters, goal: &Voters) -> Result<(), MetadataError> {
+    let suffice = |nodes: &Voters| {
+        goal.difference(old).all(|id| nodes.contains(id)) && 2 * goal.intersection(nodes).count() > goal.len()
+    };
+    let mut answered = Instant::now();
+    while !suffice(&current_nodes(voter)) {
+        let mut live = voter.live_peers();
+        live.insert(voter.id);
+        if suffice(&live) {
+            answered = Instant::now();
+        } else if answered.elapsed() > ANSWER_TIMEOUT {
+            let silent: Vec<&u64> = goal.difference(&live).collect();
+            return Err(MetadataError::Stopped(format!(
+                "cannot change the voters: {silent:?} do not answer"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
