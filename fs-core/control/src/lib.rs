@@ -1,4 +1,7 @@
-//! Cluster identity and configuration state: the locked data directory and the cluster map stored in it.
+//! Cluster identity and configuration state.
+//!
+//! A single node keeps them in its [`data_directory`] and [`cluster_map`]. A cluster keeps them in replicated
+//! [`documents`], above all its [`topology`], and each node has a [`node_directory`].
 
 #![forbid(unsafe_code)]
 
@@ -6,5 +9,8 @@ pub mod authority;
 pub mod cluster_map;
 pub mod data_directory;
 pub mod documents;
+pub mod node_directory;
 pub mod permissions;
+pub mod snapshot;
 pub mod tokens;
+pub mod topology;

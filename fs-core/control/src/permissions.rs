@@ -18,10 +18,11 @@ const STICKY: u32 = 0o1000;
 
 /// The private files of the data directory. Those with secrets were always created so, but a copy or a restore
 /// may have widened their modes.
-const DATA_FILES: [&str; 13] = [
+const DATA_FILES: [&str; 14] = [
     "lock",
     "cluster",
     "cluster-map",
+    "node",
     "exports",
     "trusted",
     "mounts",
@@ -34,7 +35,7 @@ const DATA_FILES: [&str; 13] = [
     "shares",
 ];
 /// What a drive keeps in its directory.
-const DRIVE_ENTRIES: [&str; 6] = ["identity", "lock", "chunks", drive::headroom::FILE, "log", "map"];
+const DRIVE_ENTRIES: [&str; 7] = ["identity", "node", "lock", "chunks", drive::headroom::FILE, "log", "map"];
 
 /// Makes whatever this process creates from now on private to its user.
 pub fn set_umask() {

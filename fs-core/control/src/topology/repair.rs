@@ -1,0 +1,219 @@
+//! Changes of the topology after failures: replacing nodes, drives and voters.
+//!
+//! No change makes a temporary loss permanent: a drive is given up only while every stripe group keeps enough
+//! reachable chunks without it, and a voter only while a majority of the others is current.
+
+use super::{
+    GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
+};
+use cluster::{Cell, CellState, ClusterMap, DriveState};
+use std::collections::BTreeSet;
+use types::DriveId;
+
+/// What the owner knows of the nodes at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    /// Nodes that answer.
+    pub up: BTreeSet<u32>,
+    /// Nodes that have not answered for so long that they are to be replaced.
+    pub overdue: BTreeSet<u32>,
+    /// Working drives of nodes that answer.
+    pub serving: BTreeSet<DriveId>,
+    /// Those of them that can hold a voter.
+    pub voter_drives: BTreeSet<DriveId>,
+    /// Voters that their nodes cannot run.
+    pub failed_voters: BTreeSet<u64>,
+    /// Voters that are members of all shards, and have caught up.
+    pub current_voters: BTreeSet<u64>,
+}
+
+impl Observed {
+    /// The largest number of incomplete or unreachable cells in any stripe group.
+    pub fn worst_damage(&self, map: &ClusterMap) -> usize {
+        let is_whole = |cell: &Cell| cell.state == CellState::Serving && self.serving.contains(&cell.drive);
+        let damage = map.groups.iter().map(|group| group.cells.iter().filter(|cell| !is_whole(cell)).count());
+        damage.max().unwrap_or(0)
+    }
+
+    /// How many more voters may fail; `None` if too few are current.
+    pub fn voters_to_spare(&self, voters: &[Voter]) -> Option<usize> {
+        let current = voters.iter().filter(|voter| self.current_voters.contains(&voter.id)).count();
+        current.checked_sub(voters.len() / 2 + 1)
+    }
+}
+
+impl Topology {
+    /// Replaces overdue nodes where others can take all their chunks, gives lost cells to working drives, and
+    /// moves voters that cannot run.
+    pub fn repair(&mut self, observed: &Observed) {
+        let overdue = self.members().filter(|node| observed.overdue.contains(&node.id));
+        for (id, drives) in overdue.map(|node| (node.id, node.drives.clone())).collect::<Vec<_>>() {
+            let in_use: Vec<DriveId> = drives.into_iter().filter(|drive| self.is_in_use(*drive)).collect();
+            let mut trial = self.clone();
+            if in_use.is_empty() || trial.give_up(&in_use, observed, &format!("node {id}")).is_err() {
+                continue;
+            }
+            // If the node returns, it formats these drives again and they are spares.
+            let renewed = in_use.iter().all(|drive| trial.renew(*drive).is_ok());
+            if renewed && trial.place_lost_cells(observed) == 0 {
+                *self = trial;
+            }
+        }
+        self.place_lost_cells(observed);
+        self.move_voters(observed);
+    }
+
+    /// Removes a node that is down, for good.
+    pub fn remove_node(&mut self, id: u32, observed: &Observed) -> Result<(), TopologyError> {
+        let node = self.members().find(|node| node.id == id);
+        let drives = node.ok_or_else(|| TopologyError::NotFound(format!("node {id}")))?.drives.clone();
+        if observed.up.contains(&id) {
+            return Err(TopologyError::Conflict(format!(
+                "node {id} is up; only a node that is down can be removed"
+            )));
+        }
+        self.give_up(&drives, observed, &format!("node {id}"))?;
+        self.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.removed = true);
+        Ok(())
+    }
+
+    /// Takes the drive with this number out of service for good.
+    pub fn fail_drive(&mut self, number: u32, observed: &Observed) -> Result<(), TopologyError> {
+        let drive = self.drive_numbered(number)?;
+        if self.has_failed(drive) {
+            return Err(TopologyError::Conflict(format!(
+                "drive {number} is out of service already; `plexus drive replace {number}` puts an empty one in its place"
+            )));
+        }
+        self.give_up(&[drive], observed, &format!("drive {number}"))
+    }
+
+    /// Has the node format an empty drive in the bay of one that is failed or missing.
+    pub fn replace_drive(&mut self, number: u32, observed: &Observed) -> Result<(), TopologyError> {
+        let drive = self.drive_numbered(number)?;
+        let node = node_of_drive(drive);
+        if !observed.up.contains(&node) {
+            return Err(TopologyError::Conflict(format!("node {node}, which has drive {number}, is down")));
+        }
+        if !self.has_failed(drive) {
+            if observed.serving.contains(&drive) {
+                return Err(TopologyError::Conflict(format!(
+                    "drive {number} is in service; `plexus drive fail {number}` takes it out first"
+                )));
+            }
+            self.give_up(&[drive], observed, &format!("drive {number}"))?;
+        }
+        self.renew(drive)
+    }
+
+    /// The drive that is now in the bay with this number.
+    pub fn drive_numbered(&self, number: u32) -> Result<DriveId, TopologyError> {
+        let mut drives = self.members().flat_map(|node| node.drives.iter().copied());
+        let found = drives.find(|drive| drive_number(*drive) == number);
+        found.ok_or_else(|| TopologyError::NotFound(format!("drive {number}")))
+    }
+
+    fn is_in_use(&self, drive: DriveId) -> bool {
+        self.layout.as_ref().is_some_and(|layout| {
+            let mut cells = layout.map.groups.iter().flat_map(|group| &group.cells);
+            cells.any(|cell| cell.drive == drive && cell.state != CellState::Lost)
+        })
+    }
+
+    /// Marks drives as failed, unless data or metadata would be lost without `what`.
+    fn give_up(&mut self, drives: &[DriveId], observed: &Observed, what: &str) -> Result<(), TopologyError> {
+        let infos: Vec<_> = drives.iter().map(|drive| self.drive_info(*drive)).collect();
+        let Some(Layout { map, voters, .. }) = &mut self.layout else { return Ok(()) };
+        for info in infos {
+            if map.drive(info.id).is_none() {
+                map.add_drive(info)?;
+            }
+            map.fail_drive(info.id)?;
+        }
+        let lose =
+            |why: String| Err(TopologyError::Conflict(format!("without {what} data would be lost: {why}")));
+        let (damage, parity) = (observed.worst_damage(map), map.scheme.parity());
+        if damage > parity {
+            return lose(format!(
+                "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt"
+            ));
+        }
+        let stays =
+            |voter: &&Voter| observed.current_voters.contains(&voter.id) && !drives.contains(&voter.drive);
+        let (left, needed) = (voters.iter().filter(stays).count(), voters.len() / 2 + 1);
+        if left < needed {
+            return lose(format!("{left} metadata replicas would be left and {needed} are needed"));
+        }
+        Ok(())
+    }
+
+    /// Gives the bay of `drive` the id of its next drive.
+    fn renew(&mut self, drive: DriveId) -> Result<(), TopologyError> {
+        let exhausted = || TopologyError::Conflict(format!("drive {} has no ids left", drive_number(drive)));
+        let next = DriveId(drive.0.checked_add(GENERATION_STEP).ok_or_else(exhausted)?);
+        let bays = self.nodes.iter_mut().flat_map(|node| &mut node.drives);
+        bays.filter(|bay| **bay == drive).for_each(|bay| *bay = next);
+        Ok(())
+    }
+
+    /// Gives lost cells to working drives, spares included. Returns the number of cells that stay lost.
+    fn place_lost_cells(&mut self, observed: &Observed) -> usize {
+        let Some(layout) = &self.layout else { return 0 };
+        let cells =
+            |map: &ClusterMap| map.groups.iter().flat_map(|group| group.cells.clone()).collect::<Vec<_>>();
+        if cells(&layout.map).iter().all(|cell| cell.state != CellState::Lost) {
+            return 0;
+        }
+        let all = self.members().flat_map(|node| node.drives.iter().copied());
+        let spares =
+            all.filter(|drive| layout.map.drive(*drive).is_none()).map(|drive| self.drive_info(drive));
+        let mut drives: Vec<_> = layout.map.drives.iter().copied().chain(spares).collect();
+        drives.sort_by_key(|drive| drive.id);
+        // The planner chooses among the drives that are up, so hide the unreachable ones from it.
+        let mut trial = ClusterMap { drives: drives.clone(), ..layout.map.clone() };
+        let unreachable = trial.drives.iter_mut().filter(|drive| !observed.serving.contains(&drive.id));
+        unreachable.for_each(|drive| drive.state = DriveState::Failed);
+        let left = trial.replace_lost();
+        // A spare without cells stays out of the map, where it would count as capacity.
+        let used: BTreeSet<DriveId> = cells(&trial).iter().map(|cell| cell.drive).collect();
+        drives.retain(|drive| used.contains(&drive.id) || layout.map.drive(drive.id).is_some());
+        if let Some(layout) = &mut self.layout {
+            layout.map = ClusterMap { drives, ..trial };
+        }
+        left
+    }
+
+    fn move_voters(&mut self, observed: &Observed) {
+        let Some(mut layout) = self.layout.clone() else { return };
+        for at in 0..layout.voters.len() {
+            let voter = layout.voters[at];
+            let node = self.members().find(|node| node.id == node_of_voter(voter.id));
+            let is_placed = node.is_some_and(|node| {
+                node.drives.contains(&voter.drive) && !observed.overdue.contains(&node.id)
+            });
+            if is_placed && !self.has_failed(voter.drive) && !observed.failed_voters.contains(&voter.id) {
+                continue;
+            }
+            let others = layout.voters.iter().filter(|other| other.id != voter.id);
+            let taken: Vec<_> = others.map(|other| self.domain(node_of_voter(other.id))).collect();
+            // A new voter would end its node's retiring one, which the shards may still need.
+            let is_retiring = |node: u32| {
+                let mut retiring = layout.retiring.iter();
+                retiring.any(|old| node_of_voter(old.id) == node && observed.current_voters.contains(&old.id))
+            };
+            let free =
+                self.members().filter(|node| !taken.contains(&self.domain(node.id)) && !is_retiring(node.id));
+            let mut drives = free.flat_map(|node| node.drives.iter().copied());
+            let Some(drive) =
+                drives.find(|drive| observed.voter_drives.contains(drive) && !self.has_failed(*drive))
+            else {
+                continue;
+            };
+            layout.replacements += 1;
+            let id = (u64::from(layout.replacements) << 32) | u64::from(node_of_drive(drive));
+            layout.voters[at] = Voter { id, drive };
+            layout.retiring.push(voter);
+        }
+        self.layout = Some(layout);
+    }
+}

@@ -1,0 +1,132 @@
+//! Forming a topology, and repairing it.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use super::repair::Observed;
+use super::*;
+use cluster::CellState;
+
+fn applicant(n: u8, label: Option<&str>) -> Applicant {
+    let address = SocketAddr::from(([10, 0, 0, n], 7440));
+    Applicant { address, label: label.map(str::to_owned), bays: 2, drive_bytes: 1 << 30 }
+}
+
+fn formed(founders: u8, spares: u8) -> Topology {
+    let mut topology = Topology::new([1; 16], founders.into(), None).unwrap();
+    (1..=founders + spares).for_each(|n| assert_eq!(topology.admit(&applicant(n, None)), Ok(n.into())));
+    topology
+}
+
+/// All works but the nodes `down`, which are overdue.
+fn observe(topology: &Topology, down: &[u32]) -> Observed {
+    let up = || topology.members().filter(|node| !down.contains(&node.id));
+    let serving: BTreeSet<DriveId> = up().flat_map(|node| node.drives.clone()).collect();
+    let voters = layout(topology).voters.iter().map(|voter| voter.id);
+    Observed {
+        up: up().map(|node| node.id).collect(),
+        overdue: down.iter().copied().collect(),
+        voter_drives: serving.clone(),
+        serving,
+        failed_voters: BTreeSet::new(),
+        current_voters: voters.filter(|voter| !down.contains(&node_of_voter(*voter))).collect(),
+    }
+}
+
+fn layout(topology: &Topology) -> &Layout {
+    topology.layout.as_ref().unwrap()
+}
+
+fn voter_nodes(topology: &Topology) -> Vec<u32> {
+    layout(topology).voters.iter().map(|voter| node_of_voter(voter.id)).collect()
+}
+
+fn nodes_with(topology: &Topology, state: CellState) -> BTreeSet<u32> {
+    layout(topology).map.validate().unwrap();
+    let cells = layout(topology).map.groups.iter().flat_map(|group| &group.cells);
+    cells.filter(|cell| cell.state == state).map(|cell| node_of_drive(cell.drive)).collect()
+}
+
+#[test]
+fn a_shape_that_does_not_fit_is_refused_with_one_that_does() {
+    let error = Topology::new([1; 16], 3, Some(Scheme::new(4, 2).unwrap())).unwrap_err().to_string();
+    assert!(error.contains("what fits") && error.contains("2+1"), "{error}");
+    let mut topology = Topology::new([1; 16], 3, None).unwrap();
+    topology.admit(&applicant(1, Some("rack-a"))).unwrap();
+    assert!(matches!(topology.clone().admit(&applicant(1, None)), Err(TopologyError::Conflict(_))));
+    assert!(matches!(topology.clone().admit(&applicant(2, Some("a b"))), Err(TopologyError::Invalid(_))));
+    assert!(matches!(topology.admit(&applicant(2, Some("rack-a"))), Err(TopologyError::Scheme(_))));
+}
+
+#[test]
+fn chunks_and_voters_are_in_different_racks() {
+    let mut topology = Topology::new([1; 16], 6, Some(Scheme::new(2, 1).unwrap())).unwrap();
+    for (n, rack) in (1..).zip(["a", "a", "b", "b", "c", "c"]) {
+        assert!(topology.forming().is_some());
+        topology.admit(&applicant(n, Some(rack))).unwrap();
+    }
+    assert_eq!(voter_nodes(&topology), [1, 3, 5]);
+    for group in &layout(&topology).map.groups {
+        let racks: BTreeSet<u32> =
+            group.cells.iter().map(|cell| node_of_drive(cell.drive).div_ceil(2)).collect();
+        assert_eq!(racks.len(), 3);
+    }
+}
+
+#[test]
+fn an_overdue_node_is_replaced_only_if_another_can_take_over() {
+    let mut tight = formed(3, 0);
+    tight.repair(&observe(&tight, &[2]));
+    assert_eq!(tight, formed(3, 0));
+    let mut roomy = formed(3, 1);
+    roomy.repair(&observe(&roomy, &[]));
+    assert_eq!(roomy, formed(3, 1), "a spare stays out of the map");
+    roomy.repair(&observe(&roomy, &[2, 3]));
+    assert_eq!(layout(&roomy).map, layout(&tight).map, "parity does not cover two nodes");
+    let mut roomy = formed(3, 1);
+    roomy.repair(&observe(&roomy, &[2]));
+    assert_eq!(nodes_with(&roomy, CellState::Filling), [4].into());
+    assert_eq!(nodes_with(&roomy, CellState::Serving), [1, 3].into());
+    assert_eq!(voter_nodes(&roomy), [1, 4, 3]);
+    assert_eq!(roomy.voter_of(2).unwrap().id, 2, "it retires");
+    assert_eq!(roomy.node(2).unwrap().drives, [DriveId(100_200), DriveId(100_201)]);
+}
+
+#[test]
+fn a_removed_node_is_rebuilt_on_the_next_that_joins() {
+    let mut topology = formed(3, 0);
+    assert!(topology.clone().remove_node(2, &observe(&topology, &[])).is_err());
+    assert!(topology.clone().remove_node(2, &observe(&topology, &[2, 3])).is_err());
+    topology.remove_node(2, &observe(&topology, &[2])).unwrap();
+    assert_eq!(topology.admit(&applicant(2, None)), Ok(4));
+    topology.repair(&observe(&topology, &[]));
+    assert_eq!(nodes_with(&topology, CellState::Filling), [4].into());
+    assert_eq!(nodes_with(&topology, CellState::Lost), [].into());
+    assert_eq!(voter_nodes(&topology), [1, 4, 3]);
+}
+
+#[test]
+fn a_failed_drive_hands_chunks_and_voter_to_its_neighbour() {
+    let mut topology = formed(3, 0);
+    let observed = observe(&topology, &[]);
+    assert!(topology.clone().replace_drive(200, &observed).is_err());
+    assert!(topology.clone().fail_drive(200, &observe(&topology, &[3])).is_err());
+    topology.fail_drive(200, &observed).unwrap();
+    topology.repair(&observed);
+    assert_eq!(topology.voter_of(2), Some(Voter { id: (1 << 32) | 2, drive: DriveId(201) }));
+    assert_eq!(nodes_with(&topology, CellState::Filling), [2].into());
+    topology.replace_drive(200, &observed).unwrap();
+    assert_eq!(topology.drive_numbered(200), Ok(DriveId(100_200)));
+}
+
+#[test]
+fn the_stored_form_is_frozen() {
+    let mut topology = Topology::new([1; 16], 1, Some(Scheme::NONE)).unwrap();
+    topology.admit(&Applicant { bays: 1, ..applicant(1, Some("a")) }).unwrap();
+    let bytes = crate::snapshot::encode(&topology);
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let frozen = "01010101010101010101010101010101010100010101000a000001903a0101610080808080040164010101010101\
+                  010101010101010101010101010001640180080001016400011000008020018040028060038080010480a0010580\
+                  c0010680e001078080020880a0020980c0020a80e0020b8080030c80a0030d80c0030e80e0030f01010101640000";
+    assert_eq!(hex, frozen);
+    assert_eq!(crate::snapshot::decode(&bytes), Ok(topology));
+}
