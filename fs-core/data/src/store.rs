@@ -170,6 +170,12 @@ impl StripeStore {
         write::pick_group(&self.inner, &[])
     }
 
+    /// Whether any group has enough drives for a stripe, as far as is known.
+    #[must_use]
+    pub fn can_write(&self) -> bool {
+        write::can_write(&self.inner.view())
+    }
+
     /// Writes a stripe of 1 byte to D MiB; all chunks are durable on return. An id is for one call:
     /// after an error use another. When a drive fails, the stripe goes to another group, or to the
     /// cells that are left with the same parity: look at the place that comes back.

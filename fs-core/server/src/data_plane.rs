@@ -6,17 +6,22 @@ use crate::{
 use bytes::Bytes;
 use cluster::Scheme;
 use data::{Capacity, DataError, StripeCursor, StripePlace, StripeStore};
+use env::awake;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::Instant;
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
 use types::{FsId, StripeId};
 
 /// Interval at which the cached capacity is refreshed.
 const CAPACITY_PERIOD: Duration = Duration::from_millis(500);
+
+/// Interval at which a request checks whether an outage is over.
+const OUTAGE_POLL: Duration = Duration::from_millis(100);
 
 /// Reports how much free space the metadata logs and stores have now.
 pub type AskRoom = Arc<dyn Fn() -> Room + Send + Sync>;
@@ -34,6 +39,8 @@ pub struct DataPlane {
     /// Held while the drives are queried for their capacity; `asked` counts the queries.
     asks: Arc<AsyncMutex<()>>,
     asked: Arc<AtomicU64>,
+    /// How long a request waits while too many drives are out of reach.
+    outage_max: Duration,
 }
 
 impl DataPlane {
@@ -42,7 +49,8 @@ impl DataPlane {
         let usage = Arc::new(Mutex::new(usage_of(&store).await));
         let narrow = Arc::new(AtomicU32::new(u32::MAX));
         let (written, asks, asked) = (Arc::default(), Arc::default(), Arc::default());
-        let plane = DataPlane { store, room, usage, written, narrow, asks, asked };
+        let plane =
+            DataPlane { store, room, usage, written, narrow, asks, asked, outage_max: Duration::ZERO };
         let (weak, rest) =
             (Arc::downgrade(&plane.usage), DataPlane { usage: Arc::default(), ..plane.clone() });
         tokio::spawn(async move {
@@ -55,6 +63,23 @@ impl DataPlane {
             }
         });
         plane
+    }
+
+    /// Makes requests wait up to `limit` while too many drives are out of reach. Drives behind a network
+    /// come back.
+    #[must_use]
+    pub fn waiting_out_outages(self, limit: Duration) -> DataPlane {
+        DataPlane { outage_max: limit, ..self }
+    }
+
+    /// Pauses and returns true, unless an outage that was first met at `since` has lasted too long.
+    async fn wait_for_drives(&self, since: &mut Option<Instant>) -> bool {
+        if self.outage_max.is_zero() || awake::now() > *since.get_or_insert_with(awake::now) + self.outage_max
+        {
+            return false;
+        }
+        tokio::time::sleep(OUTAGE_POLL).await;
+        true
     }
 
     /// Queries the drives for their capacity. Concurrent callers share one query.
@@ -138,6 +163,12 @@ impl Stripes for DataPlane {
             Purpose::Promised => data::Purpose::Promised,
             Purpose::Essential => data::Purpose::Essential,
         };
+        let mut outage = None;
+        while !self.outage_max.is_zero() && !self.store.can_write() {
+            if !Box::pin(self.wait_for_drives(&mut outage)).await {
+                return Err(StripeError::Failed("too many drives are out of reach".to_owned()));
+            }
+        }
         let group = self.store.pick_group();
         let written = self.store.write_for(purpose, stripe, group, data).await;
         if let Ok(place) = &written {
@@ -149,11 +180,21 @@ impl Stripes for DataPlane {
         if let Err(DataError::Narrow { length_max }) = written {
             self.narrow.fetch_min(length_max.max(1), Ordering::Relaxed);
         }
-        written.map(placed).map_err(|e| failed(stripe, e))
+        written.map(placed).map_err(|error| match error {
+            DataError::Unavailable(why) if !self.outage_max.is_zero() => StripeError::Interrupted(why),
+            error => failed(stripe, error),
+        })
     }
 
     async fn read(&self, at: PlacedStripe, range: Range<u32>) -> Result<Bytes, StripeError> {
-        self.store.read(&stripe_place(at)?, range).await.map_err(|e| failed(at.stripe, e))
+        let (place, mut outage) = (stripe_place(at)?, None);
+        loop {
+            let read = self.store.read(&place, range.clone()).await;
+            let is_outage = matches!(read, Err(DataError::Unavailable(_)));
+            if !is_outage || !Box::pin(self.wait_for_drives(&mut outage)).await {
+                return read.map_err(|e| failed(at.stripe, e));
+            }
+        }
     }
 
     async fn verify(&self, at: PlacedStripe) -> Result<Verified, StripeError> {

@@ -194,6 +194,9 @@ pub enum StripeError {
         /// Maximum bytes of data; less than the refused stripe had.
         bytes_max: usize,
     },
+    /// Drives went out of reach during the write. Another write, under a new stripe id, waits for them.
+    #[error("{0}")]
+    Interrupted(String),
     /// Any other error; the text is for the log.
     #[error("{0}")]
     Failed(String),

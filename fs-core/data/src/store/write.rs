@@ -51,6 +51,11 @@ fn usable(view: &View, group: GroupId) -> u32 {
     (0u32..).zip(cells).filter(|(_, cell)| view.drive_of(cell).is_some_and(good)).map(|(n, _)| 1 << n).sum()
 }
 
+pub(super) fn can_write(view: &View) -> bool {
+    let parity = view.map.scheme.parity();
+    (0..view.map.groups.len()).any(|n| usable(view, GroupId(n as u16)).count_ones() as usize > parity)
+}
+
 /// The fewest cells of a group that can take a chunk now, of those groups that can take a stripe at all.
 pub(super) fn narrowest(view: &View) -> usize {
     let wanted = view.map.scheme;
@@ -89,7 +94,10 @@ pub(super) async fn write(
             }
             Err(error @ (DataError::Fenced { .. } | DataError::Invalid(_))) => return Err(error),
             Err(error) => {
-                tracing::warn!(stripe = stripe.0, group = next.0, %error, "retrying the stripe write on other drives");
+                // Shorter stripes are the normal way to write while drives are away.
+                if !matches!(error, DataError::Narrow { .. }) {
+                    tracing::warn!(stripe = stripe.0, group = next.0, %error, "retrying the stripe write on other drives");
+                }
                 // A full cluster is the answer that the user can do something about.
                 worst = match worst {
                     Some(DataError::NoSpace) => worst,

@@ -311,7 +311,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// the batches written even on error.
     async fn write_packed(&self, file: FileId, packed: Packed) -> (Vec<Batch>, Result<(), FsError>) {
         let mut written = Vec::new();
-        let mut rest = VecDeque::from([packed]);
+        const RETRIES: u32 = 8;
+        let (mut rest, mut retries) = (VecDeque::from([packed]), 0);
         while let Some(packed) = rest.pop_front() {
             let laid = match self.stripe_id(file).await {
                 Ok(laid) => laid,
@@ -323,6 +324,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 Ok(place) => written.extend(batches_of(place, Arc::new(laid), &runs)),
                 Err(StripeError::Narrow { bytes_max }) if (1..data.len()).contains(&bytes_max) => {
                     shorter(&data, runs, bytes_max).into_iter().rev().for_each(|part| rest.push_front(part));
+                }
+                Err(StripeError::Interrupted(_)) if retries < RETRIES => {
+                    retries += 1;
+                    rest.push_front(Packed { parts: vec![data], runs });
                 }
                 Err(error) => return (written, Err(data_error(error))),
             }
