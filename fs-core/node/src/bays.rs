@@ -7,6 +7,7 @@ mod stores;
 
 use crate::transport::{ServerHandle, Transport};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
+use control::topology::GENERATION_STEP;
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
@@ -23,8 +24,6 @@ use std::time::Duration;
 use stores::Stores;
 use types::{DriveId, ShardId};
 
-/// The distance between the ids of a bay's generations; larger than the number of bays in any cluster map.
-const GENERATION_STEP: u32 = 100_000;
 /// Limits on the applied commands whose effects all shards together keep in memory before flushing to tables:
 /// in bytes, and as the fraction of the headroom that the flush may need.
 const APPLIED_BYTES: u64 = 32 << 20;
@@ -158,6 +157,7 @@ impl OpenDrive {
 }
 
 /// The settings shared by all drives of this node.
+#[derive(Clone)]
 pub struct DriveSettings {
     /// The data directory.
     pub data_dir: PathBuf,
@@ -351,6 +351,7 @@ fn wipe(path: &Path) -> io::Result<()> {
     ignore_not_found(std::fs::remove_file(&identity))?;
     durable::sync_parent(&identity)?;
     ignore_not_found(std::fs::remove_file(path.join("chunks")))?;
+    ignore_not_found(std::fs::remove_file(path.join(control::node_directory::FILE)))?;
     ignore_not_found(std::fs::remove_file(path.join(headroom::FILE)))?;
     for part in ["log", "map"].into_iter().chain(QUARANTINED) {
         ignore_not_found(std::fs::remove_dir_all(path.join(part)))?;

@@ -23,10 +23,10 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{DriveId, GroupId, ShardId};
 
 /// The number of applied commands that all shards together keep in memory and in their logs.
-const APPLIED_COMMANDS_MAX: u64 = 1 << 16;
+pub(crate) const APPLIED_COMMANDS_MAX: u64 = 1 << 16;
 
 /// The budgets of each shard, sized for many shards on one node.
-const OPTIONS: ShardOptions = ShardOptions {
+pub(crate) const OPTIONS: ShardOptions = ShardOptions {
     persist_commands: 4096,
     persist_bytes: 4 << 20,
     queue_bytes: 2 << 20,
@@ -313,7 +313,7 @@ fn check_repairable(layout: &ClusterLayout, bays: &[&Inspected]) -> Result<(), B
     if damage.is_empty() || has_sources { Ok(()) } else { Err(BayError::Unrepairable(damage.join("; "))) }
 }
 
-fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
+pub(crate) fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
     let open = Err("out of service".to_owned());
     Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new() }
 }

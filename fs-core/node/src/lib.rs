@@ -2,11 +2,13 @@
 //!
 //! [`bays`] opens single drives, [`drives`] applies changes to the set of them, and [`shards`] runs the
 //! metadata shards on top. [`replica_monitor`] moves failed replicas, [`headrooms`] reserves space for
-//! metadata, and [`transport`] connects the roles.
+//! metadata, and [`transport`] connects the roles. In a cluster, [`cluster_node`] takes the place of
+//! [`drives`] and [`replica_monitor`].
 
 #![forbid(unsafe_code)]
 
 pub mod bays;
+pub mod cluster_node;
 pub mod drives;
 pub mod floating;
 pub mod headrooms;

@@ -6,8 +6,8 @@ use crate::transport::{ServerHandle, Transport};
 use bytes::Bytes;
 use env::SystemClock;
 use metadata::{
-    Answer, AnyView, Anywhere, Locking, Member, MetadataError, Record, Shard, ShardConfig, ShardSet,
-    ShardSetConfig, Standing, TxId, UnderWay, View,
+    Answer, AnyView, Anywhere, LeaderShard, Locking, Member, MetadataError, Record, Shard, ShardConfig,
+    ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
 };
 use namespace::Namespace;
 use parking_lot::RwLock;
@@ -20,12 +20,16 @@ use tokio::task::JoinSet;
 /// All shards, with transactions across them.
 pub type Shards = ShardSet<ShardHandle>;
 
-/// A local shard, and the route by which the other roles reach it.
+/// A shard as the frontend reaches it.
 #[derive(Clone)]
-pub struct ShardHandle {
-    local: LocalShard,
-    route: Anywhere<LocalShard>,
-    server: Arc<ServerHandle>,
+pub struct ShardHandle(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    /// A single node's shard, and the route by which the other roles reach it.
+    Single { local: LocalShard, route: Anywhere<LocalShard>, server: Arc<ServerHandle> },
+    /// A cluster's shard, for one tenure of this node.
+    Replicated(LeaderShard),
 }
 
 impl ShardHandle {
@@ -40,18 +44,33 @@ impl ShardHandle {
         let route = transport.shard(local.clone(), cluster, id).await;
         let (route, server) = route
             .map_err(|error| MetadataError::Config(format!("cannot open a port for the shard: {error}")))?;
-        Ok(ShardHandle { local, route, server: Arc::new(server) })
+        Ok(ShardHandle(Kind::Single { local, route, server: Arc::new(server) }))
+    }
+
+    pub(crate) fn replicated(leader: LeaderShard) -> ShardHandle {
+        ShardHandle(Kind::Replicated(leader))
     }
 
     /// A view of what is stored, for checking.
     pub fn local_view(&self) -> Result<View, MetadataError> {
-        self.local.view(Locking::Nobody)
+        match &self.0 {
+            Kind::Single { local, .. } => local.view(Locking::Nobody),
+            Kind::Replicated(leader) => leader.view(Locking::Nobody),
+        }
     }
 
-    /// Closes the shard and makes its metadata store durable.
+    fn single(&self) -> Option<&LocalShard> {
+        match &self.0 {
+            Kind::Single { local, .. } => Some(local),
+            Kind::Replicated(_) => None,
+        }
+    }
+
+    /// Closes a single node's shard and makes its metadata store durable.
     async fn close(self) -> Result<(), MetadataError> {
-        self.server.stop().await;
-        self.local.close().await
+        let Kind::Single { local, server, .. } = self.0 else { return Ok(()) };
+        server.stop().await;
+        local.close().await
     }
 }
 
@@ -59,23 +78,38 @@ impl Member for ShardHandle {
     type View = AnyView<View>;
 
     async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
-        self.route.submit(command, aside).await
+        match &self.0 {
+            Kind::Single { route, .. } => route.submit(command, aside).await,
+            Kind::Replicated(leader) => Box::pin(Member::submit(leader, command, aside)).await,
+        }
     }
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
-        self.route.tell(record).await
+        match &self.0 {
+            Kind::Single { route, .. } => route.tell(record).await,
+            Kind::Replicated(leader) => Box::pin(Member::tell(leader, record)).await,
+        }
     }
 
     fn view(&self, locking: Locking) -> Result<AnyView<View>, MetadataError> {
-        self.route.view(locking)
+        match &self.0 {
+            Kind::Single { route, .. } => route.view(locking),
+            Kind::Replicated(leader) => leader.view(locking).map(AnyView::Here),
+        }
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
-        self.route.under_way().await
+        match &self.0 {
+            Kind::Single { route, .. } => route.under_way().await,
+            Kind::Replicated(leader) => leader.under_way().await,
+        }
     }
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
-        self.route.ended(tx).await
+        match &self.0 {
+            Kind::Single { route, .. } => route.ended(tx).await,
+            Kind::Replicated(leader) => leader.ended(tx).await,
+        }
     }
 }
 
@@ -190,8 +224,9 @@ pub async fn open(
 pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
     let mut opening = JoinSet::new();
     for config in configs {
-        if let Some((_, shard)) = shards.members().find(|(id, _)| *id == config.id) {
-            opening.spawn(shard.local.clone().reopen(config));
+        if let Some(shard) = shards.members().find(|(id, _)| *id == config.id).and_then(|(_, it)| it.single())
+        {
+            opening.spawn(shard.clone().reopen(config));
         }
     }
     let mut result = Ok(());
@@ -217,7 +252,7 @@ pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
 /// The status of each shard's log and store replicas; `None` if any shard does not answer.
 pub fn replica_status(shards: &Shards) -> Option<Vec<Standing>> {
     let status = |shard: &ShardHandle| {
-        let shard = shard.local.current().ok().filter(|shard| shard.answers())?;
+        let shard = shard.single()?.current().ok().filter(|shard| shard.answers())?;
         Some(shard.standing().borrow().clone())
     };
     shards.members().map(|(_, shard)| status(shard)).collect()
@@ -227,7 +262,7 @@ pub fn replica_status(shards: &Shards) -> Option<Vec<Standing>> {
 pub(crate) fn replica_status_changed(shards: &Shards) -> impl Future<Output = ()> + use<> {
     let mut changes = JoinSet::new();
     for (_, shard) in shards.members() {
-        if let Ok(shard) = shard.local.current() {
+        if let Some(Ok(shard)) = shard.single().map(LocalShard::current) {
             let mut status = shard.standing();
             changes.spawn(async move { drop(status.changed().await) });
         }

@@ -1,0 +1,259 @@
+//! This daemon as a node of a cluster.
+//!
+//! A node follows the document `topology`: `local` opens its drives and runs its voter, `peers` exchanges
+//! heartbeats and documents with the other nodes, `documents` changes them, and [`join`] admits new nodes. The
+//! voter that leads all shards starts an [`Ownership`].
+
+mod documents;
+pub mod join;
+mod local;
+mod owner_drives;
+mod ownership;
+mod peers;
+mod raft_links;
+mod wire;
+
+pub use ownership::Ownership;
+pub use peers::ClusterClock;
+pub use wire::{DriveReport, NodeReport};
+
+use crate::bays::{BayError, DriveSettings};
+use crate::headrooms::{self, Headrooms};
+use crate::transport::Transport;
+use control::data_directory::DataDirectoryError;
+use control::documents::DocumentError;
+use control::node_directory::{NodeDirectory, NodeState};
+use control::snapshot::{self, Snapshot};
+use control::topology::{self, Topology, TopologyError};
+use env::Random;
+use fabric::{Address, Credentials, FabricError, Identity, Port};
+use metadata::{MetadataError, ReplicaSet, Tenure};
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::task::JoinSet;
+
+/// Why a node cannot start, or cannot do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The node's state cannot be read or written.
+    #[error(transparent)]
+    DataDirectory(#[from] DataDirectoryError),
+    /// A drive cannot be formatted or belongs to another daemon.
+    #[error(transparent)]
+    Bay(#[from] BayError),
+    /// The topology does not allow the change.
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
+    /// A document was not changed.
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+    /// The shards failed.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// The node's certificate is unusable.
+    #[error("this node's certificate: {0}")]
+    Certificate(#[from] FabricError),
+    /// The request was refused; the text says why.
+    #[error("{0}")]
+    Refused(String),
+    /// Anything else; the text says what.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl NodeError {
+    fn failed(error: impl std::fmt::Display) -> NodeError {
+        NodeError::Failed(error.to_string())
+    }
+}
+
+/// A running node. It lives as long as the process.
+pub struct ClusterNode {
+    id: u32,
+    settings: DriveSettings,
+    directory: Arc<NodeDirectory>,
+    /// Held while the file `node` is written.
+    state: AsyncMutex<NodeState>,
+    identity: Identity,
+    credentials: Mutex<Credentials>,
+    port: Port,
+    snapshot: RwLock<Arc<Snapshot>>,
+    revision: watch::Sender<u64>,
+    topology: watch::Sender<Arc<Topology>>,
+    /// Held by the first node through each change of a document while the cluster is forming.
+    forming: AsyncMutex<()>,
+    peers: peers::Peers,
+    local: local::Local,
+    headrooms: Arc<Headrooms>,
+    /// The running voter.
+    replicas: watch::Sender<Option<ReplicaSet>>,
+    /// The epoch under which this node is the owner, or 0.
+    owner_epoch: AtomicU64,
+    /// The daemon's runtime, which outlives every tenure.
+    runtime: Handle,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+impl ClusterNode {
+    /// Opens the node in the data directory `path`, with its drives and its voter, and serves its cluster port.
+    /// `cache_bytes` is the cache of its metadata store.
+    pub async fn start(
+        path: &Path,
+        cache_bytes: u64,
+        random: Arc<dyn Random>,
+    ) -> Result<Arc<Self>, NodeError> {
+        let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
+        let topology = topology_of(&state.snapshot).map_err(NodeError::Failed)?;
+        let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
+        let record = topology.node(state.node).ok_or_else(unknown)?.clone();
+        let listener = bind(record.address).await?;
+        let topology = watch::Sender::new(Arc::new(topology));
+        let identity = Identity::new(&state.credentials)?;
+        let known = topology.subscribe();
+        // A node that this one has not heard of yet has just joined: its certificate is proof enough.
+        let admits = move |id| known.borrow().node(id).is_none_or(|node| !node.removed);
+        let node = Arc::new(ClusterNode {
+            id: state.node,
+            settings: DriveSettings {
+                data_dir: path.into(),
+                cluster: state.cluster,
+                bytes: record.drive_bytes,
+                cache_bytes,
+                random,
+                transport: Transport::Local,
+            },
+            directory: Arc::new(directory),
+            port: Port::new(identity.clone(), Arc::new(admits)),
+            identity,
+            credentials: Mutex::new(state.credentials.clone()),
+            snapshot: RwLock::new(Arc::new(state.snapshot.clone())),
+            revision: watch::Sender::new(state.snapshot.revision),
+            topology,
+            forming: AsyncMutex::default(),
+            state: AsyncMutex::new(state),
+            peers: peers::Peers::default(),
+            local: local::Local::default(),
+            headrooms: Arc::new(Headrooms::new(BTreeMap::new())),
+            replicas: watch::Sender::new(None),
+            owner_epoch: AtomicU64::new(0),
+            runtime: Handle::current(),
+            tasks: Mutex::default(),
+        });
+        node.converge().await?;
+        let services = [peers::serve(&node), raft_links::serve(&node), join::serve(&node)];
+        let (port, of_headrooms) = (node.port.clone(), node.clone());
+        {
+            let mut tasks = node.tasks.lock();
+            tasks.spawn(async move {
+                let _services = services;
+                port.serve(listener, std::future::pending()).await;
+            });
+            tasks.spawn(peers::run(node.clone()));
+            tasks.spawn(local::run(node.clone()));
+            tasks.spawn(documents::serve_while_forming(node.clone()));
+            tasks.spawn(join::renew_certificate(node.clone()));
+            tasks.spawn(headrooms::run(node.headrooms.clone(), move || of_headrooms.local.headrooms()));
+        }
+        Ok(node)
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// The cluster's identity.
+    pub fn cluster(&self) -> [u8; 16] {
+        self.settings.cluster
+    }
+
+    /// The cluster port, for further services.
+    pub fn port(&self) -> &Port {
+        &self.port
+    }
+
+    /// This node's current certificate and key.
+    pub fn credentials(&self) -> Credentials {
+        self.credentials.lock().clone()
+    }
+
+    /// The newest topology that this node has seen.
+    pub fn topology(&self) -> Arc<Topology> {
+        self.topology.borrow().clone()
+    }
+
+    /// The topology as it changes.
+    pub fn watch_topology(&self) -> watch::Receiver<Arc<Topology>> {
+        self.topology.subscribe()
+    }
+
+    /// How to reach the cluster port of `node`.
+    pub fn address_of(&self, node: u32) -> Option<Address> {
+        let address = self.topology().node(node)?.address;
+        Some(Address::Node { address, node, identity: self.identity.clone() })
+    }
+
+    /// The addresses of the nodes that can be the owner.
+    pub fn voter_addresses(&self) -> Vec<Address> {
+        let topology = self.topology();
+        let voters = topology.members().filter(|node| topology.voter_of(node.id).is_some());
+        voters.filter_map(|node| self.address_of(node.id)).collect()
+    }
+
+    /// Waits until this node leads all shards. Cancel-safe.
+    pub async fn tenure(&self) -> Tenure {
+        let mut replicas = self.replicas.subscribe();
+        loop {
+            let current = replicas.borrow_and_update().clone();
+            if let Some(current) = current
+                && let Ok(tenure) = current.tenure().await
+            {
+                return tenure;
+            }
+            // The sender is a part of `self`.
+            let _ = replicas.changed().await;
+        }
+    }
+
+    /// Hands over the leadership, and closes the voter and the drives.
+    pub async fn close(&self) -> Result<(), MetadataError> {
+        let closed = self.close_local().await;
+        self.tasks.lock().abort_all();
+        closed
+    }
+
+    /// Changes the node's state and makes it durable, together with the newest documents.
+    async fn save(&self, change: impl FnOnce(&mut NodeState)) -> Result<(), NodeError> {
+        let mut state = self.state.lock().await;
+        let mut next = state.clone();
+        let newest = self.snapshot.read().clone();
+        if newest.revision > next.snapshot.revision {
+            next.snapshot = Snapshot::clone(&newest);
+        }
+        change(&mut next);
+        let (directory, drives): (_, Vec<PathBuf>) = (self.directory.clone(), self.local.directories());
+        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next, &drives).map(|()| next));
+        *state = saving.await.map_err(NodeError::failed)??;
+        Ok(())
+    }
+}
+
+fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
+    let document = snapshot.documents.get(topology::DOCUMENT).ok_or("the cluster's topology is missing")?;
+    snapshot::decode(&document.content)
+}
+
+async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
+    TcpListener::bind(address).await.map_err(|error| {
+        NodeError::Refused(format!(
+            "cannot open the cluster port {address}: {error}; the address must be this machine's, and the port free"
+        ))
+    })
+}

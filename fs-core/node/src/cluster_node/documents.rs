@@ -1,0 +1,205 @@
+//! Reading and changing the cluster's documents from any node.
+//!
+//! Every node reads its own copy. Changes go to the owner, which commits them in the control shard. While the
+//! cluster is forming there are no shards, and the first node keeps the documents in its file `node`; the change
+//! that completes the layout is its last, and the first owner imports the result.
+
+use super::wire::{self, Put, PutReply};
+use super::{ClusterNode, NodeError, topology_of};
+use bytes::Bytes;
+use control::documents::{Document, DocumentError, Documents, PutFuture};
+use control::snapshot::{self, CONTROL_SHARD, ControlCommand, Snapshot};
+use fabric::{Access, Handler, Registration};
+use metadata::{LeaderShard, Locking, Member, Tenure};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const FIRST_NODE: u32 = 1;
+/// How long a change waits for an owner.
+const PUT_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl Documents for ClusterNode {
+    fn get(&self, name: &str) -> Option<Document> {
+        self.snapshot.read().documents.get(name).cloned()
+    }
+
+    fn put<'a>(&'a self, name: &'a str, expected: u64, content: Bytes) -> PutFuture<'a> {
+        Box::pin(async move {
+            snapshot::check_size(&content)?;
+            let late = |_| Err(DocumentError::Unavailable("too few nodes answer".to_owned()));
+            timeout(PUT_TIMEOUT, self.send(Put { name: name.to_owned(), expected, content }))
+                .await
+                .unwrap_or_else(late)
+        })
+    }
+
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.revision.subscribe()
+    }
+}
+
+impl ClusterNode {
+    /// Makes `snapshot` this node's copy, if it is newer.
+    pub(super) fn install(&self, snapshot: Snapshot) {
+        let mut own = self.snapshot.write();
+        if snapshot.revision <= own.revision {
+            return;
+        }
+        let topology = match topology_of(&snapshot) {
+            Ok(topology) => topology,
+            Err(error) => return tracing::error!(%error, "ignoring the cluster's newest configuration"),
+        };
+        *own = Arc::new(snapshot);
+        if *self.topology() != topology {
+            self.topology.send_replace(Arc::new(topology));
+        }
+        self.revision.send_replace(own.revision);
+    }
+
+    /// A document in the encoding of [`snapshot::encode`], with its version.
+    pub(super) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<(u64, T), NodeError> {
+        let document =
+            self.get(name).ok_or_else(|| NodeError::Failed(format!("the document {name} is missing")))?;
+        Ok((document.version, snapshot::decode(&document.content).map_err(NodeError::Failed)?))
+    }
+
+    /// Applies `change` to such a document, again if another node changed it meanwhile.
+    pub(super) async fn update<T: Serialize + DeserializeOwned, R>(
+        &self,
+        name: &str,
+        change: impl Fn(&mut T) -> Result<R, NodeError>,
+    ) -> Result<R, NodeError> {
+        loop {
+            let (version, mut value) = self.read::<T>(name)?;
+            let result = change(&mut value)?;
+            match self.put(name, version, snapshot::encode(&value)).await {
+                Err(DocumentError::Conflict) => {}
+                done => return Ok(done.map(|()| result)?),
+            }
+        }
+    }
+
+    /// Repeats `put` until the node that keeps the documents decides it.
+    async fn send(&self, put: Put) -> Result<(), DocumentError> {
+        let mut is_repeated = false;
+        loop {
+            let keeper = if self.topology().layout.is_none() { Some(FIRST_NODE) } else { self.owner() };
+            if let Some(peer) = keeper.and_then(|id| self.links(id)) {
+                if let Ok(((result, snapshot), _)) = peer.control.call(put.clone(), Bytes::new(), None).await
+                {
+                    self.install(snapshot);
+                    let is_stored = || self.get(&put.name).is_some_and(|now| now.content == put.content);
+                    match result {
+                        // The earlier attempt, whose reply was lost, took effect.
+                        Err(DocumentError::Conflict) if is_repeated && is_stored() => return Ok(()),
+                        Err(DocumentError::Unavailable(_)) => {}
+                        decided => return decided,
+                    }
+                }
+                is_repeated = true;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// The reply to a change, once all nodes that are up have it.
+    async fn publish(&self, result: Result<(), DocumentError>) -> (PutReply, Bytes) {
+        if result.is_ok() {
+            self.exchange_documents().await;
+        }
+        ((result, Snapshot::clone(&self.snapshot.read())), Bytes::new())
+    }
+}
+
+fn unavailable(error: impl std::fmt::Display) -> DocumentError {
+    DocumentError::Unavailable(error.to_string())
+}
+
+/// On the first node: keeps the documents until the layout is complete.
+pub(super) async fn serve_while_forming(node: Arc<ClusterNode>) {
+    if node.id != FIRST_NODE || node.topology().layout.is_some() {
+        return;
+    }
+    let service = Arc::new(FormingStore(node.clone()));
+    // A tenure replaces the registration. Until then, it must stay for the reply to the last change.
+    let _registration = node.port.register(wire::CONTROL_SERVICE, Access::Nodes, service, wire::limits());
+    std::future::pending::<()>().await;
+}
+
+struct FormingStore(Arc<ClusterNode>);
+
+impl FormingStore {
+    async fn put(&self, put: Put) -> Result<(), DocumentError> {
+        let node = &self.0;
+        let _one = node.forming.lock().await;
+        if node.topology().layout.is_some() {
+            return Err(unavailable("the cluster has formed"));
+        }
+        let mut next = Snapshot::clone(&node.snapshot.read());
+        next.put(&put.name, put.expected, put.content)?;
+        node.save(|state| state.snapshot = next.clone()).await.map_err(unavailable)?;
+        node.install(next);
+        Ok(())
+    }
+}
+
+impl Handler<Put, PutReply> for FormingStore {
+    async fn handle(&self, _: &fabric::Peer, put: Put, _: Bytes) -> (PutReply, Bytes) {
+        self.0.publish(self.put(put).await).await
+    }
+}
+
+/// The control shard, for one tenure.
+pub(super) struct ControlStore {
+    node: Arc<ClusterNode>,
+    shard: LeaderShard,
+}
+
+impl ControlStore {
+    /// Loads the documents, after importing them if this is the cluster's first tenure.
+    pub(super) async fn open(node: Arc<ClusterNode>, tenure: &Tenure) -> Result<ControlStore, NodeError> {
+        let shard =
+            tenure.member(CONTROL_SHARD).ok_or_else(|| NodeError::failed("there is no control shard"))?;
+        let store = ControlStore { node, shard };
+        if !store.load()? {
+            let formed = store.node.snapshot.read().clone();
+            for command in formed.import_commands().collect::<Vec<_>>() {
+                store.shard.submit(command.encode(), false).await?;
+            }
+        }
+        Ok(store)
+    }
+
+    /// Serves the other nodes' changes.
+    pub(super) fn serve(self: &Arc<Self>) -> Registration {
+        self.node.port.register(wire::CONTROL_SERVICE, Access::Nodes, self.clone(), wire::limits())
+    }
+
+    /// Compare-and-set. The other nodes get the change with their next heartbeat.
+    pub(super) async fn put(&self, name: &str, expected: u64, content: Bytes) -> Result<(), DocumentError> {
+        snapshot::check_size(&content)?;
+        let command = ControlCommand::Put { name: name.to_owned(), expected, content };
+        let reply = self.shard.submit(command.encode(), false).await.map_err(unavailable)?;
+        self.load()?;
+        if ControlCommand::was_applied(&reply) { Ok(()) } else { Err(DocumentError::Conflict) }
+    }
+
+    /// Installs the shard's documents on this node; `false` if it is not activated.
+    fn load(&self) -> Result<bool, DocumentError> {
+        let view = self.shard.view(Locking::Nobody).map_err(unavailable)?;
+        let Some(snapshot) = Snapshot::read(&view).map_err(unavailable)? else { return Ok(false) };
+        self.node.install(snapshot);
+        Ok(true)
+    }
+}
+
+impl Handler<Put, PutReply> for ControlStore {
+    async fn handle(&self, _: &fabric::Peer, put: Put, _: Bytes) -> (PutReply, Bytes) {
+        self.node.publish(self.put(&put.name, put.expected, put.content).await).await
+    }
+}

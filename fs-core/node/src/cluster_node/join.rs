@@ -1,0 +1,212 @@
+//! Creating a cluster, admitting nodes with one-time tokens, and renewing their certificates.
+
+use super::{ClusterNode, NodeError, bind};
+use bytes::Bytes;
+use cluster::Scheme;
+use control::authority::{self, Authority};
+use control::node_directory::NodeState;
+use control::snapshot::{self, Snapshot};
+use control::tokens::{IssuedJoinTokens, JoinToken};
+use control::topology::repair::Observed;
+use control::topology::{self, Applicant, Topology};
+use env::{Clock, Random, SystemClock};
+use fabric::{Access, Address, Client, Credentials, Handler, Limits, Query, Registration};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The document with the cluster's certificate authority.
+pub const AUTHORITY_DOCUMENT: &str = "authority";
+const TOKENS_DOCUMENT: &str = "join-tokens";
+const SERVICE: &str = "join/1";
+/// A token names at most so many nodes.
+const TOKEN_ADDRESSES: usize = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(50);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+struct JoinRequest {
+    secret: [u8; 32],
+    applicant: Applicant,
+}
+
+impl Query for JoinRequest {}
+
+/// What a cluster gives a new node.
+#[derive(Serialize, Deserialize)]
+pub struct Enrolment {
+    cluster: [u8; 16],
+    node: u32,
+    credentials: Credentials,
+    snapshot: Snapshot,
+}
+
+type JoinReply = Result<Enrolment, String>;
+
+/// The reply has all documents.
+fn limits() -> Limits {
+    Limits { meta_bytes: 8 << 20, payload_bytes: 0, in_flight: 1, waiting: 0, connections: 64 }
+}
+
+impl Enrolment {
+    /// The new node's id.
+    pub fn node(&self) -> u32 {
+        self.node
+    }
+
+    /// The first state of a node that was the single node `former_cluster`.
+    pub fn into_state(self, former_cluster: [u8; 16]) -> NodeState {
+        let Enrolment { cluster, node, credentials, snapshot } = self;
+        let formatted = BTreeMap::new();
+        NodeState {
+            sequence: 0,
+            cluster,
+            node,
+            credentials,
+            former_cluster,
+            formatted,
+            voter: None,
+            snapshot,
+        }
+    }
+}
+
+/// Makes a cluster of `nodes` nodes, with the applicant as the first and `documents` as its first documents.
+pub async fn create(
+    applicant: &Applicant,
+    (nodes, scheme): (u16, Option<Scheme>),
+    documents: Vec<(&str, Bytes)>,
+    random: &dyn Random,
+) -> Result<Enrolment, NodeError> {
+    let mut cluster = [0; 16];
+    random.fill(&mut cluster);
+    let mut topology = Topology::new(cluster, nodes, scheme)?;
+    let node = topology.admit(applicant)?;
+    bind(applicant.address).await?;
+    let now = SystemClock::new().now().seconds;
+    let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
+    let own = [
+        (topology::DOCUMENT, snapshot::encode(&topology)),
+        (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
+        (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
+    ];
+    let mut snapshot = Snapshot::default();
+    for (name, content) in own.into_iter().chain(documents) {
+        snapshot.put(name, 0, content)?;
+    }
+    let credentials = authority.issue(node, now).map_err(NodeError::failed)?;
+    Ok(Enrolment { cluster, node, credentials, snapshot })
+}
+
+/// Redeems `token` at the first of its nodes that answers.
+pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, NodeError> {
+    bind(applicant.address).await?;
+    let mut failures = Vec::new();
+    for &address in &token.addresses {
+        let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, pinned.connect(SERVICE, limits())).await;
+        let client: Client<JoinRequest, JoinReply> =
+            match connected.unwrap_or(Err(fabric::FabricError::TimedOut)) {
+                Ok(client) => client,
+                Err(error) => {
+                    failures.push(format!("{address}: {error}"));
+                    continue;
+                }
+            };
+        let request = JoinRequest { secret: token.secret, applicant };
+        return match client.call(request, Bytes::new(), Some(JOIN_TIMEOUT)).await {
+            Ok((reply, _)) => reply.map_err(NodeError::Refused),
+            Err(error) => Err(NodeError::Failed(format!(
+                "{address}: {error}; if `plexus node list` there shows this node, remove it and join with a new token"
+            ))),
+        };
+    }
+    Err(NodeError::Failed(format!("cannot reach the token's cluster: {}", failures.join("; "))))
+}
+
+impl ClusterNode {
+    /// The cluster's certificate authority.
+    pub fn authority(&self) -> Result<Authority, NodeError> {
+        Ok(self.read(AUTHORITY_DOCUMENT)?.1)
+    }
+
+    /// Makes a token that admits one node, and returns it with its expiry.
+    pub async fn issue_join_token(&self) -> Result<(JoinToken, i64), NodeError> {
+        let (mut secret, now) = ([0; 32], self.clock().now().seconds);
+        self.settings.random.fill(&mut secret);
+        let issue = |tokens: &mut IssuedJoinTokens| {
+            tokens.issue(&secret, now).map_err(|error| NodeError::Refused(error.to_string()))
+        };
+        let expires = self.update(TOKENS_DOCUMENT, issue).await?;
+        let topology = self.topology();
+        let mut up: Vec<_> = topology.members().filter(|node| self.is_up(node.id)).collect();
+        up.sort_by_key(|node| node.id != self.id);
+        let addresses: Vec<SocketAddr> = up.iter().take(TOKEN_ADDRESSES).map(|node| node.address).collect();
+        Ok((JoinToken { addresses, fingerprint: self.authority()?.fingerprint(), secret }, expires))
+    }
+
+    /// Removes a node that is down from a cluster that is still forming, so that another can take its place.
+    pub async fn remove_while_forming(&self, id: u32) -> Result<(), NodeError> {
+        let observed = Observed { up: self.reports().into_keys().collect(), ..Observed::default() };
+        self.update(topology::DOCUMENT, |now: &mut Topology| Ok(now.remove_node(id, &observed)?)).await
+    }
+
+    async fn admit(&self, peer: &fabric::Peer, request: JoinRequest) -> Result<Enrolment, NodeError> {
+        let JoinRequest { secret, applicant } = request;
+        let now = self.clock().now().seconds;
+        let redeem = |tokens: &mut IssuedJoinTokens| {
+            tokens.redeem(&secret, now).map_err(|error| NodeError::Refused(error.to_string()))
+        };
+        // A trial first: a stranger learns nothing of the topology, and a refused applicant keeps the token.
+        redeem(&mut self.read(TOKENS_DOCUMENT)?.1)?;
+        peer.set_authenticated();
+        let mut trial = Topology::clone(&self.topology());
+        trial.admit(&applicant)?;
+        snapshot::check_size(&snapshot::encode(&trial))?;
+        self.update(TOKENS_DOCUMENT, redeem).await?;
+        let node = self.update(topology::DOCUMENT, |now: &mut Topology| Ok(now.admit(&applicant)?)).await?;
+        tracing::info!(node, address = %applicant.address, "a node has joined");
+        let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
+        let snapshot = Snapshot::clone(&self.snapshot.read());
+        Ok(Enrolment { cluster: self.cluster(), node, credentials, snapshot })
+    }
+
+    async fn renew_if_due(&self) -> Result<(), NodeError> {
+        let now = self.clock().now().seconds;
+        if authority::needs_renewal(&self.credentials(), now) {
+            let credentials = self.authority()?.issue(self.id, now).map_err(NodeError::failed)?;
+            self.save(|state| state.credentials = credentials.clone()).await?;
+            self.identity.replace(&credentials)?;
+            *self.credentials.lock() = credentials;
+        }
+        Ok(())
+    }
+}
+
+/// Renews this node's certificate when it is due, until the task is aborted.
+pub(super) async fn renew_certificate(node: Arc<ClusterNode>) {
+    loop {
+        // After the pause, the clock has been compared with the other nodes'.
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        if let Err(error) = node.renew_if_due().await {
+            tracing::error!(%error, "cannot renew this node's certificate; will retry");
+        }
+    }
+}
+
+/// Admits nodes.
+pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
+    node.port.register(SERVICE, Access::Anyone, Arc::new(Service(node.clone())), limits())
+}
+
+struct Service(Arc<ClusterNode>);
+
+impl Handler<JoinRequest, JoinReply> for Service {
+    async fn handle(&self, peer: &fabric::Peer, request: JoinRequest, _: Bytes) -> (JoinReply, Bytes) {
+        let admitted = self.0.admit(peer, request).await;
+        (admitted.map_err(|error| error.to_string()), Bytes::new())
+    }
+}

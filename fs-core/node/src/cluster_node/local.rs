@@ -1,0 +1,301 @@
+//! Makes this node's drives and its voter match the topology.
+//!
+//! A drive is formatted once for each id that the topology gives its bay, and a voter's log is created once for
+//! each voter id. The node records both, so that a lost drive or log is reported and never silently replaced by
+//! an empty one.
+
+use super::raft_links::RaftLinks;
+use super::wire::DriveReport;
+use super::{ClusterNode, NodeError};
+use crate::bays::{Bay, DriveSettings, OpenDrive, applied_bytes};
+use crate::drives::{APPLIED_COMMANDS_MAX, OPTIONS, out_of_service};
+use cluster::SlotTable;
+use control::snapshot::{CONTROL_SHARD, ControlMachine};
+use control::topology::{Layout, Topology, Voter, drive_number};
+use drive::DriveIdentity;
+use drive::headroom::Headroom;
+use fabric::Registration;
+use map::Machine;
+use metadata::{MetadataError, PersistBudget, ReplicaSet, ReplicaSetConfig, ShardConfig};
+use namespace::Namespace;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex as AsyncMutex;
+use types::{DriveId, ShardId};
+
+/// The pause before a failed format is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// This node's drives and voter.
+#[derive(Default)]
+pub(super) struct Local {
+    bays: RwLock<BTreeMap<u16, Bay>>,
+    failed_voter: Mutex<Option<u64>>,
+    /// Held through every change.
+    running: AsyncMutex<Running>,
+}
+
+#[derive(Default)]
+struct Running {
+    voter: Option<Voter>,
+    services: BTreeMap<u16, Registration>,
+    is_closed: bool,
+}
+
+impl Local {
+    /// The open drive with this id.
+    pub(super) fn drive(&self, id: DriveId) -> Option<Arc<OpenDrive>> {
+        self.bays.read().values().find(|bay| bay.drive == id)?.open.clone().ok()
+    }
+
+    pub(super) fn headrooms(&self) -> BTreeMap<DriveId, Headroom> {
+        self.bays
+            .read()
+            .values()
+            .filter(|bay| bay.is_healthy())
+            .map(|bay| (bay.drive, bay.headroom()))
+            .collect()
+    }
+
+    /// The directories of the working drives.
+    pub(super) fn directories(&self) -> Vec<PathBuf> {
+        self.bays.read().values().filter(|bay| bay.serves()).map(|bay| bay.path.clone()).collect()
+    }
+
+    pub(super) fn failed_voter(&self) -> Option<u64> {
+        *self.failed_voter.lock()
+    }
+
+    pub(super) fn reports(&self) -> Vec<DriveReport> {
+        let report = |bay: &Bay| DriveReport {
+            id: bay.drive,
+            path: bay.path.display().to_string(),
+            size: bay.size,
+            stat: bay.open.as_ref().map(|open| open.chunks.stat()).map_err(Clone::clone),
+            can_vote: bay.is_healthy(),
+            damage: bay.damage.clone(),
+            metadata_bytes: 0,
+        };
+        self.bays.read().values().map(report).collect()
+    }
+}
+
+/// Follows the topology, until the task is aborted.
+pub(super) async fn run(node: Arc<ClusterNode>) {
+    let mut topology = node.watch_topology();
+    loop {
+        let failed = node.converge().await.inspect_err(|error| {
+            tracing::error!(%error, "this node's drives do not match the cluster's topology; will retry");
+        });
+        let replicas = node.replicas.borrow().clone();
+        let stopped = async {
+            match replicas {
+                Some(replicas) => replicas.stopped().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = topology.changed() => {}
+            error = stopped => node.give_up_voter(&error).await,
+            () = tokio::time::sleep(RETRY_PAUSE), if failed.is_err() => {}
+        }
+    }
+}
+
+impl ClusterNode {
+    /// Closes what the topology no longer has, opens what it has, and saves it.
+    pub(super) async fn converge(self: &Arc<Self>) -> Result<(), NodeError> {
+        let mut running = self.local.running.lock().await;
+        let topology = self.topology();
+        let Some(record) = topology.node(self.id).filter(|_| !running.is_closed) else { return Ok(()) };
+        let is_placed =
+            |voter: &Voter| record.drives.contains(&voter.drive) && !topology.has_failed(voter.drive);
+        let voter = topology.voter_of(self.id).filter(is_placed);
+        if running.voter != voter
+            && let Err(error) = self.close_voter(&mut running).await
+        {
+            tracing::warn!(%error, "the replaced metadata replica did not close cleanly");
+        }
+        let mut result = Ok(());
+        for (number, &drive) in (0..).zip(&record.drives) {
+            result = result.and(self.converge_bay(&mut running, &topology, number, drive).await);
+        }
+        if let (Some(voter), Some(layout)) = (voter, &topology.layout)
+            && running.voter.is_none()
+            && self.local.failed_voter() != Some(voter.id)
+        {
+            result = result.and(self.open_voter(&mut running, voter, layout).await);
+        }
+        result.and(self.save(|_| {}).await)
+    }
+
+    pub(super) async fn close_local(&self) -> Result<(), MetadataError> {
+        let mut running = self.local.running.lock().await;
+        running.is_closed = true;
+        let closed = self.close_voter(&mut running).await;
+        let numbers: Vec<u16> = self.local.bays.read().keys().copied().collect();
+        for number in numbers {
+            self.close_bay(&mut running, number).await;
+        }
+        closed
+    }
+
+    async fn converge_bay(
+        &self,
+        running: &mut Running,
+        topology: &Topology,
+        number: u16,
+        drive: DriveId,
+    ) -> Result<(), NodeError> {
+        let is_new = self.state.lock().await.formatted.get(&number) != Some(&drive);
+        let is_known = self.local.bays.read().get(&number).is_some_and(|bay| bay.drive == drive);
+        if is_known && !is_new && !topology.has_failed(drive) {
+            return Ok(());
+        }
+        self.close_bay(running, number).await;
+        let unused = out_of_service(&self.settings, number, drive);
+        if topology.has_failed(drive) {
+            self.local.bays.write().insert(number, unused);
+            return Ok(());
+        }
+        let (bay, result) = match self.open_bay(number, drive, is_new).await {
+            Ok(bay) => (bay, Ok(())),
+            Err(error) => (Bay { open: Err(error.to_string()), ..unused }, Err(error)),
+        };
+        let open = bay.open.clone();
+        self.local.bays.write().insert(number, bay);
+        if let Ok(open) = open {
+            running
+                .services
+                .insert(number, data::register_drive(&self.port, open.chunks.clone(), &self.cluster()));
+        }
+        result
+    }
+
+    async fn open_bay(&self, number: u16, drive: DriveId, is_new: bool) -> Result<Bay, NodeError> {
+        let settings = &self.settings;
+        let found = DriveIdentity::read(&settings.path(number)).ok();
+        let is_of =
+            |cluster| found.as_ref().is_some_and(|found| found.cluster == drive::directory::hex(cluster));
+        // A crash may have come between formatting the drive and recording that.
+        let is_there = is_of(&settings.cluster) && found.as_ref().is_some_and(|found| found.drive == drive.0);
+        let bay = if is_new && !is_there {
+            let former = self.state.lock().await.former_cluster;
+            if is_of(&former) {
+                DriveSettings { cluster: former, ..settings.clone() }.clear(number, |_| true).await?;
+            }
+            settings.clear(number, |old| drive_number(old) == drive_number(drive) && old < drive).await?;
+            settings.create(number, drive).await?
+        } else {
+            settings.activate(settings.inspect(number, drive, false).await?, false).await?
+        };
+        if is_new {
+            self.save(|state| state.formatted.extend([(number, drive)])).await?;
+        }
+        Ok(bay)
+    }
+
+    async fn close_bay(&self, running: &mut Running, number: u16) {
+        running.services.remove(&number);
+        let bay = self.local.bays.write().remove(&number);
+        if let Some(Ok(open)) = bay.map(|bay| bay.open) {
+            open.close().await;
+        }
+    }
+
+    /// A voter that cannot be opened is reported to the owner, which replaces it.
+    async fn open_voter(
+        self: &Arc<Self>,
+        running: &mut Running,
+        voter: Voter,
+        layout: &Layout,
+    ) -> Result<(), NodeError> {
+        let fresh = self.state.lock().await.voter != Some(voter.id);
+        let links = Arc::new(RaftLinks::new(self.clone()));
+        let opened = match self.shard_configs(voter, &layout.slots) {
+            Some(shards) => {
+                let (founders, transport) = (layout.founders.clone(), links.clone());
+                ReplicaSet::open(ReplicaSetConfig { shards, fresh, founders, transport }).await
+            }
+            None => {
+                Err(MetadataError::Stopped(format!("drive {} is not in service", drive_number(voter.drive))))
+            }
+        };
+        let replicas = match opened {
+            Ok(replicas) => replicas,
+            // A newer release wrote it. A replacement would erase it, and stop at the same entry.
+            Err(error @ MetadataError::Incompatible(_)) => return Err(error.into()),
+            Err(error) => {
+                self.report_failed_voter(voter, fresh, &error);
+                return Ok(());
+            }
+        };
+        if fresh && let Err(error) = self.save(|state| state.voter = Some(voter.id)).await {
+            // It has not spoken to any other voter, so it may be created again.
+            let _ = replicas.close().await;
+            return Err(error);
+        }
+        links.enable();
+        running.voter = Some(voter);
+        self.replicas.send_replace(Some(replicas));
+        Ok(())
+    }
+
+    fn shard_configs(&self, voter: Voter, slots: &SlotTable) -> Option<Vec<ShardConfig>> {
+        let bay = self.local.bays.read().values().find(|bay| bay.drive == voter.drive)?.clone();
+        let drive = bay.open.as_ref().ok()?;
+        let together = Arc::new(PersistBudget::new(APPLIED_COMMANDS_MAX, applied_bytes(&bay.headroom())));
+        let config = |id: ShardId, machine: Arc<dyn Machine>, slots: Arc<SlotTable>| {
+            Some(ShardConfig {
+                id,
+                voter: voter.id,
+                machine,
+                slots,
+                homes: vec![drive.log_replica(id, voter.id)?],
+                home_count: 1,
+                maps: vec![drive.store_replica(voter.id)?],
+                options: OPTIONS,
+                together: together.clone(),
+                workers: env::Workers::default(),
+            })
+        };
+        let slots = Arc::new(slots.clone());
+        let metadata = slots.shards().into_iter().map(|id| config(id, Arc::new(Namespace), slots.clone()));
+        let control =
+            config(CONTROL_SHARD, Arc::new(ControlMachine), Arc::new(SlotTable::single(CONTROL_SHARD)));
+        metadata.chain([control]).collect()
+    }
+
+    async fn close_voter(&self, running: &mut Running) -> Result<(), MetadataError> {
+        running.voter = None;
+        let replicas = self.replicas.borrow().clone();
+        // It must still get messages while it hands over its leadership.
+        let closed = match replicas {
+            Some(replicas) => replicas.close().await,
+            None => Ok(()),
+        };
+        self.replicas.send_replace(None);
+        closed
+    }
+
+    async fn give_up_voter(&self, error: &MetadataError) {
+        let mut running = self.local.running.lock().await;
+        let Some(voter) = running.voter else { return };
+        // The reason for this error is the one that is reported.
+        let _ = self.close_voter(&mut running).await;
+        self.report_failed_voter(voter, true, error);
+    }
+
+    /// `blames_drive`: the drive gets no other voter until the daemon restarts.
+    fn report_failed_voter(&self, voter: Voter, blames_drive: bool, error: &MetadataError) {
+        let drive = drive_number(voter.drive);
+        tracing::error!(drive, %error, "this node's metadata replica has failed; the owner will replace it");
+        if blames_drive && let Some(open) = self.local.drive(voter.drive) {
+            open.mark_log_failed();
+        }
+        *self.local.failed_voter.lock() = Some(voter.id);
+    }
+}

@@ -1,0 +1,60 @@
+//! The cluster's drives as one owner reaches them.
+
+use super::ClusterNode;
+use control::topology::node_of_drive;
+use data::{ChunkPeer, PeerFuture, RemoteDrive};
+use drive::{DriveError, DriveReply, DriveRequest, Writer};
+use std::sync::Arc;
+use tokio::sync::OnceCell;
+use types::DriveId;
+
+/// A drive of any node. Earlier owners are fenced on it before its first use, and it fails at once while its
+/// node is down.
+#[derive(Clone)]
+pub(super) struct OwnerDrive(Arc<Inner>);
+
+struct Inner {
+    node: Arc<ClusterNode>,
+    id: DriveId,
+    /// `None` for a drive of this node.
+    remote: Option<RemoteDrive>,
+    writer: Writer,
+    fenced: OnceCell<()>,
+}
+
+impl OwnerDrive {
+    pub(super) fn new(node: Arc<ClusterNode>, id: DriveId, writer: Writer) -> OwnerDrive {
+        let address = node.address_of(node_of_drive(id)).filter(|_| node_of_drive(id) != node.id);
+        let remote = address.map(|address| RemoteDrive::new(address, &node.cluster(), id));
+        OwnerDrive(Arc::new(Inner { node, id, remote, writer, fenced: OnceCell::new() }))
+    }
+}
+
+impl Inner {
+    async fn send(&self, request: DriveRequest) -> Result<DriveReply, DriveError> {
+        if let Some(remote) = &self.remote {
+            return remote.call(request).await;
+        }
+        let drive = self.node.local.drive(self.id).ok_or(DriveError::Closed)?;
+        // The chunk store outlives the tenure, whose runtime may end in the middle of a request.
+        let call = self.node.runtime.spawn(async move { drive.peer.call(request).await });
+        call.await.unwrap_or(Err(DriveError::Closed))
+    }
+}
+
+impl ChunkPeer for OwnerDrive {
+    fn call(&self, request: DriveRequest) -> PeerFuture {
+        let inner = self.0.clone();
+        Box::pin(async move {
+            if !inner.node.is_up(node_of_drive(inner.id)) {
+                return Err(DriveError::Closed);
+            }
+            let fence = || async { inner.send(DriveRequest::Fence { writer: inner.writer }).await.map(drop) };
+            match inner.fenced.get_or_try_init(fence).await {
+                // A drive that cannot record the fence takes no writes from any owner, and may still be read.
+                Ok(()) | Err(DriveError::Failed(_)) => inner.send(request).await,
+                Err(error) => Err(error),
+            }
+        })
+    }
+}

@@ -1,0 +1,292 @@
+//! One tenure of this node as the owner: the shards, the drives of all nodes, and the repair of the topology.
+
+use super::documents::ControlStore;
+use super::owner_drives::OwnerDrive;
+use super::wire::NodeReport;
+use super::{ClusterNode, NodeError};
+use crate::shards::{ShardHandle, Shards};
+use bytes::Bytes;
+use cluster::{ClusterMap, DriveState, SlotTable};
+use control::documents::{DocumentError, Documents};
+use control::snapshot;
+use control::topology::repair::Observed;
+use control::topology::{self, Layout, Topology, TopologyError};
+use data::{ChunkPeer, StripeStore, StripeStoreConfig};
+use drive::Writer;
+use fabric::Registration;
+use metadata::{ShardSet, ShardSetConfig, Tenure};
+use namespace::Namespace;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use types::DriveId;
+
+/// Counts tenures. The number fences earlier owners on the drives and in transactions.
+const EPOCH_DOCUMENT: &str = "owner-epoch";
+/// All owners are one writer and one executor, as all runs of a single node are.
+const OWNER: u32 = 1;
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
+
+type Peers = BTreeMap<DriveId, Arc<dyn ChunkPeer>>;
+
+/// The storage under the owner's frontend. It belongs to the runtime that began it.
+pub struct Ownership {
+    node: Arc<ClusterNode>,
+    tenure: Tenure,
+    control: Arc<ControlStore>,
+    writer: Writer,
+    replace_after: Duration,
+    shards: Shards,
+    slots: SlotTable,
+    store: StripeStore,
+    peers: Mutex<Peers>,
+    /// Held through every change of the topology.
+    changing: AsyncMutex<()>,
+    map_changed: Notify,
+}
+
+impl Ownership {
+    /// Takes a new epoch, and resolves the transactions that the previous owner left open. A node that is
+    /// silent for `replace_after` is replaced.
+    pub async fn begin(
+        node: Arc<ClusterNode>,
+        tenure: Tenure,
+        replace_after: Duration,
+    ) -> Result<Self, NodeError> {
+        let control = Arc::new(ControlStore::open(node.clone(), &tenure).await?);
+        let (version, last): (u64, u32) = match node.get(EPOCH_DOCUMENT) {
+            Some(_) => node.read(EPOCH_DOCUMENT)?,
+            None => (0, 0),
+        };
+        let epoch = last.checked_add(1).ok_or_else(|| NodeError::failed("the owner epochs are used up"))?;
+        control.put(EPOCH_DOCUMENT, version, snapshot::encode(&epoch)).await?;
+        let topology = node.topology();
+        let Layout { map, slots, .. } = layout_of(&topology)?.clone();
+        let member = |id| Some((id, ShardHandle::replicated(tenure.member(id)?)));
+        let config = ShardSetConfig {
+            members: slots.shards().into_iter().filter_map(member).collect(),
+            slots: Arc::new(slots.clone()),
+            machine: Arc::new(Namespace),
+            executor: OWNER,
+            epoch,
+            clock: Arc::new(node.clock()),
+        };
+        let random = node.settings.random.clone();
+        let shards = ShardSet::open(config, &*random).await?;
+        let writer = Writer { id: OWNER.into(), epoch: epoch.into() };
+        let peers = peers_of(&node, &map, writer, &Peers::new());
+        let store = StripeStore::open(StripeStoreConfig { map, peers: peers.clone(), writer, random });
+        Ok(Ownership {
+            store: store.map_err(NodeError::failed)?,
+            peers: Mutex::new(peers),
+            changing: AsyncMutex::default(),
+            map_changed: Notify::new(),
+            node,
+            tenure,
+            control,
+            writer,
+            replace_after,
+            shards,
+            slots,
+        })
+    }
+
+    /// The node.
+    pub fn node(&self) -> &Arc<ClusterNode> {
+        &self.node
+    }
+
+    /// The metadata shards.
+    pub fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
+    /// The assignment of slots to shards.
+    pub fn slots(&self) -> &SlotTable {
+        &self.slots
+    }
+
+    /// The stripe store over the drives of all nodes.
+    pub fn store(&self) -> &StripeStore {
+        &self.store
+    }
+
+    /// A peer for every drive in use.
+    pub fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
+        self.peers.lock().clone()
+    }
+
+    /// Waits for the next change of the cluster map.
+    pub async fn map_changed(&self) {
+        self.map_changed.notified().await;
+    }
+
+    /// Replaces a document that only owners write. It fails once the tenure has ended.
+    pub async fn write_document(&self, name: &str, content: Bytes) -> Result<(), DocumentError> {
+        loop {
+            let version = self.node.get(name).map_or(0, |document| document.version);
+            match self.control.put(name, version, content.clone()).await {
+                Err(DocumentError::Conflict) => {}
+                done => return done,
+            }
+        }
+    }
+
+    /// The state of nodes, drives and voters according to `reports`.
+    pub fn observe(&self, reports: &BTreeMap<u32, Arc<NodeReport>>) -> Observed {
+        let drives = || reports.values().flat_map(|report| &report.drives);
+        let is_overdue =
+            |id: &u32| !reports.contains_key(id) && self.node.silence_of(*id) >= self.replace_after;
+        let is_up = |voter: &u64| reports.contains_key(&topology::node_of_voter(*voter));
+        Observed {
+            up: reports.keys().copied().collect(),
+            overdue: self.node.topology().members().map(|node| node.id).filter(is_overdue).collect(),
+            serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
+            voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),
+            failed_voters: reports.values().filter_map(|report| report.failed_voter).collect(),
+            current_voters: self.tenure.current_voters().into_iter().filter(is_up).collect(),
+        }
+    }
+
+    /// Changes the topology and repairs it. The change is durable before the stripe store adopts it.
+    pub async fn change(
+        &self,
+        change: impl Fn(&mut Topology, &Observed) -> Result<(), TopologyError>,
+    ) -> Result<(), NodeError> {
+        let _one = self.changing.lock().await;
+        loop {
+            let (version, old) = self.node.read::<Topology>(topology::DOCUMENT)?;
+            let (mut new, observed) = (old.clone(), self.observe(&self.node.reports()));
+            change(&mut new, &observed)?;
+            new.repair(&observed);
+            if new == old {
+                // An earlier change may have been cancelled after it was committed.
+                return self.adopt(&layout_of(&new)?.map);
+            }
+            layout_of(&new)?.map.validate().map_err(TopologyError::from)?;
+            match self.control.put(topology::DOCUMENT, version, snapshot::encode(&new)).await {
+                Err(DocumentError::Conflict) => continue,
+                done => done?,
+            }
+            log_changes(&old, &new);
+            self.adopt(&layout_of(&new)?.map)?;
+            self.node.exchange_documents().await;
+            return Ok(());
+        }
+    }
+
+    /// Announces this node as the owner, serves changes of documents and repairs the topology, until dropped.
+    pub async fn run(&self) {
+        let _announced = Announcement::new(self);
+        let repair = async {
+            loop {
+                tokio::time::sleep(REPAIR_INTERVAL).await;
+                if let Err(error) = self.change(|_, _| Ok(())).await {
+                    tracing::warn!(%error, "cannot repair the cluster's topology; will retry");
+                }
+            }
+        };
+        tokio::join!(repair, self.follow_voters());
+    }
+
+    /// Moves the shards to the topology's voters whenever those change, then lets the old ones go.
+    async fn follow_voters(&self) {
+        let voters = |topology: &Topology| -> Vec<u64> {
+            topology.layout.iter().flat_map(|layout| &layout.voters).map(|voter| voter.id).collect()
+        };
+        let mut topology = self.node.watch_topology();
+        loop {
+            let is_moving =
+                |now: &Arc<Topology>| now.layout.as_ref().is_some_and(|layout| !layout.retiring.is_empty());
+            let Ok(wanted) = topology.wait_for(is_moving).await.map(|now| voters(&now)) else { return };
+            let superseded = async { drop(topology.wait_for(|now| voters(now) != wanted).await) };
+            let moved = tokio::select! {
+                moved = self.tenure.set_voters(&wanted) => moved.map_err(NodeError::from),
+                () = superseded => continue,
+            };
+            let retire = |now: &mut Topology, _: &Observed| {
+                if voters(now) == wanted {
+                    now.layout.iter_mut().for_each(|layout| layout.retiring.clear());
+                }
+                Ok(())
+            };
+            if let Err(error) = async {
+                moved?;
+                self.change(retire).await
+            }
+            .await
+            {
+                tracing::warn!(%error, "the new metadata replicas are not complete; will retry");
+                tokio::time::sleep(REPAIR_INTERVAL).await;
+            }
+        }
+    }
+
+    fn adopt(&self, map: &ClusterMap) -> Result<(), NodeError> {
+        if self.store.map().epoch < map.epoch {
+            let mut peers = self.peers.lock();
+            *peers = peers_of(&self.node, map, self.writer, &peers);
+            self.store.update(map.clone(), peers.clone()).map_err(NodeError::failed)?;
+            self.map_changed.notify_one();
+        }
+        Ok(())
+    }
+}
+
+/// Shows the node as the owner in its heartbeats, until it is dropped.
+struct Announcement {
+    node: Arc<ClusterNode>,
+    epoch: u64,
+    _service: Registration,
+}
+
+impl Announcement {
+    fn new(ownership: &Ownership) -> Announcement {
+        let (node, epoch) = (ownership.node.clone(), ownership.writer.epoch);
+        let _service = ownership.control.serve();
+        node.owner_epoch.store(epoch, Ordering::Release);
+        Announcement { node, epoch, _service }
+    }
+}
+
+impl Drop for Announcement {
+    fn drop(&mut self) {
+        // The next tenure may have begun.
+        let _ = self.node.owner_epoch.compare_exchange(self.epoch, 0, Ordering::AcqRel, Ordering::Acquire);
+    }
+}
+
+fn layout_of(topology: &Topology) -> Result<&Layout, NodeError> {
+    topology.layout.as_ref().ok_or_else(|| NodeError::failed("the cluster has no layout"))
+}
+
+fn peers_of(node: &Arc<ClusterNode>, map: &ClusterMap, writer: Writer, known: &Peers) -> Peers {
+    let peer = |id: DriveId| -> Arc<dyn ChunkPeer> {
+        known.get(&id).cloned().unwrap_or_else(|| Arc::new(OwnerDrive::new(node.clone(), id, writer)))
+    };
+    map.drives
+        .iter()
+        .filter(|drive| drive.state == DriveState::Up)
+        .map(|drive| (drive.id, peer(drive.id)))
+        .collect()
+}
+
+fn log_changes(old: &Topology, new: &Topology) {
+    let (Some(before), Some(after)) = (&old.layout, &new.layout) else { return };
+    for drive in after.map.drives.iter().filter(|drive| new.has_failed(drive.id) && !old.has_failed(drive.id))
+    {
+        tracing::warn!(
+            drive = topology::drive_number(drive.id),
+            "drive out of service; rebuilding its chunks"
+        );
+    }
+    for voter in after.voters.iter().filter(|voter| !before.voters.contains(voter)) {
+        tracing::warn!(
+            drive = topology::drive_number(voter.drive),
+            "moving a metadata replica to this drive"
+        );
+    }
+}

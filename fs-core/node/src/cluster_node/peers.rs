@@ -1,0 +1,317 @@
+//! Heartbeats between all nodes. They tell which nodes are up, spread new documents, and compare clocks.
+//!
+//! Each node judges for itself. Nothing that is safety-critical depends on that judgement.
+
+use super::ClusterNode;
+use super::wire::{self, Heartbeat, HeartbeatReply, NodeReport, Put, PutReply};
+use bytes::Bytes;
+use control::snapshot::Snapshot;
+use env::{Clock, SystemClock, awake};
+use fabric::{Access, FabricError, Handler, Link, Registration};
+use futures_util::future::join_all;
+use parking_lot::{Mutex, RwLock};
+use server::Room;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use types::Time;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A node that has not answered for so long is down.
+const SILENCE: Duration = Duration::from_secs(3);
+/// A slower reply says too little about the other's clock.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
+/// A clock that is further from the median of all is corrected. A fail-over takes longer than twice this, so
+/// a new owner's time stamps are above its predecessor's.
+const SKEW_MAX_US: i64 = 500_000;
+const ROOMS: [Room; 4] = [Room::None, Room::Freeing, Room::Scarce, Room::Ample];
+
+/// The other nodes, as far as they have been called.
+#[derive(Default)]
+pub(super) struct Peers {
+    all: RwLock<BTreeMap<u32, Arc<Peer>>>,
+    /// What the cluster's time is ahead of this node's clock.
+    correction_us: Arc<AtomicI64>,
+    /// How far the fullest node that is up is below [`Room::Ample`].
+    shortage: AtomicU8,
+}
+
+pub(super) struct Peer {
+    heartbeats: Link<Heartbeat, HeartbeatReply>,
+    pub(super) control: Link<Put, PutReply>,
+    seen: Mutex<Seen>,
+}
+
+struct Seen {
+    /// The last reply, or the start of this process, on the clock that stops while the process is paused.
+    at: Instant,
+    /// `None` after a failed call.
+    report: Option<Arc<NodeReport>>,
+    /// Why the last call failed.
+    error: String,
+    clock_offset_us: Option<i64>,
+}
+
+impl Peer {
+    fn report(&self) -> Option<Arc<NodeReport>> {
+        let seen = self.seen.lock();
+        seen.report.clone().filter(|_| awake::now().saturating_duration_since(seen.at) < SILENCE)
+    }
+}
+
+/// This node's clock, corrected if it is far from the other nodes'.
+pub struct ClusterClock {
+    own: SystemClock,
+    correction_us: Arc<AtomicI64>,
+}
+
+impl Clock for ClusterClock {
+    fn now(&self) -> Time {
+        match self.correction_us.load(Ordering::Relaxed) {
+            0 => self.own.now(),
+            correction => {
+                let us = micros(self.own.now()).saturating_add(correction);
+                Time {
+                    seconds: us.div_euclid(1_000_000),
+                    nanoseconds: us.rem_euclid(1_000_000) as u32 * 1000,
+                }
+            }
+        }
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.own.monotonic()
+    }
+}
+
+fn micros(time: Time) -> i64 {
+    time.seconds.saturating_mul(1_000_000).saturating_add(i64::from(time.nanoseconds / 1000))
+}
+
+/// The correction for a clock from which the others are `offsets` ahead.
+fn correction(mut offsets: Vec<i64>) -> i64 {
+    offsets.push(0);
+    offsets.sort_unstable();
+    let middles = [offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]];
+    let median = middles.into_iter().min_by_key(|offset| offset.unsigned_abs()).unwrap_or(0);
+    if median.unsigned_abs() > SKEW_MAX_US.unsigned_abs() { median } else { 0 }
+}
+
+impl ClusterNode {
+    /// The cluster's time.
+    pub fn clock(&self) -> ClusterClock {
+        ClusterClock { own: SystemClock::new(), correction_us: self.peers.correction_us.clone() }
+    }
+
+    /// Whether `node` answers this one.
+    pub fn is_up(&self, node: u32) -> bool {
+        node == self.id || self.peer(node).is_some_and(|peer| peer.report().is_some())
+    }
+
+    /// For how long `node` has not answered, counted at most from the start of this process.
+    pub fn silence_of(&self, node: u32) -> Duration {
+        let since = self.peer(node).map(|peer| peer.seen.lock().at);
+        since.map_or(Duration::ZERO, |since| awake::now().saturating_duration_since(since))
+    }
+
+    /// The latest reports of the nodes that are up, this one included.
+    pub fn reports(&self) -> BTreeMap<u32, Arc<NodeReport>> {
+        let report = |id: u32| match id == self.id {
+            true => Some(Arc::new(self.report())),
+            false => self.peer(id)?.report(),
+        };
+        self.topology().members().filter_map(|node| Some((node.id, report(node.id)?))).collect()
+    }
+
+    /// Asks the nodes that are up for detailed reports.
+    pub async fn detailed_reports(&self) -> BTreeMap<u32, Arc<NodeReport>> {
+        let ask = |id: u32| async move {
+            let report = match id == self.id {
+                true => Arc::new(self.detailed_report().await),
+                false => self.heartbeat(id, None, true).await?,
+            };
+            Some((id, report))
+        };
+        join_all(self.reports().into_keys().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// The node that claims to be the owner under the highest epoch.
+    pub fn owner(&self) -> Option<u32> {
+        let claims = self.reports().into_iter().filter(|(_, report)| report.owner_epoch > 0);
+        claims.max_by_key(|(_, report)| report.owner_epoch).map(|(id, _)| id)
+    }
+
+    /// The changes that the free metadata space of all nodes allows.
+    pub fn metadata_room(&self) -> Room {
+        let of_peers = ROOMS[ROOMS.len() - 1 - usize::from(self.peers.shortage.load(Ordering::Relaxed))];
+        self.headrooms.status().room.min(of_peers)
+    }
+
+    /// Exchanges documents with all nodes that are up, in both directions.
+    pub async fn exchange_documents(&self) {
+        let snapshot = self.snapshot.read().clone();
+        let others = self.reports().into_keys().filter(|id| *id != self.id);
+        join_all(others.map(|id| self.heartbeat(id, Some(Snapshot::clone(&snapshot)), false))).await;
+    }
+
+    /// The links to another node; `None` for this one and for unknown ones.
+    pub(super) fn peer(&self, id: u32) -> Option<Arc<Peer>> {
+        if id == self.id { None } else { self.links(id) }
+    }
+
+    /// The links to any node, this one included.
+    pub(super) fn links(&self, id: u32) -> Option<Arc<Peer>> {
+        if let Some(peer) = self.peers.all.read().get(&id) {
+            return Some(peer.clone());
+        }
+        let address = self.address_of(id)?;
+        let peer = Peer {
+            heartbeats: Link::new(address.clone(), wire::NODE_SERVICE.to_owned(), wire::limits()),
+            control: Link::new(address, wire::CONTROL_SERVICE.to_owned(), wire::limits()),
+            seen: Mutex::new(Seen {
+                at: awake::now(),
+                report: None,
+                error: String::new(),
+                clock_offset_us: None,
+            }),
+        };
+        Some(self.peers.all.write().entry(id).or_insert(Arc::new(peer)).clone())
+    }
+
+    fn report(&self) -> NodeReport {
+        let space = self.headrooms.status();
+        NodeReport {
+            owner_epoch: self.owner_epoch.load(Ordering::Acquire),
+            failed_voter: self.local.failed_voter(),
+            drives: self.local.reports(),
+            room: ROOMS.iter().take_while(|room| **room != space.room).count() as u8,
+            metadata_left: space.left,
+        }
+    }
+
+    async fn detailed_report(&self) -> NodeReport {
+        let mut report = self.report();
+        for drive in report.drives.iter_mut().filter(|drive| drive.stat.is_ok()) {
+            let path = std::path::PathBuf::from(&drive.path);
+            let measured = self.runtime.spawn_blocking(move || drive::footprint::metadata_bytes(&path)).await;
+            drive.metadata_bytes = measured.ok().and_then(Result::ok).unwrap_or(0);
+        }
+        report
+    }
+
+    async fn heartbeat(&self, id: u32, push: Option<Snapshot>, detailed: bool) -> Option<Arc<NodeReport>> {
+        let peer = self.peer(id)?;
+        let heartbeat = Heartbeat { revision: *self.revision.borrow(), push, detailed };
+        let (sent, link) = (Instant::now(), peer.clone());
+        // A task of its own, so that a slow handshake is not cancelled with the heartbeat.
+        let call =
+            self.runtime.spawn(async move { link.heartbeats.call(heartbeat, Bytes::new(), None).await });
+        let reply = match awake::timeout_at(awake::now() + SILENCE, call).await {
+            Ok(reply) => reply.unwrap_or(Err(FabricError::Closed)),
+            Err(_) => Err(FabricError::TimedOut),
+        };
+        let round_trip = sent.elapsed();
+        let mut seen = peer.seen.lock();
+        match reply {
+            Ok((HeartbeatReply { report, newer, clock_us }, _)) => {
+                if round_trip < ROUND_TRIP_MAX {
+                    let own_us = micros(SystemClock::new().now()) - round_trip.as_micros() as i64 / 2;
+                    seen.clock_offset_us = Some(clock_us.saturating_sub(own_us));
+                }
+                if seen.report.is_none() {
+                    tracing::info!(node = id, "node is up");
+                }
+                (seen.at, seen.report) = (awake::now(), Some(Arc::new(report)));
+                let report = seen.report.clone();
+                drop(seen);
+                newer.into_iter().for_each(|snapshot| self.install(snapshot));
+                report
+            }
+            Err(error) => {
+                let error = error.to_string();
+                if seen.report.take().is_some() || seen.error != error {
+                    tracing::warn!(node = id, %error, "node is down");
+                }
+                seen.error = error;
+                None
+            }
+        }
+    }
+
+    /// Derives the clock correction and the metadata space from the latest heartbeats.
+    fn summarize(&self) {
+        let peers: Vec<Arc<Peer>> = self.topology().members().filter_map(|node| self.peer(node.id)).collect();
+        let new = correction(peers.iter().filter_map(|peer| peer.seen.lock().clock_offset_us).collect());
+        let old = self.peers.correction_us.load(Ordering::Relaxed);
+        // Measurements jitter, and each change of the correction is a step of the clock.
+        if new.abs_diff(old) > SKEW_MAX_US.unsigned_abs() / 2 {
+            self.peers.correction_us.store(new, Ordering::Relaxed);
+            match new {
+                0 => tracing::info!("this node's clock agrees with the cluster's again"),
+                _ => tracing::warn!(
+                    "this node's clock is {:+.1} s from the cluster's; using the cluster's time until NTP corrects it",
+                    -new as f64 / 1e6
+                ),
+            }
+        }
+        let ample = ROOMS.len() as u8 - 1;
+        let shortage =
+            peers.iter().filter_map(|peer| peer.report()).map(|report| ample.saturating_sub(report.room));
+        self.peers.shortage.store(shortage.max().unwrap_or(0), Ordering::Relaxed);
+    }
+}
+
+/// Sends heartbeats to every other member, until the task is aborted.
+pub(super) async fn run(node: Arc<ClusterNode>) {
+    let (mut called, mut callers) = (BTreeSet::from([node.id]), JoinSet::new());
+    loop {
+        for id in node.topology().members().map(|member| member.id).filter(|id| called.insert(*id)) {
+            let node = node.clone();
+            callers.spawn(async move {
+                while node.topology().members().any(|member| member.id == id) {
+                    node.heartbeat(id, None, false).await;
+                    tokio::time::sleep(INTERVAL).await;
+                }
+            });
+        }
+        tokio::time::sleep(INTERVAL / 2).await;
+        node.summarize();
+    }
+}
+
+/// Answers heartbeats.
+pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
+    node.port.register(wire::NODE_SERVICE, Access::Nodes, Arc::new(Service(node.clone())), wire::limits())
+}
+
+struct Service(Arc<ClusterNode>);
+
+impl Handler<Heartbeat, HeartbeatReply> for Service {
+    async fn handle(&self, _: &fabric::Peer, heartbeat: Heartbeat, _: Bytes) -> (HeartbeatReply, Bytes) {
+        let node = &self.0;
+        heartbeat.push.into_iter().for_each(|snapshot| node.install(snapshot));
+        let report = if heartbeat.detailed { node.detailed_report().await } else { node.report() };
+        let own = node.snapshot.read().clone();
+        let newer = (own.revision > heartbeat.revision).then(|| Snapshot::clone(&own));
+        (HeartbeatReply { report, newer, clock_us: micros(SystemClock::new().now()) }, Bytes::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clock_that_the_majority_contradicts_is_corrected() {
+        let minutes = 300_000_000;
+        assert_eq!(correction(vec![]), 0);
+        assert_eq!(correction(vec![minutes]), 0, "one against one");
+        assert_eq!(correction(vec![minutes, 900]), 0);
+        assert_eq!(correction(vec![minutes, minutes + 900]), minutes);
+        assert_eq!(correction(vec![-minutes, -minutes, -minutes]), -minutes);
+        assert_eq!(correction(vec![200_000, 200_000]), 0, "within the allowed skew");
+    }
+}
