@@ -7,7 +7,7 @@ use control::cluster_map;
 use control::data_directory::DataDirectory;
 use data::{StripeStore, StripeStoreConfig};
 use drive::Writer;
-use env::{Random, SystemClock};
+use env::{Clock, Random, SystemClock};
 use node::bays::{Bay, DriveSettings};
 use node::drives::{DriveManager, DriveSet};
 use node::headrooms::{self, Headrooms};
@@ -76,26 +76,10 @@ impl Core {
         })?;
         let (map, peers) = (current.layout.map.clone(), current.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;
-        let options = Options {
-            dirty_bytes_max: config.memory_dirty.0,
-            read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0),
-            grace: config.nfs_grace,
-            fold_age: config.fold_age,
-            split_entries: config.directory_split,
-            scrub_period: config.scrub_period,
-            ..Options::default()
-        };
         let headrooms = Arc::new(Headrooms::new(current.headrooms()));
         let of_plane = headrooms.clone();
         let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.status().room)).await;
-        let files = Frontend::start(shards.clone(), plane, options, clock, &*random).await?;
-        let made = files.make_filesystem_for(filesystem_owner(), DEFAULT_FILESYSTEM, &*random).await;
-        if made == Err(FsError::NoSpace) {
-            let why = "too little space is left for metadata on the drives' file systems: free some space, or use smaller drives";
-            return Err(why.into());
-        }
-        made?;
-        let files = Arc::new(files);
+        let files = start_frontend(shards.clone(), plane, config, clock, &*random).await?;
         let drives = Arc::new(DriveManager::new(settings, writer, current, store, shards));
         let rebuilt = Arc::new(rebuild::Progress::default());
         let background = [
@@ -120,6 +104,34 @@ impl Core {
         self.drives.shards().finish().await;
         self.drives.close().await?;
         Ok(flushed?)
+    }
+}
+
+/// Starts the frontend, and creates the default filesystem if it is missing.
+pub(crate) async fn start_frontend(
+    shards: Shards,
+    plane: DataPlane,
+    config: &Config,
+    clock: Arc<dyn Clock>,
+    random: &dyn Random,
+) -> Result<Arc<Files>, String> {
+    let options = Options {
+        dirty_bytes_max: config.memory_dirty.0,
+        read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0),
+        grace: config.nfs_grace,
+        fold_age: config.fold_age,
+        split_entries: config.directory_split,
+        scrub_period: config.scrub_period,
+        ..Options::default()
+    };
+    let files = Frontend::start(shards, plane, options, clock, random).await.map_err(|e| e.to_string())?;
+    match files.make_filesystem_for(filesystem_owner(), DEFAULT_FILESYSTEM, random).await {
+        Ok(_) => Ok(Arc::new(files)),
+        Err(FsError::NoSpace) => Err(
+            "too little space is left for metadata on the drives' file systems: free some space, or use smaller drives"
+                .to_owned(),
+        ),
+        Err(error) => Err(error.to_string()),
     }
 }
 

@@ -2,16 +2,21 @@
 
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;
+use cluster::{ClusterMap, SlotTable};
+use data::ChunkPeer;
 use drive::service::LIST_MAX;
-use drive::{ChunkKey, ChunkStore, DriveError};
+use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
 use fsck::{Chunks, Report};
 use map::{MapError, OrderedMap, Visit};
 use metadata::View;
+use node::cluster_node::Ownership;
 use node::drives::DriveManager;
-use node::shards::ShardHandle;
+use node::shards::{ShardHandle, Shards};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use types::{DriveId, ShardId};
 
@@ -20,9 +25,53 @@ use types::{DriveId, ShardId};
 const LOOKS: usize = 30;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
 
+/// The shards and drives of a single node, or of a cluster.
+pub(crate) trait Subject: Send + Sync {
+    fn shards(&self) -> &Shards;
+    fn slots(&self) -> SlotTable;
+    fn map(&self) -> ClusterMap;
+    fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>>;
+}
+
+impl Subject for DriveManager {
+    fn shards(&self) -> &Shards {
+        DriveManager::shards(self)
+    }
+
+    fn slots(&self) -> SlotTable {
+        self.current().layout.slots.clone()
+    }
+
+    fn map(&self) -> ClusterMap {
+        self.store().map()
+    }
+
+    fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
+        self.current().peers()
+    }
+}
+
+impl Subject for Ownership {
+    fn shards(&self) -> &Shards {
+        Ownership::shards(self)
+    }
+
+    fn slots(&self) -> SlotTable {
+        Ownership::slots(self).clone()
+    }
+
+    fn map(&self) -> ClusterMap {
+        self.store().map()
+    }
+
+    fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
+        Ownership::peers(self)
+    }
+}
+
 /// Checks, one at a time.
 pub(crate) struct Checker {
-    parts: Arc<DriveManager>,
+    parts: Arc<dyn Subject>,
     one: Mutex<()>,
     /// Records that the check under way has read.
     read: Arc<AtomicU64>,
@@ -30,7 +79,7 @@ pub(crate) struct Checker {
 
 impl Checker {
     /// Of everything that is open.
-    pub(crate) fn new(parts: Arc<DriveManager>) -> Checker {
+    pub(crate) fn new(parts: Arc<dyn Subject>) -> Checker {
         Checker { parts, one: Mutex::new(()), read: Arc::default() }
     }
 
@@ -46,8 +95,8 @@ impl Checker {
         self.read.store(0, Ordering::Relaxed);
         let (parts, read) = (self.parts.clone(), self.read.clone());
         let (mut checked, shards) = blocking(move || {
-            let chunks = listing(&parts);
-            let shards = snapshot(&parts, &read)?;
+            let chunks = listing(&*parts);
+            let shards = snapshot(&*parts, &read)?;
             let mut checked = fsck::check(&shards, chunks)?;
             checked.look_at_shards(&shards)?;
             Ok((checked, shards))
@@ -60,8 +109,8 @@ impl Checker {
             tokio::time::sleep(BETWEEN_LOOKS).await;
             let (parts, read) = (self.parts.clone(), self.read.clone());
             checked = blocking(move || {
-                let present = |drive: DriveId, key: ChunkKey| has(&parts, drive, key);
-                checked.reconsider(present, || snapshot(&parts, &read))?;
+                let present = |drive: DriveId, key: ChunkKey| has(&*parts, drive, key);
+                checked.reconsider(present, || snapshot(&*parts, &read))?;
                 Ok(checked)
             })
             .await?;
@@ -103,41 +152,47 @@ impl OrderedMap for Stored {
 }
 
 /// All shards at one moment. Blocks until transactions under way have ended.
-fn snapshot(parts: &DriveManager, read: &Arc<AtomicU64>) -> Result<fsck::Shards<Stored>, MapError> {
+fn snapshot(parts: &dyn Subject, read: &Arc<AtomicU64>) -> Result<fsck::Shards<Stored>, MapError> {
     let away = |error: metadata::MetadataError| MapError::Away(error.to_string());
     let view = |(id, shard): (ShardId, &ShardHandle)| Ok((id, Stored(shard.local_view()?, read.clone())));
     let still = parts.shards().still(|| parts.shards().members().map(view).collect());
-    let stored = tokio::runtime::Handle::current().block_on(still).map_err(away)?;
-    fsck::Shards::new(parts.current().layout.slots.clone(), stored)
+    let stored = Handle::current().block_on(still).map_err(away)?;
+    fsck::Shards::new(parts.slots(), stored)
 }
 
-fn has(parts: &DriveManager, drive: DriveId, key: ChunkKey) -> bool {
-    let current = parts.current();
-    let open = current.bay(drive).and_then(|bay| bay.open.as_ref().ok());
-    open.is_some_and(|open| open.chunks.locate(key).is_some())
+fn has(parts: &dyn Subject, drive: DriveId, key: ChunkKey) -> bool {
+    let listed = parts.peers().get(&drive).and_then(|peer| page(&**peer, key, 1).ok());
+    listed.is_some_and(|listed| listed.first().is_some_and(|first| first.key == key))
 }
 
 /// The chunks of all drives; one that cannot be listed counts as away.
-fn listing(parts: &DriveManager) -> Chunks {
-    let mut chunks = Chunks::new(parts.store().map());
-    for bay in &parts.current().bays {
-        let Ok(open) = &bay.open else { continue };
-        match list(bay.drive, &open.chunks, &mut chunks) {
-            Ok(()) => chunks.listed(bay.drive),
-            Err(error) => tracing::warn!(drive = bay.drive.0, %error, "chunks not listed"),
+fn listing(parts: &dyn Subject) -> Chunks {
+    let mut chunks = Chunks::new(parts.map());
+    for (drive, peer) in parts.peers() {
+        match list(drive, &*peer, &mut chunks) {
+            Ok(()) => chunks.listed(drive),
+            Err(error) => tracing::warn!(drive = drive.0, %error, "chunks not listed"),
         }
     }
     chunks
 }
 
-fn list(id: DriveId, drive: &ChunkStore, chunks: &mut Chunks) -> Result<(), DriveError> {
+fn list(id: DriveId, drive: &dyn ChunkPeer, chunks: &mut Chunks) -> Result<(), DriveError> {
     let mut from = Some(ChunkKey::FIRST);
     while let Some(at) = from {
-        let listed = drive.list(at, LIST_MAX)?;
+        let listed = page(drive, at, LIST_MAX as u32)?;
         chunks.add(id, &listed);
         from = listed.last().and_then(|last| last.key.next());
     }
     Ok(())
+}
+
+/// Lists chunks from `from` on. Blocks until the drive answers.
+fn page(drive: &dyn ChunkPeer, from: ChunkKey, limit: u32) -> Result<Vec<ChunkInfo>, DriveError> {
+    match Handle::current().block_on(drive.call(DriveRequest::List { from, limit }))? {
+        DriveReply::Chunks(listed) => Ok(listed),
+        _ => Err(DriveError::Failed("unexpected reply to a listing".to_owned())),
+    }
 }
 
 async fn blocking<T: Send + 'static>(

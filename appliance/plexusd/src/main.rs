@@ -8,13 +8,16 @@ mod another_life;
 mod api;
 mod args;
 mod capacity;
+mod cluster_mode;
 mod core;
+mod core_admin;
 mod daemon;
 mod descriptors;
 #[cfg(test)]
 mod drive_failure_tests;
 mod exports;
 mod fsck;
+mod heads;
 mod memory;
 mod rebuild;
 mod s3_certificate;
@@ -29,6 +32,7 @@ mod webhooks;
 use args::{Arguments, Command};
 use clap::Parser;
 use config::Config;
+use control::node_directory::NodeDirectory;
 use exports::ExportsError;
 use std::process::ExitCode;
 
@@ -67,7 +71,12 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(daemon::run(config, arguments.options)) {
+    let ended = if NodeDirectory::is_at(&config.data) {
+        runtime.block_on(cluster_mode::run(config, arguments.options))
+    } else {
+        runtime.block_on(daemon::run(config, arguments.options))
+    };
+    match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("plexusd: {error}");

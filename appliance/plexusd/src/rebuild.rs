@@ -6,6 +6,7 @@
 use crate::core::Files;
 use cluster::{CellState, ClusterMap};
 use data::{DataError, StripePlace, StripeStore};
+use node::cluster_node::Ownership;
 use node::drives::DriveManager;
 use server::PlacedStripe;
 use server::stripe_place;
@@ -38,18 +39,64 @@ pub(crate) struct Progress {
     pub(crate) left: AtomicU64,
 }
 
+/// The keeper of the cluster map: a single node's drives, or a cluster's owner.
+pub(crate) trait MapKeeper: Send + Sync + 'static {
+    /// The stripe store, which has the current map.
+    fn store(&self) -> &StripeStore;
+    /// Waits for the next change of the map.
+    fn changed(&self) -> impl Future<Output = ()> + Send;
+    /// Records that these cells are rebuilt.
+    fn filled(&self, cells: &[Filling]) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+impl MapKeeper for DriveManager {
+    fn store(&self) -> &StripeStore {
+        DriveManager::store(self)
+    }
+
+    async fn changed(&self) {
+        DriveManager::changed(self).await;
+    }
+
+    async fn filled(&self, cells: &[Filling]) -> Result<(), String> {
+        DriveManager::filled(self, cells).await.map_err(|error| error.to_string())
+    }
+}
+
+impl MapKeeper for Ownership {
+    fn store(&self) -> &StripeStore {
+        Ownership::store(self)
+    }
+
+    async fn changed(&self) {
+        self.map_changed().await;
+    }
+
+    async fn filled(&self, cells: &[Filling]) -> Result<(), String> {
+        let recorded = self.change(|topology, _| {
+            if let Some(layout) = &mut topology.layout {
+                for &(group, cell, epoch) in cells {
+                    layout.map.filled(group, cell, epoch);
+                }
+            }
+            Ok(())
+        });
+        recorded.await.map_err(|error| error.to_string())
+    }
+}
+
 /// Rebuilds whenever there is something to; ends only when it is stopped, at any moment.
-pub(crate) async fn run(drives: Arc<DriveManager>, files: Arc<Files>, progress: Arc<Progress>) {
+pub(crate) async fn run(drives: Arc<impl MapKeeper>, files: Arc<Files>, progress: Arc<Progress>) {
     let mut pause = PAUSE;
     loop {
-        let filling = filling(&drives.current().layout.map);
+        let filling = filling(&drives.store().map());
         if filling.is_empty() {
             progress.left.store(0, Ordering::Relaxed);
             pause = PAUSE;
             drives.changed().await;
             continue;
         }
-        match pass(&drives, &files, &filling, &progress).await {
+        match pass(drives.store(), &files, &filling, &progress).await {
             Ok(lacking) => {
                 let whole = |(group, cell, _): &&Filling| !lacking.contains(&(*group, *cell));
                 let whole: Vec<Filling> = filling.iter().filter(whole).copied().collect();
@@ -82,14 +129,14 @@ fn filling(map: &ClusterMap) -> Vec<Filling> {
 
 /// One look at every stripe. The cells of `filling` that lack a chunk afterwards come back.
 async fn pass(
-    drives: &Arc<DriveManager>,
+    store: &StripeStore,
     files: &Arc<Files>,
     filling: &[Filling],
     progress: &Arc<Progress>,
 ) -> Result<Lacking, FsError> {
     // Stripes that were begun under an older map may lack what is to be filled.
     files.stripes_landed().await?;
-    let map = drives.current().layout.map.clone();
+    let map = store.map();
     let cells: BTreeSet<(GroupId, usize)> = filling.iter().map(|&(group, cell, _)| (group, cell)).collect();
     progress.left.store(left(&map, files, &cells).await?, Ordering::Relaxed);
     let mut lacking = Lacking::new();
@@ -104,7 +151,7 @@ async fn pass(
                     lacks(&map, stripe, &cells) > 0 && damage_of(&map, stripe) == damage
                 };
                 let chosen = page.into_iter().filter(in_turn);
-                let job = Job { store: drives.store(), files, fs, cells: &cells, progress };
+                let job = Job { store, files, fs, cells: &cells, progress };
                 repair_all(&job, chosen, &mut lacking).await?;
             }
         }

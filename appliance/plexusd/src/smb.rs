@@ -1,10 +1,10 @@
 //! Starts and stops the SMB server.
 
 use crate::descriptors;
+use crate::heads::ServerIdentity;
 use crate::shares::ShareStore;
 use crate::users::UserStore;
 use config::{Config, SmbListen};
-use env::{SystemClock, SystemRandom};
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -51,7 +51,7 @@ impl SmbListener {
     pub(crate) fn start<V: vfs::Vfs>(
         self,
         config: &Config,
-        cluster: [u8; 16],
+        identity: &ServerIdentity,
         files: Arc<V>,
         users: &UserStore,
         shares: &ShareStore,
@@ -60,15 +60,16 @@ impl SmbListener {
         let task = self.0.map(|listener| {
             let config = smb::SmbConfig {
                 name: SERVER_NAME.to_owned(),
-                guid: cluster,
+                // Clients take servers with one GUID for one server.
+                guid: (u128::from_be_bytes(identity.cluster) ^ u128::from(identity.node.unwrap_or(0)))
+                    .to_be_bytes(),
                 users: users.table.clone(),
                 shares: shares.table.clone(),
                 require_signing: config.smb_require_signing,
                 require_encryption: config.smb_require_encryption,
                 connections: descriptors::connections(CONNECTIONS, descriptors::raise()),
             };
-            let server =
-                smb::Server::new(files, config, Arc::new(SystemClock::new()), Arc::new(SystemRandom));
+            let server = smb::Server::new(files, config, identity.clock.clone(), identity.random.clone());
             tokio::spawn(server.serve(listener, stopped))
         });
         SmbService { stop, task }

@@ -1,0 +1,167 @@
+//! One run of the daemon as a node of a cluster.
+//!
+//! The node's drives, voter and protocol servers run for the whole time. The servers reach the owner through the
+//! cluster port, also when this node is the owner, so a change of owner is only a pause to them.
+
+mod api;
+mod enrol;
+mod forward;
+mod owner;
+mod owner_api;
+
+pub(crate) use enrol::Enroller;
+
+use crate::args::Options;
+use crate::heads::{Heads, Listeners, ServerIdentity, Settings, random_id};
+use admin::{AdminDoors, ControlError, ErrorKind};
+use api::NodeAdmin;
+use client::{Address, ClientOptions, VfsClient};
+use config::Config;
+use control::documents::DocumentError;
+use control::topology::TopologyError;
+use env::{Random, SystemRandom};
+use node::cluster_node::{ClusterNode, NodeError};
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use types::Cred;
+use vfs::{Ctx, EndClient, Vfs};
+
+/// How long each step of a shutdown waits for an owner, which may be stopping too.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which local mounts get this node's renewed certificate.
+const ENDPOINT_REFRESH: Duration = Duration::from_secs(3600);
+
+/// What the parts of this run share.
+struct Context {
+    config: Config,
+    node: Arc<ClusterNode>,
+    random: Arc<dyn Random>,
+    /// `None` until the cluster has had an owner.
+    heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
+}
+
+/// Runs until told to stop.
+pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn Error>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let random: Arc<dyn Random> = Arc::new(SystemRandom);
+    let node = ClusterNode::start(&config.data, config.memory_cache.0, random.clone()).await?;
+    write_endpoint(&config, &node)?;
+    let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
+    let context = Arc::new(Context { config, node: node.clone(), random, heads: watch::Sender::new(None) });
+    let (stop, stopped) = serve::shutdown();
+    let mut admin_stopped = stopped.clone();
+    let control = Arc::new(NodeAdmin::new(context.clone()));
+    let admin = tokio::spawn(doors.serve(control, async move { admin_stopped.fired().await }));
+    let owner = tokio::spawn(owner::run(context.clone(), stopped));
+    let mut background = JoinSet::new();
+    background.spawn(keep_endpoint(context.clone()));
+    // The service manager must not wait for other nodes.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+
+    let session = ClientOptions::new(random_id(&*context.random));
+    let of_client = node.clone();
+    let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
+    let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
+    let mut told_to_stop = async || {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let started = tokio::select! {
+        started = start_heads(&context, files.clone()) => Some(started?),
+        () = told_to_stop() => None,
+    };
+    let mut head_tasks = None;
+    if let Some((heads, mut tasks)) = started {
+        background.spawn(heads.clone().follow_settings());
+        context.heads.send_replace(Some(heads.clone()));
+        heads.announce(&context.config);
+        loop {
+            tokio::select! {
+                error = tasks.failed() => return Err(error),
+                () = told_to_stop() => break,
+                _ = hangup.recv() => heads.reload(&options).await,
+            }
+        }
+        head_tasks = Some(tasks);
+    }
+
+    println!("plexus is stopping");
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    if let Some(tasks) = head_tasks {
+        let leave = async {
+            tasks.stop().await?;
+            let ctx = Ctx { client: session.client(), ..Ctx::new(Cred::root()) };
+            Ok::<_, Box<dyn Error>>(files.end_client(&ctx, EndClient { client: session.client() }).await?)
+        };
+        if !matches!(timeout(STOP_TIMEOUT, leave).await, Ok(Ok(()))) {
+            tracing::warn!("no owner answers: writes that this node's clients have not synced may be lost");
+        }
+    }
+    stop.fire();
+    owner.await?;
+    admin.await??;
+    Ok(node.close().await?)
+}
+
+/// Waits until the cluster has formed and has an owner, and starts the protocol servers.
+async fn start_heads(
+    context: &Context,
+    files: Arc<VfsClient>,
+) -> Result<(Arc<Heads<VfsClient>>, crate::heads::HeadTasks), Box<dyn Error>> {
+    let Context { config, node, random, .. } = context;
+    if let Some(forming) = node.topology().forming() {
+        println!("plexus is node {}; {forming}", node.id());
+    }
+    node.watch_topology().wait_for(|topology| topology.layout.is_some()).await?;
+    let listeners = Listeners::bind(config).await?;
+    tracing::info!(node = node.id(), "waiting for the cluster to elect an owner");
+    while node.owner().is_none() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    // The owner's heartbeat has brought the current settings, so no revoked key or user is served.
+    let settings = Settings::replicated(config, node.clone(), node.cluster(), random.clone())?;
+    let identity = ServerIdentity {
+        cluster: node.cluster(),
+        node: Some(node.id()),
+        clock: Arc::new(node.clock()),
+        random: random.clone(),
+    };
+    listeners.serve(config, settings, files, &identity).await
+}
+
+/// Tells mounts on this machine how to reach the owner.
+fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
+    let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
+    rpc::ClusterEndpoint::write(&config.data, &node.credentials(), &nodes)
+}
+
+async fn keep_endpoint(context: Arc<Context>) {
+    let mut topology = context.node.watch_topology();
+    loop {
+        if let Err(error) = write_endpoint(&context.config, &context.node) {
+            tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
+        }
+        let _ = timeout(ENDPOINT_REFRESH, topology.changed()).await;
+    }
+}
+
+fn control_error(error: NodeError) -> ControlError {
+    let kind = match &error {
+        NodeError::Topology(TopologyError::NotFound(_)) => ErrorKind::NotFound,
+        NodeError::Topology(TopologyError::Invalid(_) | TopologyError::Scheme(_)) => ErrorKind::Invalid,
+        NodeError::Topology(_) | NodeError::Refused(_) | NodeError::Document(DocumentError::TooLarge(_)) => {
+            ErrorKind::Conflict
+        }
+        _ => ErrorKind::Failed,
+    };
+    ControlError::new(kind, error.to_string())
+}

@@ -1,0 +1,129 @@
+//! The administration of a cluster, through any of its nodes.
+
+use super::forward::{OWNER_TIMEOUT, no_owner, to_owner};
+use super::{Context, control_error};
+use crate::heads::{Heads, settings_methods};
+use admin::{
+    Control, ControlCall, ControlError, CreateFilesystem, DeleteFilesystem, ErrorKind, FilesystemReport,
+    Filesystems, NodeReport, NodeState, Removal, Status,
+};
+use client::VfsClient;
+use control::topology::NodeRecord;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// This node as the administration interface sees it.
+pub(super) struct NodeAdmin {
+    context: Arc<Context>,
+    started: Instant,
+}
+
+impl NodeAdmin {
+    pub(super) fn new(context: Arc<Context>) -> NodeAdmin {
+        NodeAdmin { context, started: Instant::now() }
+    }
+
+    /// Waits for the protocol servers, which start with the first owner.
+    async fn heads(&self) -> Result<Arc<Heads<VfsClient>>, ControlError> {
+        let node = &self.context.node;
+        if node.topology().layout.is_some() {
+            let mut heads = self.context.heads.subscribe();
+            drop(tokio::time::timeout(OWNER_TIMEOUT, heads.wait_for(Option::is_some)).await);
+        }
+        self.context.heads.borrow().clone().ok_or_else(|| no_owner(node))
+    }
+
+    async fn read<T: DeserializeOwned>(&self, call: ControlCall) -> Result<T, ControlError> {
+        to_owner(&self.context.node, call, true).await
+    }
+
+    async fn change<T: DeserializeOwned>(&self, call: ControlCall) -> Result<T, ControlError> {
+        to_owner(&self.context.node, call, false).await
+    }
+
+    fn is_a_node(&self) -> ControlError {
+        let id = self.context.node.id();
+        ControlError::new(ErrorKind::Conflict, format!("this daemon is already node {id} of a cluster"))
+    }
+}
+
+impl Control for NodeAdmin {
+    async fn status(&self) -> Result<Status, ControlError> {
+        let status: Status = self.read(ControlCall::status {}).await?;
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let status = Status { version, uptime_seconds: self.started.elapsed().as_secs(), ..status };
+        Ok(self.heads().await?.with_addresses(status))
+    }
+
+    async fn drives(&self) -> Result<admin::Drives, ControlError> {
+        self.read(ControlCall::drives {}).await
+    }
+
+    async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
+        self.change(ControlCall::drive_fail { id }).await
+    }
+
+    async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
+        self.change(ControlCall::drive_replace { id }).await
+    }
+
+    async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {
+        self.read(ControlCall::fsck {}).await
+    }
+
+    async fn placement(&self, _: String) -> Result<admin::ChunkPlaces, ControlError> {
+        Err(ControlError::not_yet("explain placement in a cluster"))
+    }
+
+    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
+        self.read(ControlCall::filesystems {}).await
+    }
+
+    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
+        self.change(ControlCall::filesystem_create { request }).await
+    }
+
+    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        let delete = self.change(ControlCall::filesystem_delete { request: request.clone() });
+        self.heads().await?.delete_filesystem(&request, delete).await
+    }
+
+    async fn cluster_create(&self, _: admin::CreateCluster) -> Result<NodeReport, ControlError> {
+        Err(self.is_a_node())
+    }
+
+    async fn cluster_join(&self, _: admin::JoinCluster) -> Result<NodeReport, ControlError> {
+        Err(self.is_a_node())
+    }
+
+    async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
+        let (token, expires) = self.context.node.issue_join_token().await.map_err(control_error)?;
+        Ok(admin::JoinTokenReport { token: token.to_string(), expires })
+    }
+
+    async fn nodes(&self) -> Result<admin::Nodes, ControlError> {
+        let node = &self.context.node;
+        let (topology, owner) = (node.topology(), node.owner());
+        let report = |member: &NodeRecord| NodeReport {
+            id: member.id,
+            address: member.address.ip().to_string(),
+            port: Some(member.address.port()),
+            state: if node.is_up(member.id) { NodeState::Up } else { NodeState::Down },
+            domain: member.label.clone(),
+            owner: owner == Some(member.id),
+            voter: topology.voter_of(member.id).is_some(),
+        };
+        Ok(admin::Nodes { nodes: topology.members().map(report).collect() })
+    }
+
+    async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
+        let forming = self.context.node.topology().layout.is_none();
+        match forming {
+            true => self.context.node.remove_while_forming(id).await.map_err(control_error),
+            false => self.change(ControlCall::node_remove { id }).await,
+        }
+    }
+
+    settings_methods!();
+}

@@ -1,0 +1,198 @@
+//! `cluster create` and `cluster join` on a single node.
+//!
+//! The command obtains the node's first state. The daemon then stops serving, stores that state and restarts.
+//! The new node formats its drives again, so it must hold no files, when asked and when it has stopped.
+
+use super::control_error;
+use crate::core::{DEFAULT_FILESYSTEM, Files, Shared};
+use crate::heads::Settings;
+use admin::{ControlError, CreateCluster, ErrorKind, JoinCluster, NodeReport, NodeState};
+use bytes::Bytes;
+use cluster::Scheme;
+use config::{CLUSTER_PORT, Config};
+use control::node_directory::NodeDirectory;
+use control::tokens::JoinToken;
+use control::topology::Applicant;
+use env::SystemRandom;
+use node::cluster_node::join::{self, Enrolment};
+use std::error::Error;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use types::{Cookie, Cred};
+use vfs::{Ctx, ReadDir, Vfs};
+
+const DEFAULT_NODES: u16 = 3;
+/// An address reserved for documentation (RFC 5737), which only the default route leads to.
+const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), CLUSTER_PORT);
+
+/// Makes this single node a node of a cluster.
+pub(crate) struct Enroller {
+    config: Config,
+    former_cluster: [u8; 16],
+    files: Arc<Files>,
+    shared: Arc<Shared>,
+    /// Locked through each command.
+    enrolment: Mutex<Option<Enrolment>>,
+    enrolled: Notify,
+}
+
+impl Enroller {
+    pub(crate) fn new(
+        config: &Config,
+        former_cluster: [u8; 16],
+        files: Arc<Files>,
+        shared: Arc<Shared>,
+    ) -> Self {
+        let (enrolment, enrolled) = (Mutex::default(), Notify::new());
+        Enroller { config: config.clone(), former_cluster, files, shared, enrolment, enrolled }
+    }
+
+    pub(crate) async fn create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
+        let scheme = request.protection.as_deref().map(str::parse::<Scheme>).transpose().map_err(invalid)?;
+        let applicant = self.applicant(request.address, request.domain, ELSEWHERE)?;
+        let slot = self.begin().await?;
+        let shape = (request.nodes.unwrap_or(DEFAULT_NODES), scheme);
+        let enrolment = join::create(&applicant, shape, self.settings()?, &SystemRandom).await;
+        Ok(self.finish(slot, applicant, enrolment.map_err(control_error)?))
+    }
+
+    /// Runs to its end even if the caller goes away, because the cluster may have admitted this node by then.
+    pub(crate) async fn join(self: Arc<Self>, request: JoinCluster) -> Result<NodeReport, ControlError> {
+        let token: JoinToken = request.token.parse().map_err(invalid)?;
+        let first = token.addresses.first().copied().unwrap_or(ELSEWHERE);
+        let applicant = self.applicant(request.address, request.domain, first)?;
+        let joining = tokio::spawn(async move {
+            let slot = self.begin().await?;
+            let own = self.settings()?;
+            let enrolment = join::join(applicant.clone(), &token).await.map_err(control_error)?;
+            for (name, _) in own {
+                tracing::warn!("the cluster's {name} replace this node's");
+            }
+            Ok(self.finish(slot, applicant, enrolment))
+        });
+        joining.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
+    }
+
+    /// Completes when a command has succeeded.
+    pub(crate) async fn enrolled(&self) {
+        self.enrolled.notified().await;
+    }
+
+    /// Stores the node's first state, if a command has succeeded. All servers must have stopped.
+    pub(crate) async fn commit(&self) -> Result<(), Box<dyn Error>> {
+        let Some(enrolment) = self.enrolment.lock().await.take() else { return Ok(()) };
+        match self.check_empty().await {
+            Ok(_) => NodeDirectory::enrol(&self.config.data, &enrolment.into_state(self.former_cluster))?,
+            Err(error) => {
+                tracing::error!(%error, "a client wrote meanwhile, so this daemon stays a single node")
+            }
+        }
+        Ok(())
+    }
+
+    async fn begin(&self) -> Result<MutexGuard<'_, Option<Enrolment>>, ControlError> {
+        let slot = self.enrolment.lock().await;
+        if slot.is_some() {
+            return Err(ControlError::new(
+                ErrorKind::Conflict,
+                "this daemon is restarting as a cluster node",
+            ));
+        }
+        if self.shared.mounts_of(self.check_empty().await?) > 0 {
+            return Err(ControlError::new(ErrorKind::Conflict, "this node is mounted: unmount it first"));
+        }
+        Ok(slot)
+    }
+
+    fn finish(
+        &self,
+        mut slot: MutexGuard<'_, Option<Enrolment>>,
+        applicant: Applicant,
+        enrolment: Enrolment,
+    ) -> NodeReport {
+        let id = enrolment.node();
+        *slot = Some(enrolment);
+        self.enrolled.notify_one();
+        let (address, port) = (applicant.address.ip().to_string(), Some(applicant.address.port()));
+        NodeReport {
+            id,
+            address,
+            port,
+            state: NodeState::Up,
+            domain: applicant.label,
+            owner: false,
+            voter: false,
+        }
+    }
+
+    /// The id of the default filesystem, if that is the only one and is empty.
+    async fn check_empty(&self) -> Result<types::FsId, ControlError> {
+        let failed = |error| crate::core_admin::failed("filesystems", error);
+        let ctx = Ctx::new(Cred::root());
+        let name = DEFAULT_FILESYSTEM.to_owned();
+        let dir = self.files.filesystem(&ctx, vfs::Filesystem { name }).await.map_err(failed)?.root;
+        let first =
+            self.files.readdir(&ctx, ReadDir { dir, after: Cookie::START, limit: 1, attrs: false }).await;
+        if first.map_err(failed)?.entries.is_empty()
+            && self.files.filesystems().await.map_err(failed)?.len() == 1
+        {
+            return Ok(dir.fs);
+        }
+        Err(ControlError::new(
+            ErrorKind::Conflict,
+            "this node holds files or filesystems, and a cluster formats its drives: delete them, or use an empty data directory",
+        ))
+    }
+
+    /// The settings files that exist.
+    fn settings(&self) -> Result<Vec<(&'static str, Bytes)>, ControlError> {
+        let read = |name| match std::fs::read(self.config.data.join(name)) {
+            Ok(content) => Some(Ok((name, Bytes::from(content)))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                Some(Err(ControlError::new(ErrorKind::Failed, format!("cannot read {name}: {error}"))))
+            }
+        };
+        Settings::NAMES.into_iter().filter_map(read).collect()
+    }
+
+    /// Without an address, this node takes the configured one, or the one from which it reaches `peer`.
+    fn applicant(
+        &self,
+        address: Option<String>,
+        label: Option<String>,
+        peer: SocketAddr,
+    ) -> Result<Applicant, ControlError> {
+        let address = match (address, self.config.cluster_listen) {
+            (Some(text), configured) => {
+                let port = configured.map_or(CLUSTER_PORT, |configured| configured.port());
+                let parsed =
+                    text.parse().or_else(|_| text.parse().map(|ip: IpAddr| SocketAddr::new(ip, port)));
+                parsed.map_err(|_| invalid(format!("{text:?} is no address: write IP or IP:PORT")))?
+            }
+            (None, Some(configured)) => configured,
+            (None, None) => SocketAddr::new(
+                source_address(peer).map_err(|error| {
+                    invalid(format!("cannot choose this node's address ({error}); give it with --address"))
+                })?,
+                CLUSTER_PORT,
+            ),
+        };
+        Ok(Applicant { address, label, bays: self.config.drives, drive_bytes: self.config.drive_size.0 })
+    }
+}
+
+/// Asks the routing table; nothing is sent.
+fn source_address(peer: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(peer)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+fn invalid(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, why.to_string())
+}

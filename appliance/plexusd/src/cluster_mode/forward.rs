@@ -1,0 +1,101 @@
+//! Carries administration calls from any node to the owner.
+
+use admin::{Control, ControlCall, ControlError, ErrorKind};
+use bytes::Bytes;
+use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration};
+use node::cluster_node::ClusterNode;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SERVICE: &str = "admin/1";
+/// How long a call waits for an owner: several fail-overs.
+pub(super) const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A [`ControlCall`] as JSON, whose optional fields the fabric's own encoding cannot carry.
+#[derive(Serialize, Deserialize)]
+struct Call(String);
+
+impl Query for Call {}
+
+/// The reply as JSON.
+type Reply = Result<String, ControlError>;
+
+fn limits() -> Limits {
+    Limits { meta_bytes: 16 << 20, payload_bytes: 0, ..Limits::default() }
+}
+
+fn failed(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, why.to_string())
+}
+
+/// Why no node serves.
+pub(super) fn no_owner(node: &ClusterNode) -> ControlError {
+    let topology = node.topology();
+    let why = topology.forming().unwrap_or_else(|| {
+        let voters: Vec<u32> = topology.members().map(|it| it.id).filter(|id| topology.voter_of(*id).is_some()).collect();
+        let up = voters.iter().filter(|id| node.is_up(**id)).count();
+        format!(
+            "the cluster has no owner: {up} of its {} voters answer this node, and a majority must work; see `plexus node list`",
+            voters.len()
+        )
+    });
+    ControlError::new(ErrorKind::Conflict, why)
+}
+
+/// Runs `call` on the owner. If the owner changes meanwhile, only a call that `is_read_only` is repeated.
+pub(super) async fn to_owner<T: DeserializeOwned>(
+    node: &ClusterNode,
+    call: ControlCall,
+    is_read_only: bool,
+) -> Result<T, ControlError> {
+    let (call, deadline) = (serde_json::to_string(&call).map_err(failed)?, Instant::now() + OWNER_TIMEOUT);
+    while node.topology().layout.is_some() && Instant::now() < deadline {
+        if let Some(address) = node.owner().and_then(|owner| node.address_of(owner))
+            && let Ok(client) = address.connect(SERVICE, limits()).await
+        {
+            let client: Client<Call, Reply> = client;
+            match client.call(Call(call.clone()), Bytes::new(), None).await {
+                Ok((reply, _)) => return serde_json::from_str(&reply?).map_err(failed),
+                Err(_) if is_read_only => {}
+                Err(error) => {
+                    return Err(failed(format!(
+                        "the owner did not confirm the change ({error}); check whether it was made"
+                    )));
+                }
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(no_owner(node))
+}
+
+/// Serves forwarded calls, and answers only while `has_lease`.
+pub(super) fn serve<C: Control>(
+    node: &ClusterNode,
+    control: C,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+) -> Registration {
+    node.port().register(SERVICE, Access::Nodes, Arc::new(Service { control, has_lease }), limits())
+}
+
+struct Service<C> {
+    control: C,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl<C: Control> Handler<Call, Reply> for Service<C> {
+    async fn handle(&self, _: &Peer, Call(call): Call, _: Bytes) -> (Reply, Bytes) {
+        let reply = match serde_json::from_str::<ControlCall>(&call) {
+            Ok(call) => call.run(&self.control).await.map(|reply| reply.to_string()),
+            Err(error) => Err(failed(format!("the owner does not know this call: {error}"))),
+        };
+        while !(self.has_lease)() {
+            sleep(RETRY_PAUSE).await;
+        }
+        (reply, Bytes::new())
+    }
+}

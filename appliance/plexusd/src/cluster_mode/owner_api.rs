@@ -1,0 +1,138 @@
+//! The administration calls that the owner answers for the whole cluster.
+
+use super::{Context, control_error};
+use crate::core_admin::{CoreAdmin, StorageStatus};
+use admin::{
+    ClusterStatus, Control, ControlError, CreateFilesystem, DeleteFilesystem, DriveFault, DriveState,
+    FilesystemReport, Filesystems, Removal, Status,
+};
+use cluster::CellState;
+use control::topology::drive_number;
+use node::cluster_node::Ownership;
+use std::sync::Arc;
+
+pub(super) struct OwnerAdmin {
+    context: Arc<Context>,
+    ownership: Arc<Ownership>,
+    core: CoreAdmin,
+}
+
+impl OwnerAdmin {
+    pub(super) fn new(context: Arc<Context>, ownership: Arc<Ownership>, core: CoreAdmin) -> OwnerAdmin {
+        OwnerAdmin { context, ownership, core }
+    }
+
+    async fn storage(&self) -> Result<StorageStatus, ControlError> {
+        let reports = self.context.node.detailed_reports().await;
+        let (observed, map) = (self.ownership.observe(&reports), self.ownership.store().map());
+        let topology = self.context.node.topology();
+        let to_spare = topology.layout.as_ref().and_then(|layout| observed.voters_to_spare(&layout.voters));
+        let is_redundant = to_spare.is_some_and(|left| left >= map.scheme.parity());
+        let drives = || reports.values().flat_map(|report| &report.drives);
+        let mut faults = Vec::new();
+        for drive in drives() {
+            let fault = |reason: &String, repaired| DriveFault {
+                drive: drive_number(drive.id),
+                reason: reason.clone(),
+                repaired,
+            };
+            faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
+            faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
+        }
+        let in_map = drives().filter(|drive| map.drive(drive.id).is_some());
+        Ok(StorageStatus {
+            parity: map.scheme.parity(),
+            damage: observed.worst_damage(&map),
+            // The owner answers, so a majority works, if only with a voter that is being replaced.
+            metadata_failures_left: Some(to_spare.unwrap_or(0)),
+            stats: in_map.filter_map(|drive| drive.stat.clone().ok()).collect(),
+            metadata_bytes: drives().map(|drive| drive.metadata_bytes).sum(),
+            metadata_left: reports.values().map(|report| report.metadata_left).min().unwrap_or(0),
+            counters: self.ownership.store().counters(),
+            damaged_replicas: drives().map(|drive| drive.damage.len() as u64).sum(),
+            faults,
+        })
+    }
+}
+
+impl Control for OwnerAdmin {
+    async fn status(&self) -> Result<Status, ControlError> {
+        let status = self.core.status(self.storage()).await?;
+        let (node, topology) = (&self.context.node, self.context.node.topology());
+        let cluster = ClusterStatus {
+            nodes: topology.members().count() as u32,
+            nodes_up: node.reports().len() as u32,
+            owner: node.id(),
+            protection: topology.scheme.to_string(),
+        };
+        let webhooks = self.context.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
+        Ok(Status { cluster: Some(cluster), webhooks, ..status })
+    }
+
+    async fn drives(&self) -> Result<admin::Drives, ControlError> {
+        let reports = self.context.node.detailed_reports().await;
+        let (topology, map) = (self.context.node.topology(), self.ownership.store().map());
+        let cells = || map.groups.iter().flat_map(|group| &group.cells);
+        let mut drives = Vec::new();
+        for node in topology.members() {
+            for (bay, &id) in node.drives.iter().enumerate() {
+                let report =
+                    reports.get(&node.id).and_then(|all| all.drives.iter().find(|drive| drive.id == id));
+                let stat = report.and_then(|report| report.stat.as_ref().ok());
+                let is_filling = cells().any(|cell| cell.drive == id && cell.state == CellState::Filling);
+                drives.push(admin::Drive {
+                    id: drive_number(id),
+                    path: report.map_or_else(|| format!("drive-{bay}"), |report| report.path.clone()),
+                    state: match stat {
+                        _ if topology.has_failed(id) => DriveState::Failed,
+                        None => DriveState::Missing,
+                        Some(stat) if stat.failed => DriveState::Failed,
+                        Some(_) if is_filling => DriveState::Filling,
+                        Some(_) => DriveState::Serving,
+                    },
+                    size: report.map_or(0, |report| report.size),
+                    used: stat.map_or(0, |stat| stat.total - stat.free),
+                    node: Some(node.id),
+                });
+            }
+        }
+        Ok(admin::Drives { drives })
+    }
+
+    async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.fail_drive(id, observed))
+            .await
+            .map_err(control_error)
+    }
+
+    async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.replace_drive(id, observed))
+            .await
+            .map_err(control_error)
+    }
+
+    async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.remove_node(id, observed))
+            .await
+            .map_err(control_error)
+    }
+
+    async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {
+        self.core.fsck().await
+    }
+
+    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
+        self.core.filesystems().await
+    }
+
+    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
+        self.core.filesystem_create(request).await
+    }
+
+    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        self.core.filesystem_delete(request).await
+    }
+}

@@ -1,0 +1,246 @@
+//! The administration of the frontend, on a single node or on a cluster's owner: status and filesystems.
+
+use crate::capacity::Sums;
+use crate::core::{Files, Shared};
+use crate::fsck::{Checker, Subject};
+use crate::rebuild;
+use admin::{
+    Background, Capacity, ControlError, CreateFilesystem, DataCache, DeleteFilesystem, DriveFault, ErrorKind,
+    FailuresLeft, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job, Recounted, Removal,
+    Scrubbed, Status,
+};
+use drive::DriveStat;
+use env::Random;
+use server::RemoveError;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+use types::{Cred, FileId, FsError, Name};
+use vfs::{Ctx, Lookup, Vfs};
+
+/// The frontend as administrators see it.
+pub(crate) struct CoreAdmin {
+    pub(crate) files: Arc<Files>,
+    shared: Arc<Shared>,
+    rebuilt: Arc<rebuild::Progress>,
+    checker: Checker,
+    random: Arc<dyn Random>,
+    started: Instant,
+}
+
+/// The state of the drives and the metadata replicas.
+pub(crate) struct StorageStatus {
+    pub(crate) parity: usize,
+    /// The largest number of incomplete or unreachable cells in any stripe group.
+    pub(crate) damage: usize,
+    /// How many more failures the metadata survives; `None` if it cannot be changed now.
+    pub(crate) metadata_failures_left: Option<usize>,
+    /// Of the open drives.
+    pub(crate) stats: Vec<DriveStat>,
+    pub(crate) metadata_bytes: u64,
+    /// Bytes that metadata may still use on the fullest file system.
+    pub(crate) metadata_left: u64,
+    pub(crate) counters: data::Counters,
+    /// The number of damaged metadata replicas that were found.
+    pub(crate) damaged_replicas: u64,
+    pub(crate) faults: Vec<DriveFault>,
+}
+
+impl CoreAdmin {
+    pub(crate) fn new(
+        (files, shared): (Arc<Files>, Arc<Shared>),
+        storage: Arc<dyn Subject>,
+        rebuilt: Arc<rebuild::Progress>,
+        random: Arc<dyn Random>,
+    ) -> CoreAdmin {
+        CoreAdmin { files, shared, rebuilt, checker: Checker::new(storage), random, started: Instant::now() }
+    }
+
+    /// The status, without the protocol servers' and the cluster's part.
+    pub(crate) async fn status(
+        &self,
+        storage: impl Future<Output = Result<StorageStatus, ControlError>>,
+    ) -> Result<Status, ControlError> {
+        let background = self.background().await?;
+        // The metadata first, then the drives: chunks are written before, and freed before, it says so.
+        let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
+        let storage = storage.await?;
+        let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
+        let health = match (damage, metadata) {
+            _ if background.scrubbed.lost > 0 => Health::Lost,
+            (0, Some(left)) if left >= parity => Health::Healthy,
+            (n, Some(_)) if n <= parity => Health::Degraded,
+            _ => Health::Lost,
+        };
+        let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
+        let repaired_replicas = storage.faults.iter().filter(|fault| fault.repaired).count() as u64;
+        let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
+        Ok(Status {
+            health,
+            failures_left: FailuresLeft {
+                data: small(parity.saturating_sub(damage)),
+                metadata: small(metadata.unwrap_or(0)),
+            },
+            capacity: self.capacity(&taken, &storage),
+            integrity: Integrity {
+                found: counters.found + storage.damaged_replicas,
+                repaired: counters.repaired + repaired_replicas,
+            },
+            drive_faults: storage.faults,
+            background,
+            data_cache: DataCache { budget, used, found, missed },
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            removing: self.removing().await?,
+            checking: self.checker.reading(),
+            nfs: None,
+            s3: None,
+            smb: None,
+            webhooks: Vec::new(),
+            uptime_seconds: self.started.elapsed().as_secs(),
+            cluster: None,
+        })
+    }
+
+    fn capacity(&self, taken: &server::Taken, storage: &StorageStatus) -> Capacity {
+        let sum = |part: fn(&DriveStat) -> u64| storage.stats.iter().map(part).sum::<u64>();
+        let sums = Sums {
+            total: sum(|stat| stat.total),
+            chunks: sum(|stat| stat.total - stat.free),
+            metadata: storage.metadata_bytes,
+            live: taken.live,
+            garbage: taken.garbage,
+            orphan: self.files.background().checks.drives.map_or(0, |drives| drives.orphan),
+            degraded: storage.damage > 0,
+        };
+        let space = self.files.space();
+        Capacity {
+            usable: Some(space.total),
+            available: Some(space.available),
+            reserved: Some(sum(|stat| stat.held_back) + self.files.promised() + self.files.set_aside()),
+            metadata_left: Some(storage.metadata_left),
+            dead: Some(taken.dead),
+            ..sums.capacity()
+        }
+    }
+
+    pub(crate) async fn fsck(&self) -> Result<FsckReport, ControlError> {
+        self.checker.run().await
+    }
+
+    async fn background(&self) -> Result<Background, ControlError> {
+        let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
+        let server::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let job = |bytes, left| Job { bytes, left: Some(left) };
+        Ok(Background {
+            freed: job(freed, taken.garbage),
+            folded: job(folded, taken.unfolded),
+            cleaned: job(cleaned, taken.dead),
+            rebuilt: job(get(&self.rebuilt.written), get(&self.rebuilt.left)),
+            recounted: Recounted {
+                passes: checks.passes,
+                differences: checks.differences,
+                orphan: checks.drives.map(|drives| drives.orphan),
+                missing: checks.drives.map(|drives| drives.missing),
+            },
+            scrubbed: Scrubbed {
+                bytes: scrubbed.bytes,
+                left: scrubbed.left,
+                lost: scrubbed.lost,
+                since: scrubbed.whole.map(|time| time.seconds),
+            },
+        })
+    }
+
+    async fn removing(&self) -> Result<Vec<Removal>, ControlError> {
+        let found = self.files.removals().await.map_err(|e| failed("filesystems", e))?;
+        let removal = |one: server::FilesystemRemoval| Removal {
+            id: one.fs.0,
+            name: one.name,
+            inodes: one.inodes,
+            left: one.stored,
+        };
+        Ok(found.into_iter().map(removal).collect())
+    }
+
+    pub(crate) async fn find(&self, path: &str) -> Result<FileId, FsError> {
+        let mut parts = path.split('/').filter(|part| !part.is_empty());
+        let ctx = Ctx::new(Cred::root());
+        let name = parts.next().ok_or(FsError::Invalid)?.to_owned();
+        let mut file = self.files.filesystem(&ctx, vfs::Filesystem { name }).await?.root;
+        for part in parts {
+            let name = Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid)?;
+            file = self.files.lookup(&ctx, Lookup { dir: file, name }).await?.attr.file;
+        }
+        Ok(file)
+    }
+
+    pub(crate) async fn filesystems(&self) -> Result<Filesystems, ControlError> {
+        let found = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
+        let mut filesystems = Vec::with_capacity(found.len());
+        for (name, id) in found {
+            let usage = self.files.usage_of(id).await.ok();
+            let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
+            filesystems.push(FilesystemReport { id: id.0, name, used, inodes });
+        }
+        Ok(Filesystems { filesystems })
+    }
+
+    pub(crate) async fn filesystem_create(
+        &self,
+        request: CreateFilesystem,
+    ) -> Result<FilesystemReport, ControlError> {
+        let name = request.name;
+        let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
+        if known.iter().any(|(other, _)| *other == name) {
+            return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));
+        }
+        let owner = crate::core::filesystem_owner();
+        let fs = self
+            .files
+            .make_filesystem_for(owner, &name, &*self.random)
+            .await
+            .map_err(|e| failed(&name, e))?;
+        // Its root is all there is.
+        Ok(FilesystemReport { id: fs.0, name, used: Some(0), inodes: Some(1) })
+    }
+
+    /// Deletes a filesystem. The caller deals with its exports and shares.
+    pub(crate) async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        let DeleteFilesystem { name, force, retained } = request;
+        let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
+        let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
+        let Some((_, fs)) = known.into_iter().find(|(other, _)| *other == name) else {
+            return Err(ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}")));
+        };
+        if !force && self.shared.mounts_of(fs) > 0 {
+            return conflict(format!("{name} is mounted here: unmount it first, or use --force"));
+        }
+        self.shared.take_back(fs).await;
+        match self.files.remove_filesystem(fs, force, retained).await {
+            Ok(()) => {}
+            Err(RemoveError::Open(_)) => {
+                return conflict(format!("files of {name} are open: close them first, or use --force"));
+            }
+            Err(RemoveError::Retained) => {
+                return conflict(format!(
+                    "objects in {name} are retained or on hold: use --retained to remove them anyway"
+                ));
+            }
+            Err(RemoveError::Fs(error)) => return Err(failed(&name, error)),
+        }
+        // Ends the cache leases on it.
+        self.shared.gone(fs).await;
+        let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
+        Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
+    }
+}
+
+pub(crate) fn failed(what: &str, error: FsError) -> ControlError {
+    let kind = match error {
+        FsError::NotFound | FsError::NotDirectory => ErrorKind::NotFound,
+        FsError::Invalid | FsError::WrongKind | FsError::IsDirectory => ErrorKind::Invalid,
+        _ => ErrorKind::Failed,
+    };
+    ControlError::new(kind, format!("{what}: {error}"))
+}

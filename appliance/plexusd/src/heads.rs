@@ -1,0 +1,261 @@
+//! The NFS, SMB and S3 servers, over a single node's own frontend or over a cluster's owner.
+
+mod settings;
+
+pub(crate) use settings::{Settings, settings_methods};
+
+use crate::args::Options;
+use crate::core::DEFAULT_FILESYSTEM;
+use crate::descriptors;
+use crate::exports::Exports;
+use crate::s3_certificate::S3Certificate;
+use crate::s3_keys::S3Keys;
+use crate::shares::ShareStore;
+use crate::smb::{SmbListener, SmbService};
+use crate::users::UserStore;
+use crate::webhooks::webhooks;
+use config::{Config, GroupSource};
+use env::{Clock, Random};
+use identity::LocalFiles;
+use nfs::NfsConfig;
+use s3::S3Config;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use vfs::{ClientId, Vfs};
+
+/// The protocols' ports, and what else can be checked before the file system is open.
+pub(crate) struct Listeners {
+    nfs: TcpListener,
+    s3: Option<TcpListener>,
+    s3_tls: Option<(TcpListener, S3Certificate)>,
+    smb: SmbListener,
+    webhooks: Vec<s3::Webhook>,
+}
+
+/// Who the servers are.
+pub(crate) struct ServerIdentity {
+    pub(crate) cluster: [u8; 16],
+    /// `None` on a single node.
+    pub(crate) node: Option<u32>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) random: Arc<dyn Random>,
+}
+
+/// The running servers, as administration sees them.
+pub(crate) struct Heads<V: Vfs> {
+    pub(crate) files: Arc<V>,
+    pub(crate) exports: Arc<Exports<V>>,
+    pub(crate) keys: Arc<S3Keys>,
+    pub(crate) users: Arc<UserStore>,
+    pub(crate) shares: Arc<ShareStore>,
+    s3_server: s3::Server<V>,
+    certificate: Option<S3Certificate>,
+    export_paths: Vec<String>,
+    nfs: SocketAddr,
+    s3: Option<SocketAddr>,
+    s3_tls: Option<SocketAddr>,
+    smb: Option<SocketAddr>,
+}
+
+/// The servers' tasks.
+pub(crate) struct HeadTasks {
+    stop: serve::Trigger,
+    listeners: JoinSet<()>,
+    smb: SmbService,
+}
+
+impl Listeners {
+    pub(crate) async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
+        let nfs = listen("nfs", config.nfs_listen).await?;
+        let s3 = match config.s3_listen {
+            Some(address) => Some(listen("s3", address).await?),
+            None => None,
+        };
+        let s3_tls = match config.s3_tls_listen {
+            Some(address) => Some((listen("s3", address).await?, S3Certificate::read(config)?)),
+            None => None,
+        };
+        let smb = SmbListener::bind(config.smb_listen).await?;
+        Ok(Listeners { nfs, s3, s3_tls, smb, webhooks: webhooks(config)? })
+    }
+
+    /// Starts the servers on `files`.
+    pub(crate) async fn serve<V: Vfs>(
+        self,
+        config: &Config,
+        settings: Settings,
+        files: Arc<V>,
+        identity: &ServerIdentity,
+    ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
+        let Settings { exports, keys, users, shares } = settings;
+        let nfs_server =
+            nfs::Server::open(files.clone(), nfs_config(config, exports.table(), identity)).await?;
+        let (clock, random) = (identity.clock.clone(), identity.random.clone());
+        let s3_config = s3_config(config, self.webhooks, identity);
+        let heads = Heads {
+            export_paths: exports.paths(),
+            exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
+            s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
+            certificate: self.s3_tls.as_ref().map(|(_, certificate)| certificate.clone()),
+            nfs: self.nfs.local_addr()?,
+            s3: self.s3.as_ref().map(TcpListener::local_addr).transpose()?,
+            s3_tls: self.s3_tls.as_ref().map(|(listener, _)| listener.local_addr()).transpose()?,
+            smb: self.smb.address(),
+            files: files.clone(),
+            keys,
+            users,
+            shares,
+        };
+        let (stop, stopped) = serve::shutdown();
+        let mut listeners = JoinSet::new();
+        if let Some((listener, certificate)) = self.s3_tls {
+            listeners.spawn(heads.s3_server.clone().serve_tls(
+                listener,
+                certificate.in_force,
+                stopped.clone(),
+            ));
+        }
+        if let Some(listener) = self.s3 {
+            listeners.spawn(heads.s3_server.clone().serve(listener, stopped.clone()));
+        }
+        listeners.spawn(async move { nfs_server.serve(self.nfs, stopped).await });
+        let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares);
+        Ok((Arc::new(heads), HeadTasks { stop, listeners, smb }))
+    }
+}
+
+impl ServerIdentity {
+    /// In a cluster, a new id for the opens and locks of one server during this run.
+    pub(crate) fn cluster_client(&self) -> Option<ClientId> {
+        self.node.map(|_| ClientId(random_id(&*self.random)))
+    }
+}
+
+/// An id that no other client or session has.
+pub(crate) fn random_id(random: &dyn Random) -> u128 {
+    let mut id = [0; 16];
+    random.fill(&mut id);
+    u128::from_be_bytes(id)
+}
+
+impl HeadTasks {
+    /// Completes if a listener ends before it was told to.
+    pub(crate) async fn failed(&mut self) -> Box<dyn Error> {
+        self.listeners.join_next().await;
+        "an NFS or S3 listener ended".into()
+    }
+
+    /// Tells NFS and S3 to accept no more requests.
+    pub(crate) fn drain(&self) {
+        self.stop.fire();
+    }
+
+    /// Returns when the requests in progress are answered and the SMB opens are closed.
+    pub(crate) async fn stop(mut self) -> Result<(), Box<dyn Error>> {
+        self.drain();
+        self.smb.stop().await?;
+        while let Some(ended) = self.listeners.join_next().await {
+            ended?;
+        }
+        Ok(())
+    }
+}
+
+impl<V: Vfs> Heads<V> {
+    /// Applies S3 lifecycle rules and delivers bucket events until `stopped`. One node of a cluster does this.
+    pub(crate) async fn run_s3_jobs(self: Arc<Self>, stopped: serve::Shutdown) {
+        if self.s3.is_some() || self.s3_tls.is_some() {
+            let server = &self.s3_server;
+            tokio::join!(server.clone().keep_house(stopped.clone()), server.clone().send_events(stopped));
+        }
+    }
+
+    /// Adds this node's addresses to a status.
+    pub(crate) fn with_addresses(&self, status: admin::Status) -> admin::Status {
+        let text = |address: SocketAddr| address.to_string();
+        admin::Status { nfs: Some(text(self.nfs)), s3: self.s3.map(text), smb: self.smb.map(text), ..status }
+    }
+
+    /// The NFS server's address.
+    pub(crate) fn nfs_address(&self) -> SocketAddr {
+        self.nfs
+    }
+
+    /// The delivery of bucket events.
+    pub(crate) fn webhooks(&self) -> Vec<admin::Webhook> {
+        let report = |own: s3::WebhookState| admin::Webhook {
+            name: own.name,
+            waiting: own.waiting,
+            delivered: own.delivered,
+            failed: own.failed,
+            dropped: own.dropped,
+        };
+        self.s3_server.webhooks().into_iter().map(report).collect()
+    }
+
+    /// Prints the ready message, with a line for each protocol.
+    pub(crate) fn announce(&self, config: &Config) {
+        let data = config.data.display();
+        println!("plexus is ready");
+        for path in &self.export_paths {
+            let (ip, port) = (self.nfs.ip(), self.nfs.port());
+            println!("  NFS   mount -t nfs4 -o vers=4.2,port={port} {ip}:{path} /mnt");
+        }
+        println!("  FUSE  plexus --data {data} mount {DEFAULT_FILESYSTEM} /mnt");
+        let urls = self.s3.map(|address| format!("http://{address}"));
+        for url in urls.into_iter().chain(self.s3_tls.map(|address| format!("https://{address}"))) {
+            println!("  S3    {url}, with a key of: plexus --data {data} s3 key create NAME");
+        }
+        self.smb.into_iter().for_each(|address| crate::smb::announce(&config.data, address));
+    }
+
+    /// Handles SIGHUP: looks up the S3 keys' users again, and reads the certificate and the configured exports.
+    pub(crate) async fn reload(&self, options: &Options) {
+        let (file, overrides) = (options.config.as_deref(), options.overrides());
+        self.keys.look_again();
+        self.certificate.iter().for_each(|certificate| certificate.look_again(file, &overrides));
+        let config = match Config::load(file, &overrides) {
+            Ok(config) => config,
+            Err(error) => return tracing::error!(%error, "configuration not reloaded"),
+        };
+        match self.exports.reload(config.exports).await {
+            Ok(()) => tracing::info!("exports reloaded"),
+            Err(error) => tracing::error!(%error, "exports not reloaded"),
+        }
+    }
+}
+
+async fn listen(protocol: &str, address: SocketAddr) -> Result<TcpListener, String> {
+    let taken = |error| format!("{protocol}.listen = {address}: {error}; another program may have the port");
+    TcpListener::bind(address).await.map_err(taken)
+}
+
+fn nfs_config(config: &Config, exports: nfs::ExportTable, identity: &ServerIdentity) -> NfsConfig {
+    let mut nfs = NfsConfig::new(exports, identity.random.next());
+    nfs.connections = descriptors::connections(nfs.connections, descriptors::raise());
+    nfs.lease = config.nfs_lease;
+    nfs.courtesy = config.nfs_lease;
+    nfs.groups = (config.nfs_groups == GroupSource::Server).then(|| Arc::new(LocalFiles::system()));
+    nfs.scope = format!("plexus-{}", drive::directory::hex(&identity.cluster));
+    nfs.server_id = identity.node;
+    nfs
+}
+
+fn s3_config(config: &Config, webhooks: Vec<s3::Webhook>, identity: &ServerIdentity) -> S3Config {
+    let connections = usize::try_from(config.s3_connections).unwrap_or(usize::MAX);
+    S3Config {
+        root: config.s3_root.clone(),
+        region: config.s3_region.clone(),
+        domains: config.s3_domains.clone(),
+        connections: descriptors::connections(connections, descriptors::raise()),
+        patience: config.s3_patience,
+        webhooks,
+        lifecycle_period: config.s3_lifecycle_period,
+        lifecycle_day: i64::try_from(config.s3_lifecycle_day.as_secs()).unwrap_or(86_400),
+        cluster_client: identity.cluster_client(),
+        ..S3Config::default()
+    }
+}

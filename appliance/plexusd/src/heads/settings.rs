@@ -1,0 +1,167 @@
+//! What administrators set for the protocol servers: exports, S3 keys, users and shares.
+
+use super::Heads;
+use crate::core::DEFAULT_FILESYSTEM;
+use crate::exports::Loaded;
+use crate::s3_keys::S3Keys;
+use crate::shares::ShareStore;
+use crate::users::UserStore;
+use admin::{ControlError, DeleteFilesystem, ErrorKind, Removal};
+use config::Config;
+use control::documents::Documents;
+use env::Random;
+use std::error::Error;
+use std::sync::Arc;
+use vfs::Vfs;
+
+/// The four tables, before the servers start.
+pub(crate) struct Settings {
+    pub(super) exports: Loaded,
+    pub(super) keys: Arc<S3Keys>,
+    pub(super) users: Arc<UserStore>,
+    pub(super) shares: Arc<ShareStore>,
+}
+
+impl Settings {
+    /// Their files on a single node, and their documents in a cluster.
+    pub(crate) const NAMES: [&str; 4] = ["exports", "s3-keys", "users", "shares"];
+
+    /// From a single node's data directory.
+    pub(crate) fn read(
+        config: &Config,
+        cluster: [u8; 16],
+        random: Arc<dyn Random>,
+    ) -> Result<Self, Box<dyn Error>> {
+        let keys = Arc::new(S3Keys::read(&config.data, cluster, random)?);
+        let users = Arc::new(UserStore::open(&config.data)?);
+        let shares = Arc::new(ShareStore::open(&config.data)?);
+        Ok(Settings { exports: Loaded::read(&config.data, config.exports.clone())?, keys, users, shares })
+    }
+
+    /// From a cluster's documents.
+    pub(crate) fn replicated(
+        config: &Config,
+        documents: Arc<dyn Documents>,
+        cluster: [u8; 16],
+        random: Arc<dyn Random>,
+    ) -> Result<Self, Box<dyn Error>> {
+        let keys = Arc::new(S3Keys::replicated(documents.clone(), cluster, random)?);
+        let users = Arc::new(UserStore::replicated(documents.clone())?);
+        let shares = Arc::new(ShareStore::replicated(documents.clone())?);
+        Ok(Settings { exports: Loaded::replicated(documents, config.exports.clone())?, keys, users, shares })
+    }
+}
+
+impl<V: Vfs> Heads<V> {
+    /// Puts the changes of other nodes in force, until the task is aborted.
+    pub(crate) async fn follow_settings(self: Arc<Self>) {
+        let Heads { exports, keys, users, shares, .. } = &*self;
+        tokio::join!(
+            exports.clone().follow(),
+            keys.clone().follow(),
+            users.clone().follow(),
+            shares.clone().follow()
+        );
+    }
+
+    /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
+    pub(crate) async fn delete_filesystem(
+        &self,
+        request: &DeleteFilesystem,
+        delete: impl Future<Output = Result<Removal, ControlError>>,
+    ) -> Result<Removal, ControlError> {
+        let name = &request.name;
+        let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
+        if name == DEFAULT_FILESYSTEM {
+            return conflict(format!("{name} is in every cluster and cannot be deleted, only emptied"));
+        }
+        let root = vfs::Ctx::new(types::Cred::root());
+        let exists = self.files.filesystem(&root, vfs::Filesystem { name: name.clone() }).await.is_ok();
+        if exists && !request.force {
+            let exported = self.exports.of(name).await;
+            if !exported.is_empty() {
+                let paths = exported.join(" and ");
+                return conflict(format!(
+                    "{name} is exported as {paths}: remove the export first, or use --force"
+                ));
+            }
+            if let Some(share) = self.shares.of(name).first() {
+                return conflict(format!(
+                    "{name} is shared as {share}: remove the share first, or use --force"
+                ));
+            }
+        }
+        let removal = delete.await?;
+        // What was set for it must not admit anyone to a later filesystem of that name.
+        self.exports.remove_of(name).await?;
+        self.shares.remove_of(name.clone()).await?;
+        Ok(removal)
+    }
+}
+
+/// The methods of [`admin::Control`] for the four tables, for a type with an `async fn heads`.
+macro_rules! settings_methods {
+    () => {
+        async fn exports(&self) -> Result<admin::Exports, ControlError> {
+            Ok(admin::Exports { exports: self.heads().await?.exports.list().await })
+        }
+
+        async fn export_set(&self, export: admin::SetExport) -> Result<(), ControlError> {
+            self.heads().await?.exports.set(export).await
+        }
+
+        async fn export_remove(&self, path: String) -> Result<(), ControlError> {
+            self.heads().await?.exports.remove(&path).await
+        }
+
+        async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {
+            Ok(admin::S3Keys { keys: self.heads().await?.keys.list().await })
+        }
+
+        async fn s3_key_create(
+            &self,
+            request: admin::CreateS3Key,
+        ) -> Result<admin::S3KeyReport, ControlError> {
+            self.heads().await?.keys.create(request).await
+        }
+
+        async fn s3_key_delete(&self, access_key: String) -> Result<(), ControlError> {
+            self.heads().await?.keys.delete(&access_key).await
+        }
+
+        async fn users(&self) -> Result<admin::Users, ControlError> {
+            Ok(admin::Users { users: self.heads().await?.users.list() })
+        }
+
+        async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+            self.heads().await?.users.create(request).await
+        }
+
+        async fn user_set_password(
+            &self,
+            name: String,
+            request: admin::SetPassword,
+        ) -> Result<(), ControlError> {
+            self.heads().await?.users.set_password(name, &request.password).await
+        }
+
+        async fn user_delete(&self, name: String) -> Result<(), ControlError> {
+            self.heads().await?.users.delete(name).await
+        }
+
+        async fn shares(&self) -> Result<admin::Shares, ControlError> {
+            Ok(admin::Shares { shares: self.heads().await?.shares.list() })
+        }
+
+        async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
+            let heads = self.heads().await?;
+            heads.shares.set(&*heads.files, request).await
+        }
+
+        async fn share_remove(&self, name: String) -> Result<(), ControlError> {
+            self.heads().await?.shares.remove(&name).await
+        }
+    };
+}
+
+pub(crate) use settings_methods;
