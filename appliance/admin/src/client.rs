@@ -1,5 +1,6 @@
 //! The other side: asks the daemon of a data folder through its Unix socket.
 
+use crate::addresses::{AddAddress, AddressReport, Addresses};
 use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
 use crate::control::{ControlError, ErrorKind};
 use crate::report::{
@@ -210,6 +211,30 @@ impl Client {
     /// See [`ClientError`].
     pub async fn user_delete(&self, name: &str) -> Result<(), ClientError> {
         self.ask(Method::DELETE, &format!("/v1/users/{}", escaped(name)), &()).await
+    }
+
+    /// Lists the floating addresses.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn addresses(&self) -> Result<Addresses, ClientError> {
+        self.ask(Method::GET, "/v1/addresses", &()).await
+    }
+
+    /// Adds a floating address.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn address_add(&self, request: &AddAddress) -> Result<AddressReport, ClientError> {
+        self.ask(Method::POST, "/v1/addresses", request).await
+    }
+
+    /// Removes a floating address.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn address_remove(&self, ip: &str) -> Result<(), ClientError> {
+        self.ask(Method::DELETE, &format!("/v1/addresses/{}", escaped(ip)), &()).await
     }
 
     /// Lists the SMB shares.

@@ -1,5 +1,6 @@
 //! What the daemon can be asked to do.
 
+use crate::addresses::{AddAddress, AddressReport, Addresses};
 use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
 use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
@@ -131,6 +132,12 @@ control! {
     user_set_password(name: String, request: SetPassword) -> (), "user set-password";
     /// Deletes a local user.
     user_delete(name: String) -> (), "user delete";
+    /// All floating addresses.
+    addresses() -> Addresses, "address list";
+    /// Adds a floating address.
+    address_add(request: AddAddress) -> AddressReport, "address add";
+    /// Removes a floating address, and ends its NFS clients.
+    address_remove(ip: String) -> (), "address remove";
     /// All SMB shares.
     shares() -> Shares, "share list";
     /// Adds an SMB share, or changes the one of the same name.

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+mod addresses;
 mod bounded;
 mod client;
 mod cluster;
@@ -19,6 +20,7 @@ mod socket;
 mod token;
 mod users;
 
+pub use addresses::{AddAddress, AddressProblem, AddressReport, AddressState, Addresses};
 pub use client::{Client, ClientError};
 pub use cluster::{ClusterStatus, CreateCluster, JoinCluster, JoinTokenReport, NodeReport, NodeState, Nodes};
 pub use control::{Control, ControlCall, ControlError, ErrorKind};

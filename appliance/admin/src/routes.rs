@@ -142,6 +142,19 @@ pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
             }),
         )
         .route(
+            "/v1/addresses",
+            get(async |State(c): Shared<C>| reply(c.addresses().await)).post(
+                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                    Ok(request) => reply(c.address_add(request).await),
+                    Err(err) => err.into_response(),
+                },
+            ),
+        )
+        .route(
+            "/v1/addresses/{ip}",
+            delete(async |State(c): Shared<C>, Path(ip): Path<String>| reply(c.address_remove(ip).await)),
+        )
+        .route(
             "/v1/shares",
             get(async |State(c): Shared<C>| reply(c.shares().await)).put(
                 async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {

@@ -98,6 +98,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
         nodes: Option<i64>,
     },
+    /// Manage the floating addresses of a cluster
+    #[command(subcommand)]
+    Address(crate::address::AddressCommand),
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),

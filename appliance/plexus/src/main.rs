@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod address;
 mod arguments;
 mod called_by_mount;
 mod cluster;

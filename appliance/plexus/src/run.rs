@@ -132,6 +132,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             out.done(&format!("key {access_key} is deleted"))?;
         }
         Command::User(command) => user::run(command, &client, &out).await?,
+        Command::Address(command) => crate::address::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,
         Command::Mount { filesystem, folder, background, log, options } => {
             let options: Options = options.join(",").parse().map_err(Failure::Mount)?;

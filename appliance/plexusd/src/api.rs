@@ -214,5 +214,20 @@ impl Control for Daemon {
         Err(not_a_cluster())
     }
 
+    async fn addresses(&self) -> Result<admin::Addresses, ControlError> {
+        Ok(admin::Addresses { addresses: Vec::new() })
+    }
+
+    async fn address_add(&self, _: admin::AddAddress) -> Result<admin::AddressReport, ControlError> {
+        Err(ControlError::new(
+            ErrorKind::Conflict,
+            "floating addresses need a cluster; see `plexus cluster create`",
+        ))
+    }
+
+    async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
+        Err(ControlError::new(ErrorKind::NotFound, format!("{ip} is not a floating address")))
+    }
+
     settings_methods!();
 }

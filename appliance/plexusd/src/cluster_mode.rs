@@ -3,12 +3,14 @@
 //! The node's drives, voter and protocol servers run for the whole time. The servers reach the owner through the
 //! cluster port, also when this node is the owner, so a change of owner is only a pause to them.
 
+mod addresses;
 mod api;
 mod enrol;
 mod forward;
 mod owner;
 mod owner_api;
 
+pub(crate) use addresses::AddressStore;
 pub(crate) use enrol::Enroller;
 
 use crate::args::Options;
@@ -40,9 +42,23 @@ const ENDPOINT_REFRESH: Duration = Duration::from_secs(3600);
 struct Context {
     config: Config,
     node: Arc<ClusterNode>,
+    addresses: Arc<AddressStore>,
     random: Arc<dyn Random>,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
+}
+
+impl Context {
+    /// The identity of the servers at this node's own address or at a floating one.
+    fn identity(&self, server_id: u32) -> ServerIdentity {
+        ServerIdentity {
+            cluster: self.node.cluster(),
+            node: Some(server_id),
+            addresses: Some(self.addresses.clone()),
+            clock: Arc::new(self.node.clock()),
+            random: self.random.clone(),
+        }
+    }
 }
 
 /// Runs until told to stop.
@@ -54,7 +70,9 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let node = ClusterNode::start(&config.data, config.memory_cache.0, random.clone()).await?;
     write_endpoint(&config, &node)?;
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
-    let context = Arc::new(Context { config, node: node.clone(), random, heads: watch::Sender::new(None) });
+    let addresses = Arc::new(AddressStore::new(node.clone()));
+    let context =
+        Arc::new(Context { addresses, config, node: node.clone(), random, heads: watch::Sender::new(None) });
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
     let control = Arc::new(NodeAdmin::new(context.clone()));
@@ -83,6 +101,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if let Some((heads, mut tasks)) = started {
         background.spawn(heads.clone().follow_settings());
         context.heads.send_replace(Some(heads.clone()));
+        let (stop_holder, holder_stopped) = serve::shutdown();
+        let holder = tokio::spawn(addresses::holder::run(context.clone(), heads.clone(), holder_stopped));
         heads.announce(&context.config);
         loop {
             tokio::select! {
@@ -91,6 +111,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
                 _ = hangup.recv() => heads.reload(&options).await,
             }
         }
+        stop_holder.fire();
+        holder.await?;
         head_tasks = Some(tasks);
     }
 
@@ -129,12 +151,7 @@ async fn start_heads(
     }
     // The owner's heartbeat has brought the current settings, so no revoked key or user is served.
     let settings = Settings::replicated(config, node.clone(), node.cluster(), random.clone())?;
-    let identity = ServerIdentity {
-        cluster: node.cluster(),
-        node: Some(node.id()),
-        clock: Arc::new(node.clock()),
-        random: random.clone(),
-    };
+    let identity = context.identity(node.id());
     listeners.serve(config, settings, files, &identity).await
 }
 

@@ -61,7 +61,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         async move { shared.outlive().await }
     });
     let clock = Arc::new(SystemClock::new());
-    let identity = ServerIdentity { cluster, node: None, clock, random: random.clone() };
+    let identity = ServerIdentity { cluster, node: None, addresses: None, clock, random: random.clone() };
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();

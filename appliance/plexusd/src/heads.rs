@@ -1,10 +1,13 @@
 //! The NFS, SMB and S3 servers, over a single node's own frontend or over a cluster's owner.
 
+mod floating;
 mod settings;
 
+pub(crate) use floating::AddressServers;
 pub(crate) use settings::{Settings, settings_methods};
 
 use crate::args::Options;
+use crate::cluster_mode::AddressStore;
 use crate::core::DEFAULT_FILESYSTEM;
 use crate::descriptors;
 use crate::exports::Exports;
@@ -38,8 +41,10 @@ pub(crate) struct Listeners {
 /// Who the servers are.
 pub(crate) struct ServerIdentity {
     pub(crate) cluster: [u8; 16],
-    /// `None` on a single node.
+    /// The node's id, or the server id of a floating address; `None` on a single node.
     pub(crate) node: Option<u32>,
+    /// `None` on a single node.
+    pub(crate) addresses: Option<Arc<AddressStore>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
 }
@@ -51,6 +56,7 @@ pub(crate) struct Heads<V: Vfs> {
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
+    nfs_server: nfs::Server<V>,
     s3_server: s3::Server<V>,
     certificate: Option<S3Certificate>,
     export_paths: Vec<String>,
@@ -91,6 +97,11 @@ impl Listeners {
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
         let Settings { exports, keys, users, shares } = settings;
+        if identity.addresses.is_some() {
+            let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
+            let listeners = [Some(&self.nfs), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
+            listeners.into_iter().flatten().try_for_each(floating::share_port)?;
+        }
         let nfs_server =
             nfs::Server::open(files.clone(), nfs_config(config, exports.table(), identity)).await?;
         let (clock, random) = (identity.clock.clone(), identity.random.clone());
@@ -98,6 +109,7 @@ impl Listeners {
         let heads = Heads {
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
+            nfs_server: nfs_server.clone(),
             s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
             certificate: self.s3_tls.as_ref().map(|(_, certificate)| certificate.clone()),
             nfs: self.nfs.local_addr()?,
@@ -121,7 +133,9 @@ impl Listeners {
         if let Some(listener) = self.s3 {
             listeners.spawn(heads.s3_server.clone().serve(listener, stopped.clone()));
         }
-        listeners.spawn(async move { nfs_server.serve(self.nfs, stopped).await });
+        let addresses = identity.addresses.clone();
+        let is_floating = move |ip| addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip));
+        listeners.spawn(async move { nfs_server.serve_except(self.nfs, stopped, is_floating).await });
         let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares);
         Ok((Arc::new(heads), HeadTasks { stop, listeners, smb }))
     }

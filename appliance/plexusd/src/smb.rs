@@ -16,7 +16,7 @@ const SERVER_NAME: &str = "PLEXUS";
 const CONNECTIONS: usize = 1024;
 
 /// The SMB port, unless SMB is off.
-pub(crate) struct SmbListener(Option<TcpListener>);
+pub(crate) struct SmbListener(pub(crate) Option<TcpListener>);
 
 /// The running server, unless SMB is off.
 pub(crate) struct SmbService {

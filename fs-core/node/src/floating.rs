@@ -1,6 +1,6 @@
 //! Floating addresses: IP addresses that move between the nodes of a cluster.
 //!
-//! [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the kernel
+//! [`table`] says which node has which address. [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the kernel
 //! drops the address when the daemon is killed or stopped, and another node can take it. The first refreshes
 //! also announce the address to the neighbours. This needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
 
@@ -8,10 +8,12 @@ mod announce;
 mod cidr;
 mod interfaces;
 mod netlink;
+pub mod table;
 
 pub use cidr::{Cidr, CidrError};
 
 use interfaces::Interface;
+use rustix::thread::CapabilitySet;
 use std::io;
 use std::time::Duration;
 
@@ -19,9 +21,11 @@ use std::time::Duration;
 pub const LIFETIME: Duration = Duration::from_secs(3);
 /// How often [`HeldAddress::refresh`] is to be called.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of announcements, one for each refresh. They outlast the former holder's [`LIFETIME`], in which
+/// So many refreshes in a row announce a new address. They outlast the former holder's [`LIFETIME`], in which
 /// its kernel may still answer for the address.
-const ANNOUNCEMENTS: u32 = 12;
+const FIRST_ANNOUNCEMENTS: u64 = 12;
+/// After those, one in so many does, for neighbours that were out of reach.
+const ANNOUNCE_EVERY: u64 = 20;
 
 /// Why an address cannot be held.
 #[derive(Debug, thiserror::Error)]
@@ -55,12 +59,16 @@ impl From<io::Error> for AddressError {
     }
 }
 
-/// Checks, without changing anything, that the machine has an interface for `address` and does not have the
-/// address itself.
+/// Checks, without changing anything, that the daemon may add addresses, and that the machine has an interface
+/// for `address` but not the address itself.
 ///
 /// # Errors
-/// The [`AddressError`] that [`HeldAddress::add`] would return, except for missing capabilities.
+/// The [`AddressError`] that [`HeldAddress::add`] would return.
 pub fn check(address: Cidr, interface: Option<&str>) -> Result<(), AddressError> {
+    let capabilities = rustix::thread::capabilities(None).map_err(io::Error::from)?;
+    if !capabilities.effective.contains(CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW) {
+        return Err(AddressError::NotPermitted);
+    }
     interfaces::choose(&interfaces::all()?, address, interface).map(drop)
 }
 
@@ -69,7 +77,8 @@ pub fn check(address: Cidr, interface: Option<&str>) -> Result<(), AddressError>
 pub struct HeldAddress {
     address: Cidr,
     interface: Interface,
-    announcements_left: u32,
+    /// The number of refreshes since the address appeared.
+    refreshes: u64,
 }
 
 impl HeldAddress {
@@ -80,7 +89,7 @@ impl HeldAddress {
     pub fn add(address: Cidr, interface: Option<&str>) -> Result<HeldAddress, AddressError> {
         let interface = interfaces::choose(&interfaces::all()?, address, interface)?.clone();
         netlink::add(interface.index, address, LIFETIME)?;
-        let mut held = HeldAddress { address, interface, announcements_left: ANNOUNCEMENTS };
+        let mut held = HeldAddress { address, interface, refreshes: 0 };
         held.announce()?;
         Ok(held)
     }
@@ -104,17 +113,17 @@ impl HeldAddress {
             return Err(AddressError::Down(self.interface.name.clone()));
         }
         if !self.interface.has(self.address.ip()) {
-            self.announcements_left = ANNOUNCEMENTS;
+            self.refreshes = 0;
         }
         netlink::renew(self.interface.index, self.address, LIFETIME)?;
         self.announce()
     }
 
     fn announce(&mut self) -> Result<(), AddressError> {
-        if self.announcements_left > 0 {
+        if self.refreshes < FIRST_ANNOUNCEMENTS || self.refreshes.is_multiple_of(ANNOUNCE_EVERY) {
             announce::send(&self.interface, self.address.ip())?;
-            self.announcements_left -= 1;
         }
+        self.refreshes += 1;
         Ok(())
     }
 }

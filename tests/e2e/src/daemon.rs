@@ -123,10 +123,12 @@ impl Daemon {
     ) -> io::Result<Daemon> {
         std::fs::create_dir_all(folder)?;
         let configuration = folder.join("plexus.toml");
-        let mut text = format!(
-            "nfs.listen = \"{nfs}\"\nadmin.listen = \"{admin}\"\ns3.listen = \"{s3}\"\n{}\n",
-            options.configuration
-        );
+        let mut text =
+            format!("admin.listen = \"{admin}\"\ns3.listen = \"{s3}\"\n{}\n", options.configuration);
+        // A daemon in a namespace of its own can be given a fixed port.
+        if !text.contains("nfs.listen") {
+            text.insert_str(0, &format!("nfs.listen = \"{nfs}\"\n"));
+        }
         // Another program may be a release that has no SMB.
         if options.program.is_none() && !text.contains("smb.listen") {
             text.insert_str(0, "smb.listen = \"none\"\n");

@@ -125,5 +125,18 @@ impl Control for NodeAdmin {
         }
     }
 
+    async fn addresses(&self) -> Result<admin::Addresses, ControlError> {
+        self.context.addresses.list()
+    }
+
+    async fn address_add(&self, request: admin::AddAddress) -> Result<admin::AddressReport, ControlError> {
+        self.heads().await?;
+        self.context.addresses.add(request).await
+    }
+
+    async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
+        self.context.addresses.remove(&ip).await
+    }
+
     settings_methods!();
 }

@@ -107,7 +107,11 @@ async fn serve(
 
     let options = ServeOptions { instance: random.next(), client_lease: config.nfs_lease };
     let has_lease = Arc::new(move || tenure.has_lease());
-    let clients = server::serve_cluster(shared.clone(), node.port(), options, has_lease.clone());
+    let addresses = context.addresses.clone();
+    tokio::spawn(super::addresses::assigner::run(addresses.clone()));
+    let handler = server::ClusterHandler::new(shared.clone(), options, has_lease.clone())
+        .with_holdings(move |holding| addresses.is_current(holding));
+    let clients = handler.serve(node.port(), fabric::Access::Nodes, |handler| handler);
     let core = CoreAdmin::new((files.clone(), shared.clone()), ownership.clone(), rebuilt, random.clone());
     let admin = forward::serve(node, OwnerAdmin::new(context.clone(), ownership.clone(), core), has_lease);
     let (_s3_jobs, s3_stopped) = serve::shutdown();

@@ -1,11 +1,12 @@
 //! An IP address with the prefix length of its subnet.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 /// A unicast address and a prefix length, written `192.0.2.10/24`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Cidr {
     ip: IpAddr,
     prefix: u8,

@@ -270,3 +270,17 @@ async fn the_write_verifier_changes_when_only_the_server_moves() {
     let Ok(Reply::Commit(after)) = come_back(&floating).await.on(&file, commit).await else { panic!() };
     assert_ne!(after.verifier, written.verifier);
 }
+
+#[tokio::test]
+async fn connections_to_the_address_of_another_server_are_closed() {
+    let running = serve_empty().await;
+    for is_foreign in [false, true] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = Client::connect(listener.local_addr().unwrap()).await;
+        let (_trigger, shutdown) = serve::shutdown();
+        tokio::select! {
+            () = running.server.serve_except(listener, shutdown, |ip| is_foreign && ip.is_loopback()) => panic!(),
+            is_served = client.is_served() => assert_eq!(is_served, !is_foreign),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Floating addresses in the daemon.
+//!
+//! [`AddressStore`] reads and changes their table. The owner runs [`assigner`], every node runs [`holder`], and
+//! [`commands`] serves the administrator.
+
+pub(super) mod assigner;
+pub(super) mod commands;
+pub(super) mod holder;
+
+use admin::{ControlError, ErrorKind};
+use control::documents::{DocumentError, Documents};
+use control::snapshot;
+use node::cluster_node::ClusterNode;
+use node::floating::table::{AddressTable, DOCUMENT};
+use parking_lot::Mutex;
+use rpc::wire::Holding;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// This node's access to the table of floating addresses.
+pub(crate) struct AddressStore {
+    node: Arc<ClusterNode>,
+    /// The version that was decoded last, because the owner consults the table for every request.
+    decoded: Mutex<(u64, Result<Arc<AddressTable>, String>)>,
+}
+
+fn failed(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, why.to_string())
+}
+
+impl AddressStore {
+    pub(super) fn new(node: Arc<ClusterNode>) -> AddressStore {
+        AddressStore { node, decoded: Mutex::new((0, Ok(Arc::default()))) }
+    }
+
+    /// This node's copy of the table, and its version.
+    fn read(&self) -> Result<(u64, Arc<AddressTable>), ControlError> {
+        let mut decoded = self.decoded.lock();
+        if let Some(document) = self.node.get(DOCUMENT).filter(|document| document.version != decoded.0) {
+            *decoded = (document.version, snapshot::decode(&document.content).map(Arc::new));
+            if let Err(error) = &decoded.1 {
+                tracing::error!(%error, "cannot read the floating addresses: this node serves none");
+            }
+        }
+        Ok((decoded.0, decoded.1.clone().map_err(failed)?))
+    }
+
+    /// This node's copy of the table; empty if it cannot be read.
+    fn table(&self) -> Arc<AddressTable> {
+        self.read().map(|(_, table)| table).unwrap_or_default()
+    }
+
+    /// Applies `change`, again if another node changed the table meanwhile.
+    async fn update<R>(&self, change: impl Fn(&mut AddressTable) -> R) -> Result<R, ControlError> {
+        loop {
+            let (version, old) = self.read()?;
+            let mut new = AddressTable::clone(&old);
+            let result = change(&mut new);
+            if new == *old {
+                return Ok(result);
+            }
+            match self.node.put(DOCUMENT, version, snapshot::encode(&new)).await {
+                Ok(()) => return Ok(result),
+                Err(DocumentError::Conflict) => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+    }
+
+    /// Whether no later generation of the address has begun. Only the owner's answer is certain.
+    pub(super) fn is_current(&self, holding: Holding) -> bool {
+        self.table().entry(holding.server_id).is_some_and(|entry| entry.generation == holding.generation)
+    }
+
+    /// Whether `ip` is a floating address that has been assigned to a node.
+    pub(crate) fn is_floating(&self, ip: IpAddr) -> bool {
+        self.table().find(ip).is_some_and(|entry| entry.generation > 0)
+    }
+}

@@ -1,0 +1,269 @@
+//! Every node's part: reports which floating addresses it could hold, and serves those assigned to it.
+//!
+//! A node serves an address for one generation, over a session of its own that the owner refuses from the next
+//! generation on. Whenever the node is unsure that the address is still its own, it gives the address up, and
+//! claims a new generation if the table allows. The NFS clients then reclaim their state as after a move.
+
+use super::super::{Context, STOP_TIMEOUT};
+use crate::heads::{AddressServers, Heads, random_id};
+use client::{Address, ClientOptions, VfsClient};
+use control::documents::Documents;
+use node::cluster_node::ClusterNode;
+use node::floating::table::{AddressTable, Entry, Problem};
+use node::floating::{self, AddressError, HeldAddress, LIFETIME, REFRESH_INTERVAL};
+use rpc::wire::Holding;
+use serve::Shutdown;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use types::{Cred, FsError};
+use vfs::{Ctx, EndClient, Vfs};
+
+/// How long a node keeps its addresses once a majority of the voters counts as down.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+/// How long an address may remain on the machine from an earlier run of the daemon.
+const LEFTOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node declines an address after a failure that its checks do not detect.
+const RETRY_AFTER: Duration = Duration::from_secs(600);
+/// How long a stopping node waits for the owner to take its addresses.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+struct Holder {
+    context: Arc<Context>,
+    heads: Arc<Heads<VfsClient>>,
+}
+
+/// What exists while an address is served.
+#[derive(Default)]
+struct Serving {
+    servers: Option<AddressServers<VfsClient>>,
+    address: Option<HeldAddress>,
+}
+
+/// Runs until `stopped`, and then hands the addresses over.
+pub(in crate::cluster_mode) async fn run(
+    context: Arc<Context>,
+    heads: Arc<Heads<VfsClient>>,
+    stopped: Shutdown,
+) {
+    let holder = Arc::new(Holder { context, heads });
+    let (mut tasks, mut stop) = (BTreeMap::new(), stopped.clone());
+    tokio::select! {
+        () = stop.fired() => {}
+        () = holder.supervise(&mut tasks, &stopped) => {}
+    }
+    for task in tasks.into_values() {
+        drop(task.await);
+    }
+    let id = holder.context.node.id();
+    let decline = holder.context.addresses.update(|table| {
+        for entry in &mut table.entries {
+            entry.checks.insert(id, Some(Problem::Stopped));
+        }
+    });
+    // Otherwise the owner moves them when it finds this node down.
+    drop(timeout(HAND_OVER_TIMEOUT, decline).await);
+}
+
+fn has_majority(node: &ClusterNode) -> bool {
+    let topology = node.topology();
+    let voters = topology.layout.iter().flat_map(|layout| &layout.voters);
+    let up = voters.clone().filter(|voter| node.is_up(control::topology::node_of_voter(voter.id)));
+    2 * up.count() > voters.count()
+}
+
+fn problem_of(error: &AddressError) -> Problem {
+    match error {
+        AddressError::NoSuchInterface(_) | AddressError::NoSubnet(_) => Problem::NoInterface,
+        AddressError::Down(_) => Problem::Down,
+        AddressError::InUse(_) => Problem::InUse,
+        AddressError::NotPermitted => Problem::NotPermitted,
+        AddressError::Io(_) => Problem::Failed,
+    }
+}
+
+fn failure(entry: &Entry, error: &dyn std::fmt::Display, problem: Problem) -> Problem {
+    tracing::error!(address = %entry.address, %error, "cannot serve a floating address; another node may take it");
+    problem
+}
+
+impl Holder {
+    /// Keeps this node's checks in the table current, and a task in `tasks` for each address that it is assigned.
+    async fn supervise(
+        self: &Arc<Self>,
+        tasks: &mut BTreeMap<u32, JoinHandle<Result<(), Problem>>>,
+        stopped: &Shutdown,
+    ) {
+        let Context { node, addresses, .. } = &*self.context;
+        let (id, mut changes) = (node.id(), node.changes());
+        let mut failures: BTreeMap<u32, (Problem, Instant)> = BTreeMap::new();
+        loop {
+            let ended: Vec<_> = tasks.extract_if(.., |_, task| task.is_finished()).collect();
+            for (server_id, task) in ended {
+                match task.await.unwrap_or(Err(Problem::Failed)) {
+                    // The checks follow the state of interfaces.
+                    Ok(()) | Err(Problem::Down | Problem::NoInterface) => {}
+                    Err(problem) => drop(failures.insert(server_id, (problem, Instant::now()))),
+                }
+            }
+            failures.retain(|_, (_, at)| at.elapsed() < RETRY_AFTER);
+            if has_majority(node) {
+                let mut checks = BTreeMap::new();
+                for entry in &addresses.table().entries {
+                    let failed = failures.get(&entry.server_id).map(|(problem, _)| *problem);
+                    let problem = failed.or_else(|| self.check(entry));
+                    checks.insert(entry.server_id, problem);
+                    if entry.node == Some(id) && (problem.is_none() || entry.is_removed) {
+                        let hold = || tokio::spawn(self.clone().hold(entry.server_id, stopped.clone()));
+                        tasks.entry(entry.server_id).or_insert_with(hold);
+                    }
+                }
+                let record = |table: &mut AddressTable| {
+                    for entry in &mut table.entries {
+                        entry.checks.extend(checks.get(&entry.server_id).map(|problem| (id, *problem)));
+                    }
+                };
+                if let Err(error) = addresses.update(record).await {
+                    tracing::debug!(%error, "cannot report on the floating addresses; will retry");
+                }
+            }
+            drop(timeout(REFRESH_INTERVAL, changes.changed()).await);
+        }
+    }
+
+    /// Why this node could not hold the address now.
+    fn check(&self, entry: &Entry) -> Option<Problem> {
+        match floating::check(entry.address, entry.interface.as_deref()).map_err(|error| problem_of(&error)) {
+            Err(problem) if problem != Problem::InUse || entry.generation == 0 => Some(problem),
+            // Once assigned, the address is on this machine because a daemon has put it there.
+            _ => (!self.heads.serves_at(entry.address.ip())).then_some(Problem::OnlyLoopback),
+        }
+    }
+
+    /// Claims a generation of the address, and serves it until that ends.
+    async fn hold(self: Arc<Self>, server_id: u32, mut stopped: Shutdown) -> Result<(), Problem> {
+        let Context { node, addresses, random, .. } = &*self.context;
+        let claimed = tokio::select! {
+            () = stopped.fired() => return Ok(()),
+            claimed = addresses.update(|table| table.claim(server_id, node.id())) => claimed,
+        };
+        let Ok(Some(entry)) = claimed else { return Ok(()) };
+        let holding = Holding { server_id, generation: entry.generation };
+        let options = ClientOptions { holding: Some(holding), ..ClientOptions::new(random_id(&**random)) };
+        let (session, of_client) = (options.client(), node.clone());
+        let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
+        let files = Arc::new(VfsClient::for_heads(owners, options));
+
+        let mut serving = Serving::default();
+        let (outcome, has_session) = tokio::select! {
+            biased;
+            () = self.lost(holding) => (Ok(()), false),
+            () = stopped.fired() => (Ok(()), true),
+            outcome = self.serve(&entry, files.clone(), &mut serving) => (outcome, true),
+        };
+        // Connections close while the address is still here, so that the clients notice at once.
+        let servers = serving.servers.map(|servers| tokio::spawn(servers.stop()));
+        if has_session {
+            // Commits the unstable writes, and spares the next owner the wait for this session.
+            let ctx = Ctx { client: session, ..Ctx::new(Cred::root()) };
+            drop(timeout(REFRESH_INTERVAL, files.end_client(&ctx, EndClient { client: session })).await);
+        }
+        files.abandon();
+        if let Some(mut servers) = servers {
+            let is_closed = timeout(REFRESH_INTERVAL, &mut servers).await.is_ok();
+            if serving.address.take().is_some() {
+                tracing::info!(address = %entry.address, "gave up a floating address");
+            }
+            if !is_closed && stopped.is_fired() {
+                drop(timeout(STOP_TIMEOUT / 2, servers).await);
+            }
+        }
+        outcome
+    }
+
+    /// Returns when a later generation has begun, or this node is cut off from the majority.
+    async fn lost(&self, holding: Holding) {
+        let Context { node, addresses, .. } = &*self.context;
+        let (mut changes, mut in_contact) = (node.changes(), Instant::now());
+        while addresses.is_current(holding) {
+            if has_majority(node) {
+                in_contact = Instant::now();
+            } else if in_contact.elapsed() >= CUT_OFF_AFTER {
+                return tracing::warn!(
+                    "this node is cut off from the majority; giving up a floating address"
+                );
+            }
+            drop(timeout(REFRESH_INTERVAL / 2, changes.changed()).await);
+        }
+    }
+
+    /// Starts the servers, and then keeps the address on its interface. Of an address that is being removed, it
+    /// only ends the clients.
+    async fn serve(
+        &self,
+        entry: &Entry,
+        files: Arc<VfsClient>,
+        serving: &mut Serving,
+    ) -> Result<(), Problem> {
+        let (config, identity) = (&self.context.config, self.context.identity(entry.server_id));
+        let nfs = self.heads.open_nfs(config, &identity, files.clone()).await;
+        if entry.is_removed && matches!(nfs, Ok(_) | Err(FsError::Io)) {
+            if let Ok(nfs) = nfs {
+                nfs.end_all_clients().await;
+            }
+            // A failure leaves the entry, and so this is repeated.
+            drop(self.context.addresses.update(|table| table.delete(entry.server_id)).await);
+            return Ok(());
+        }
+        let nfs = match nfs {
+            Ok(nfs) => nfs,
+            Err(FsError::Delay | FsError::Grace | FsError::Uncertain) => return Ok(()),
+            Err(error) => return Err(failure(entry, &error, Problem::Failed)),
+        };
+        let servers = self.heads.serve_at(config, &identity, entry.address.ip(), nfs);
+        serving.servers = Some(servers.map_err(|error| failure(entry, &error, Problem::Failed))?);
+        let failed = |error: AddressError| failure(entry, &error, problem_of(&error));
+        let begun = Instant::now();
+        let held = loop {
+            match HeldAddress::add(entry.address, entry.interface.as_deref()) {
+                Err(AddressError::InUse(_)) if begun.elapsed() < LEFTOVER_TIMEOUT => {
+                    sleep(REFRESH_INTERVAL).await
+                }
+                added => break serving.address.insert(added.map_err(failed)?),
+            }
+        };
+        tracing::info!(address = %entry.address, interface = held.interface(), "serving a floating address");
+        tokio::select! {
+            () = self.report_served(entry) => Ok(()),
+            refreshed = keep_refreshed(held) => refreshed.map_err(failed),
+        }
+    }
+
+    /// Records that this generation is being served. Never returns.
+    async fn report_served(&self, claimed: &Entry) {
+        let report = |table: &mut AddressTable| {
+            if let Some(entry) = table.entry_mut(claimed.server_id) {
+                entry.is_served |= entry.generation == claimed.generation;
+            }
+        };
+        while self.context.addresses.update(report).await.is_err() {
+            sleep(REFRESH_INTERVAL).await;
+        }
+        std::future::pending().await
+    }
+}
+
+/// Refreshes the address until the daemon has been paused for so long that another node may have taken it.
+async fn keep_refreshed(held: &mut HeldAddress) -> Result<(), AddressError> {
+    loop {
+        let refreshed = Instant::now();
+        sleep(REFRESH_INTERVAL).await;
+        if refreshed.elapsed() >= LIFETIME {
+            tracing::warn!("a floating address has expired while the daemon was paused");
+            return Ok(());
+        }
+        held.refresh()?;
+    }
+}

@@ -1,0 +1,121 @@
+//! The NFS, SMB and S3 servers at one floating address.
+//!
+//! Each address has listeners of its own, on the node's ports, so that its connections can be closed when it
+//! moves. The kernel prefers them to a listener on the wildcard address, if both allow the port to be shared.
+
+use super::{Heads, ServerIdentity, nfs_config};
+use crate::smb::{SmbListener, SmbService};
+use config::Config;
+use rustix::net::sockopt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::JoinSet;
+use types::FsError;
+use vfs::Vfs;
+
+const BACKLOG: u32 = 1024;
+
+/// The running servers of one address.
+pub(crate) struct AddressServers<V> {
+    nfs: nfs::Server<V>,
+    stop: serve::Trigger,
+    listeners: JoinSet<()>,
+    smb: SmbService,
+}
+
+/// Lets floating addresses use the port of a listener on the wildcard address. Because the listener is bound
+/// already, a second daemon still finds the port taken.
+pub(super) fn share_port(listener: &TcpListener) -> io::Result<()> {
+    if listener.local_addr()?.ip().is_unspecified() {
+        sockopt::set_socket_reuseport(listener, true)?;
+    }
+    Ok(())
+}
+
+/// Where a protocol that listens at `own` is served at `ip`. One that listens on loopback stays private.
+fn address_at(ip: IpAddr, own: Option<SocketAddr>) -> Option<SocketAddr> {
+    own.filter(|own| ip.is_loopback() || !own.ip().is_loopback()).map(|own| SocketAddr::new(ip, own.port()))
+}
+
+/// Listens before the machine has the address, so that no connection is refused or goes to the wildcard.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if address.is_ipv4() {
+        sockopt::set_ip_freebind(&socket, true)?;
+    } else {
+        sockopt::set_ipv6_freebind(&socket, true)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+impl<V: Vfs> Heads<V> {
+    /// Whether any protocol would be served at `ip`.
+    pub(crate) fn serves_at(&self, ip: IpAddr) -> bool {
+        [Some(self.nfs), self.s3, self.s3_tls, self.smb].into_iter().any(|own| address_at(ip, own).is_some())
+    }
+
+    /// Opens the NFS server of a floating address over its own session `files`, with this node's exports.
+    pub(crate) async fn open_nfs(
+        &self,
+        config: &Config,
+        identity: &ServerIdentity,
+        files: Arc<V>,
+    ) -> Result<nfs::Server<V>, FsError> {
+        self.nfs_server.open_sibling(files, nfs_config(config, nfs::ExportTable::default(), identity)).await
+    }
+
+    /// Starts to serve at `ip`. SMB and S3 use the node's session, because their state does not move.
+    pub(crate) fn serve_at(
+        &self,
+        config: &Config,
+        identity: &ServerIdentity,
+        ip: IpAddr,
+        nfs: nfs::Server<V>,
+    ) -> Result<AddressServers<V>, String> {
+        let [for_nfs, for_s3, for_s3_tls, for_smb] =
+            [Some(self.nfs), self.s3, self.s3_tls, self.smb].map(|own| {
+                let bind =
+                    |address| listen(address).map_err(|error| format!("cannot listen on {address}: {error}"));
+                address_at(ip, own).map(bind).transpose()
+            });
+        let (for_nfs, for_s3, for_s3_tls, for_smb) = (for_nfs?, for_s3?, for_s3_tls?, for_smb?);
+        let (stop, stopped) = serve::shutdown();
+        let mut listeners = JoinSet::new();
+        if let Some((listener, certificate)) = for_s3_tls.zip(self.certificate.clone()) {
+            listeners.spawn(self.s3_server.clone().serve_tls(
+                listener,
+                certificate.in_force,
+                stopped.clone(),
+            ));
+        }
+        if let Some(listener) = for_s3 {
+            listeners.spawn(self.s3_server.clone().serve(listener, stopped.clone()));
+        }
+        if let Some(listener) = for_nfs {
+            let nfs = nfs.clone();
+            listeners.spawn(async move { nfs.serve(listener, stopped).await });
+        }
+        let smb = SmbListener(for_smb).start(config, identity, self.files.clone(), &self.users, &self.shares);
+        Ok(AddressServers { nfs, stop, listeners, smb })
+    }
+}
+
+impl<V: Vfs> AddressServers<V> {
+    /// From this call on NFS sends no reply, so its session may fail. The result completes when all connections
+    /// are closed.
+    pub(crate) fn stop(mut self) -> impl Future<Output = ()> + Send + 'static {
+        self.nfs.stop_replying();
+        self.stop.fire();
+        async move {
+            if let Err(error) = self.smb.stop().await {
+                tracing::error!(%error, "the SMB server of a floating address failed");
+            }
+            while self.listeners.join_next().await.is_some() {}
+        }
+    }
+}
