@@ -58,7 +58,7 @@ pub enum Event {
         /// What it may do and what it denies.
         share: Share,
     },
-    /// Ends an open; locks are not touched.
+    /// Ends an open. Only the locks of a handle end with it.
     Close {
         /// Which open.
         open: OpenKey,
@@ -93,6 +93,13 @@ pub struct Conflict {
     pub range: ByteRange,
     /// How.
     pub mode: LockMode,
+}
+
+impl Conflict {
+    /// Whether another owner may not hold `mode` on `range` beside this lock.
+    pub(crate) fn conflicts(&self, range: ByteRange, mode: LockMode) -> bool {
+        self.range.overlaps(&range) && self.mode.conflicts(mode)
+    }
 }
 
 /// All that follows from one event.

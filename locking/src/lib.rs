@@ -1,4 +1,4 @@
-//! Share reservations, byte-range locks and leases as a pure state machine.
+//! Share reservations, Windows handles, byte-range locks and leases as a pure state machine.
 //!
 //! [`Locks`] is the state of one inode: an [`Event`] goes in, an [`Outcome`] comes out. [`Waits`]
 //! is the graph of who waits for whom over all inodes of one owner of this state, so that a wait
@@ -11,10 +11,12 @@
 mod delegations;
 mod event;
 mod grace;
+mod handles;
 mod held;
 mod leases;
 pub mod limits;
 mod locks;
+mod mandatory;
 mod owner;
 mod share;
 mod waits;
@@ -22,8 +24,10 @@ mod waits;
 pub use delegations::{Delegated, Delegations, Ends, InWay, Need, Refusal, Use};
 pub use event::{Answer, Conflict, Event, Outcome, Request};
 pub use grace::{Grace, Holds};
+pub use handles::{EntryPath, Handle, HandleMode, HandleOp, HandleState, OpenName, Rights};
 pub use leases::{Change, Granted, Holder, LeaseId, Leases, Mark};
 pub use locks::{Locks, Others};
+pub use mandatory::HandleLock;
 pub use owner::{Client, LockMode, OpenKey, Owner, Space, WaitId};
 pub use share::{Share, ShareAccess};
 pub use waits::Waits;

@@ -1,5 +1,8 @@
 //! The locks, waits and opens of one inode.
 
+mod handle_ops;
+
+use crate::handles::Handles;
 use crate::held::Held;
 use crate::limits::WAITERS_MAX;
 use crate::share::Shares;
@@ -39,6 +42,8 @@ pub struct Locks {
     flock: Held,
     waiters: Vec<Waiter>,
     shares: Shares,
+    /// Each handle also has an entry in `shares`.
+    handles: Handles,
 }
 
 impl Locks {
@@ -74,7 +79,8 @@ impl Locks {
             }
             Event::Close { open } => {
                 self.shares.remove(open);
-                Outcome { answer: Answer::Granted, woken: Vec::new() }
+                let freed = self.handles.remove(open);
+                self.freed(freed, waits)
             }
         }
     }
@@ -112,7 +118,12 @@ impl Locks {
     #[must_use]
     pub fn test(&self, request: &Request) -> Option<Conflict> {
         let range = in_space(request.space, request.range);
-        self.held(request.space).conflicts(request.owner, range, request.mode).next().copied()
+        let advisory = self.held(request.space).conflicts(request.owner, range, request.mode).next().copied();
+        if request.space == Space::Flock {
+            return advisory;
+        }
+        let mandatory = self.handles.locks.advisory().filter(|held| held.conflicts(range, request.mode));
+        advisory.into_iter().chain(mandatory).min_by_key(|held| held.range.offset)
     }
 
     /// Whether an access without an open (or through `except`) is denied by a share reservation.
@@ -131,7 +142,8 @@ impl Locks {
     #[must_use]
     pub fn others(&self, client: Client) -> Others {
         let (access, deny) = self.shares.others(client);
-        let mut holders = self.range.iter().chain(self.flock.iter()).map(|held| held.owner);
+        let advisory = self.range.iter().chain(self.flock.iter()).copied();
+        let mut holders = advisory.chain(self.handles.locks.advisory()).map(|held| held.owner);
         let mut waiters = self.waiters.iter().map(|waiter| waiter.request.owner);
         let is_other = |owner: Owner| owner.client != client;
         Others { access, deny, locks: holders.any(is_other) || waiters.any(is_other) }
@@ -240,7 +252,10 @@ impl Locks {
     fn release_client(&mut self, client: Client, waits: &mut Waits) -> Outcome {
         self.drop_waiters(waits, |waiter| waiter.request.owner.client == client);
         self.shares.remove_client(client);
-        let freed = self.range.remove_client(client) | self.flock.remove_client(client);
+        let mut freed = self.range.remove_client(client) | self.flock.remove_client(client);
+        for open in self.handles.of_client(client) {
+            freed |= self.handles.remove(open);
+        }
         self.freed(freed, waits)
     }
 

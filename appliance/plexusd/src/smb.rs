@@ -60,9 +60,8 @@ impl SmbListener {
         let task = self.0.map(|listener| {
             let config = smb::SmbConfig {
                 name: SERVER_NAME.to_owned(),
-                // Clients take servers with one GUID for one server.
-                guid: (u128::from_be_bytes(identity.cluster) ^ u128::from(identity.node.unwrap_or(0)))
-                    .to_be_bytes(),
+                guid: smb::node_guid(identity.cluster, identity.node.unwrap_or(0).into()),
+                cluster_client: identity.cluster_client(),
                 users: users.table.clone(),
                 shares: shares.table.clone(),
                 require_signing: config.smb_require_signing,

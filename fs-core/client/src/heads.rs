@@ -9,6 +9,7 @@
 //! - Its write verifier stays the same over a change of owner, because it replays the writes itself.
 //! - State that the owner has taken from a client is never acquired again silently: the opens fail.
 
+mod handles;
 mod operations;
 mod recover;
 mod write_order;
@@ -17,6 +18,7 @@ use crate::channels::Channels;
 use crate::retained::Noted;
 use crate::session::{Backoff, RecoveryGuard, Shared, exchange};
 use fabric::FabricError;
+pub(crate) use handles::HandleRecord;
 use parking_lot::Mutex;
 pub(crate) use recover::reclaim_open;
 use rpc::effects;
@@ -150,6 +152,7 @@ impl HeadSession {
 /// Whether a request only gives state up, which is right whatever its client has lost.
 fn releases(request: &Request) -> bool {
     matches!(request, Request::Close(_) | Request::ReleaseOwner(_) | Request::EndClient(_))
+        || matches!(request, Request::UseHandle(request) if request.op.closes())
 }
 
 impl Shared {

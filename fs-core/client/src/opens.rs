@@ -1,9 +1,10 @@
 //! Maps the open IDs that callers hold to those of the daemon's current run.
 
+use crate::heads::HandleRecord;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use types::{FileId, FsError};
-use vfs::{ClientId, FsResult, OpenAccess, OpenId, Request};
+use vfs::{ClientId, Close, FsResult, HandleOp, OpenAccess, OpenId, Request, UseHandle};
 
 #[derive(Clone, Debug)]
 pub(crate) struct OpenFile {
@@ -17,6 +18,8 @@ pub(crate) struct OpenFile {
     pub(crate) is_lost: bool,
     /// Why a write to the file, through any open, failed since this open's last fsync(2).
     pub(crate) loss: Option<FsError>,
+    /// Set if the open is a handle.
+    pub(crate) handle: Option<Box<HandleRecord>>,
 }
 
 /// The table of a mount's opens.
@@ -52,6 +55,16 @@ impl Opens {
         if let Some(open) = self.table.lock().opens.get_mut(&id) {
             (open.access, open.deny) = (access, deny);
         }
+    }
+
+    pub(crate) fn edit_handle<T>(&self, id: OpenId, edit: impl FnOnce(&mut HandleRecord) -> T) -> Option<T> {
+        self.table.lock().opens.get_mut(&id)?.handle.as_deref_mut().map(edit)
+    }
+
+    pub(crate) fn edit_handles_of(&self, file: FileId, edit: impl FnMut(&mut HandleRecord)) {
+        let mut table = self.table.lock();
+        let opens = table.opens.values_mut().filter(|open| open.file == file);
+        opens.filter_map(|open| open.handle.as_deref_mut()).for_each(edit);
     }
 
     pub(crate) fn all(&self) -> Vec<(OpenId, OpenFile)> {
@@ -141,10 +154,13 @@ impl Opens {
             Request::Lock(request) => opens[0] = request.open.as_mut(),
             Request::Reopen(request) => opens[0] = Some(&mut request.open),
             // An open that has lost a write or a lock can still be closed.
-            Request::Close(request) => {
-                let there = self.table.lock().opens.get(&request.open).and_then(|open| open.there);
-                request.open = there.ok_or(FsError::BadOpen)?;
+            Request::Close(Close { open })
+            | Request::UseHandle(UseHandle { open, op: HandleOp::Close | HandleOp::Forget, .. }) => {
+                let there = self.table.lock().opens.get(open).and_then(|open| open.there);
+                *open = there.ok_or(FsError::BadOpen)?;
             }
+            Request::UseHandle(request) => opens[0] = Some(&mut request.open),
+            Request::NameHandle(request) => opens[0] = Some(&mut request.open),
             Request::CloneRange(request) => {
                 opens = [request.from_open.as_mut(), request.to_open.as_mut()];
             }

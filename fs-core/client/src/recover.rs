@@ -179,7 +179,11 @@ pub(crate) async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Res
         };
         // Reopen as root: access was checked at the original open.
         let claimed = match shared.head {
-            Some(_) => heads::reclaim_open(client, id, restoring(open.client), request(true)).await?,
+            Some(_) => {
+                let claim =
+                    open.handle.map_or_else(|| request(true).into(), |handle| handle.reclaim(open.file));
+                heads::reclaim_open(client, id, restoring(open.client), claim).await?
+            }
             None => ask(client, open.client, request(true).into()).await?,
         };
         let there = match claimed {
@@ -192,6 +196,10 @@ pub(crate) async fn opens(shared: &Shared, client: &Client<Call, Answer>) -> Res
         };
         let there = match there {
             Ok(Reply::Open(reply)) => Some(reply.open),
+            Ok(Reply::OpenHandle(reply)) => {
+                shared.opens.edit_handle(id, |handle| handle.reclaimed(reply.name));
+                Some(reply.open)
+            }
             Ok(_) => None,
             Err(error) => {
                 tracing::error!(%error, file = %open.file, "an open did not survive the restart");

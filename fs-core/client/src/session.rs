@@ -520,7 +520,8 @@ impl Shared {
         }
         let there = Some(reply.open);
         let (client, is_lost, loss) = (ctx.client, false, None);
-        let open = self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss });
+        let open =
+            self.opens.add(OpenFile { file, client, access, deny, there, is_lost, loss, handle: None });
         drop(noting);
         if committing.contains(&file) {
             self.deliver(file).await;

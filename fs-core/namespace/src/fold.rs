@@ -5,7 +5,8 @@ mod table;
 use table::UPPER;
 
 /// The name in the form by which case-insensitive names are equal. What is not UTF-8 folds byte-wise as ASCII.
-pub(crate) fn fold(name: &[u8]) -> Vec<u8> {
+#[must_use]
+pub fn fold(name: &[u8]) -> Vec<u8> {
     match std::str::from_utf8(name) {
         Ok(text) => {
             let mut folded = Vec::with_capacity(name.len());

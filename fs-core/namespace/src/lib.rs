@@ -28,6 +28,7 @@ pub use command::{
 };
 pub use digest::digest;
 pub use extents::STRIPES_PER_COMMAND;
+pub use fold::fold;
 pub use machine::{Applied, Namespace, appended, applied, first_answer, reply_of};
 pub use outcome::{DirChange, Failure, Outcome, Removed, Reply};
 pub use split::{Place, entries_of_split, whole_of};

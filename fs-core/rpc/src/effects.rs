@@ -143,6 +143,8 @@ pub fn places(request: &Request) -> Vec<Target> {
         Request::Rmdir(request) => request.touches(),
         Request::Rename(request) => request.touches(),
         Request::Open(request) => request.touches(),
+        Request::OpenHandle(request) => request.touches(),
+        Request::NameHandle(request) => request.touches(),
         _ => Vec::new(),
     }
 }
@@ -171,13 +173,17 @@ pub fn is_read_only(request: &Request) -> bool {
             | Request::GetSystem(_)
             | Request::TestLock(_)
             | Request::KeptClients(_)
+            | Request::CheckName(_)
+            | Request::UseHandle(UseHandle { op: HandleOp::Query, .. })
     )
 }
 
 /// The clients that a head's request gives state at the owner. From then on they belong to the head's session.
 pub fn clients(ctx: &Ctx, request: &Request) -> Vec<HeadClient> {
     match request {
-        Request::Open(_) | Request::Stage(_) => vec![HeadClient { client: ctx.client, is_kept: false }],
+        Request::Open(_) | Request::OpenHandle(_) | Request::Stage(_) => {
+            vec![HeadClient { client: ctx.client, is_kept: false }]
+        }
         Request::Lock(lock) if lock.kind != LockKind::Unlock => {
             vec![HeadClient { client: lock.owner.client, is_kept: false }]
         }
@@ -206,7 +212,7 @@ pub fn inodes(places: &[Target], request: &Request) -> Vec<FileId> {
 
 /// Whether a request may also change the attributes of a directory whose ID it does not carry.
 pub fn moves(request: &Request) -> bool {
-    matches!(request, Request::Rmdir(_) | Request::Rename(_))
+    matches!(request, Request::Rmdir(_) | Request::Rename(_) | Request::NameHandle(_))
 }
 
 /// The directory whose entries a request changes, if the request changes nothing on another shard, so that
@@ -219,6 +225,28 @@ pub fn directory(request: &Request) -> Option<FileId> {
         Request::Rename(Rename { from_dir, to_dir, .. }) => Some(*from_dir).filter(|dir| dir == to_dir),
         Request::Open(Open { target: OpenTarget::Entry { dir, .. }, create: Some(_), .. }) => Some(*dir),
         _ => None,
+    }
+}
+
+impl Modifies for OpenHandle {
+    fn touches(&self) -> Vec<Target> {
+        match &self.target {
+            HandleTarget::New { entry, .. } => {
+                vec![Target::Directory(entry.dir), Target::New(entry.dir, entry.name.clone())]
+            }
+            HandleTarget::Existing { .. } | HandleTarget::Reclaim { .. } => Vec::new(),
+        }
+    }
+
+    fn need(&self) -> Need {
+        let HandleMode { access, deny } = self.handle.mode;
+        if access.write || deny.read || deny.write { Need::Change } else { Need::Look }
+    }
+}
+
+impl Modifies for NameHandle {
+    fn touches(&self) -> Vec<Target> {
+        self.rename().map_or_else(|| self.link().touches(), |rename| rename.touches())
     }
 }
 

@@ -60,6 +60,7 @@ use inode::opens::Opens;
 use maintenance::{Activity, Progress, Work};
 use metadata::Locking;
 use read_cache::ReadCache;
+use recall::name_locks::NameLocks;
 use removals::Removals;
 use sessions::clients::Clients;
 use sessions::reply_expiry::ReplyExpiry;
@@ -138,6 +139,8 @@ struct Inner<S, D> {
     nodes: Nodes,
     opens: Opens,
     making: PendingCreates,
+    /// The names, regardless of case, that requests on handles are using.
+    folded_names: NameLocks,
     locks: LockTable,
     removals: Arc<Removals>,
     stripe_ids: StripeIds,
@@ -219,6 +222,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             nodes: Nodes::default(),
             opens: Opens::default(),
             making: PendingCreates::default(),
+            folded_names: NameLocks::default(),
             locks: LockTable::default(),
             removals,
             stripe_ids: StripeIds::default(),
@@ -385,6 +389,10 @@ implement! {
     whole rename(Rename) -> vfs::RenameReply;
     may_end_early readdir(ReadDir) -> vfs::ReadDirReply;
     whole open(Open) -> vfs::OpenReply;
+    unremembered_whole open_handle(OpenHandle) -> vfs::OpenHandleReply;
+    unremembered_whole use_handle(UseHandle) -> vfs::HandleState;
+    whole name_handle(NameHandle) -> vfs::HandleState;
+    may_end_early check_name(CheckName) -> ();
     unremembered reopen(Reopen) -> ();
     unremembered_whole close(Close) -> ();
     may_end_early read(Read) -> vfs::ReadReply;

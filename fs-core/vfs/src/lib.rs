@@ -161,6 +161,10 @@ macro_rules! contract {
                         | Request::System(_)
                         | Request::GetSystem(_)
                         | Request::SetSystem(_)
+                        | Request::OpenHandle(_)
+                        | Request::UseHandle(_)
+                        | Request::NameHandle(_)
+                        | Request::CheckName(_)
                         | Request::Retain(_)
                         | Request::SetGuard(_)
                         | Request::RemoveIf(_)
@@ -281,4 +285,12 @@ contract! {
     remove_if(RemoveIf) -> RemoveReply;
     /// Lets the clients of a restarted head reclaim the opens and locks that are still held for them.
     adopt_clients(AdoptClients) -> ();
+    /// Opens a handle, and creates its file or directory first when asked to.
+    open_handle(OpenHandle) -> OpenHandleReply;
+    /// Queries, locks, marks for deletion or closes a handle.
+    use_handle(UseHandle) -> HandleState;
+    /// Renames or links the inode of a handle.
+    name_handle(NameHandle) -> HandleState;
+    /// Checks that a name is not delete-pending.
+    check_name(CheckName) -> ();
 }

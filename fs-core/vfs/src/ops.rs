@@ -10,6 +10,7 @@ mod end_client;
 mod filesystem;
 mod find;
 mod getattr;
+mod handle;
 mod kept_client;
 mod link;
 mod list;
@@ -47,6 +48,10 @@ pub use end_client::EndClient;
 pub use filesystem::{Filesystem, FilesystemReply};
 pub use find::{Find, FindReply};
 pub use getattr::{GetAttr, GetAttrReply};
+pub use handle::{
+    CheckName, EntryPath, Handle, HandleLock, HandleMode, HandleOp, HandleState, HandleTarget, NameHandle,
+    OpenHandle, OpenHandleReply, OpenName, Rights, UseHandle,
+};
 pub use kept_client::{ForgetRequests, Head, KeepClient, KeptClients, KeptClientsReply, Reclaimed};
 pub use link::{Link, LinkReply};
 pub use list::{List, ListEntry, ListReply};

@@ -135,7 +135,7 @@ pub(crate) async fn remove_keyless_below<V: Vfs>(files: &Files<V>, top: FileId) 
 async fn remove_if_empty<V: Vfs>(files: &Files<V>, parent: FileId, name: &Name) -> S3Result<bool> {
     match files.rmdir(parent, name).await {
         Ok(()) | Err(FsError::NotFound | FsError::Stale) => Ok(true),
-        Err(FsError::NotEmpty) => Ok(false),
+        Err(FsError::NotEmpty | FsError::ShareConflict) => Ok(false),
         Err(error) => Err(from_fs(error)),
     }
 }

@@ -16,8 +16,7 @@ pub(crate) struct Call<'a, V> {
     pub(crate) vfs: &'a V,
     pub(crate) connection: &'a Connection,
     pub(crate) tree: &'a Tree,
-    /// The user. The client is always 0, which the core does not record: SMB clients cannot reclaim after a
-    /// restart, so no grace period must wait for them.
+    /// The user, as [`Server::ctx`] makes it.
     pub(crate) ctx: &'a Ctx,
     pub(crate) waiter: &'a Waiter,
     /// The credits that the request's compound holds while it runs.

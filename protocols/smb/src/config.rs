@@ -4,6 +4,7 @@ use identity::LocalUsers;
 use serve::Shares;
 use std::sync::Arc;
 use std::time::Duration;
+use vfs::ClientId;
 
 /// Bytes of one read, write or query.
 pub(crate) const IO_BYTES_MAX: usize = types::limits::IO_BYTES_MAX;
@@ -22,8 +23,6 @@ pub(crate) const PIPES_MAX: usize = 32;
 pub(crate) const BLOCKED_LOCKS_MAX: usize = 256;
 /// Per session.
 pub(crate) const TREES_MAX: usize = 256;
-/// Per file.
-pub(crate) const LOCKS_MAX: usize = 4096;
 /// Bytes of a path, as UTF-8.
 pub(crate) const PATH_BYTES_MAX: usize = 4096;
 /// Components of a path.
@@ -33,13 +32,24 @@ pub(crate) const LOGON_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one frame may take to arrive or to be sent.
 pub(crate) const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The GUID of a node's server. Clients take servers with one GUID for one machine. The first bytes stay the
+/// cluster's, because the serial numbers of volumes derive from them and must not differ between nodes.
+#[must_use]
+pub fn node_guid(cluster: [u8; 16], node: u64) -> [u8; 16] {
+    (u128::from_be_bytes(cluster) ^ u128::from(node)).to_be_bytes()
+}
+
 /// What a server is started with.
 #[derive(Clone)]
 pub struct SmbConfig {
     /// The NetBIOS name of the server.
     pub name: String,
-    /// Identifies the server to clients; the same after a restart.
+    /// Identifies the server to clients; the same after a restart. In a cluster, see [`node_guid`].
     pub guid: [u8; 16],
+    /// In a cluster, the client that owns this server's opens and locks, so that they are reclaimed when the
+    /// owner changes; random for each run. `None` on a single node: there the opens end with the daemon, and
+    /// its restart does not wait for them.
+    pub cluster_client: Option<ClientId>,
     /// The users that can log on.
     pub users: Arc<LocalUsers>,
     /// The shares that they can connect to.

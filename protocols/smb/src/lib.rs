@@ -2,7 +2,8 @@
 //!
 //! `connection` reads frames, checks credits and starts one task per compound. `compound` verifies, runs and
 //! answers its requests, and `ops` has one file per command. A connection has sessions, a session has trees,
-//! and a tree has opens. `files` holds the state that opens of one file share and that the core does not know.
+//! and a tree has opens. An open is a [`vfs::Handle`]: the core decides on share modes, byte-range locks,
+//! delete-pending and the case of names, so any number of servers can serve one file system.
 
 #![forbid(unsafe_code)]
 
@@ -14,12 +15,10 @@ mod config;
 mod connection;
 mod credits;
 mod crypto;
-mod files;
 mod names;
 mod open;
 mod ops;
 mod path;
-mod ranges;
 mod server;
 mod session;
 mod status;
@@ -27,5 +26,5 @@ mod transport;
 mod tree;
 mod wildcard;
 
-pub use config::SmbConfig;
+pub use config::{SmbConfig, node_guid};
 pub use server::Server;

@@ -1,46 +1,48 @@
 //! An open file or directory, and its end.
 
 use crate::attrs::file_info;
-use crate::files::File;
+use crate::call::Call;
 use crate::ops::query_directory::Scan;
-use crate::path::Entry;
 use crate::server::Server;
 use crate::status::status;
 use parking_lot::Mutex;
 use smb_wire::file_info::FileInfo;
-use smb_wire::flags::option;
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
-use types::{AccessMask, Attr, ByteRange, Cookie, Cred, FileKind, FsError, SetAttr, SetTime, Time};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedSemaphorePermit};
+use types::{AccessMask, Attr, ByteRange, Cookie, Cred, FileId, FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{
-    Access, Close, Commit, Ctx, FsResult, LockOwner, Lookup, OpenId, ReadDir, ReleaseOwner, RemoveIf,
-    SetAttrOf, Verifier, Vfs,
+    Access, Commit, Ctx, EntryPath, FsResult, HandleLock, HandleOp, HandleState, OpenId, OpenName, ReadDir,
+    RemoveIf, SetAttrOf, UseHandle, Verifier, Vfs,
 };
 
 pub(crate) struct Open {
-    pub(crate) id: u64,
-    pub(crate) file: Arc<File>,
+    pub(crate) file: FileId,
     pub(crate) kind: FileKind,
-    /// The open in the core. Directories, special files and opens for attributes only have none.
-    pub(crate) core: Option<OpenId>,
+    /// The handle in the core.
+    pub(crate) core: OpenId,
     pub(crate) access: u32,
     /// The user that opened it.
     pub(crate) ctx: Ctx,
     pub(crate) state: Mutex<OpenState>,
-    pub(crate) scan: tokio::sync::Mutex<Option<Scan>>,
+    /// Its byte-range locks. Held across the calls to the core that change them.
+    pub(crate) locks: AsyncMutex<Vec<HandleLock>>,
+    /// Wakes the blocked locks of the file.
+    pub(crate) released: Arc<Notify>,
+    pub(crate) scan: AsyncMutex<Option<Scan>>,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Default)]
 pub(crate) struct OpenState {
     pub(crate) closed: bool,
+    /// Its name in the core's latest reply; `None` for the root of a share.
+    pub(crate) entry: Option<EntryPath>,
     /// Create options, as FileModeInformation has them.
     pub(crate) mode: u32,
     pub(crate) position: u64,
     /// The verifier of the first write.
     pub(crate) verifier: Option<Verifier>,
-    pub(crate) has_locked: bool,
     /// A modification time that the client set, which writes through this open must not change.
     pub(crate) pinned_mtime: Option<Time>,
 }
@@ -56,25 +58,30 @@ impl Open {
         if self.kind == FileKind::Directory {
             return Err(Status::INVALID_DEVICE_REQUEST);
         }
-        self.require(rights)?;
-        self.core.ok_or(Status::ACCESS_DENIED)
+        self.require(rights).map(|()| self.core)
     }
 
-    /// Fails if the range ends beyond the largest offset or a byte-range lock forbids the I/O.
-    pub(crate) fn check_io(&self, offset: u64, length: u64, write: bool) -> SmbResult<()> {
-        if offset.saturating_add(length) > i64::MAX as u64 {
-            return Err(Status::INVALID_PARAMETER);
+    /// Runs a request on the handle in the core.
+    pub(crate) async fn apply<V: Vfs>(&self, vfs: &V, op: HandleOp) -> FsResult<HandleState> {
+        let state = vfs.use_handle(&self.ctx, UseHandle { file: self.file, open: self.core, op }).await?;
+        self.follow(&state);
+        Ok(state)
+    }
+
+    /// Follows a rename through any handle, which may be on another server or share.
+    pub(crate) fn follow(&self, now: &HandleState) {
+        let (Some(own), Some(OpenName { entry, .. })) = (&mut self.state.lock().entry, &now.name) else {
+            return;
+        };
+        if own.dir == entry.dir {
+            own.name = entry.name.clone();
+        } else {
+            own.clone_from(entry);
         }
-        let blocked = self.file.state.lock().ranges.blocks_io(self.id, offset, length, write);
-        if blocked { Err(Status::FILE_LOCK_CONFLICT) } else { Ok(()) }
     }
 
-    pub(crate) fn lock_owner(&self) -> LockOwner {
-        LockOwner { client: self.ctx.client, owner: self.id }
-    }
-
-    pub(crate) fn entry(&self) -> Option<Entry> {
-        self.file.state.lock().opens.get(&self.id)?.entry.clone()
+    pub(crate) fn entry(&self) -> Option<EntryPath> {
+        self.state.lock().entry.clone()
     }
 
     pub(crate) fn info(&self, attr: &Attr) -> FileInfo {
@@ -84,7 +91,7 @@ impl Open {
     /// Makes the file's data durable; fails if writes through this open were lost.
     pub(crate) async fn flush<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
         let written = self.state.lock().verifier;
-        let commit = Commit { file: self.file.id, range: ByteRange::new(0, u64::MAX) };
+        let commit = Commit { file: self.file, range: ByteRange::new(0, u64::MAX) };
         let committed = vfs.commit(&self.ctx, commit).await.map_err(status)?.verifier;
         if written.is_some_and(|written| written != committed) {
             Err(Status::UNEXPECTED_IO_ERROR)
@@ -98,14 +105,15 @@ impl Open {
     pub(crate) async fn set_attributes<V: Vfs>(&self, vfs: &V, user: &Ctx, set: SetAttr) -> FsResult<()> {
         let only_times =
             set == SetAttr { atime: set.atime, mtime: set.mtime, btime: set.btime, ..SetAttr::default() };
-        let change = SetAttrOf { file: self.file.id, open: None, set, if_ctime: None };
+        let change = SetAttrOf { file: self.file, open: None, set, if_ctime: None };
         match vfs.setattr(user, change.clone()).await {
             Err(FsError::NotPermitted) if only_times => {
-                let rights = vfs.access(user, Access { file: self.file.id, mask: AccessMask::WRITE }).await?;
+                let rights = vfs.access(user, Access { file: self.file, mask: AccessMask::WRITE }).await?;
                 if rights.granted.is_empty() {
                     return Err(FsError::NotPermitted);
                 }
-                vfs.setattr(&Ctx::new(Cred::user(rights.attr.uid, rights.attr.gid)), change).await.map(drop)
+                let owner = Ctx { cred: Cred::user(rights.attr.uid, rights.attr.gid), ..user.clone() };
+                vfs.setattr(&owner, change).await.map(drop)
             }
             result => result.map(drop),
         }
@@ -121,7 +129,7 @@ impl Open {
     /// Ends the blocked locks of this open, and refuses new ones.
     pub(crate) fn mark_closed(&self) {
         self.state.lock().closed = true;
-        self.file.released.notify_waiters();
+        self.released.notify_waiters();
     }
 
     /// Releases locks and share modes, carries out a pending delete, and flushes what was written. The open is
@@ -131,14 +139,7 @@ impl Open {
         self.mark_closed();
         let has_written = self.state.lock().verifier.is_some();
         let mut result = if has_written { self.restore_mtime(vfs).await } else { Ok(()) };
-        let (released, deletions) = self.release(vfs).await;
-        result = result.and(released.map_err(status));
-        for (entry, user) in deletions {
-            // No SMB client can put another file at the name between the check and the removal.
-            let _guard = server.files.guard_name(&entry).await;
-            result = result.and(self.delete(vfs, &user, entry.clone()).await.map_err(status));
-            self.file.state.lock().set_delete_pending(&entry, None);
-        }
+        result = result.and(self.release(server).await.map_err(status));
         // Last, so that other clients do not wait for the drives and a deleted file is not written at all.
         if has_written {
             result = result.and(self.flush(vfs).await.or_else(|status| match status {
@@ -150,58 +151,52 @@ impl Open {
         result.map_err(|status| if status == Status::RETRY { Status::IO_TIMEOUT } else { status })
     }
 
-    /// Takes the open out of the core and of its file. The last open also returns the names to remove.
-    async fn release<V: Vfs>(&self, vfs: &V) -> (FsResult<()>, Vec<(Entry, Ctx)>) {
-        let _gate = self.file.gate.lock().await;
-        let (mode, has_locked) = {
-            let state = self.state.lock();
-            (state.mode, state.has_locked)
+    /// Ends the handle in the core. The last handle of a delete-pending name removes the name.
+    async fn release<V: Vfs>(&self, server: &Server<V>) -> FsResult<()> {
+        let vfs = &*server.vfs;
+        let locks = self.locks.lock().await;
+        let closed = self.apply(vfs, HandleOp::Close).await?;
+        if !locks.is_empty() {
+            self.released.notify_waiters();
+        }
+        let HandleState { name: Some(OpenName { entry, deleter: Some(user), .. }), must_delete: true } =
+            closed
+        else {
+            return Ok(());
         };
-        let mut result = Ok(());
-        if has_locked {
-            let release = ReleaseOwner { file: self.file.id, owner: self.lock_owner() };
-            result = vfs.release_owner(&self.ctx, release).await;
-        }
-        if let Some(open) = self.core {
-            result = result.and(vfs.close(&self.ctx, Close { open }).await);
-        }
-        let mut state = self.file.state.lock();
-        state.ranges.remove_open(self.id);
-        self.file.released.notify_waiters();
-        let entry = state.opens.remove(&self.id).and_then(|opener| opener.entry);
-        if let Some(entry) = entry.filter(|_| mode & option::DELETE_ON_CLOSE != 0) {
-            state.set_delete_pending(&entry, Some(&self.ctx));
-        }
-        (result, if state.opens.is_empty() { state.deletions.clone() } else { Vec::new() })
-    }
-
-    /// Whether `entry` still names this file; a client of another protocol may have renamed or replaced it.
-    pub(crate) async fn is_at<V: Vfs>(&self, vfs: &V, user: &Ctx, entry: &Entry) -> FsResult<bool> {
-        match vfs.lookup(user, Lookup { dir: entry.dir, name: entry.name.clone() }).await {
-            Ok(found) => Ok(found.attr.file == self.file.id),
-            Err(FsError::NotFound | FsError::Stale) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn delete<V: Vfs>(&self, vfs: &V, user: &Ctx, entry: Entry) -> FsResult<()> {
-        // A client of another protocol may have renamed or replaced the file.
-        match vfs.remove_if(user, RemoveIf { dir: entry.dir, name: entry.name, file: self.file.id }).await {
+        let remove = RemoveIf { dir: entry.dir, name: entry.name, file: self.file };
+        let removed = vfs.remove_if(&server.ctx(user), remove).await;
+        self.forget(vfs).await;
+        match removed {
+            // A client of another protocol may have renamed or replaced the file.
             Ok(_) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
             Err(error) => Err(error),
         }
     }
+
+    /// Ends the handle in the core without deleting anything.
+    pub(crate) async fn forget<V: Vfs>(&self, vfs: &V) {
+        if let Err(error) = self.apply(vfs, HandleOp::Forget).await {
+            tracing::debug!(file = %self.file, %error, "the handle was already lost");
+        }
+    }
+}
+
+/// Fails if a read or write would end beyond the largest offset.
+pub(crate) fn check_range(offset: u64, length: u64) -> SmbResult<()> {
+    if offset.saturating_add(length) > i64::MAX as u64 { Err(Status::INVALID_PARAMETER) } else { Ok(()) }
 }
 
 /// Fails for a read-only file and for a directory with entries.
-pub(crate) async fn check_deletable<V: Vfs>(vfs: &V, attr: &Attr) -> SmbResult<()> {
+pub(crate) async fn check_deletable<V: Vfs>(call: &Call<'_, V>, attr: &Attr) -> SmbResult<()> {
     if crate::attrs::is_read_only(attr) {
         return Err(Status::CANNOT_DELETE);
     }
     if attr.kind == FileKind::Directory {
         // Removing a directory needs no right to list it.
         let first = ReadDir { dir: attr.file, after: Cookie::START, limit: 1, attrs: false };
-        if !vfs.readdir(&Ctx::new(Cred::root()), first).await.map_err(status)?.entries.is_empty() {
+        let listed = call.vfs.readdir(&call.server.ctx(Cred::root()), first).await.map_err(status)?;
+        if !listed.entries.is_empty() {
             return Err(Status::DIRECTORY_NOT_EMPTY);
         }
     }

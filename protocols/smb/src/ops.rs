@@ -28,7 +28,7 @@ use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use vfs::{Ctx, Vfs};
+use vfs::Vfs;
 
 /// While the core is busy or in its grace period, a request is retried this often and for this long.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -84,7 +84,7 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         session.end_tree(server, head.tree_id).await;
         return Err(Status::NETWORK_NAME_DELETED);
     }
-    let ctx = &Ctx::new(cred);
+    let ctx = &server.ctx(cred);
     let call =
         &Call { server, vfs: &*server.vfs, connection, tree: &tree, ctx, waiter: &member.waiter, weight };
     match request {

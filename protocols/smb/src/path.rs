@@ -8,58 +8,43 @@ use crate::config::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use crate::names;
 use crate::status::status;
 use smb_wire::{SmbResult, Status};
-use types::{Attr, FileId, FileKind, FsError, Name};
-use vfs::{LookupFolded, Vfs};
+use types::{Attr, FileKind, FsError, Name};
+use vfs::{EntryPath, LookupFolded, Vfs};
 
-/// A directory entry, which need not exist, and the way to it.
-#[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    /// The directories above `dir`, from the root of the share down.
-    ancestors: Vec<FileId>,
-    /// The path of `dir` as clients spell it: empty, or ending in a backslash.
-    prefix: String,
-    pub(crate) dir: FileId,
-    pub(crate) name: Name,
+/// The path of an entry as clients spell it.
+pub(crate) fn spelled(entry: &EntryPath) -> String {
+    entry.prefix.clone() + &names::spelled(&entry.name).unwrap_or_default()
 }
 
-impl Entry {
-    pub(crate) fn path(&self) -> String {
-        self.prefix.clone() + &names::spelled(&self.name).unwrap_or_default()
-    }
-
-    pub(crate) fn is_below(&self, dir: FileId) -> bool {
-        self.dir == dir || self.ancestors.contains(&dir)
-    }
-
-    pub(crate) fn is_same(&self, other: &Entry) -> bool {
-        self.dir == other.dir && self.name == other.name
-    }
-
-    /// The entry as it is stored, whose name may differ in case, and its inode.
-    pub(crate) async fn find<V: Vfs>(&self, call: &Call<'_, V>) -> SmbResult<Option<(Entry, Attr)>> {
-        match call.vfs.lookup_folded(call.ctx, LookupFolded { dir: self.dir, name: self.name.clone() }).await
-        {
-            Ok(found) => Ok(Some((Entry { name: found.name, ..self.clone() }, found.attr))),
-            Err(FsError::NotFound) => Ok(None),
-            Err(FsError::Stale) => Err(Status::OBJECT_PATH_NOT_FOUND),
-            Err(error) => Err(status(error)),
-        }
+/// The entry as it is stored, whose name may differ in case, and its inode.
+pub(crate) async fn find<V: Vfs>(
+    call: &Call<'_, V>,
+    entry: &EntryPath,
+) -> SmbResult<Option<(EntryPath, Attr)>> {
+    match call.vfs.lookup_folded(call.ctx, LookupFolded { dir: entry.dir, name: entry.name.clone() }).await {
+        Ok(found) => Ok(Some((EntryPath { name: found.name, ..entry.clone() }, found.attr))),
+        Err(FsError::NotFound) => Ok(None),
+        Err(FsError::Stale) => Err(Status::OBJECT_PATH_NOT_FOUND),
+        Err(error) => Err(status(error)),
     }
 }
 
-/// Walks to the directory of the last component. `None` is the root of the share.
-pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult<Option<Entry>> {
-    let mut entry: Option<Entry> = None;
+/// Walks to the directory of the last component, which need not exist. `None` is the root of the share. The
+/// entry's prefix is empty or ends in a backslash.
+pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult<Option<EntryPath>> {
+    let mut entry: Option<EntryPath> = None;
     for name in components(path)? {
         entry = Some(match entry {
-            None => Entry { ancestors: Vec::new(), prefix: String::new(), dir: call.tree.disk()?.root, name },
+            None => {
+                EntryPath { ancestors: Vec::new(), prefix: String::new(), dir: call.tree.disk()?.root, name }
+            }
             Some(parent) => {
-                let found = parent.find(call).await?.filter(|(_, attr)| attr.kind == FileKind::Directory);
+                let found = find(call, &parent).await?.filter(|(_, attr)| attr.kind == FileKind::Directory);
                 let (parent, attr) = found.ok_or(Status::OBJECT_PATH_NOT_FOUND)?;
-                let prefix = parent.path() + "\\";
+                let prefix = spelled(&parent) + "\\";
                 let mut ancestors = parent.ancestors;
                 ancestors.push(parent.dir);
-                Entry { ancestors, prefix, dir: attr.file, name }
+                EntryPath { ancestors, prefix, dir: attr.file, name }
             }
         });
     }

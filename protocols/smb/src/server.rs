@@ -2,7 +2,6 @@
 
 use crate::config::SmbConfig;
 use crate::connection;
-use crate::files::Files;
 use crate::session::Session;
 use env::{Clock, Random};
 use parking_lot::Mutex;
@@ -10,8 +9,16 @@ use serve::{Limits, Shutdown};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::net::TcpListener;
-use vfs::Vfs;
+use tokio::sync::Notify;
+use types::{Cred, FileId};
+use vfs::{ClientId, Ctx, EndClient, Vfs};
+
+/// Files share this many wake-up signals for blocked locks.
+const RELEASE_SIGNALS: u64 = 61;
+/// How long a stopping server waits for the core to end its client.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An SMB server.
 pub struct Server<V> {
@@ -19,7 +26,7 @@ pub struct Server<V> {
     pub(crate) config: SmbConfig,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
-    pub(crate) files: Files,
+    released: Vec<Arc<Notify>>,
     /// The logged-on sessions of all connections, so that a client that reconnects can end its old one.
     pub(crate) sessions: Mutex<HashMap<u64, Weak<Session>>>,
     next_id: AtomicU64,
@@ -30,20 +37,39 @@ impl<V: Vfs> Server<V> {
     pub fn new(vfs: Arc<V>, config: SmbConfig, clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> Server<V> {
         // Ids that clients keep from before a restart must not name another client's session.
         let next_id = AtomicU64::new((random.next() >> 16) + 1);
-        Server { vfs, config, clock, random, files: Files::new(), sessions: Mutex::default(), next_id }
+        let released = (0..RELEASE_SIGNALS).map(|_| Arc::default()).collect();
+        Server { vfs, config, clock, random, released, sessions: Mutex::default(), next_id }
     }
 
     /// Serves until `shutdown` fires, then closes all opens.
     pub async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
         let server = Arc::new(self);
+        let serving = server.clone();
         serve::run(listener, limits, shutdown.clone(), move |stream, peer| {
-            connection::serve(server.clone(), stream, peer, shutdown.clone())
+            connection::serve(serving.clone(), stream, peer, shutdown.clone())
         })
         .await;
+        let Some(client) = server.config.cluster_client else { return };
+        let ctx = server.ctx(Cred::root());
+        let ended =
+            tokio::time::timeout(END_TIMEOUT, server.vfs.end_client(&ctx, EndClient { client })).await;
+        if ended != Ok(Ok(())) {
+            tracing::warn!("cannot end the SMB server's client: the next grace period may wait for it");
+        }
     }
 
-    /// A new id for a session or an open.
+    /// The context of a user's requests. The core does not record client 0.
+    pub(crate) fn ctx(&self, cred: Cred) -> Ctx {
+        Ctx { client: self.config.cluster_client.unwrap_or(ClientId(0)), ..Ctx::new(cred) }
+    }
+
+    /// The signal that wakes the blocked locks of a file when this server releases a lock.
+    pub(crate) fn released(&self, file: FileId) -> Arc<Notify> {
+        self.released[(file.ino.0 % RELEASE_SIGNALS) as usize].clone()
+    }
+
+    /// A new id for a session, an open or a lock.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }

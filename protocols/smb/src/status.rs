@@ -3,6 +3,16 @@
 use smb_wire::Status;
 use types::FsError;
 
+/// The status for an error of a request on handles.
+pub(crate) fn handle_status(error: FsError) -> Status {
+    if error == FsError::Busy { Status::DELETE_PENDING } else { status(error) }
+}
+
+/// The status for an error of a read or write.
+pub(crate) fn io_status(error: FsError) -> Status {
+    if error == FsError::LockConflict { Status::FILE_LOCK_CONFLICT } else { status(error) }
+}
+
 /// A request that fails with `RETRY` is run again by the server; the client never sees that status.
 pub(crate) fn status(error: FsError) -> Status {
     match error {

@@ -70,7 +70,7 @@ impl Tree {
         opens.iter().for_each(|open| open.mark_closed());
         for open in opens {
             if let Err(status) = open.close(server).await {
-                tracing::warn!(file = %open.file.id, ?status, "closing the file of a departed SMB client failed");
+                tracing::warn!(file = %open.file, ?status, "closing the file of a departed SMB client failed");
             }
         }
     }

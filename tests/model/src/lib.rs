@@ -2,7 +2,7 @@
 //!
 //! One mutex, ordered maps, no cleverness. Time comes from a closure, everything else from the
 //! requests, so that the same requests give the same answers. Reads do not change the access time.
-//! Reservations of space are not modelled: nothing is ever full.
+//! Reservations of space are not modelled: nothing is ever full. Neither are Windows handles.
 
 #![forbid(unsafe_code)]
 
@@ -288,6 +288,22 @@ impl Vfs for Model {
             |state| state.open(ctx, request),
             |state, reply| state.revive(ctx, &first, &reply),
         )
+    }
+
+    async fn open_handle(&self, _ctx: &Ctx, _request: OpenHandle) -> FsResult<OpenHandleReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn use_handle(&self, _ctx: &Ctx, _request: UseHandle) -> FsResult<HandleState> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn name_handle(&self, _ctx: &Ctx, _request: NameHandle) -> FsResult<HandleState> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn check_name(&self, _ctx: &Ctx, _request: CheckName) -> FsResult<()> {
+        Err(FsError::NotSupported)
     }
 
     async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {

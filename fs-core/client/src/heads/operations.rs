@@ -97,6 +97,7 @@ impl Shared {
             there: Some(reply.open),
             is_lost: false,
             loss: None,
+            handle: None,
         });
         Ok(OpenReply { open, ..reply })
     }

@@ -10,7 +10,7 @@ use rpc::wire::{Answer, Call, CallId, CallSlot, HeadClient};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use types::{FileId, FsError};
-use vfs::{ClientId, Ctx, FsResult, Open, OpenId, Reply};
+use vfs::{ClientId, Ctx, FsResult, OpenId, Reply, Request};
 
 /// How often a deferred reclaim is sent.
 const TRIES: usize = 60;
@@ -20,11 +20,11 @@ pub(crate) async fn reclaim_open(
     client: &Client<Call, Answer>,
     open: OpenId,
     ctx: Ctx,
-    request: Open,
+    request: Request,
 ) -> Result<FsResult<Reply>, FabricError> {
     let (id, mut pauses) = (Some(CallId { slot: CallSlot::Reclaim(open.0), sequence: 0 }), Backoff::new());
     for _ in 0..TRIES {
-        let call = Call::Head { id, ctx: ctx.clone(), request: request.clone().into(), remark: None };
+        let call = Call::Head { id, ctx: ctx.clone(), request: request.clone(), remark: None };
         match exchange(client, call, Bytes::new()).await?.0 {
             Err(FsError::Delay | FsError::Uncertain) => pauses.pause().await,
             reply => return Ok(reply),

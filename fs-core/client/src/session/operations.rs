@@ -49,6 +49,7 @@ impl Vfs for VfsClient {
         ask forget_requests(ForgetRequests) -> ();
         ask_of_any list(List) -> ListReply;
         change put(Put) -> PutReply;
+        ask check_name(CheckName) -> ();
         ask system(System) -> SystemReply;
         ask getsystem(GetSystem) -> GetSystemReply;
         change setsystem(SetSystem) -> GetAttrReply;
@@ -108,6 +109,20 @@ impl Vfs for VfsClient {
         self.shared.lose_clients(&request.clients);
         request.clients.iter().for_each(|client| self.shared.opens.forget_client(*client));
         self.shared.ask(ctx, request.into()).await.map(drop)
+    }
+
+    async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
+        self.shared.detached(ctx, |shared, ctx| async move { shared.open_handle(&ctx, request).await }).await
+    }
+
+    async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {
+        self.shared
+            .run_detached(ctx, |shared, ctx| async move { shared.use_handle(&ctx, request).await })
+            .await
+    }
+
+    async fn name_handle(&self, ctx: &Ctx, request: NameHandle) -> FsResult<HandleState> {
+        self.shared.detached(ctx, |shared, ctx| async move { shared.name_handle(&ctx, request).await }).await
     }
 
     async fn filesystem(&self, ctx: &Ctx, request: Filesystem) -> FsResult<FilesystemReply> {

@@ -6,8 +6,11 @@ use locking::{
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use tokio::sync::oneshot;
-use types::{ByteRange, FileId, FsError};
-use vfs::{ClientId, LockKind, LockOwner, OpenAccess, OpenElsewhere, OpenId, ReleaseOwner, decided, in_way};
+use types::{ByteRange, FileId, FsError, Name};
+use vfs::{
+    ClientId, HandleOp, HandleState, LockKind, LockOwner, OpenAccess, OpenElsewhere, OpenId, OpenName,
+    ReleaseOwner, decided, in_way,
+};
 
 /// A blocked lock request.
 struct Waiting {
@@ -150,11 +153,11 @@ impl LockTable {
             table.waiting.remove(&wait);
             table.apply(file, Event::Cancel { wait });
         }
-        while let Some(client) = table.inodes.get(&file).and_then(|locks| {
+        while let Some(owner) = table.inodes.get(&file).and_then(|locks| {
             let held = locks.held_in(Space::Range).chain(locks.held_in(Space::Flock)).next();
-            held.map(|held| held.owner.client)
+            held.map(|held| held.owner)
         }) {
-            table.apply(file, Event::ReleaseClient { client });
+            table.apply(file, Event::ReleaseOwner { owner });
         }
     }
 
@@ -188,6 +191,60 @@ impl LockTable {
 
     pub(crate) fn close(&self, file: FileId, open: OpenId) {
         self.0.lock().apply(file, Event::Close { open: OpenKey(open.0) });
+    }
+
+    /// Answers a question about the state of an inode.
+    pub(crate) fn read<T>(&self, file: FileId, query: impl FnOnce(&Locks) -> T) -> T {
+        match self.0.lock().inodes.get(&file) {
+            Some(locks) => query(locks),
+            None => query(&Locks::new()),
+        }
+    }
+
+    /// Makes a change that releases no lock.
+    pub(crate) fn edit<T>(&self, file: FileId, edit: impl FnOnce(&mut Locks) -> T) -> T {
+        let mut table = self.0.lock();
+        let result = edit(table.inodes.entry(file).or_default());
+        table.applied(file, Vec::new());
+        result
+    }
+
+    pub(crate) fn use_handle(
+        &self,
+        file: FileId,
+        open: OpenId,
+        op: HandleOp,
+    ) -> Result<HandleState, FsError> {
+        let mut guard = self.0.lock();
+        let table = &mut *guard;
+        let locks = table.inodes.get_mut(&file).ok_or(FsError::BadOpen)?;
+        let (state, woken) = locks.use_handle(OpenKey(open.0), op, &mut table.waits)?;
+        table.applied(file, woken);
+        Ok(state)
+    }
+
+    pub(crate) fn handle_name(&self, file: FileId, open: OpenId) -> Option<OpenName> {
+        self.read(file, |locks| locks.handle_name(OpenKey(open.0)).cloned())
+    }
+
+    pub(crate) fn blocks_io(&self, file: FileId, open: OpenId, range: ByteRange, write: bool) -> bool {
+        self.read(file, |locks| locks.blocks_io(OpenKey(open.0), range, write))
+    }
+
+    /// Whether any handle was opened by a path through `dir`.
+    pub(crate) fn has_handles_below(&self, dir: FileId) -> bool {
+        self.0.lock().inodes.values().any(|locks| locks.has_handles_below(dir))
+    }
+
+    /// Fails if the entry `name` of `dir` leads to `file` and a handle denies removing it.
+    pub(crate) fn check_removal(
+        &self,
+        file: Option<FileId>,
+        dir: FileId,
+        name: &Name,
+    ) -> Result<(), FsError> {
+        let denied = file.is_some_and(|file| self.read(file, |locks| locks.denies_removal(dir, name)));
+        if denied { Err(FsError::ShareConflict) } else { Ok(()) }
     }
 
     /// Whether any open denies this access to requests without an open.

@@ -12,6 +12,18 @@ pub(crate) struct Opened {
     pub(crate) file: FileId,
     pub(crate) client: ClientId,
     pub(crate) access: OpenAccess,
+    pub(crate) role: Role,
+}
+
+/// The kind of an open.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Role {
+    /// An open of a regular file with POSIX semantics.
+    Posix,
+    /// A handle that uses a regular file.
+    Handle,
+    /// Any other handle. It keeps neither its inode nor its filesystem from being removed.
+    MetadataHandle,
 }
 
 /// All opens of this frontend.
@@ -62,9 +74,20 @@ impl Opens {
         }
     }
 
-    /// The number of opens in a filesystem.
+    /// Turns a [`Role::Handle`] into a [`Role::MetadataHandle`]. Returns whether it was one.
+    pub(crate) fn give_up_data(&self, id: OpenId) -> bool {
+        let mut table = self.table.lock();
+        let Some(opened) = table.get_mut(&id).filter(|opened| opened.role == Role::Handle) else {
+            return false;
+        };
+        (opened.role, opened.access) = (Role::MetadataHandle, OpenAccess::default());
+        true
+    }
+
+    /// The number of opens that keep a filesystem in use.
     pub(crate) fn count_of(&self, fs: FsId) -> usize {
-        self.table.lock().values().filter(|opened| opened.file.fs == fs).count()
+        let table = self.table.lock();
+        table.values().filter(|opened| opened.file.fs == fs && opened.role != Role::MetadataHandle).count()
     }
 
     /// All opens of a client.

@@ -1,7 +1,8 @@
 //! Closing files.
 
+use crate::inode::opens::Role;
 use crate::{Frontend, Shards, Stripes};
-use types::FsError;
+use types::{FileId, FsError};
 use vfs::{Close, Ctx, OpenId};
 
 pub(crate) async fn close<S: Shards, D: Stripes>(
@@ -19,7 +20,15 @@ pub(crate) async fn close_open<S: Shards, D: Stripes>(
 ) -> Result<(), FsError> {
     let opened = fe.0.opens.remove(open)?;
     fe.0.locks.close(opened.file, open);
-    let node = fe.0.nodes.get(opened.file);
+    if opened.role != Role::MetadataHandle {
+        release_inode(fe, opened.file).await;
+    }
+    Ok(())
+}
+
+/// One open fewer holds the inode.
+pub(super) async fn release_inode<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId) {
+    let node = fe.0.nodes.get(file);
     let gone = {
         let mut state = node.state.lock();
         state.opens = state.opens.saturating_sub(1);
@@ -28,5 +37,4 @@ pub(crate) async fn close_open<S: Shards, D: Stripes>(
     if gone {
         fe.drop_orphan(&node).await;
     }
-    Ok(())
 }

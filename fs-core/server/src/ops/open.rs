@@ -4,7 +4,7 @@ use super::create::change;
 use super::may_use::{must_be_file, rights};
 use crate::inode::creating::CreateGuard;
 use crate::inode::locks::share;
-use crate::inode::opens::Opened;
+use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Room, Shards, Stripes};
@@ -71,7 +71,7 @@ async fn open_found<S: Shards, D: Stripes>(
             }
         }
         fe.0.locks.open(file, open, ctx.client, request.access, request.deny)?;
-        fe.0.opens.add(open, Opened { file, client: ctx.client, access: request.access });
+        fe.0.opens.add(open, Opened { file, client: ctx.client, access: request.access, role: Role::Posix });
         let mut state = node.state.lock();
         state.opens += 1;
         // A reclaimed orphan: the scan for unclaimed orphans may reach it only after its last close.

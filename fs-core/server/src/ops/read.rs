@@ -1,6 +1,7 @@
 //! Reading data.
 
 use super::may_use::may_use;
+use super::use_handle::check_locks;
 use crate::inode::active::State;
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::position;
@@ -31,6 +32,7 @@ pub(crate) async fn read<S: Shards, D: Stripes>(
     fe.0.users.reads.fetch_add(1, Ordering::Relaxed);
     may_use(fe, ctx, file, request.open, OpenAccess { read: true, write: false }).await?;
     let range = ByteRange::new(request.offset, u64::from(request.length).min(IO_BYTES_MAX as u64));
+    check_locks(fe, file, request.open, range, false)?;
     let (mut parts, mut at, mut size) = (Vec::new(), range.offset, 0);
     // An empty range still tells whether it is at the end.
     loop {

@@ -1,6 +1,7 @@
 //! Removing names: unlink, rmdir and the conditional removal.
 
 use super::create::change;
+use super::refusal::Checked;
 use crate::inode::active::Held;
 use crate::maintenance::Work;
 use crate::propose::{TRIES, unexpected};
@@ -71,7 +72,10 @@ async fn remove<S: Shards, D: Stripes>(
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await;
         let (ino, keep) = (seen.as_ref().map_or(NO_INODE, |attr| attr.file.ino), victim.keeps(fe));
         let action = Action::Remove { dir: dir.ino, name: name.clone(), directory, seen: ino, keep };
-        match fe.outcome(ctx, dir.fs, action).await? {
+        // Handles do not bind the conditional removal, which only heads use.
+        let guarded = seen.as_ref().filter(|_| !matches!(expected, Expected::Inode(_)));
+        let checked = Checked::new(ctx, fe.0.locks.check_removal(guarded.map(|attr| attr.file), dir, &name))?;
+        match checked.result(fe.outcome(&checked.ctx, dir.fs, action).await)? {
             Ok(Reply::Removed { dir, removed }) => {
                 victim.gone(fe, &removed).await;
                 return Ok(RemoveReply { dir: change(dir), gone: gone_directory(seen, &removed) });

@@ -1,6 +1,7 @@
 //! Moving and exchanging names.
 
 use super::create::change;
+use super::refusal::Checked;
 use super::remove::{Victim, gone_directory};
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Shards, Stripes};
@@ -14,6 +15,24 @@ pub(crate) async fn rename<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
     request: Rename,
+) -> Result<RenameReply, FsError> {
+    move_entry(fe, ctx, request, Mover::Other).await
+}
+
+/// The origin of a rename.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mover {
+    /// A handle, whose share mode has already been granted.
+    Handle,
+    /// A request that handles may deny.
+    Other,
+}
+
+pub(super) async fn move_entry<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: Rename,
+    mover: Mover,
 ) -> Result<RenameReply, FsError> {
     let Rename { from_dir, from_name, to_dir, to_name, how } = request;
     if from_dir.fs != to_dir.fs {
@@ -31,9 +50,9 @@ pub(crate) async fn rename<S: Shards, D: Stripes>(
         fe.0.making.settled(to_dir, &to_name).await;
     }
     let source = || fe.look(|map| directory::lookup(map, &ctx.cred, from_dir, &from_name));
-    let source = fe.unlocked(source).await.ok();
+    let source = fe.unlocked(source).await.ok().map(|(ino, _)| FileId { ino, ..from_dir });
     // Held, so that the change attribute that readers have seen of the moved file is still known afterwards.
-    let _source = source.map(|(ino, _)| fe.0.nodes.get(FileId { ino, ..from_dir }));
+    let _source = source.map(|file| fe.0.nodes.get(file));
     for _ in 0..TRIES {
         // If this lookup fails the command fails too, and it reports errors in the right order.
         let look = || fe.look(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
@@ -52,7 +71,15 @@ pub(crate) async fn rename<S: Shards, D: Stripes>(
             seen: seen.as_ref().map(|attr| attr.file.ino),
             keep: victim.keeps(fe),
         };
-        match fe.outcome(ctx, from_dir.fs, action).await? {
+        let check = if mover == Mover::Handle || how == RenameHow::Restore {
+            Ok(())
+        } else {
+            let displaced = seen.as_ref().filter(|_| how != RenameHow::NoReplace);
+            let target = fe.0.locks.check_removal(displaced.map(|attr| attr.file), to_dir, &to_name);
+            fe.0.locks.check_removal(source, from_dir, &from_name).and(target)
+        };
+        let checked = Checked::new(ctx, check)?;
+        match checked.result(fe.outcome(&checked.ctx, from_dir.fs, action).await)? {
             Ok(Reply::Renamed { from, to, moved, removed }) => {
                 for ino in moved {
                     fe.note_some_change(FileId { ino, ..from_dir });

@@ -1,6 +1,6 @@
 //! Creating and opening a file that has no name yet.
 
-use crate::inode::opens::Opened;
+use crate::inode::opens::{Opened, Role};
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Reply};
@@ -33,7 +33,7 @@ pub(crate) async fn stage<S: Shards, D: Stripes>(
         }
         let open = fe.0.opens.next();
         fe.0.locks.open(file, open, ctx.client, READ_WRITE, NOTHING)?;
-        fe.0.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE });
+        fe.0.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
         {
             let mut state = node.state.lock();
             state.opens += 1;

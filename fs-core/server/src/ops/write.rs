@@ -1,6 +1,7 @@
 //! Writing data.
 
 use super::may_use::{may_use, may_use_inode};
+use super::use_handle::check_locks;
 use crate::inode::active::{Held, State};
 use crate::maintenance::Work;
 use crate::metadata_read::{Stop, answer};
@@ -250,6 +251,7 @@ fn take_seen<S: Shards, D: Stripes>(
     if request.data.is_empty() {
         return Ok(Taken::At(offset));
     }
+    check_locks(fe, request.file, request.open, ByteRange::new(offset, request.data.len() as u64), true)?;
     if has_privileges {
         return Ok(Taken::HasPrivileges);
     }

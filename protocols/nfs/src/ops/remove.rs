@@ -15,8 +15,10 @@ pub(super) async fn remove<V: Vfs>(c: &mut Compound<'_, V>, args: RemoveArgs) ->
             c.vfs().rmdir(&c.change(&dir, 1)?, Rmdir { dir: dir.file, name }).await
         }
         reply => reply,
+    };
+    if reply == Err(FsError::ShareConflict) {
+        return Err(Status::FileOpen);
     }
-    .or_status()?;
-    let change = change_info(reply.dir);
+    let change = change_info(reply.or_status()?.dir);
     Ok(ChangeOk { change })
 }

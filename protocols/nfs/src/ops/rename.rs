@@ -21,6 +21,7 @@ pub(super) async fn rename<V: Vfs>(c: &mut Compound<'_, V>, args: RenameArgs) ->
     let reply = match c.vfs().rename(&c.change(&to, 0)?, request).await {
         // A target of another kind, or one that is not empty, is "there already" (RFC 8881 section 18.26.3).
         Err(types::FsError::NotEmpty | types::FsError::IsDirectory) => return Err(Status::Exist),
+        Err(types::FsError::ShareConflict) => return Err(Status::FileOpen),
         reply => reply.or_status()?,
     };
     Ok(RenameOk { source: change_info(reply.from_dir), target: change_info(reply.to_dir) })

@@ -17,6 +17,6 @@ pub(super) async fn close<V: Vfs>(
     let name = open.entry().map(|entry| entry.name);
     open.close(call.server).await?;
     // A file that the close deleted has no attributes.
-    let attr = if query_attributes { getattr(call, open.file.id).await.ok() } else { None };
+    let attr = if query_attributes { getattr(call, open.file).await.ok() } else { None };
     Ok(Reply::ok(reply::close(attr.map(|attr| file_info(&attr, name.as_ref())).as_ref())))
 }

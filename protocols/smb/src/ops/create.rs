@@ -2,10 +2,9 @@
 
 use crate::attrs::{self, maximal_access};
 use crate::call::{Call, Created, Reply};
-use crate::files::{File, Opener, ShareMode};
 use crate::open::{Open, OpenState, check_deletable};
-use crate::path::{self, Entry};
-use crate::status::status;
+use crate::path;
+use crate::status::{handle_status, status};
 use crate::tree::Handle;
 use parking_lot::Mutex;
 use smb_wire::flags::{access, attribute, option, sharing};
@@ -13,18 +12,22 @@ use smb_wire::reply::{self, CreateAction, CreateContext};
 use smb_wire::request::{Create, Disposition};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
-use types::{Attr, FileKind, FsError, Mode, SetAttr};
-use vfs::{Close, CreateHow, Mkdir, OpenAccess, OpenId, OpenTarget, Reopen, Vfs};
+use types::{Attr, FileKind, Mode, SetAttr};
+use vfs::{
+    CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandle, OpenHandleReply, Rights, SetAttrOf,
+    Vfs,
+};
 
 const FILE_MODE: Mode = Mode(0o644);
 const DIRECTORY_MODE: Mode = Mode(0o755);
+/// Attempts without a pause while other clients create or remove the name.
+const TRIES: usize = 3;
 
-/// An open that is registered in the core and with its file.
+/// A handle that the core has granted.
 struct Opened {
-    file: Arc<File>,
-    core: Option<OpenId>,
+    core: OpenHandleReply,
+    entry: Option<EntryPath>,
     access: u32,
-    attr: Attr,
     action: CreateAction,
 }
 
@@ -32,29 +35,38 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let id = call.server.next_id();
     let entry = path::resolve(call, &request.path).await?;
     let parent = entry.as_ref().map(|entry| entry.dir);
-    let Opened { file, core, access, attr, action } = match entry {
-        Some(entry) => open_entry(call, request, id, entry).await?,
+    let Opened { core, entry, access, action } = match entry {
+        Some(entry) => open_entry(call, request, &entry).await?,
         None => {
-            open_existing(call, request, id, None, attrs::getattr(call, call.tree.disk()?.root).await?)
-                .await?
+            open_existing(call, request, None, &attrs::getattr(call, call.tree.disk()?.root).await?).await?
         }
     };
+    let mut attr = core.attr;
     let open = Arc::new(Open {
-        id,
-        file,
+        file: attr.file,
         kind: attr.kind,
-        core,
+        core: core.open,
         access,
         ctx: call.ctx.clone(),
-        state: Mutex::new(OpenState { mode: request.options & option::MODE, ..OpenState::default() }),
+        state: Mutex::new(OpenState { entry, mode: request.options & option::MODE, ..OpenState::default() }),
+        locks: Vec::new().into(),
+        released: call.server.released(attr.file),
         scan: None.into(),
         _permit: permit,
     });
+    if matches!(action, CreateAction::Superseded | CreateAction::Overwritten) {
+        match Box::pin(truncate(call, request, &open)).await {
+            Ok(truncated) => attr = truncated,
+            Err(status) => {
+                open.forget(call.vfs).await;
+                return Err(status);
+            }
+        }
+    }
     let info = open.info(&attr);
-    let handle = match call.tree.add(id, Handle::File(open.clone())) {
+    let handle = match call.tree.add(call.server.next_id(), Handle::File(open.clone())) {
         Ok(handle) => handle,
         Err(status) => return open.close(call.server).await.and(Err(status)),
     };
@@ -121,77 +133,78 @@ fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
     Ok(if wanted & access::MAXIMUM_ALLOWED == 0 { needed } else { maximal })
 }
 
-/// Fails with `RETRY` if another client creates or removes the name at the same time.
-async fn open_entry<V: Vfs>(
-    call: &Call<'_, V>,
-    request: &Create,
-    id: u64,
-    entry: Entry,
-) -> SmbResult<Opened> {
-    let mut found = entry.find(call).await?;
-    if found.is_none() && request.disposition.creates() {
-        let _guard = call.server.files.guard_name(&entry).await;
-        found = entry.find(call).await?;
-        if found.is_none() {
-            return Box::pin(create_new(call, request, id, entry)).await.map_err(|status| match status {
-                Status::OBJECT_NAME_COLLISION if request.disposition != Disposition::Create => Status::RETRY,
-                Status::FILE_DELETED => Status::OBJECT_PATH_NOT_FOUND,
-                status => status,
-            });
+/// Fails with `RETRY` if other clients keep creating or removing the name.
+async fn open_entry<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
+    for _ in 0..TRIES {
+        match path::find(call, entry).await? {
+            Some((stored, attr)) => match Box::pin(open_existing(call, request, Some(stored), &attr)).await {
+                Err(Status::FILE_DELETED) => {}
+                result => return result,
+            },
+            None if request.disposition.creates() => match Box::pin(create_new(call, request, entry)).await {
+                Err(Status::OBJECT_NAME_COLLISION) if request.disposition != Disposition::Create => {}
+                Err(Status::FILE_DELETED) => return Err(Status::OBJECT_PATH_NOT_FOUND),
+                result => return result,
+            },
+            None => return Err(Status::OBJECT_NAME_NOT_FOUND),
         }
     }
-    let (entry, attr) = found.ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
-    match Box::pin(open_existing(call, request, id, Some(entry), attr)).await {
-        Err(Status::FILE_DELETED) => Err(Status::RETRY),
-        result => result,
-    }
+    Err(Status::RETRY)
 }
 
-async fn create_new<V: Vfs>(
-    call: &Call<'_, V>,
-    request: &Create,
-    id: u64,
-    entry: Entry,
-) -> SmbResult<Opened> {
+async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
     if call.tree.disk()?.share.read_only {
         return Err(Status::ACCESS_DENIED);
     }
-    call.server.files.check_not_deleted(entry.dir)?;
-    let mode = ShareMode { access: grant(request, access::FILE_ALL)?, sharing: request.share_access };
-    let (dir, name, set) = (entry.dir, entry.name.clone(), SetAttr::default());
-    let (core, attr) = if request.options & option::DIRECTORY != 0 {
-        let made = call.vfs.mkdir(call.ctx, Mkdir { dir, name, mode: DIRECTORY_MODE, set }).await;
-        (None, made.map_err(status)?.attr)
-    } else {
-        let read_only = request.attributes & attribute::READONLY != 0;
-        if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
-            return Err(Status::CANNOT_DELETE);
-        }
-        let create =
-            vfs::Create { how: CreateHow::Guarded, mode: attrs::with_read_only(FILE_MODE, read_only), set };
-        let open = vfs::Open { create: Some(create), ..core_open(OpenTarget::Entry { dir, name }, mode) };
-        let opened = call.vfs.open(call.ctx, open).await.map_err(status)?;
-        (Some(opened.open), opened.attr)
-    };
-    let file = call.server.files.get(attr.file);
-    file.state.lock().opens.insert(id, Opener { mode, entry: Some(entry) });
-    Ok(Opened { file, core, access: mode.access, attr, action: CreateAction::Created })
+    let access = grant(request, access::FILE_ALL)?;
+    let directory = request.options & option::DIRECTORY != 0;
+    let read_only = !directory && request.attributes & attribute::READONLY != 0;
+    if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
+        return Err(Status::CANNOT_DELETE);
+    }
+    let mode = if directory { DIRECTORY_MODE } else { attrs::with_read_only(FILE_MODE, read_only) };
+    let target = HandleTarget::New { entry: entry.clone(), directory, mode };
+    let core = open_handle(call, request, access, target).await?;
+    Ok(Opened { core, entry: Some(entry.clone()), access, action: CreateAction::Created })
 }
 
 async fn open_existing<V: Vfs>(
     call: &Call<'_, V>,
     request: &Create,
-    id: u64,
-    entry: Option<Entry>,
-    mut attr: Attr,
+    entry: Option<EntryPath>,
+    attr: &Attr,
 ) -> SmbResult<Opened> {
-    let file = call.server.files.get(attr.file);
-    let gate = file.gate.lock().await;
+    let access = match check_existing(call, request, entry.as_ref(), attr).await {
+        Ok(access) => access,
+        Err(refusal) => {
+            // DELETE_PENDING comes before every other refusal.
+            if let Some(EntryPath { dir, name, .. }) = entry {
+                let check = CheckName { file: attr.file, dir, name };
+                call.vfs.check_name(call.ctx, check).await.map_err(handle_status)?;
+            }
+            return Err(refusal);
+        }
+    };
+    // Truncating is a write, whatever the open is for.
+    let (opening, action) = match request.disposition {
+        Disposition::Supersede => (access | access::WRITE_DATA, CreateAction::Superseded),
+        other if other.truncates() => (access | access::WRITE_DATA, CreateAction::Overwritten),
+        _ => (access, CreateAction::Opened),
+    };
+    let for_execution = access & access::ANY_READ == access::EXECUTE;
+    let target = HandleTarget::Existing { file: attr.file, entry: entry.clone(), for_execution };
+    let core = open_handle(call, request, opening, target).await?;
+    Ok(Opened { core, entry, access, action })
+}
+
+/// The checks that involve no other open. Returns the access to grant.
+async fn check_existing<V: Vfs>(
+    call: &Call<'_, V>,
+    request: &Create,
+    entry: Option<&EntryPath>,
+    attr: &Attr,
+) -> SmbResult<u32> {
     let (is_directory, truncate) = (attr.kind == FileKind::Directory, request.disposition.truncates());
-    if file.state.lock().is_delete_pending(entry.as_ref()) {
-        // Without opens, the name is being removed right now.
-        return Err(if file.state.lock().opens.is_empty() { Status::RETRY } else { Status::DELETE_PENDING });
-    }
     if request.disposition == Disposition::Create {
         return Err(Status::OBJECT_NAME_COLLISION);
     }
@@ -204,56 +217,52 @@ async fn open_existing<V: Vfs>(
     if is_directory && truncate {
         return Err(Status::INVALID_PARAMETER);
     }
-    let maximal = maximal_access(call, &attr, entry.as_ref().map(|entry| entry.dir)).await?;
-    let mode = ShareMode { access: grant(request, maximal)?, sharing: request.share_access };
+    let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
+    let access = grant(request, maximal)?;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }
     if request.options & option::DELETE_ON_CLOSE != 0 {
-        check_deletable(call.vfs, &attr).await?;
+        check_deletable(call, attr).await?;
     }
-    // Truncating is a write, whatever the open is for.
-    let opening =
-        if truncate { ShareMode { access: mode.access | access::WRITE_DATA, ..mode } } else { mode };
-    file.state.lock().check_sharing(opening)?;
+    Ok(access)
+}
 
-    let mut core = None;
-    if attr.kind == FileKind::File && opening.uses() != 0 {
-        let open = vfs::Open { truncate, ..core_open(OpenTarget::File(attr.file), opening) };
-        let opened = call.vfs.open(call.ctx, open).await.map_err(status)?;
-        let (open, access, deny) = (opened.open, data_bits(mode.uses()), data_bits(mode.denies()));
-        let settled = match opened.attr.links {
-            0 => Err(FsError::Stale),
-            _ if opening.uses() == mode.uses() => Ok(()),
-            _ => call.vfs.reopen(call.ctx, Reopen { open, access, deny }).await,
-        };
-        if let Err(error) = settled {
-            return Err(status(call.vfs.close(call.ctx, Close { open }).await.err().unwrap_or(error)));
-        }
-        (core, attr) = (Some(open), opened.attr);
-    }
-    file.state.lock().opens.insert(id, Opener { mode, entry });
-    drop(gate);
-    let action = match request.disposition {
-        Disposition::Supersede => CreateAction::Superseded,
-        _ if truncate => CreateAction::Overwritten,
-        _ => CreateAction::Opened,
+async fn open_handle<V: Vfs>(
+    call: &Call<'_, V>,
+    request: &Create,
+    access: u32,
+    target: HandleTarget,
+) -> SmbResult<OpenHandleReply> {
+    let handle = vfs::Handle {
+        id: call.server.next_id(),
+        mode: share_mode(access, request.share_access),
+        delete_on_close: (request.options & option::DELETE_ON_CLOSE != 0).then(|| call.ctx.cred.clone()),
     };
-    Ok(Opened { file, core, access: mode.access, attr, action })
+    call.vfs.open_handle(call.ctx, OpenHandle { handle, target }).await.map_err(handle_status)
 }
 
-fn core_open(target: OpenTarget, mode: ShareMode) -> vfs::Open {
-    vfs::Open {
-        target,
-        access: data_bits(mode.uses()),
-        deny: data_bits(mode.denies()),
-        create: None,
-        truncate: false,
-        reclaim: false,
-        for_execution: mode.access & access::ANY_READ == access::EXECUTE,
+/// Empties the file, and gives up the write access if the open had it only for that.
+async fn truncate<V: Vfs>(call: &Call<'_, V>, request: &Create, open: &Open) -> SmbResult<Attr> {
+    let set = SetAttr { size: Some(0), ..SetAttr::default() };
+    let change = SetAttrOf { file: open.file, open: Some(open.core), set, if_ctime: None };
+    let attr = call.vfs.setattr(call.ctx, change).await.map_err(status)?.attr;
+    if open.access & access::ANY_WRITE == 0 {
+        let mode = share_mode(open.access, request.share_access);
+        open.apply(call.vfs, HandleOp::Reduce(mode)).await.map_err(status)?;
     }
+    Ok(attr)
 }
 
-fn data_bits(bits: u32) -> OpenAccess {
-    OpenAccess { read: bits & sharing::READ != 0, write: bits & sharing::WRITE != 0 }
+fn share_mode(granted: u32, shared: u32) -> HandleMode {
+    let (has, denies) = (|rights: u32| granted & rights != 0, |bit: u32| shared & bit == 0);
+    let access =
+        Rights { read: has(access::ANY_READ), write: has(access::ANY_WRITE), delete: has(access::DELETE) };
+    let deny = Rights {
+        read: denies(sharing::READ),
+        write: denies(sharing::WRITE),
+        delete: denies(sharing::DELETE),
+    };
+    // An open for attributes only denies nothing (MS-FSA 2.1.5.1.2.2).
+    HandleMode { access, deny: if access == Rights::NONE { Rights::NONE } else { deny } }
 }

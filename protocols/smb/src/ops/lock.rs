@@ -1,21 +1,17 @@
 //! LOCK (MS-SMB2 3.3.5.14).
-//!
-//! The file's `Ranges` decide between SMB opens. After each change, the core is given the POSIX locks that equal
-//! what the open holds in the changed range; that is where locks of NFS and FUSE clients conflict.
 
 use crate::call::{Call, Reply};
-use crate::config::{BLOCKED_LOCKS_MAX, CREDITS_MAX, LOCKS_MAX};
+use crate::config::{BLOCKED_LOCKS_MAX, CREDITS_MAX};
 use crate::open::Open;
-use crate::ranges::RangeLock;
 use crate::status::status;
 use smb_wire::flags::{access, lock};
 use smb_wire::request::LockElement;
 use smb_wire::{SmbResult, Status, reply};
 use std::time::Duration;
-use types::ByteRange;
-use vfs::{Lock, LockSpace, Vfs};
+use types::FsError;
+use vfs::{HandleLock, HandleOp, Vfs};
 
-/// How often a blocked lock is tried again; an unlock through SMB wakes it at once.
+/// How often a blocked lock is tried again; an unlock through this server wakes it at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The credits that a compound may hold while it is blocked, so that a CANCEL or an unlock can always be read.
 const BLOCKED_WEIGHT_MAX: usize = CREDITS_MAX as usize / BLOCKED_LOCKS_MAX;
@@ -37,12 +33,15 @@ pub(super) async fn lock<V: Vfs>(
     if !elements.iter().all(is_lock) || (blocks && elements.len() > 1) {
         return Err(Status::INVALID_PARAMETER);
     }
-    let locks =
-        elements.iter().map(|element| range_lock(open, element, element.flags & lock::EXCLUSIVE != 0));
-    let locks: Vec<RangeLock> = locks.collect::<SmbResult<_>>()?;
+    let new_lock = |element: &LockElement| -> SmbResult<HandleLock> {
+        check_range(element)?;
+        let (id, exclusive) = (call.server.next_id(), element.flags & lock::EXCLUSIVE != 0);
+        Ok(HandleLock { id, offset: element.offset, length: element.length, exclusive })
+    };
+    let locks: Vec<HandleLock> = elements.iter().map(new_lock).collect::<SmbResult<_>>()?;
     let mut blocked = None;
     loop {
-        let released = open.file.released.notified();
+        let released = open.released.notified();
         match lock_all(call, open, &locks).await {
             Err(Status::LOCK_NOT_GRANTED) if blocks => {}
             result => return result.map(|()| Reply::ok(reply::empty())),
@@ -57,73 +56,45 @@ pub(super) async fn lock<V: Vfs>(
     }
 }
 
-fn range_lock(open: &Open, element: &LockElement, exclusive: bool) -> SmbResult<RangeLock> {
-    let LockElement { offset, length, .. } = *element;
-    offset.checked_add(length.saturating_sub(1)).ok_or(Status::INVALID_LOCK_RANGE)?;
-    Ok(RangeLock { open: open.id, offset, length, exclusive })
+fn check_range(element: &LockElement) -> SmbResult<()> {
+    element.offset.checked_add(element.length.saturating_sub(1)).map(drop).ok_or(Status::INVALID_LOCK_RANGE)
 }
 
 /// Takes all locks or none.
-async fn lock_all<V: Vfs>(call: &Call<'_, V>, open: &Open, locks: &[RangeLock]) -> SmbResult<()> {
-    let _gate = open.file.gate.lock().await;
+async fn lock_all<V: Vfs>(call: &Call<'_, V>, open: &Open, locks: &[HandleLock]) -> SmbResult<()> {
+    let mut held = open.locks.lock().await;
     if open.state.lock().closed {
         return Err(Status::RANGE_NOT_LOCKED);
     }
-    if open.file.state.lock().ranges.len() + locks.len() > LOCKS_MAX {
-        return Err(Status::INSUFFICIENT_RESOURCES);
-    }
-    open.state.lock().has_locked = true;
-    let (mut added, mut result) = (0, Ok(()));
-    while result.is_ok() && added < locks.len() {
-        let lock = locks[added];
-        result = Err(Status::LOCK_NOT_GRANTED);
-        if open.file.state.lock().ranges.add(lock) {
-            added += 1;
-            result = update_core(call, open, lock.range()).await;
-        }
-    }
-    if result.is_err() {
-        for lock in &locks[..added] {
-            open.file.state.lock().ranges.remove(*lock);
-        }
-        for lock in &locks[..added] {
-            update_core(call, open, lock.range()).await?;
-        }
-    }
-    result
+    open.apply(call.vfs, HandleOp::Lock(locks.to_vec())).await.map_err(|error| match error {
+        FsError::QuotaExceeded => Status::INSUFFICIENT_RESOURCES,
+        error => status(error),
+    })?;
+    held.extend(locks);
+    Ok(())
 }
 
 /// Stops at the first element that fails; those before it stay unlocked.
 async fn unlock<V: Vfs>(call: &Call<'_, V>, open: &Open, elements: &[LockElement]) -> SmbResult<()> {
-    let _gate = open.file.gate.lock().await;
-    for element in elements {
+    let mut held = open.locks.lock().await;
+    let (mut kept, mut ids) = (held.clone(), Vec::new());
+    let result = elements.iter().try_for_each(|element| {
         if element.flags != lock::UNLOCK {
             return Err(Status::INVALID_PARAMETER);
         }
-        let lock = range_lock(open, element, true)?;
-        let removed = {
-            let ranges = &mut open.file.state.lock().ranges;
-            ranges.remove(lock) || ranges.remove(RangeLock { exclusive: false, ..lock })
+        check_range(element)?;
+        let find = |exclusive| {
+            let wanted = (element.offset, element.length, exclusive);
+            kept.iter().position(|lock| (lock.offset, lock.length, lock.exclusive) == wanted)
         };
-        if !removed {
-            return Err(Status::RANGE_NOT_LOCKED);
-        }
-        open.file.released.notify_waiters();
-        // Running the request again would remove a second lock of a stack.
-        let updated = update_core(call, open, lock.range()).await;
-        updated.map_err(
-            |status| if status == Status::RETRY { Status::INSUFFICIENT_RESOURCES } else { status },
-        )?;
+        let at = find(true).or_else(|| find(false)).ok_or(Status::RANGE_NOT_LOCKED)?;
+        ids.push(kept.swap_remove(at).id);
+        Ok(())
+    });
+    if !ids.is_empty() {
+        open.apply(call.vfs, HandleOp::Unlock(ids)).await.map_err(status)?;
+        *held = kept;
+        open.released.notify_waiters();
     }
-    Ok(())
-}
-
-async fn update_core<V: Vfs>(call: &Call<'_, V>, open: &Open, range: ByteRange) -> SmbResult<()> {
-    let runs = open.file.state.lock().ranges.flatten(open.id, range);
-    for (range, kind) in runs {
-        let (file, owner, space) = (open.file.id, open.lock_owner(), LockSpace::Range);
-        let lock = Lock { file, open: open.core, owner, space, range, kind, wait: false, reclaim: false };
-        call.vfs.lock(call.ctx, lock).await.map_err(status)?;
-    }
-    Ok(())
+    result
 }

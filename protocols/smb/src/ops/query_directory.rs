@@ -90,7 +90,7 @@ async fn fill<V: Vfs>(
     page: &mut Page,
     limit: u32,
 ) -> SmbResult<()> {
-    let (dir, pattern) = (open.file.id, scan.pattern.as_str());
+    let (dir, pattern) = (open.file, scan.pattern.as_str());
     loop {
         scan.next = match scan.next {
             Position::End => return Ok(()),

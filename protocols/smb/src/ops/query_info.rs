@@ -3,30 +3,30 @@
 use crate::attrs::getattr;
 use crate::call::{Call, Reply};
 use crate::open::Open;
-use crate::path::Entry;
+use crate::path;
 use crate::status::status;
 use smb_wire::file_info::{self, OpenInfo};
 use smb_wire::flags::info_type;
 use smb_wire::fs_info::{self, Volume};
 use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status, reply};
-use vfs::{StatFs, StatFsReply, Vfs};
+use vfs::{HandleOp, StatFs, StatFsReply, Vfs};
 
 pub(super) async fn query_info<V: Vfs>(
     call: &Call<'_, V>,
     open: &Open,
     request: &QueryInfo,
 ) -> SmbResult<Reply> {
-    let fs = open.file.id.fs;
+    let fs = open.file.fs;
     // With the file id, the serial number identifies a file among all servers.
     let [a, b, c, d, ..] = call.server.config.guid;
     let serial = u32::from_le_bytes([a, b, c, d]) ^ fs.0;
     let output = match request.info_type {
         info_type::FILE => {
-            let info = open.info(&getattr(call, open.file.id).await?);
-            let entry = open.entry();
-            let delete_pending = open.file.state.lock().is_delete_pending(entry.as_ref());
-            let path = &entry.as_ref().map(Entry::path).unwrap_or_default();
+            let now = open.apply(call.vfs, HandleOp::Query).await.map_err(status)?;
+            let delete_pending = now.name.is_some_and(|name| name.deleter.is_some());
+            let info = open.info(&getattr(call, open.file).await?);
+            let path = &open.entry().as_ref().map(path::spelled).unwrap_or_default();
             let state = open.state.lock();
             let (access, position, mode) = (open.access, state.position, state.mode);
             let open = OpenInfo { access, position, mode, delete_pending, volume: serial.into(), path };

@@ -1,8 +1,8 @@
 //! READ (MS-SMB2 3.3.5.12).
 
 use crate::call::{Call, Reply};
-use crate::open::Open;
-use crate::status::status;
+use crate::open::{Open, check_range};
+use crate::status::io_status;
 use smb_wire::flags::access;
 use smb_wire::request::Read;
 use smb_wire::{SmbResult, Status, reply};
@@ -11,9 +11,9 @@ use vfs::Vfs;
 pub(super) async fn read<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Read) -> SmbResult<Reply> {
     let Read { offset, length, minimum } = *request;
     let core = open.for_data(access::ANY_READ)?;
-    open.check_io(offset, length.into(), false)?;
-    let read = vfs::Read { file: open.file.id, open: Some(core), offset, length };
-    let data = call.vfs.read(call.ctx, read).await.map_err(status)?.data;
+    check_range(offset, length.into())?;
+    let read = vfs::Read { file: open.file, open: Some(core), offset, length };
+    let data = call.vfs.read(call.ctx, read).await.map_err(io_status)?.data;
     if data.len() < minimum as usize || (data.is_empty() && length > 0) {
         return Err(Status::END_OF_FILE);
     }

@@ -10,7 +10,7 @@ use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
 use types::{FileKind, SetAttr, SetTime, Time};
-use vfs::{SetAttrOf, Vfs};
+use vfs::{HandleOp, SetAttrOf, Vfs};
 
 pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
     match request.info_type {
@@ -36,7 +36,7 @@ pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &
         // An allocation below the size truncates; a larger one reserves nothing.
         FileChange::Allocation(size) => {
             open.require(access::WRITE_DATA)?;
-            if size < getattr(call, open.file.id).await?.size {
+            if size < getattr(call, open.file).await?.size {
                 resize(call, open, size).await?;
             }
         }
@@ -50,7 +50,7 @@ async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult
     }
     let core = open.for_data(access::WRITE_DATA)?;
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
-    let change = SetAttrOf { file: open.file.id, open: Some(core), set, if_ctime: None };
+    let change = SetAttrOf { file: open.file, open: Some(core), set, if_ctime: None };
     call.vfs.setattr(call.ctx, change).await.map_err(status)?;
     open.restore_mtime(call.vfs).await
 }
@@ -62,7 +62,7 @@ async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> Smb
     if basic.attributes & misfit != 0 {
         return Err(Status::INVALID_PARAMETER);
     }
-    let attr = getattr(call, open.file.id).await?;
+    let attr = getattr(call, open.file).await?;
     let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
     let read_only = basic.attributes & attribute::READONLY != 0;
     let changes_mode =
@@ -89,11 +89,10 @@ async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> Smb
 
 async fn set_disposition<V: Vfs>(call: &Call<'_, V>, open: &Open, delete: bool) -> SmbResult<()> {
     open.require(access::DELETE)?;
-    let _gate = open.file.gate.lock().await;
-    let entry = open.entry().ok_or(Status::CANNOT_DELETE)?;
+    open.entry().ok_or(Status::CANNOT_DELETE)?;
     if delete {
-        check_deletable(call.vfs, &getattr(call, open.file.id).await?).await?;
+        check_deletable(call, &getattr(call, open.file).await?).await?;
     }
-    open.file.state.lock().set_delete_pending(&entry, delete.then_some(call.ctx));
-    Ok(())
+    let deleter = delete.then(|| call.ctx.cred.clone());
+    open.apply(call.vfs, HandleOp::SetDeletePending(deleter)).await.map(drop).map_err(status)
 }

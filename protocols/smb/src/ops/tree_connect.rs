@@ -10,7 +10,7 @@ use smb_wire::flags::access;
 use smb_wire::reply::{self, ShareType};
 use smb_wire::{SmbResult, Status};
 use types::{Cred, FileId, FileKind, FsError, Name};
-use vfs::{Ctx, Filesystem, FsResult, Lookup, Vfs};
+use vfs::{Filesystem, FsResult, Lookup, Vfs};
 
 /// `path` is `\\server\share`.
 pub(super) async fn tree_connect<V: Vfs>(
@@ -24,7 +24,7 @@ pub(super) async fn tree_connect<V: Vfs>(
         (None, reply::tree_connect(ShareType::Pipe, access::FILE_ALL))
     } else {
         let share = server.config.shares.get(name).ok_or(Status::BAD_NETWORK_NAME)?;
-        let root = root(&*server.vfs, &share).await.map_err(|error| {
+        let root = root(server, &share).await.map_err(|error| {
             tracing::warn!(share = share.name, path = share.path, %error, "the share's directory cannot be opened");
             Status::BAD_NETWORK_NAME
         })?;
@@ -38,8 +38,8 @@ pub(super) async fn tree_connect<V: Vfs>(
 }
 
 /// Users need no rights on the directories above the share.
-async fn root<V: Vfs>(vfs: &V, share: &Share) -> FsResult<FileId> {
-    let ctx = Ctx::new(Cred::root());
+async fn root<V: Vfs>(server: &Server<V>, share: &Share) -> FsResult<FileId> {
+    let (vfs, ctx) = (&*server.vfs, server.ctx(Cred::root()));
     let mut dir = vfs.filesystem(&ctx, Filesystem { name: share.filesystem.clone() }).await?.root;
     for component in share.path.split('/').filter(|component| !component.is_empty()) {
         let name = Name::new(component.to_owned()).map_err(|_| FsError::Invalid)?;

@@ -276,7 +276,13 @@ def deny_modes_conflict_with_fuse():
     assert (MOUNT / "file").read_bytes() == b"mine"
     with fails(OSError):
         (MOUNT / "file").write_bytes(b"other")
-    assert handle.read(0, 99) == b"mine"
+    (MOUNT / "other").touch()
+    with fails(OSError):
+        (MOUNT / "file").unlink()
+    for source, target in [("file", "moved"), ("other", "file")]:
+        with fails(OSError):
+            (MOUNT / source).rename(MOUNT / target)
+    assert (MOUNT / "file").read_bytes() == b"mine" and handle.read(0, 99) == b"mine"
     handle.close()
     with open(MOUNT / "file", "r+b"), refused(NtStatus.STATUS_SHARING_VIOLATION):
         create(tree, "file", sharing=SHARE_READ)

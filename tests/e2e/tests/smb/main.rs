@@ -4,8 +4,10 @@
 
 mod administration;
 mod cifs;
+mod driver;
 mod fixture;
 mod listen;
 mod smbclient;
 mod smbprotocol;
 mod torture;
+mod two_servers;

@@ -6,6 +6,7 @@ mod cluster;
 mod expiry;
 mod fail_over;
 mod floating;
+mod handles;
 mod proxy;
 mod reconnect;
 mod requests;

@@ -126,6 +126,7 @@ operations! {
         commit(Commit) -> CommitReply;
         reopen(Reopen) -> ();
         close(Close) -> ();
+        check_name(CheckName) -> ();
         getxattr(GetXattr) -> GetXattrReply;
         listxattr(ListXattr) -> ListXattrReply;
         stage(Stage) -> OpenReply;
@@ -152,6 +153,7 @@ operations! {
         rmdir(Rmdir) -> RemoveReply;
         remove_if(RemoveIf) -> RemoveReply;
         rename(Rename) -> RenameReply;
+        name_handle(NameHandle) -> HandleState;
         allocate(Allocate) -> ();
         setxattr(SetXattr) -> SetXattrReply;
         removexattr(RemoveXattr) -> SetXattrReply;
@@ -247,6 +249,33 @@ operations! {
         let reply = alone.make(|| self.inner.open(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)
+    }
+
+    async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
+        self.all_are_back(ctx).await?;
+        let (HandleTarget::Existing { file, .. } | HandleTarget::Reclaim { file, .. }) = request.target else {
+            let mut alone = self.alone(ctx, &request).await?;
+            return alone.make(|| self.inner.open_handle(ctx, request)).await;
+        };
+        // A handle for attributes only conflicts with no delegation.
+        if request.handle.mode == HandleMode::default() {
+            self.delegating.look(ctx, file).await?;
+            return self.inner.open_handle(ctx, request).await;
+        }
+        let _using = self.delegating.begin(ctx, &[(file, request.need())]).await?;
+        if request.need() == Need::Look {
+            self.delegating.see(ctx, file, Need::Look).await?;
+        }
+        self.inner.open_handle(ctx, request).await
+    }
+
+    async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {
+        // The handles that other heads have yet to reclaim may bear on the answer.
+        self.all_are_back(ctx).await?;
+        let HandleOp::Lock(locks) = &request.op else { return self.inner.use_handle(ctx, request).await };
+        let need = if locks.iter().any(|lock| lock.exclusive) { Need::Change } else { Need::Lock };
+        let _using = self.delegating.begin(ctx, &[(request.file, need)]).await?;
+        self.inner.use_handle(ctx, request).await
     }
 
     async fn clone_range(&self, ctx: &Ctx, request: CloneRange) -> FsResult<()> {

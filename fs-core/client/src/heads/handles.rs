@@ -1,0 +1,120 @@
+//! Handles: records their share modes, names and locks, so that a new owner gets them back.
+//!
+//! What a request gives up is recorded before it is sent, because another client may take it before the reply
+//! arrives. What it gains is recorded with the reply.
+//!
+//! Known limit: a rename or delete-pending set through another node is recorded only with the next reply on a
+//! handle here. If no handle that knows of it is open when the owner changes, the new owner does not learn it.
+
+use crate::opens::OpenFile;
+use crate::session::Shared;
+use types::{FileId, FsError};
+use vfs::*;
+
+/// The state of a handle at the owner.
+#[derive(Clone, Debug)]
+pub(crate) struct HandleRecord {
+    handle: Handle,
+    name: Option<OpenName>,
+    locks: Vec<HandleLock>,
+}
+
+impl HandleRecord {
+    pub(crate) fn reclaim(self, file: FileId) -> Request {
+        let HandleRecord { handle, name, locks } = self;
+        OpenHandle { handle, target: HandleTarget::Reclaim { file, name, locks } }.into()
+    }
+
+    /// Records the name at the new owner, which other handles may have reclaimed in a newer version.
+    pub(crate) fn reclaimed(&mut self, name: Option<OpenName>) {
+        self.name = name;
+    }
+
+    fn give_up(&mut self, op: &HandleOp) {
+        match op {
+            HandleOp::Reduce(mode) => self.handle.mode = self.handle.mode.and(*mode),
+            HandleOp::Unlock(ids) => self.locks.retain(|lock| !ids.contains(&lock.id)),
+            HandleOp::Close | HandleOp::Forget => (self.handle.mode, self.locks) = Default::default(),
+            HandleOp::Query | HandleOp::Lock(_) | HandleOp::SetDeletePending(_) => {}
+        }
+    }
+
+    /// Takes `name` if it is a newer version of the recorded one. Returns whether it was.
+    fn update(&mut self, name: &OpenName) -> bool {
+        let older = self.name.as_mut().filter(|own| own.id == name.id && own.version < name.version);
+        older.map(|own| own.clone_from(name)).is_some()
+    }
+
+    fn deletes(&self) -> bool {
+        self.handle.delete_on_close.is_some() || self.name.as_ref().is_some_and(|name| name.deleter.is_some())
+    }
+}
+
+impl Shared {
+    pub(crate) async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
+        let handle = request.handle.clone();
+        let (Reply::OpenHandle(reply), _guard) = self.change(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        let open = self.opens.add(OpenFile {
+            file: reply.attr.file,
+            client: ctx.client,
+            access: OpenAccess { read: handle.mode.access.read, write: handle.mode.access.write },
+            deny: OpenAccess::default(),
+            there: Some(reply.open),
+            is_lost: false,
+            loss: None,
+            handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks: Vec::new() })),
+        });
+        if let Some(name) = reply.name.as_ref().filter(|name| name.version > 0) {
+            self.share_name(reply.attr.file, name);
+        }
+        Ok(OpenHandleReply { open, ..reply })
+    }
+
+    pub(crate) async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {
+        let UseHandle { file, open, op } = request.clone();
+        self.opens.edit_handle(open, |record| record.give_up(&op));
+        match self.change(ctx, request.into()).await {
+            Ok((Reply::UseHandle(state), _guard)) => {
+                self.note_name(file, open, &state);
+                if op.closes() && !state.must_delete {
+                    self.opens.remove(open)?;
+                } else if let HandleOp::Lock(locks) = op {
+                    self.opens.edit_handle(open, |record| record.locks.extend(locks));
+                }
+                Ok(state)
+            }
+            Ok(_) => Err(FsError::Io),
+            // The handle is lost, and with it a deletion that its close would have led to.
+            Err(FsError::BadOpen) if op.closes() => {
+                let deletes = self.opens.remove(open)?.handle.is_some_and(|record| record.deletes());
+                if deletes { Err(FsError::Io) } else { Ok(HandleState::default()) }
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn name_handle(&self, ctx: &Ctx, request: NameHandle) -> FsResult<HandleState> {
+        let (file, open) = (request.file, request.open);
+        let (Reply::NameHandle(state), _guard) = self.change(ctx, request.into()).await? else {
+            return Err(FsError::Io);
+        };
+        self.note_name(file, open, &state);
+        Ok(state)
+    }
+
+    fn note_name(&self, file: FileId, open: OpenId, state: &HandleState) {
+        let Some(name) = state.name.as_ref() else { return };
+        if self.opens.edit_handle(open, |record| record.update(name)) == Some(true) && !state.must_delete {
+            self.share_name(file, name);
+        }
+    }
+
+    /// Records a changed name for all handles that share it: they may outlive the one that learned of it.
+    fn share_name(&self, file: FileId, name: &OpenName) {
+        self.opens.edit_handles_of(file, |record| {
+            record.update(name);
+        });
+    }
+}

@@ -1,0 +1,118 @@
+//! Renaming and linking through handles, and the locks that keep names unique regardless of case.
+
+use super::refusal::Checked;
+use super::rename::{Mover, move_entry};
+use crate::recall::name_locks::NameGuard;
+use crate::{Frontend, Shards, Stripes};
+use locking::{Locks, OpenKey};
+use std::hash::{DefaultHasher, Hasher};
+use types::{FileId, FileKind, FsError, Leased, Name};
+use vfs::{Ctx, HandleMode, HandleState, Lookup, LookupFolded, LookupFoldedReply, NameHandle, Rights};
+
+/// Windows opens the directory of a rename's target like this, and applications see the conflicts that follow.
+const TARGET_DIRECTORY: HandleMode = HandleMode {
+    access: Rights { write: true, ..Rights::NONE },
+    deny: Rights { delete: true, ..Rights::NONE },
+};
+
+pub(crate) async fn name_handle<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: NameHandle,
+) -> Result<HandleState, FsError> {
+    let (file, open, to) = (request.file, request.open, &request.to);
+    fe.0.opens.of(open, file)?;
+    let from = request.from.as_ref().map(|(dir, name)| (*dir, name));
+    let _names = lock_names(fe, [from, Some((to.dir, &to.name))].into_iter().flatten()).await;
+    let check = Box::pin(check(fe, ctx, &request)).await;
+    if from.is_some_and(|(dir, name)| to.is(dir, name)) {
+        return check.map(|()| HandleState { name: fe.0.locks.handle_name(file, open), must_delete: false });
+    }
+    let checked = Checked::new(ctx, check)?;
+    if let Some(rename) = request.rename() {
+        checked.result(Box::pin(move_entry(fe, &checked.ctx, rename, Mover::Handle)).await)?;
+        fe.0.locks.edit(file, |locks| locks.rename_handle(OpenKey(open.0), to.clone()));
+    } else {
+        checked.result(Box::pin(super::link(fe, &checked.ctx, request.link())).await)?;
+    }
+    Ok(HandleState { name: fe.0.locks.handle_name(file, open), must_delete: false })
+}
+
+/// The rules of MS-FSA 2.1.5.15 that involve other handles or case.
+async fn check<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: &NameHandle,
+) -> Result<(), FsError> {
+    let NameHandle { file, open, from, to, replace } = request;
+    let locks = &fe.0.locks;
+    if locks.read(to.dir, Locks::is_delete_pending) {
+        return Err(FsError::Busy);
+    }
+    let Some((dir, name)) = from else {
+        return find_folded(fe, ctx, to.dir, &to.name).await?.map_or(Ok(()), |_| Err(FsError::Exists));
+    };
+    if locks.read(to.dir, |locks| locks.refuses_handle(TARGET_DIRECTORY)) {
+        return Err(FsError::ShareConflict);
+    }
+    let own = locks.handle_name(*file, *open).filter(|own| own.entry.is(*dir, name));
+    if own.ok_or(FsError::NotFound)?.deleter.is_some() {
+        return Err(FsError::Busy);
+    }
+    // Another protocol may have renamed or replaced the file.
+    if !leads_to(fe, ctx, (*dir, name), *file).await? {
+        return Err(FsError::NotFound);
+    }
+    if !to.is(*dir, name)
+        && fe.inode(*file).await?.kind == FileKind::Directory
+        && locks.has_handles_below(*file)
+    {
+        return Err(FsError::AccessDenied);
+    }
+    match find_folded(fe, ctx, to.dir, &to.name).await? {
+        None => Ok(()),
+        // Only the case changes.
+        Some(found) if to.dir == *dir && found.name == *name => Ok(()),
+        Some(found) if !replace || found.name != to.name => Err(FsError::Exists),
+        Some(found) if locks.read(found.attr.file, Locks::has_handles) => Err(FsError::AccessDenied),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Keeps other requests on handles away from these names, in any case.
+pub(super) fn lock_names<'a, 'b, S: Shards, D: Stripes, N: IntoIterator<Item = (FileId, &'b Name)>>(
+    fe: &'a Frontend<S, D>,
+    names: N,
+) -> impl Future<Output = Vec<NameGuard<'a>>> + use<'a, S, D, N> {
+    let key = |(dir, name): (FileId, &Name)| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&namespace::fold(name.as_bytes()));
+        Leased::Missing(dir, hasher.finish())
+    };
+    fe.0.folded_names.hold(names.into_iter().map(key).collect())
+}
+
+pub(super) async fn find_folded<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    dir: FileId,
+    name: &Name,
+) -> Result<Option<LookupFoldedReply>, FsError> {
+    match super::lookup_folded(fe, ctx, LookupFolded { dir, name: name.clone() }).await {
+        Err(FsError::NotFound) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+pub(super) async fn leads_to<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    (dir, name): (FileId, &Name),
+    file: FileId,
+) -> Result<bool, FsError> {
+    match super::lookup(fe, ctx, Lookup { dir, name: name.clone() }).await {
+        Ok(found) => Ok(found.attr.file == file),
+        Err(FsError::NotFound | FsError::Stale) => Ok(false),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,61 @@
+//! Requests on open handles: locks, delete-pending and closing.
+
+use super::close::{close_open, release_inode};
+use crate::inode::opens::Role;
+use crate::{Frontend, Shards, Stripes};
+use locking::Holds;
+use types::{ByteRange, FileId, FsError};
+use vfs::{CheckName, Ctx, HandleOp, HandleState, OpenAccess, OpenId, UseHandle};
+
+pub(crate) async fn use_handle<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    _: &Ctx,
+    request: UseHandle,
+) -> Result<HandleState, FsError> {
+    let UseHandle { file, open, op } = request;
+    let opened = fe.0.opens.of(open, file)?;
+    let closes = op.closes();
+    match &op {
+        HandleOp::Lock(_) => {
+            fe.0.clients.may_lock(opened.client, false)?;
+            fe.note_holds(opened.client, Holds::LOCK).await?;
+        }
+        HandleOp::Reduce(mode) => {
+            let OpenAccess { read, write } = opened.access;
+            let access = OpenAccess { read: read && mode.access.read, write: write && mode.access.write };
+            fe.0.opens.change(open, access);
+        }
+        _ => {}
+    }
+    let state = fe.0.locks.use_handle(file, open, op)?;
+    if state.must_delete {
+        // The removal then deletes the inode at once, rather than leaving an orphan.
+        if fe.0.opens.give_up_data(open) {
+            release_inode(fe, file).await;
+        }
+    } else if closes {
+        close_open(fe, open).await?;
+    }
+    Ok(state)
+}
+
+pub(crate) async fn check_name<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    _: &Ctx,
+    request: CheckName,
+) -> Result<(), FsError> {
+    fe.0.locks.read(request.file, |locks| locks.check_name(request.dir, &request.name))
+}
+
+/// Fails if `open` is a handle and a byte-range lock forbids the read or write.
+pub(super) fn check_locks<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    file: FileId,
+    open: Option<OpenId>,
+    range: ByteRange,
+    write: bool,
+) -> Result<(), FsError> {
+    let handle = open.filter(|open| fe.0.opens.find(*open).is_ok_and(|opened| opened.role == Role::Handle));
+    let blocked = handle.is_some_and(|open| fe.0.locks.blocks_io(file, open, range, write));
+    if blocked { Err(FsError::LockConflict) } else { Ok(()) }
+}

@@ -1,0 +1,123 @@
+//! Handles: opens with Windows semantics. All heads share their state, which [`locking::Locks`] keeps.
+//!
+//! A handle is an open of any kind of inode. Reads and writes through it fail with
+//! [`types::FsError::LockConflict`] where a handle's lock forbids them. Its locks conflict with those of
+//! [`crate::LockSpace::Range`]. While it denies deletion, [`crate::Unlink`], [`crate::Rmdir`] and
+//! [`crate::Rename`] of its name fail with [`types::FsError::ShareConflict`]; the requests that only heads
+//! make are not bound by that.
+//!
+//! In these requests, [`types::FsError::Busy`] means that a name is delete-pending.
+
+use crate::{Link, OpenId, Rename, RenameHow};
+pub use locking::{EntryPath, Handle, HandleLock, HandleMode, HandleOp, HandleState, OpenName, Rights};
+use serde::{Deserialize, Serialize};
+use types::{Attr, FileId, Mode, Name};
+
+/// What a handle is opened on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum HandleTarget {
+    /// An inode that was looked up. Fails with [`types::FsError::Stale`] if `entry` no longer leads to it.
+    Existing {
+        /// The inode.
+        file: FileId,
+        /// Its stored name; `None` for the root of a share.
+        entry: Option<EntryPath>,
+        /// As [`crate::Open::for_execution`].
+        for_execution: bool,
+    },
+    /// A new file or directory. Fails with [`types::FsError::Exists`] if the name exists in any case.
+    New {
+        /// Its name.
+        entry: EntryPath,
+        /// Whether to make a directory.
+        directory: bool,
+        /// Permission bits.
+        mode: Mode,
+    },
+    /// The handle as it was before a restart; [`types::FsError::NoGrace`] if the client is owed nothing.
+    Reclaim {
+        /// The inode.
+        file: FileId,
+        /// The name in the latest reply.
+        name: Option<OpenName>,
+        /// The locks, in the order in which they were granted.
+        locks: Vec<HandleLock>,
+    },
+}
+
+/// Checks permissions, delete-pending and share modes, and opens a handle, in one decision. If the client
+/// already has a handle with this id on the inode, that one is returned.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OpenHandle {
+    /// The handle.
+    pub handle: Handle,
+    /// What to open.
+    pub target: HandleTarget,
+}
+
+/// The handle that was opened.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OpenHandleReply {
+    /// Its open.
+    pub open: OpenId,
+    /// The inode.
+    pub attr: Attr,
+    /// Its name.
+    pub name: Option<OpenName>,
+}
+
+/// Reads or changes the state of a handle. Never waits for a lock.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UseHandle {
+    /// The inode.
+    pub file: FileId,
+    /// The handle's open.
+    pub open: OpenId,
+    /// What to do.
+    pub op: HandleOp,
+}
+
+/// Renames or links the inode of a handle. Fails with [`types::FsError::Exists`] if another entry differs from
+/// `to` only in case. A rename fails with [`types::FsError::AccessDenied`] if the inode that it would replace
+/// has a handle, or if a handle is open below the directory that it would move.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NameHandle {
+    /// The inode.
+    pub file: FileId,
+    /// The handle's open.
+    pub open: OpenId,
+    /// The directory and name to move; `None` to add a link. Fails with [`types::FsError::NotFound`] unless
+    /// this is the handle's name and leads to its inode.
+    pub from: Option<(FileId, Name)>,
+    /// The new name.
+    pub to: EntryPath,
+    /// Whether a rename may replace the entry that is exactly `to`.
+    pub replace: bool,
+}
+
+impl NameHandle {
+    /// The change of directory entries, if it is a rename.
+    #[must_use]
+    pub fn rename(&self) -> Option<Rename> {
+        let (from_dir, from_name) = self.from.clone()?;
+        let how = if self.replace { RenameHow::Replace } else { RenameHow::NoReplace };
+        Some(Rename { from_dir, from_name, to_dir: self.to.dir, to_name: self.to.name.clone(), how })
+    }
+
+    /// The change of directory entries, if it is no rename.
+    #[must_use]
+    pub fn link(&self) -> Link {
+        Link { file: self.file, dir: self.to.dir, name: self.to.name.clone() }
+    }
+}
+
+/// Fails if a name of an inode is delete-pending.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CheckName {
+    /// The inode.
+    pub file: FileId,
+    /// The directory.
+    pub dir: FileId,
+    /// The stored name.
+    pub name: Name,
+}

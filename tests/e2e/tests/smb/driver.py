@@ -1,0 +1,94 @@
+"""An SMB client that a test drives line by line. Arguments: host, port, user, password.
+
+Each line of input is a JSON array: a function of this module and its arguments. Each line of output is a JSON
+array: the NT status and the function's result.
+"""
+
+import json
+import sys
+import uuid
+
+from smbprotocol.connection import Connection
+from smbprotocol.exceptions import SMBResponseException
+from smbprotocol.file_info import FileInformationClass
+from smbprotocol.open import (
+    Open,
+    SMB2LockElement,
+    SMB2QueryInfoRequest,
+    SMB2QueryInfoResponse,
+    SMB2SetInfoRequest,
+)
+from smbprotocol.session import Session
+from smbprotocol.tree import TreeConnect
+
+HOST, PORT, USER, PASSWORD = sys.argv[1:]
+CONNECTION = Connection(uuid.uuid4(), HOST, int(PORT))
+CONNECTION.connect()
+SESSION = Session(CONNECTION, USER, PASSWORD, require_encryption=False, auth_protocol="ntlm")
+SESSION.connect()
+TREE = TreeConnect(SESSION, rf"\\{HOST}\default")
+TREE.connect()
+HANDLES = []
+
+
+def exchange(request):
+    return CONNECTION.receive(CONNECTION.send(request, SESSION.session_id, TREE.tree_connect_id))
+
+
+def create(path, access, sharing, disposition, options):
+    handle = Open(TREE, path)
+    handle.create(2, access, 0, sharing, disposition, options)
+    HANDLES.append(handle)
+    return len(HANDLES) - 1
+
+
+def close(handle):
+    HANDLES[handle].close()
+
+
+def read(handle, offset, length):
+    return HANDLES[handle].read(offset, length).decode()
+
+
+def write(handle, offset, text):
+    HANDLES[handle].write(text.encode(), offset)
+
+
+def flush(handle):
+    HANDLES[handle].flush()
+
+
+def lock(handle, offset, length, flags):
+    element = SMB2LockElement()
+    element["offset"], element["length"], element["flags"] = offset, length, flags
+    HANDLES[handle].lock([element])
+
+
+def names(handle):
+    entries = HANDLES[handle].query_directory("*", FileInformationClass.FILE_NAMES_INFORMATION)
+    return [entry["file_name"].get_value().decode("utf-16-le") for entry in entries]
+
+
+def set_info(handle, info_class, data):
+    request = SMB2SetInfoRequest()
+    request["info_type"], request["file_info_class"], request["file_id"] = 1, info_class, HANDLES[handle].file_id
+    request["buffer"] = bytes(data)
+    exchange(request)
+
+
+def query_info(handle, info_class):
+    request = SMB2QueryInfoRequest()
+    request["info_type"], request["file_info_class"], request["file_id"] = 1, info_class, HANDLES[handle].file_id
+    request["output_buffer_length"] = 4096
+    response = SMB2QueryInfoResponse()
+    response.unpack(exchange(request)["data"].get_value())
+    return list(response["buffer"].get_value())
+
+
+for line in sys.stdin:
+    function, *arguments = json.loads(line)
+    try:
+        answer = [0, globals()[function](*arguments)]
+    except SMBResponseException as error:
+        answer = [error.status, None]
+    print(json.dumps(answer), flush=True)
