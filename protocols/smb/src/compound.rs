@@ -43,7 +43,7 @@ struct Inherited {
     handle: SmbResult<Option<HandleId>>,
 }
 
-struct Outgoing {
+pub(crate) struct Outgoing {
     header: Header,
     body: Vec<u8>,
     signer: Option<Arc<Session>>,
@@ -119,7 +119,19 @@ impl Compound {
                 self.send(connection, std::mem::take(&mut replies)).await;
             }
         }
+        if self.is_refused_write(&replies) {
+            replies = connection.refused_writes.collect(replies, || connection.is_idle()).await;
+        }
         self.send(connection, replies).await;
+    }
+
+    /// Whether this is a single write that failed for lack of space, and may share a frame with others.
+    /// Encrypted ones may not: Linux accepts only a few replies in an encrypted frame.
+    fn is_refused_write(&self, replies: &[Outgoing]) -> bool {
+        let is_refusal = |head: &Header| head.command == command::WRITE && head.status == Status::DISK_FULL.0;
+        self.members.len() == 1
+            && self.encrypted_by.is_none()
+            && replies.iter().any(|reply| is_refusal(&reply.header))
     }
 
     /// Checks that a request of a session has the protection that the session requires.

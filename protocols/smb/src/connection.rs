@@ -8,6 +8,7 @@ use crate::config::{
 };
 use crate::credits::Credits;
 use crate::crypto::{PreauthHash, Suite};
+use crate::refused_writes::RefusedWrites;
 use crate::server::Server;
 use crate::session::{PendingLogon, Session};
 use crate::{ops, transport};
@@ -21,9 +22,10 @@ use smb_wire::negotiate::{Offer, SMB1_MAGIC, Terms, smb1_offers_smb2};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::io::BufReader;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Semaphore;
@@ -55,6 +57,9 @@ pub(crate) struct Connection {
     pub(crate) opens: Arc<Semaphore>,
     pub(crate) pipes: Arc<Semaphore>,
     pub(crate) blocked_locks: Semaphore,
+    pub(crate) refused_writes: RefusedWrites,
+    /// Part of a frame has arrived.
+    is_receiving: AtomicBool,
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     close: serve::Trigger,
     closed: Shutdown,
@@ -63,6 +68,11 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn session(&self, id: u64) -> Option<Arc<Session>> {
         self.sessions.lock().get(&id).cloned()
+    }
+
+    /// Whether no request is arriving or in progress.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_receiving.load(Ordering::Relaxed) && self.requests.lock().is_empty()
     }
 
     /// Drops the connection; nothing more is sent.
@@ -115,6 +125,8 @@ pub(crate) async fn serve<V: Vfs>(
         opens: Arc::new(Semaphore::new(OPENS_MAX)),
         pipes: Arc::new(Semaphore::new(PIPES_MAX)),
         blocked_locks: Semaphore::new(BLOCKED_LOCKS_MAX),
+        refused_writes: RefusedWrites::default(),
+        is_receiving: AtomicBool::new(false),
         writer: writer.into(),
         close,
         closed: closed.clone(),
@@ -170,7 +182,10 @@ async fn read_requests<V: Vfs>(
     loop {
         let logged_on = connection.has_session();
         let bytes_max = if logged_on { FRAME_BYTES_MAX } else { LOGON_FRAME_BYTES_MAX };
+        reader.fill_buf().await?;
+        connection.is_receiving.store(true, Ordering::Relaxed);
         let frame = transport::read_frame(&mut reader, bytes_max).await?;
+        connection.is_receiving.store(false, Ordering::Relaxed);
         if frame.starts_with(&SMB1_MAGIC) {
             answer_smb1(server, connection, &frame).await?;
             continue;

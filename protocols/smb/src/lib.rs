@@ -19,6 +19,7 @@ mod names;
 mod open;
 mod ops;
 mod path;
+mod refused_writes;
 mod server;
 mod session;
 mod status;

@@ -70,6 +70,17 @@ fn a_closed_file_survives_a_crash() {
 }
 
 #[test]
+fn a_full_drive_is_reported_and_the_connection_stays() {
+    let fixture = Fixture::start("");
+    fs::File::create(fixture.scratch.path().join("sent")).unwrap().set_len(300 << 20).unwrap();
+    let output = text(&smbclient(&fixture, "SMB3_11", "put sent file; del file; ls").output().unwrap());
+    let mut statuses = output.split_whitespace().filter(|word| word.starts_with("NT_STATUS_")).peekable();
+    assert!(statuses.peek().is_some(), "{output}");
+    assert!(statuses.all(|status| status == "NT_STATUS_DISK_FULL"), "{output}\n{}", fixture.daemon.log());
+    assert!(output.contains("blocks available"), "{output}");
+}
+
+#[test]
 fn shares_are_listed() {
     let fixture = Fixture::start("");
     let set = fixture.daemon.plexus(&["share", "set", "Projects", "--filesystem", "default"]).unwrap();
