@@ -25,27 +25,7 @@ impl Fixture {
         let options = DaemonOptions { configuration, flags: small_drive(), ..DaemonOptions::default() };
         let daemon = Daemon::start(scratch.path(), &options).unwrap();
         let address: SocketAddr = daemon.status().unwrap().smb.unwrap().parse().unwrap();
-        let own = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        for (name, (uid, gid)) in [(USER, own), (OTHER_USER, (54_321, 54_321))] {
-            let mut create = Command::new(program("plexus").unwrap())
-                .args([
-                    "user",
-                    "create",
-                    name,
-                    "--uid",
-                    &uid.to_string(),
-                    "--gid",
-                    &gid.to_string(),
-                    "--password-stdin",
-                ])
-                .env("PLEXUS_DATA", daemon.data())
-                .stdin(Stdio::piped())
-                .stdout(Stdio::null())
-                .spawn()
-                .unwrap();
-            writeln!(create.stdin.take().unwrap(), "{PASSWORD}").unwrap();
-            assert!(create.wait().unwrap().success());
-        }
+        create_users(&daemon);
         // Samba's tools read no configuration of the machine, and write only here.
         let samba = scratch.path().display();
         let directories = ["lock directory", "state directory", "cache directory", "private dir"];
@@ -67,6 +47,30 @@ impl Fixture {
         let output = command.output().unwrap();
         assert!(output.status.success(), "{command:?}:\n{}\n{}", text(&output), self.daemon.log());
         text(&output)
+    }
+}
+
+pub(crate) fn create_users(daemon: &Daemon) {
+    let own = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    for (name, (uid, gid)) in [(USER, own), (OTHER_USER, (54_321, 54_321))] {
+        let mut create = Command::new(program("plexus").unwrap())
+            .args([
+                "user",
+                "create",
+                name,
+                "--uid",
+                &uid.to_string(),
+                "--gid",
+                &gid.to_string(),
+                "--password-stdin",
+            ])
+            .env("PLEXUS_DATA", daemon.data())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        writeln!(create.stdin.take().unwrap(), "{PASSWORD}").unwrap();
+        assert!(create.wait().unwrap().success());
     }
 }
 

@@ -4,9 +4,13 @@
 
 mod administration;
 mod cifs;
+mod cluster;
 mod driver;
 mod fixture;
 mod listen;
+#[expect(dead_code, reason = "the NFS tests use the rest")]
+#[path = "../nfs/client.rs"]
+mod nfs_client;
 mod smbclient;
 mod smbprotocol;
 mod torture;
