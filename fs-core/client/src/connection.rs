@@ -1,6 +1,7 @@
 //! Connecting to the daemon: its address, the client's options and the handshake.
 
 use crate::owner;
+use crate::token_access::TokenAccess;
 use bytes::Bytes;
 use fabric::{Client, FabricError};
 use rpc::wire::{self, Answer, Call};
@@ -23,6 +24,8 @@ pub enum Address {
     Folder(PathBuf),
     /// The nodes of a cluster. All are tried at once, and only the owner accepts.
     Cluster(Nodes),
+    /// A cluster, as a mount with a token.
+    Token(Arc<TokenAccess>),
 }
 
 impl fmt::Debug for Address {
@@ -31,6 +34,7 @@ impl fmt::Debug for Address {
             Address::At(address) => f.debug_tuple("At").field(address).finish(),
             Address::Folder(path) => f.debug_tuple("Folder").field(path).finish(),
             Address::Cluster(nodes) => f.debug_tuple("Cluster").field(&nodes()).finish(),
+            Address::Token(_) => f.write_str("Token"),
         }
     }
 }
@@ -88,6 +92,12 @@ pub enum ConnectError {
     /// No node of the cluster serves the files now.
     #[error("no node of the cluster serves files now: {0}")]
     NoOwner(String),
+    /// No node that a mount with a token knows of can be reached.
+    #[error("cannot reach the cluster: {0}")]
+    NoCluster(String),
+    /// The cluster does not know the mount token.
+    #[error("the cluster refuses the mount token: it is unknown or has been revoked")]
+    TokenRefused,
 }
 
 /// A connection that has completed the handshake.
@@ -99,6 +109,8 @@ pub(crate) struct Connection {
     pub(crate) known: bool,
     /// The nodes of the cluster, if the daemon is a cluster's owner.
     pub(crate) nodes: Option<Nodes>,
+    /// The mount token with which the connection is authenticated.
+    pub(crate) token: Option<Arc<TokenAccess>>,
 }
 
 /// Connects, and sends the call that `hello` builds.
@@ -108,13 +120,14 @@ pub(crate) async fn connect(
 ) -> Result<Connection, ConnectError> {
     let single = match address {
         Address::At(address) => address.clone(),
-        Address::Cluster(nodes) => return owner::find(nodes, hello, None).await,
+        Address::Cluster(nodes) => return owner::find(nodes, None, hello, None).await,
+        Address::Token(access) => return access.connect(hello).await,
         Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
             None => endpoint::of(folder)?,
             Some(cluster) => {
                 let addresses = cluster.addresses()?;
                 let nodes: Nodes = Arc::new(move || addresses.clone());
-                return owner::find(&nodes, hello, None).await;
+                return owner::find(&nodes, None, hello, None).await;
             }
         },
     };
@@ -129,7 +142,9 @@ pub(crate) async fn greet(
 ) -> Result<Connection, ConnectError> {
     let client: Client<Call, Answer> = address.connect(wire::SERVICE, limits).await?;
     match client.call(hello, Bytes::new(), None).await?.0 {
-        Answer::Hello { instance, known } => Ok(Connection { client, instance, known, nodes: None }),
+        Answer::Hello { instance, known } => {
+            Ok(Connection { client, instance, known, nodes: None, token: None })
+        }
         _ => Err(ConnectError::Confused),
     }
 }

@@ -35,7 +35,9 @@ mod post_op_attrs;
 mod recover;
 mod retained;
 mod session;
+mod token_access;
 mod write_behind;
 
 pub use connection::{Address, ClientOptions, ConnectError};
 pub use session::VfsClient;
+pub use token_access::TokenAccess;

@@ -10,6 +10,9 @@ use vfs::{Ctx, FsResult, Lock, ReleaseOwner, Reply, TestLock, TestLockReply};
 
 impl Shared {
     pub(crate) async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {
+        if self.is_revoked() {
+            return Err(FsError::AccessDenied);
+        }
         if let Some(open) = request.open {
             self.opens.is_whole(open)?;
         }

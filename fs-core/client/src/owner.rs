@@ -1,9 +1,11 @@
 //! Finds the owner among the nodes of a cluster, and notices when another node has taken its place.
 
 use crate::connection::{self, ConnectError, Connection, Nodes};
+use crate::token_access::TokenAccess;
 use bytes::Bytes;
 use rpc::wire::{self, Call};
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -21,6 +23,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 /// instance other than `except`. A node that does not respond delays no other.
 pub(crate) async fn find(
     nodes: &Nodes,
+    token: Option<&Arc<TokenAccess>>,
     hello: impl Fn() -> Call + Sync,
     except: Option<u64>,
 ) -> Result<Connection, ConnectError> {
@@ -29,8 +32,13 @@ pub(crate) async fn find(
     while Instant::now() < deadline {
         for (index, address) in nodes().into_iter().enumerate() {
             if pending.insert(index) {
-                let greeting = connection::greet(address, wire::cluster_limits(), hello());
-                attempts.spawn(async move { (index, greeting.await) });
+                let (token, hello) = (token.cloned(), hello());
+                attempts.spawn(async move {
+                    match token {
+                        Some(token) => (index, token.greet(address, hello).await),
+                        None => (index, connection::greet(address, wire::cluster_limits(), hello).await),
+                    }
+                });
             }
         }
         let next_round = Instant::now() + POLL_INTERVAL;
@@ -46,6 +54,7 @@ pub(crate) async fn find(
                     return Ok(Connection { nodes: Some(nodes.clone()), ..found });
                 }
                 Ok(_) => {}
+                Err(error @ ConnectError::TokenRefused) => return Err(error),
                 Err(ConnectError::Unreachable(error)) => drop(errors.insert(index, error.to_string())),
                 Err(error) => drop(errors.insert(index, error.to_string())),
             }
@@ -63,7 +72,8 @@ pub(crate) async fn replaced(current: &Connection) {
         sleep(PROBE_INTERVAL).await;
         let successor = async {
             sleep(PROBE_TIMEOUT).await;
-            while find(nodes, || Call::Probe, Some(current.instance)).await.is_err() {}
+            let search = || find(nodes, current.token.as_ref(), || Call::Probe, Some(current.instance));
+            while matches!(search().await, Err(ConnectError::NoOwner(_))) {}
         };
         tokio::select! {
             _ = current.client.call(Call::Probe, Bytes::new(), None) => {}

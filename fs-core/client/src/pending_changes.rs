@@ -4,7 +4,7 @@
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use types::RequestId;
+use types::{Cred, RequestId};
 use vfs::Request;
 
 /// The effect of a request on earlier writes.
@@ -28,7 +28,7 @@ impl Effect {
 
 /// The pending requests, at most one per channel.
 #[derive(Default)]
-pub(crate) struct PendingChanges(Mutex<HashMap<RequestId, Request>>);
+pub(crate) struct PendingChanges(Mutex<HashMap<RequestId, (Cred, Request)>>);
 
 /// Keeps a request registered until it is answered or abandoned.
 pub(crate) struct Asked<'a>(&'a PendingChanges, RequestId);
@@ -42,14 +42,14 @@ impl Drop for Asked<'_> {
 
 impl PendingChanges {
     /// Registers a request, if it has an [`Effect`].
-    pub(crate) fn note(&self, id: RequestId, request: &Request) -> Option<Asked<'_>> {
+    pub(crate) fn note(&self, id: RequestId, caller: &Cred, request: &Request) -> Option<Asked<'_>> {
         (Effect::of(request) != Effect::default()).then(|| {
-            self.0.lock().insert(id, request.clone());
+            self.0.lock().insert(id, (caller.clone(), request.clone()));
             Asked(self, id)
         })
     }
 
-    pub(crate) fn all(&self) -> HashMap<RequestId, Request> {
+    pub(crate) fn all(&self) -> HashMap<RequestId, (Cred, Request)> {
         self.0.lock().clone()
     }
 }

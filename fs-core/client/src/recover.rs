@@ -1,6 +1,6 @@
 //! Reconnects to the daemon, and restores the state that it lost in a restart.
 
-use crate::connection::{self, ConnectError, Connection};
+use crate::connection::{self, Address, ConnectError, Connection};
 use crate::heads;
 use crate::owner;
 use crate::pending_changes::Effect;
@@ -27,7 +27,13 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Conn
             shared.link.send_replace(None);
             tracing::warn!("lost the connection to the daemon; requests wait until it is back");
         }
-        let greeted = reconnect(&shared, instance).await;
+        let Some(greeted) = reconnect(&shared, instance).await else {
+            tracing::error!("the mount token has been revoked: all requests fail from now on; unmount");
+            shared.known.clear();
+            // Wakes the requests that wait for a connection.
+            shared.link.send_replace(None);
+            return;
+        };
         if instance.is_some() {
             tracing::info!("the daemon is back");
         }
@@ -45,7 +51,8 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Conn
 }
 
 /// Connects and restores the client's state. `instance` is the daemon run that it last worked with.
-async fn reconnect(shared: &Shared, instance: Option<u64>) -> Connection {
+/// Returns `None` if the mount's token has been revoked.
+async fn reconnect(shared: &Shared, instance: Option<u64>) -> Option<Connection> {
     let (mut pauses, mut restored) = (Backoff::new(), instance);
     let hello = || {
         let client = shared.options.client();
@@ -71,10 +78,11 @@ async fn reconnect(shared: &Shared, instance: Option<u64>) -> Connection {
                     }
                 };
                 match restoring.await {
-                    Ok(()) => return greeted,
+                    Ok(()) => return Some(greeted),
                     Err(error) => tracing::warn!(%error, "connection to the daemon failed during recovery"),
                 }
             }
+            Err(ConnectError::TokenRefused) => return None,
             // The search has taken its time, and a new owner waits only briefly.
             Err(error @ ConnectError::NoOwner(_)) => {
                 tracing::warn!(%error, "requests keep waiting");
@@ -244,9 +252,11 @@ pub(crate) async fn locks(shared: &Shared, client: &Client<Call, Answer>) -> Res
 /// does not undo them.
 async fn unanswered(shared: &Shared, client: &Client<Call, Answer>) -> Result<(), FabricError> {
     let owner = shared.options.client();
-    for (id, request) in shared.unanswered.all() {
+    for (id, (caller, request)) in shared.unanswered.all() {
         let Effect { size, sets_mtime } = Effect::of(&request);
-        let first_answer = Ctx { request: Some(id), again: true, ..restoring(owner) };
+        // A mount with a token may not act as root.
+        let cred = if matches!(shared.address, Address::Token(_)) { caller } else { Cred::root() };
+        let first_answer = Ctx { cred, request: Some(id), again: true, ..restoring(owner) };
         let file = match ask_for_all(client, first_answer, request).await?.0 {
             Ok(Reply::SetAttrOf(reply)) => reply.attr.file,
             Ok(Reply::Open(reply)) => {

@@ -200,7 +200,7 @@ pub(crate) const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 
 /// Commits retained writes once they are older than [`ClientOptions::commit_after`].
 async fn commit_old(shared: Arc<Shared>) {
-    loop {
+    while !shared.is_revoked() {
         tokio::time::sleep(shared.options.commit_after / 2).await;
         let Some(before) = Instant::now().checked_sub(shared.options.commit_after) else { continue };
         shared.commit_older(before).await;
@@ -308,9 +308,14 @@ impl Shared {
     pub(crate) async fn present(&self) -> FsResult<Client<Call, Answer>> {
         let mut link = self.link.subscribe();
         let is_abandoned = || self.is_abandoned.load(Ordering::Acquire);
-        let present =
-            link.wait_for(|link| link.is_some() || is_abandoned()).await.map_err(|_| FsError::Io)?;
-        present.clone().filter(|_| !is_abandoned()).ok_or(FsError::Io)
+        let present = link.wait_for(|link| link.is_some() || is_abandoned() || self.is_revoked()).await;
+        let present = present.map_err(|_| FsError::Io)?.clone().filter(|_| !is_abandoned());
+        present.ok_or_else(|| if self.is_revoked() { FsError::AccessDenied } else { FsError::Io })
+    }
+
+    /// Whether the mount's token has been revoked, so that there will be no further connection.
+    pub(crate) fn is_revoked(&self) -> bool {
+        matches!(&self.address, Address::Token(access) if access.is_refused())
     }
 
     /// Marks this connection as lost, so that no further request uses it.
@@ -354,7 +359,7 @@ impl Shared {
         }
         let channel = self.channels.take().await?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
-        let _asked = self.unanswered.note(channel.id(), &request);
+        let _asked = self.unanswered.note(channel.id(), &ctx.cred, &request);
         self.send(&ctx, &request, None).await
     }
 
@@ -375,6 +380,9 @@ impl Shared {
     }
 
     async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        if self.is_revoked() {
+            return Err(FsError::AccessDenied);
+        }
         loop {
             match self.behind.keep(ctx, &request)? {
                 KeptBehind::Yes(reply) => return Ok(reply),

@@ -1,4 +1,4 @@
-//! Join tokens: their text form, and the cluster's record of those it has issued.
+//! The text form of join and mount tokens, and the cluster's record of the join tokens it has issued.
 //!
 //! A token is one word: a prefix with its kind and version, then unpadded URL-safe Base64 of its fields
 //! (`postcard`) and their CRC32C.
@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 
 const JOIN: &str = "join";
+const MOUNT: &str = "mount";
 const VERSION: &str = "1";
 const VALIDITY_SECONDS: i64 = 60 * 60;
 /// How long after its expiry a token is still reported as used or expired rather than unknown.
@@ -81,17 +82,42 @@ impl FromStr for JoinToken {
     }
 }
 
+/// What a machine without a daemon needs to mount. The cluster knows what the token allows.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MountToken {
+    /// The fingerprint of the cluster's authority.
+    pub fingerprint: [u8; 32],
+    /// The secret.
+    pub secret: [u8; 32],
+}
+
+impl fmt::Display for MountToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_token(f, MOUNT, &(self.fingerprint, self.secret))
+    }
+}
+
+impl FromStr for MountToken {
+    type Err = TokenError;
+
+    /// Ignores surrounding white space, such as the last newline of a file.
+    fn from_str(text: &str) -> Result<MountToken, TokenError> {
+        let (fingerprint, secret) = parse_token(text, MOUNT)?;
+        Ok(MountToken { fingerprint, secret })
+    }
+}
+
 fn crc(bytes: &[u8]) -> [u8; 4] {
     (checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32).to_le_bytes()
 }
 
-pub(crate) fn write_token(f: &mut fmt::Formatter<'_>, kind: &str, fields: &impl Serialize) -> fmt::Result {
+fn write_token(f: &mut fmt::Formatter<'_>, kind: &str, fields: &impl Serialize) -> fmt::Result {
     let mut bytes = postcard::to_stdvec(fields).map_err(|_| fmt::Error)?;
     bytes.extend(crc(&bytes));
     write!(f, "plexus-{kind}-{VERSION}-{}", URL_SAFE_NO_PAD.encode_to_string(bytes))
 }
 
-pub(crate) fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -> Result<T, TokenError> {
+fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -> Result<T, TokenError> {
     let rest = text.trim().strip_prefix(&format!("plexus-{kind}-")).ok_or(TokenError::WrongKind(kind))?;
     let (version, encoded) = rest.split_once('-').ok_or(TokenError::Damaged)?;
     if version != VERSION {
@@ -107,7 +133,8 @@ pub(crate) fn parse_token<T: DeserializeOwned>(text: &str, kind: &'static str) -
 }
 
 /// The SHA-256 of a secret, which is all that the cluster stores of it.
-pub(crate) fn hash(secret: &[u8; 32]) -> [u8; 32] {
+#[must_use]
+pub fn hash(secret: &[u8; 32]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, secret).as_ref());
     hash

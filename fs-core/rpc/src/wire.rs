@@ -182,6 +182,13 @@ pub enum Call {
         /// The request. Its open is not compared.
         lock: Lock,
     },
+    /// The first call of a mount with a token; see [`crate::token_mount`].
+    Authenticate {
+        /// The token's secret.
+        secret: [u8; 32],
+        /// The only client for which this connection acts.
+        client: ClientId,
+    },
 }
 
 impl Query for Call {
@@ -239,6 +246,8 @@ pub enum Answer {
     Noted,
     /// Reply to [`Call::Attach`]: the clients that have been ended, or have moved to another session.
     Attached(Vec<ClientId>),
+    /// Reply to [`Call::Authenticate`]. `None`: the token is unknown or revoked.
+    Authenticated(Option<crate::token_mount::Admission>),
 }
 
 /// Message size limits. Apart from payloads, a caller's groups and a listing's entries are the largest parts.

@@ -11,6 +11,7 @@
 //! - `ops`: the VFS operations.
 //! - `inode`: in-memory state of inodes in use: opens, locks, pending creates and the dirty-data overlay.
 //! - `sessions`: clients and mounts, their connections and reclaim records, and the grace period.
+//! - `token_mounts`: confines mounts on machines without a daemon to what their token allows.
 //! - `recall`: cache coherence: leases, delegations and their recall before a conflicting operation.
 //! - `writeback`: dirty data, its space reservations and its write-back to stripes.
 //! - `notify`: callbacks to mounts: their subscriptions and pending notifications.
@@ -33,6 +34,7 @@ mod removals;
 mod routing;
 mod sessions;
 pub mod sim;
+mod token_mounts;
 mod usage;
 mod writeback;
 
@@ -51,6 +53,7 @@ pub use removals::{FilesystemRemoval, RemoveError};
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease, serve_cluster};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
+pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_cluster_with_tokens, serve_mount_nodes};
 
 use env::{Clock, Random, Workers};
 use inode::active::Nodes;

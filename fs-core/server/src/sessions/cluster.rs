@@ -50,11 +50,17 @@ pub struct ClusterHandler<V> {
     is_current: Box<dyn Fn(Holding) -> bool + Send + Sync>,
 }
 
+impl<V> Clone for ClusterHandler<V> {
+    fn clone(&self) -> Self {
+        ClusterHandler { mounts: self.mounts.clone(), heads: self.heads.clone(), lease: self.lease.clone() }
+    }
+}
+
 /// Keeps the VFS service registered. Dropping it closes all connections.
 #[must_use = "the service ends when this is dropped"]
 pub struct ClusterService {
     lease: Arc<LeaseGate>,
-    _registration: Registration,
+    pub(crate) registrations: Vec<Registration>,
 }
 
 impl Drop for ClusterService {
@@ -110,7 +116,17 @@ impl<V: Vfs> ClusterHandler<V> {
         tokio::spawn(self.heads.clone().recover());
         let lease = self.lease.clone();
         let registration = port.register(wire::SERVICE, access, Arc::new(wrap(self)), wire::cluster_limits());
-        ClusterService { lease, _registration: registration }
+        ClusterService { lease, registrations: vec![registration] }
+    }
+
+    /// Whether `client` is a mount that has connected and has not been ended.
+    pub(crate) fn has_mount(&self, client: vfs::ClientId) -> bool {
+        self.mounts.has_mount(client)
+    }
+
+    /// Waits until the leader lease is held.
+    pub(crate) async fn lease_held(&self) {
+        self.lease.held().await;
     }
 
     async fn dispatch(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {

@@ -313,6 +313,7 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
             }
             Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
             Call::HeadHello { .. }
+            | Call::Authenticate { .. }
             | Call::Attach { .. }
             | Call::Restored { .. }
             | Call::Head { .. }

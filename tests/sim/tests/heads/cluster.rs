@@ -1,6 +1,7 @@
 //! The fixture: two nodes that take turns as the owner of shards and stripes in memory.
 
 use crate::proxy::{self, Link};
+use crate::tokens::Tokens;
 use client::{Address, ClientOptions, VfsClient};
 use control::authority::Authority;
 use env::{Clock, SeededRandom, SystemClock};
@@ -31,6 +32,7 @@ pub(crate) struct Cluster {
     pub(crate) client_lease: Duration,
     /// The current generation of every floating address.
     generation: Arc<AtomicU64>,
+    pub(crate) tokens: Arc<Tokens>,
     ports: Vec<Port>,
     shards: MemoryShards,
     stripes: MemoryStripes,
@@ -73,13 +75,19 @@ impl Cluster {
         let now = SystemClock::new().now().seconds;
         let authority = Authority::create(&[1; 16], now).unwrap();
         let (mut ports, mut nodes) = (Vec::new(), Vec::new());
+        let tokens = Arc::<Tokens>::default();
         for node in [1, 2] {
             let identity = Identity::new(&authority.issue(node, now).unwrap()).unwrap();
             let port = Port::new(identity, Arc::new(|_| true));
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             nodes.push((node, listener.local_addr().unwrap()));
             ports.push(port.clone());
-            tokio::spawn(async move { port.serve(listener, std::future::pending()).await });
+            tokens.nodes.lock().push(listener.local_addr().unwrap());
+            let listing = server::serve_mount_nodes(&port, tokens.clone());
+            tokio::spawn(async move {
+                let _listing = listing;
+                port.serve(listener, std::future::pending()).await;
+            });
         }
         let mut cluster = Cluster {
             root: FileId::root(types::FsId(0)),
@@ -87,6 +95,7 @@ impl Cluster {
             nodes,
             client_lease: Duration::from_secs(90),
             generation: Arc::default(),
+            tokens,
             ports,
             shards: MemoryShards::new(2, &Weather::default()).unwrap(),
             stripes: MemoryStripes::new(1 << 20),
@@ -139,6 +148,7 @@ impl Cluster {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let generation = self.generation.clone();
+        let tokens = self.tokens.clone();
         let starting = runtime.spawn(async move {
             let (clock, random) = (Arc::new(SystemClock::new()), SeededRandom::new(instance));
             let shards = shards.open(&of_shards, instance as u32, clock.clone(), &random).await.unwrap();
@@ -152,7 +162,7 @@ impl Cluster {
             tokio::spawn(async move { outliving.outlive().await });
             let handler = ClusterHandler::new(vfs, serve, Arc::new(move || held.load(Ordering::SeqCst)))
                 .with_holdings(move |holding| holding.generation == generation.load(Ordering::SeqCst));
-            (files, fs, handler.serve(&port, fabric::Access::Nodes, |handler| handler))
+            (files, fs, handler.serve_with_tokens(&port, tokens))
         });
         let (files, fs, service) = starting.await.unwrap();
         self.root = FileId::root(fs);

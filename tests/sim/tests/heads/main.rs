@@ -1,4 +1,4 @@
-//! Head sessions over TLS connections to a real frontend whose owner changes.
+//! Head sessions and mounts with a token, over TLS connections to a real frontend whose owner changes.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -10,3 +10,6 @@ mod handles;
 mod proxy;
 mod reconnect;
 mod requests;
+mod token_limits;
+mod token_mounts;
+mod tokens;

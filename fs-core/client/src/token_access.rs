@@ -1,0 +1,138 @@
+//! Reaches a cluster with a mount token, from a machine that is not one of its nodes.
+
+use crate::connection::{ConnectError, Connection, Nodes};
+use crate::owner;
+use bytes::Bytes;
+use fabric::Client;
+use parking_lot::Mutex;
+use rpc::token_mount::{self, Admission, ListNodes, NodeList};
+use rpc::wire::{self, Answer, Call};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use vfs::ClientId;
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A mount token, and what the mount has learned about the cluster with it.
+pub struct TokenAccess {
+    fingerprint: [u8; 32],
+    secret: [u8; 32],
+    /// The addresses that the user gave. They are always tried: they may lead to nodes through a forwarder.
+    seeds: Vec<SocketAddr>,
+    /// The addresses that the cluster reported last.
+    learned: Mutex<Vec<SocketAddr>>,
+    admission: Mutex<Option<Admission>>,
+    refused: AtomicBool,
+}
+
+impl TokenAccess {
+    /// Asks the nodes at `seeds` for the addresses of all nodes. `secret` is sent only to a server whose
+    /// certificate is from the authority with this `fingerprint`.
+    ///
+    /// # Errors
+    /// When none of them can be reached, or knows the token.
+    pub async fn discover(
+        seeds: Vec<SocketAddr>,
+        fingerprint: [u8; 32],
+        secret: [u8; 32],
+    ) -> Result<Arc<TokenAccess>, ConnectError> {
+        let (learned, admission, refused) = Default::default();
+        let access = Arc::new(TokenAccess { fingerprint, secret, seeds, learned, admission, refused });
+        access.list_nodes().await?;
+        Ok(access)
+    }
+
+    /// What the owner reported when it last accepted the token.
+    #[must_use]
+    pub fn admission(&self) -> Option<Admission> {
+        self.admission.lock().clone()
+    }
+
+    /// Whether the owner has refused the token. That is final.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.refused.load(Ordering::Acquire)
+    }
+
+    fn addresses(&self) -> Vec<fabric::Address> {
+        let learned = self.learned.lock();
+        let all = self.seeds.iter().chain(learned.iter().filter(|address| !self.seeds.contains(address)));
+        all.map(|&address| fabric::Address::Pinned { address, fingerprint: self.fingerprint }).collect()
+    }
+
+    async fn list_nodes(&self) -> Result<(), ConnectError> {
+        let mut attempts = JoinSet::new();
+        for address in self.addresses() {
+            let secret = self.secret;
+            attempts.spawn(async move {
+                let client: Client<ListNodes, NodeList> =
+                    address.connect(token_mount::NODES_SERVICE, token_mount::nodes_limits()).await?;
+                client.call(ListNodes { secret }, Bytes::new(), Some(LIST_TIMEOUT)).await
+            });
+        }
+        let (mut is_unknown, mut errors) = (false, BTreeSet::new());
+        while let Some(Ok(outcome)) = attempts.join_next().await {
+            match outcome {
+                Ok((Some(nodes), _)) => {
+                    *self.learned.lock() = nodes;
+                    return Ok(());
+                }
+                // This node's copy of the tokens may be out of date.
+                Ok((None, _)) => is_unknown = true,
+                Err(error) => drop(errors.insert(error.to_string())),
+            }
+        }
+        if is_unknown {
+            return Err(ConnectError::TokenRefused);
+        }
+        Err(ConnectError::NoCluster(errors.into_iter().collect::<Vec<_>>().join("; ")))
+    }
+
+    /// Finds the owner, and sends it the call that `hello` builds.
+    pub(crate) async fn connect(
+        self: &Arc<Self>,
+        hello: impl Fn() -> Call + Sync,
+    ) -> Result<Connection, ConnectError> {
+        let access = self.clone();
+        let nodes: Nodes = Arc::new(move || access.addresses());
+        let found = owner::find(&nodes, Some(self), hello, None).await;
+        // The owner may be a node that joined while this mount was away.
+        if matches!(found, Err(ConnectError::NoOwner(_)))
+            && let Err(error) = self.list_nodes().await
+        {
+            tracing::debug!(%error, "cannot list the cluster's nodes");
+        }
+        found
+    }
+
+    /// Connects to one node, which accepts only if it is the owner.
+    pub(crate) async fn greet(
+        self: Arc<Self>,
+        address: fabric::Address,
+        hello: Call,
+    ) -> Result<Connection, ConnectError> {
+        let client: Client<Call, Answer> = address.connect(&token_mount::service(), wire::limits()).await?;
+        let id = if let Call::Hello { client, .. } = &hello { *client } else { ClientId(0) };
+        match client.call(Call::Authenticate { secret: self.secret, client: id }, Bytes::new(), None).await?.0
+        {
+            Answer::Authenticated(Some(admission)) => {
+                self.learned.lock().clone_from(&admission.nodes);
+                *self.admission.lock() = Some(admission);
+            }
+            Answer::Authenticated(None) => {
+                self.refused.store(true, Ordering::Release);
+                return Err(ConnectError::TokenRefused);
+            }
+            _ => return Err(ConnectError::Confused),
+        }
+        match client.call(hello, Bytes::new(), None).await?.0 {
+            Answer::Hello { instance, known } => {
+                Ok(Connection { client, instance, known, nodes: None, token: Some(self) })
+            }
+            _ => Err(ConnectError::Confused),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The services for mounts that authenticate with a mount token instead of a node certificate.
+//!
+//! The owner offers [`service`], which speaks [`crate::wire`] after [`crate::wire::Call::Authenticate`]. Every
+//! node offers [`NODES_SERVICE`], through which a mount that knows only that node finds the owner.
+
+use crate::wire;
+use fabric::{Limits, Query};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+/// The name and version of the service that answers [`ListNodes`].
+pub const NODES_SERVICE: &str = "mount-nodes/1";
+
+/// The name and version of the owner's service.
+#[must_use]
+pub fn service() -> String {
+    format!("mount+{}", wire::SERVICE)
+}
+
+/// What the owner reports to a mount whose token it accepts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Admission {
+    /// The name of the only filesystem that the token opens.
+    pub filesystem: String,
+    /// Whether the owner refuses all changes.
+    pub read_only: bool,
+    /// The cluster ports of all nodes.
+    pub nodes: Vec<SocketAddr>,
+}
+
+/// Asks for the cluster ports of all nodes. The reply is a [`NodeList`].
+#[derive(Serialize, Deserialize)]
+pub struct ListNodes {
+    /// The token's secret.
+    pub secret: [u8; 32],
+}
+
+impl Query for ListNodes {}
+
+/// `None` if the node does not know the token.
+pub type NodeList = Option<Vec<SocketAddr>>;
+
+/// The limits of [`NODES_SERVICE`].
+#[must_use]
+pub fn nodes_limits() -> Limits {
+    Limits { meta_bytes: 64 << 10, payload_bytes: 0, in_flight: 1, waiting: 0, connections: 64 }
+}

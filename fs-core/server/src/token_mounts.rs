@@ -1,0 +1,288 @@
+//! Serves mounts on machines without a daemon, within the limits of their mount token.
+//!
+//! Such a mount is not trusted. A connection authenticates first. From then on every call is checked and
+//! rewritten (`calls`, `requests`) before the ordinary RPC service sees it, and every reply is rewritten on
+//! its way back (`replies`):
+//!
+//! - `sealing`: the mount sees only encrypted inode numbers and IDs, so it can name only what it was given.
+//! - `subtree`: a directory that has been moved out of the token's directory is no longer served.
+//! - `users`: the caller's credentials are replaced by those that the token allows.
+//!
+//! None of this keeps state that a fail-over could lose.
+
+mod calls;
+mod replies;
+mod requests;
+mod sealing;
+mod subtree;
+mod users;
+
+pub use users::MountUser;
+
+use crate::recall::coherent::Coherent;
+use crate::sessions::cluster::{ClusterHandler, ClusterService, HasLease};
+use crate::sessions::serve::ServeOptions;
+use bytes::Bytes;
+use fabric::{Access, Handler, Peer, Port, Registration};
+use parking_lot::Mutex;
+use rpc::token_mount::{self, Admission, ListNodes, NodeList};
+use rpc::wire::{self, Answer, Call};
+use sealing::Sealer;
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use subtree::Subtrees;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use types::{FileId, FsError};
+use vfs::{ClientId, FsResult, Reply, Request, Vfs};
+
+/// How long all requests under a token wait after one of them named a forged inode number.
+const FORGERY_DELAY: Duration = Duration::from_secs(1);
+/// Mounts of one token, including those that have disconnected and whose lease still runs. The list of mounts
+/// that the next owner reads has limited space, and the nodes need it too.
+const MOUNTS_PER_TOKEN_MAX: usize = 512;
+
+/// What a mount token allows.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MountGrant {
+    /// The filesystem's name.
+    pub filesystem: String,
+    /// The directory that mounts see as their root.
+    pub root: FileId,
+    /// Whether all changes are refused.
+    pub read_only: bool,
+    /// The users that mounts may act as.
+    pub user: MountUser,
+    /// A random key that never leaves the cluster. It encrypts the numbers that mounts see.
+    pub key: [u8; 16],
+}
+
+/// A node's view of the cluster's mount tokens. No method may block.
+pub trait MountTokens: Send + Sync + 'static {
+    /// The grant of the token whose secret has this SHA-256. `None` if it is unknown or revoked.
+    fn grant(&self, hash: &[u8; 32]) -> Option<Arc<MountGrant>>;
+
+    /// The cluster ports of all nodes.
+    fn nodes(&self) -> Vec<SocketAddr>;
+
+    /// Changes whenever a token may have been revoked.
+    fn changes(&self) -> watch::Receiver<u64>;
+}
+
+/// Like [`crate::serve_cluster`], and also serves mounts that have one of `tokens`.
+pub fn serve_cluster_with_tokens<V: Vfs>(
+    vfs: Arc<Coherent<V>>,
+    port: &Port,
+    options: ServeOptions,
+    has_lease: HasLease,
+    tokens: Arc<dyn MountTokens>,
+) -> ClusterService {
+    let instance = options.instance;
+    let handler = ClusterHandler::new(vfs.clone(), options, has_lease);
+    let changes = tokens.changes();
+    let gate = Arc::new(Gate {
+        instance,
+        inner: handler.clone(),
+        vfs,
+        tokens,
+        sessions: Mutex::default(),
+        mounts: Mutex::default(),
+        delayed: Mutex::default(),
+        subtrees: Subtrees::new(),
+    });
+    tokio::spawn(end_revoked(Arc::downgrade(&gate), changes));
+    let mut service = handler.serve(port, Access::Nodes, |handler| handler);
+    service.registrations.push(port.register(&token_mount::service(), Access::Anyone, gate, wire::limits()));
+    service
+}
+
+/// Reports the addresses of the cluster's nodes to mounts with a token. Every node calls this.
+pub fn serve_mount_nodes(port: &Port, tokens: Arc<dyn MountTokens>) -> Registration {
+    let handler = Arc::new(NodeLister(tokens));
+    port.register(token_mount::NODES_SERVICE, Access::Anyone, handler, token_mount::nodes_limits())
+}
+
+struct NodeLister(Arc<dyn MountTokens>);
+
+impl Handler<ListNodes, NodeList> for NodeLister {
+    async fn handle(&self, _: &Peer, query: ListNodes, _: Bytes) -> (NodeList, Bytes) {
+        let grant = self.0.grant(&fabric::fingerprint(&query.secret));
+        (grant.map(|_| self.0.nodes()), Bytes::new())
+    }
+}
+
+/// The handler in front of the ordinary RPC service.
+struct Gate<V> {
+    vfs: Arc<Coherent<V>>,
+    inner: ClusterHandler<V>,
+    tokens: Arc<dyn MountTokens>,
+    instance: u64,
+    /// Authenticated connections.
+    sessions: Mutex<HashMap<u64, Arc<Session>>>,
+    /// The clients of each token. Some may have ended.
+    mounts: Mutex<HashMap<[u8; 32], HashSet<ClientId>>>,
+    /// Until when the requests under a token wait, by the hash of its secret.
+    delayed: Mutex<HashMap<[u8; 32], Instant>>,
+    subtrees: Subtrees,
+}
+
+/// An authenticated connection.
+struct Session {
+    peer: Peer,
+    /// The hash of the token's secret.
+    token: [u8; 32],
+    grant: Arc<MountGrant>,
+    /// The client ID that the mount uses for itself.
+    claimed_client: ClientId,
+    /// The client ID under which the server knows the mount.
+    client: ClientId,
+    sealer: Sealer,
+    /// Whether the mount has sent [`Call::Hello`]. Only then is its state released when it disappears.
+    greeted: AtomicBool,
+}
+
+/// Ends the mounts of revoked tokens, including idle ones.
+async fn end_revoked<V: Vfs>(gate: Weak<Gate<V>>, mut changes: watch::Receiver<u64>) {
+    while changes.changed().await.is_ok() {
+        let Some(gate) = gate.upgrade() else { return };
+        gate.mounts.lock().retain(|token, _| gate.tokens.grant(token).is_some());
+        let sessions: Vec<_> = gate.sessions.lock().values().cloned().collect();
+        for session in sessions {
+            gate.check_token(&session);
+        }
+    }
+}
+
+impl<V: Vfs> Gate<V> {
+    /// Returns `None` if the connection is to be closed without a reply.
+    fn authenticate(&self, peer: &Peer, secret: &[u8; 32], claimed_client: ClientId) -> Option<Answer> {
+        let token = fabric::fingerprint(secret);
+        // Locked first, so that a concurrent revocation or disconnect finds the session.
+        let mut sessions = self.sessions.lock();
+        if peer.is_disconnected() || sessions.contains_key(&peer.connection) {
+            return None;
+        }
+        let Some(grant) = self.tokens.grant(&token) else { return Some(Answer::Authenticated(None)) };
+        let admission = Admission {
+            filesystem: grant.filesystem.clone(),
+            read_only: grant.read_only,
+            nodes: self.tokens.nodes(),
+        };
+        let client = sealing::client_id(&grant.key, claimed_client);
+        let sealer = Sealer::new(&grant, client, self.instance);
+        let greeted = AtomicBool::new(false);
+        let session = Session { peer: peer.clone(), token, grant, claimed_client, client, sealer, greeted };
+        sessions.insert(peer.connection, Arc::new(session));
+        peer.set_authenticated();
+        Some(Answer::Authenticated(Some(admission)))
+    }
+
+    /// Whether the session's token is valid. If not, disconnects the mount.
+    fn check_token(&self, session: &Session) -> bool {
+        if self.tokens.grant(&session.token).is_some() {
+            return true;
+        }
+        session.peer.disconnect();
+        if session.greeted.swap(false, Ordering::AcqRel) {
+            tracing::info!(peer = ?session.peer.who, "mount token revoked: ending the mount");
+            // Its opens and locks are released now, not when its lease ends.
+            let (vfs, client) = (self.vfs.clone(), session.client);
+            tokio::spawn(async move { vfs.end_mount(client).await });
+        }
+        false
+    }
+
+    /// Returns `None` if the connection is to be closed without a reply.
+    async fn serve(&self, peer: &Peer, call: Call, payload: Bytes) -> Option<(Answer, Bytes)> {
+        // Only a write has a payload. Other calls must not hold memory with one while they wait.
+        let is_write = matches!(call, Call::Request { request: Request::Write(_), .. });
+        let payload = Some(payload).filter(|_| is_write).unwrap_or_default();
+        if let Call::Authenticate { secret, client } = &call {
+            // A deposed owner may not know the newest tokens, and a refusal is final.
+            self.inner.lease_held().await;
+            return Some((self.authenticate(peer, secret, *client)?, Bytes::new()));
+        }
+        let session = self.sessions.lock().get(&peer.connection).cloned()?;
+        self.wait_out_delay(&session).await;
+        let is_hello = matches!(call, Call::Hello { .. });
+        let is_in_order = is_hello || matches!(call, Call::Probe) || session.greeted.load(Ordering::Acquire);
+        if !self.check_token(&session) || !is_in_order || (is_hello && !self.add_mount(&session)) {
+            return None;
+        }
+        let call = match self.admit_call(&session, call).await {
+            Ok(call) => call,
+            Err(refusal) => {
+                let refusal = (*refusal)?;
+                // It may rest on a failed read of a deposed owner.
+                self.inner.lease_held().await;
+                return Some((refusal, Bytes::new()));
+            }
+        };
+        let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
+        if let Answer::Done(Ok(Reply::LookupParent(parent)), _) = &answer {
+            // The parent of the token's directory is outside it, and so is that of one just moved out.
+            if let Err(error) = self.subtrees.check(&*self.vfs, session.grant.root, parent.attr.file).await {
+                answer = Answer::Done(Err(error), None);
+                self.inner.lease_held().await;
+            }
+        }
+        if is_hello {
+            session.greeted.store(true, Ordering::Release);
+        }
+        Some((session.seal_answer(answer), payload))
+    }
+
+    /// Counts the session's client against its token's limit. Returns whether it fits.
+    fn add_mount(&self, session: &Session) -> bool {
+        let mut mounts = self.mounts.lock();
+        let clients = mounts.entry(session.token).or_default();
+        clients.remove(&session.client);
+        if clients.len() >= MOUNTS_PER_TOKEN_MAX {
+            clients.retain(|client| self.inner.has_mount(*client));
+        }
+        clients.len() < MOUNTS_PER_TOKEN_MAX && clients.insert(session.client)
+    }
+
+    async fn wait_out_delay(&self, session: &Session) {
+        loop {
+            let until = self.delayed.lock().get(&session.token).copied();
+            match until.filter(|until| *until > Instant::now() && !session.peer.is_disconnected()) {
+                Some(until) => sleep_until(until).await,
+                None => return,
+            }
+        }
+    }
+
+    /// Decrypts a file ID in place. A forged one delays the token, which limits guessing to about one try
+    /// a second.
+    fn unseal_file(&self, session: &Session, file: &mut FileId) -> FsResult<()> {
+        *file = session.sealer.unseal_file(*file).ok_or(FsError::Stale)?;
+        if sealing::looks_forged(*file) {
+            let (mut delayed, now) = (self.delayed.lock(), Instant::now());
+            delayed.retain(|_, until| *until > now);
+            delayed.insert(session.token, now + FORGERY_DELAY);
+        }
+        Ok(())
+    }
+}
+
+impl<V: Vfs> Handler<Call, Answer> for Gate<V> {
+    async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
+        self.serve(peer, call, payload).await.unwrap_or_else(|| {
+            peer.disconnect();
+            (Answer::Noted, Bytes::new())
+        })
+    }
+
+    fn gone(&self, peer: &Peer) {
+        // An authentication that is still under way must not add a session.
+        peer.disconnect();
+        let session = self.sessions.lock().remove(&peer.connection);
+        if session.is_some() {
+            self.inner.gone(peer);
+        }
+    }
+}

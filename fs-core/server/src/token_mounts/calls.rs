@@ -1,0 +1,70 @@
+//! Checks and rewrites a mount's calls. Whatever client a call names, it acts for the session's own.
+
+use super::sealing::Kind;
+use super::{Gate, Session};
+use rpc::wire::{Answer, Call, RequestNote};
+use types::Leased;
+use vfs::Vfs;
+
+/// The reply to a refused call. `None` closes the connection.
+type Refusal = Box<Option<Answer>>;
+
+fn refuse<T>(answer: Answer) -> Result<T, Refusal> {
+    Err(Box::new(Some(answer)))
+}
+
+impl<V: Vfs> Gate<V> {
+    /// Returns the call that the ordinary service is to handle.
+    pub(super) async fn admit_call(&self, session: &Session, mut call: Call) -> Result<Call, Refusal> {
+        let (own, sealer) = (session.client, &session.sealer);
+        match &mut call {
+            Call::Hello { client, mounted, .. } => (*client, *mounted) = (own, Some(session.grant.root.fs)),
+            Call::Request { ctx, request, remark } => {
+                if let Some(RequestNote::Late(id, _)) = remark {
+                    sealer.unseal(Kind::Delegation, &mut id.0);
+                }
+                if let Err(error) = self.admit_request(session, ctx, request).await {
+                    return refuse(Answer::Done(Err(error), None));
+                }
+            }
+            Call::PollCallbacks { client } | Call::Heartbeat { client } | Call::CaughtUp { client, .. } => {
+                *client = own;
+            }
+            Call::Invalidated { told } => told.retain_mut(|invalidation| {
+                sealer.unseal(Kind::Lease, &mut invalidation.lease);
+                self.unseal_file(session, leased_file(&mut invalidation.what)).is_ok()
+            }),
+            Call::WriteBehind { client, file, .. } => {
+                *client = own;
+                if session.grant.read_only || self.unseal_file(session, file).is_err() {
+                    return refuse(Answer::WriteBehind(None));
+                }
+            }
+            Call::IsOurs { client, id } => {
+                *client = own;
+                sealer.unseal(Kind::Delegation, &mut id.0);
+            }
+            Call::Locks { client, file, id, held } => {
+                *client = own;
+                sealer.unseal(Kind::Delegation, &mut id.0);
+                if self.unseal_file(session, file).is_err() {
+                    return refuse(Answer::IsOurs(false));
+                }
+                for lock in held {
+                    (lock.file, lock.open, lock.owner.client) = (*file, None, own);
+                }
+            }
+            Call::Done { question } => sealer.unseal(Kind::Callback, question),
+            Call::ReturnDelegation { id } => sealer.unseal(Kind::Delegation, &mut id.0),
+            Call::Probe => {}
+            _ => return Err(Box::new(None)),
+        }
+        Ok(call)
+    }
+}
+
+/// The file that a lease is on.
+pub(super) fn leased_file(leased: &mut Leased) -> &mut types::FileId {
+    let (Leased::Attributes(file) | Leased::Names(file) | Leased::Missing(file, _)) = leased;
+    file
+}

@@ -1,0 +1,98 @@
+//! Rewrites replies and callbacks for a mount: encrypts the numbers in them, and hides other clients.
+
+use super::Session;
+use super::calls::leased_file;
+use super::sealing::Kind;
+use rpc::callback::Callback;
+use rpc::wire::{Answer, Piggyback};
+use types::FsError;
+use vfs::*;
+
+/// Stands in for the owner of another client's lock.
+const OTHER_OWNER: LockOwner = LockOwner { client: ClientId(u128::MAX), owner: 0 };
+
+impl Session {
+    pub(super) fn seal_answer(&self, mut answer: Answer) -> Answer {
+        match &mut answer {
+            Answer::Done(outcome, piggyback) => {
+                if let Ok(reply) = outcome
+                    && let Err(error) = self.seal_reply(reply)
+                {
+                    *outcome = Err(error);
+                }
+                if let Some(Piggyback::Directory(dir, renamed)) = piggyback {
+                    self.sealer.seal_file(&mut dir.attr.file);
+                    if let Some(renamed) = renamed {
+                        self.sealer.seal_file(&mut renamed.1.file);
+                    }
+                }
+            }
+            Answer::Callbacks(callbacks) => callbacks.iter_mut().for_each(|one| self.seal_callback(one)),
+            Answer::WriteBehind(Some(id)) => self.sealer.seal(Kind::Delegation, &mut id.0),
+            _ => {}
+        }
+        answer
+    }
+
+    fn seal_reply(&self, reply: &mut Reply) -> FsResult<()> {
+        let (sealer, root) = (&self.sealer, self.grant.root);
+        match reply {
+            // The name now belongs to another filesystem than the one that the token was made for.
+            Reply::Filesystem(found) if found.root.fs != root.fs => return Err(FsError::Stale),
+            Reply::Filesystem(found) => {
+                found.root = root;
+                sealer.seal_file(&mut found.root);
+            }
+            Reply::Lookup(LookupReply { attr, .. })
+            | Reply::Find(FindReply::Entry(LookupReply { attr, .. }))
+            | Reply::GetAttr(GetAttrReply { attr, .. })
+            | Reply::SetAttrOf(GetAttrReply { attr, .. })
+            | Reply::Access(AccessReply { attr, .. })
+            | Reply::Mkdir(CreateReply { attr, .. })
+            | Reply::Symlink(CreateReply { attr, .. })
+            | Reply::Mknod(CreateReply { attr, .. })
+            | Reply::Link(LinkReply { attr, .. })
+            | Reply::LookupParent(LookupReply { attr, .. })
+            | Reply::Unlink(RemoveReply { gone: Some(attr), .. })
+            | Reply::Rmdir(RemoveReply { gone: Some(attr), .. })
+            | Reply::Rename(RenameReply { gone: Some(attr), .. }) => sealer.seal_file(&mut attr.file),
+            Reply::Open(opened) => {
+                sealer.seal_file(&mut opened.attr.file);
+                sealer.seal(Kind::Open, &mut opened.open.0);
+            }
+            Reply::ReadDir(listing) => {
+                for entry in &mut listing.entries {
+                    sealer.seal_file(&mut entry.file);
+                    if let Some(attr) = &mut entry.attr {
+                        attr.file = entry.file;
+                    }
+                }
+            }
+            Reply::TestLock(TestLockReply { conflict: Some((owner, ..)) }) => {
+                let own = LockOwner { client: self.claimed_client, ..*owner };
+                *owner = if owner.client == self.client { own } else { OTHER_OWNER };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn seal_callback(&self, callback: &mut Callback) {
+        let sealer = &self.sealer;
+        match callback {
+            Callback::Invalidate(invalidation) => {
+                sealer.seal_file(leased_file(&mut invalidation.what));
+                sealer.seal(Kind::Lease, &mut invalidation.lease);
+            }
+            Callback::Flush { file, question } | Callback::Discard { file, question, .. } => {
+                sealer.seal_file(file);
+                sealer.seal(Kind::Callback, question);
+            }
+            Callback::Recall { file, id } => {
+                sealer.seal_file(file);
+                sealer.seal(Kind::Delegation, &mut id.0);
+            }
+            Callback::Fenced { .. } | Callback::Moved { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Checks and rewrites a mount's VFS requests. An operation that is not listed here is refused.
+
+use super::sealing::Kind;
+use super::{Gate, MountUser, Session};
+use types::limits::GROUPS_MAX;
+use types::{AccessMask, Cred, FileId, FsError, SetAttr};
+use vfs::*;
+
+/// Bounds the replies that the server keeps for one mount. A mount uses 64 channels.
+const CHANNELS_MAX: u32 = 256;
+
+/// The fields of a request that name something.
+#[derive(Default)]
+struct Names<'a> {
+    files: [Option<&'a mut FileId>; 2],
+    dirs: [Option<&'a mut FileId>; 2],
+    opens: [Option<&'a mut OpenId>; 2],
+    client: Option<&'a mut ClientId>,
+}
+
+impl<'a> Names<'a> {
+    fn file(file: &'a mut FileId) -> Names<'a> {
+        Names { files: [Some(file), None], ..Names::default() }
+    }
+
+    fn dir(dir: &'a mut FileId) -> Names<'a> {
+        Names { dirs: [Some(dir), None], ..Names::default() }
+    }
+
+    /// `None` for an operation that mounts may not use.
+    fn of(request: &'a mut Request) -> Option<Names<'a>> {
+        Some(match request {
+            Request::Filesystem(_) | Request::StatFs(_) => Names::default(),
+            Request::Lookup(Lookup { dir, .. })
+            | Request::Find(Find { dir, .. })
+            | Request::LookupParent(LookupParent { dir })
+            | Request::ReadDir(ReadDir { dir, .. })
+            | Request::Mkdir(Mkdir { dir, .. })
+            | Request::Symlink(Symlink { dir, .. })
+            | Request::Mknod(Mknod { dir, .. })
+            | Request::Unlink(Unlink { dir, .. })
+            | Request::Rmdir(Rmdir { dir, .. })
+            | Request::Open(Open { target: OpenTarget::Entry { dir, .. }, .. }) => Names::dir(dir),
+            Request::GetAttr(GetAttr { file })
+            | Request::Access(Access { file, .. })
+            | Request::ReadLink(ReadLink { file })
+            | Request::Commit(Commit { file, .. })
+            | Request::Seek(Seek { file, .. })
+            | Request::GetXattr(GetXattr { file, .. })
+            | Request::SetXattr(SetXattr { file, .. })
+            | Request::ListXattr(ListXattr { file })
+            | Request::RemoveXattr(RemoveXattr { file, .. })
+            | Request::Open(Open { target: OpenTarget::File(file), .. }) => Names::file(file),
+            Request::SetAttrOf(SetAttrOf { file, open, .. })
+            | Request::Read(Read { file, open, .. })
+            | Request::Write(Write { file, open, .. })
+            | Request::Allocate(Allocate { file, open, .. }) => {
+                Names { opens: [open.as_mut(), None], ..Names::file(file) }
+            }
+            Request::Link(Link { file, dir, .. }) => Names { dirs: [Some(dir), None], ..Names::file(file) },
+            Request::Rename(Rename { from_dir, to_dir, .. }) => {
+                Names { dirs: [Some(from_dir), Some(to_dir)], ..Names::default() }
+            }
+            Request::CloneRange(CloneRange { from, from_open, to, to_open, .. }) => Names {
+                files: [Some(from), Some(to)],
+                opens: [from_open.as_mut(), to_open.as_mut()],
+                ..Names::default()
+            },
+            Request::Close(Close { open }) => Names { opens: [Some(open), None], ..Names::default() },
+            Request::Lock(Lock { file, open, owner, .. }) => {
+                Names { opens: [open.as_mut(), None], client: Some(&mut owner.client), ..Names::file(file) }
+            }
+            Request::TestLock(TestLock { file, owner, .. })
+            | Request::ReleaseOwner(ReleaseOwner { file, owner }) => {
+                Names { client: Some(&mut owner.client), ..Names::file(file) }
+            }
+            Request::EndClient(EndClient { client }) | Request::Reclaimed(Reclaimed { client }) => {
+                Names { client: Some(client), ..Names::default() }
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Whether a read-only token allows the request.
+fn only_reads(request: &Request) -> bool {
+    match request {
+        Request::Open(open) => !open.access.write && !open.truncate && open.create.is_none(),
+        // As on a local read-only mount: fcntl(2) needs a writable descriptor for this lock, flock(2) does not.
+        Request::Lock(lock) => lock.kind != LockKind::Exclusive || lock.space == LockSpace::Flock,
+        Request::Filesystem(_)
+        | Request::StatFs(_)
+        | Request::Lookup(_)
+        | Request::Find(_)
+        | Request::LookupParent(_)
+        | Request::ReadDir(_)
+        | Request::GetAttr(_)
+        | Request::Access(_)
+        | Request::ReadLink(_)
+        | Request::Read(_)
+        | Request::Seek(_)
+        | Request::Commit(_)
+        | Request::Close(_)
+        | Request::GetXattr(_)
+        | Request::ListXattr(_)
+        | Request::TestLock(_)
+        | Request::ReleaseOwner(_)
+        | Request::EndClient(_)
+        | Request::Reclaimed(_) => true,
+        _ => false,
+    }
+}
+
+/// The file whose open, data or modification time the request restores, if it does nothing else.
+fn restored_file(request: &Request) -> Option<FileId> {
+    match request {
+        Request::Open(Open { target: OpenTarget::File(file), create: None, truncate: false, .. })
+        | Request::Write(Write { file, open: None, offset: WriteOffset::At(_), .. }) => Some(*file),
+        Request::SetAttrOf(SetAttrOf { file, set, .. }) => {
+            (*set == SetAttr { mtime: set.mtime, ..SetAttr::default() }).then_some(*file)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a recovering mount sends such a request. Only these may overtake other clients' recovery.
+fn is_of_recovery(ctx: &Ctx, request: &Request) -> bool {
+    match request {
+        Request::Lock(lock) => lock.reclaim,
+        Request::GetAttr(_) | Request::Close(_) | Request::Reclaimed(_) => true,
+        Request::Open(_) | Request::SetAttrOf(_) if ctx.again => true,
+        _ => restored_file(request).is_some(),
+    }
+}
+
+impl<V: Vfs> Gate<V> {
+    /// Rewrites a request and its context into what the token allows, or refuses it.
+    pub(super) async fn admit_request(
+        &self,
+        session: &Session,
+        ctx: &mut Ctx,
+        request: &mut Request,
+    ) -> FsResult<()> {
+        let grant = &*session.grant;
+        let dirs = self.unseal_names(session, request)?;
+        if grant.read_only && !only_reads(request) {
+            return Err(FsError::ReadOnly);
+        }
+        for dir in dirs.into_iter().flatten() {
+            self.subtrees.check(&*self.vfs, grant.root, dir).await?;
+        }
+        match request {
+            Request::Filesystem(wanted) if wanted.name != grant.filesystem => {
+                return Err(FsError::AccessDenied);
+            }
+            Request::StatFs(wanted) if wanted.fs != grant.root.fs => return Err(FsError::Stale),
+            // FUSE has no share modes, and they would lock other clients out of files.
+            Request::Open(open) if open.deny.read || open.deny.write => return Err(FsError::NotSupported),
+            Request::Access(access) if grant.read_only => {
+                access.mask = access.mask.intersection(AccessMask::READ.union(AccessMask::EXECUTE));
+            }
+            _ => {}
+        }
+        self.admit_context(session, ctx, request).await
+    }
+
+    /// Replaces the mount's numbers by the server's, and returns the directories among them.
+    fn unseal_names(&self, session: &Session, request: &mut Request) -> FsResult<[Option<FileId>; 2]> {
+        let Names { files, mut dirs, opens, client } = Names::of(request).ok_or(FsError::NotSupported)?;
+        for file in files.into_iter().flatten() {
+            self.unseal_file(session, file)?;
+        }
+        for dir in dirs.iter_mut().flatten() {
+            self.unseal_file(session, dir)?;
+        }
+        for open in opens.into_iter().flatten() {
+            session.sealer.unseal(Kind::Open, &mut open.0);
+        }
+        if let Some(client) = client {
+            if *client != session.claimed_client {
+                return Err(FsError::NotPermitted);
+            }
+            *client = session.client;
+        }
+        Ok(dirs.map(|dir| dir.copied()))
+    }
+
+    async fn admit_context(&self, session: &Session, ctx: &mut Ctx, request: &Request) -> FsResult<()> {
+        let user = session.grant.user;
+        let is_bad_id = ctx.request.map_or(ctx.again, |id| id.channel >= CHANNELS_MAX);
+        if is_bad_id || ctx.cred.groups.len() > GROUPS_MAX {
+            return Err(FsError::Invalid);
+        }
+        ctx.client = session.client;
+        if let Some(id) = &mut ctx.request {
+            id.client = session.client.0;
+        }
+        ctx.cred = user.map(ctx.cred.clone());
+        ctx.restores &= is_of_recovery(ctx, request);
+        if ctx.restores
+            && ctx.request.is_none()
+            && user != MountUser::Any
+            && let Some(file) = restored_file(request)
+        {
+            let as_root = Ctx { cred: Cred::root(), ..ctx.clone() };
+            ctx.cred = user.for_recovery(&Box::pin(self.vfs.getattr(&as_root, GetAttr { file })).await?.attr);
+        }
+        Ok(())
+    }
+}

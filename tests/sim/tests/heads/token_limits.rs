@@ -1,0 +1,271 @@
+//! Each restriction of a mount token holds against a client that tries to exceed it.
+
+use crate::cluster::Cluster;
+use crate::requests::eventually;
+use crate::tokens::*;
+use bytes::Bytes;
+use env::SeededRandom;
+use fabric::FabricError;
+use rpc::wire::{self, Answer, Call};
+use server::MountUser::{Any, Fixed, SquashRoot};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use types::{ByteRange, Cred, FileId, FsError, InodeId, Mode, RequestId, SetAttr, XattrName};
+use vfs::*;
+
+fn setting(file: FileId, set: SetAttr) -> SetAttrOf {
+    SetAttrOf { file, open: None, set, if_ctime: None }
+}
+
+fn renaming(from_dir: FileId, text: &str, to_dir: FileId) -> Rename {
+    Rename { from_dir, from_name: name(text), to_dir, to_name: name(text), how: RenameHow::Replace }
+}
+
+fn restoring() -> Ctx {
+    Ctx { restores: true, ..user(0) }
+}
+
+#[tokio::test]
+async fn nothing_is_served_without_a_token_and_nothing_of_the_nodes_with_one() {
+    let cluster = Cluster::start().await;
+    let secret = cluster.token(cluster.root, Any, false);
+    let for_nodes = cluster.as_guest().connect::<Call, Answer>(wire::SERVICE, wire::limits()).await;
+    assert!(matches!(for_nodes, Err(FabricError::Refused(_))));
+
+    let stranger = Raw { client: cluster.guest().await, root: cluster.root };
+    let answer = stranger.call(Call::Authenticate { secret: [99; 32], client: MOUNT }).await;
+    assert!(matches!(answer, Ok(Answer::Authenticated(None))));
+    let hello = Call::Hello { client: MOUNT, mounted: None, listens: false };
+    assert!(matches!(stranger.call(hello).await, Err(FabricError::Closed)));
+
+    for call in [
+        Call::HeadHello { session: MOUNT, is_new: true },
+        Call::Restored { reclaimed: vec![ClientId(1)] },
+        Call::Authenticate { secret, client: ClientId(8) },
+    ] {
+        assert!(matches!(cluster.raw(secret).await.call(call).await, Err(FabricError::Closed)));
+    }
+    let raw = cluster.raw(secret).await;
+    let requests: [Request; 6] = [
+        System { fs: raw.root.fs }.into(),
+        GetSystem { file: raw.root }.into(),
+        Stage { near: raw.root, mode: Mode(0o600) }.into(),
+        KeepClient { client: MOUNT, head: Head::Nfs, data: Bytes::new() }.into(),
+        KeptClients { head: Head::Nfs, after: None }.into(),
+        ForgetRequests { client: 1, channels: 0..=9 }.into(),
+    ];
+    for request in requests {
+        assert_eq!(raw.ask(user(0), request).await.err(), Some(FsError::NotSupported));
+    }
+}
+
+#[tokio::test]
+async fn a_token_opens_one_filesystem() {
+    let cluster = Cluster::start().await;
+    let other = cluster.files().make_filesystem("other", &SeededRandom::new(9)).await.unwrap();
+    let raw = cluster.raw(cluster.token(cluster.root, Any, false)).await;
+    let found = raw.ask(user(0), Filesystem { name: "other".into() }).await;
+    assert_eq!(found.err(), Some(FsError::AccessDenied));
+    assert_eq!(raw.ask(user(0), StatFs { fs: other }).await.err(), Some(FsError::Stale));
+    // The roots of all filesystems have the same inode number.
+    for file in [FileId { fs: other, ..raw.root }, FileId::root(other)] {
+        assert_eq!(raw.ask(user(0), GetAttr { file }).await.err(), Some(FsError::Stale));
+    }
+}
+
+#[tokio::test]
+async fn a_token_reaches_nothing_outside_its_directory() {
+    let cluster = Cluster::start().await;
+    let (top, inside) = (cluster.root, cluster.directory(cluster.root, "inside").await);
+    let outside = cluster.file(top, "outside", (0, 0), 0o666).await;
+    cluster.directory(inside, "sub").await;
+    let raw = cluster.raw(cluster.token(inside, Any, false)).await;
+    assert_eq!(raw.lookup(raw.root, "outside").await.err(), Some(FsError::NotFound));
+    let sub = raw.lookup(raw.root, "sub").await.unwrap().file;
+    let parent = raw.ask(user(0), LookupParent { dir: sub }).await;
+    assert!(matches!(parent, Ok(Reply::LookupParent(parent)) if parent.attr.file == raw.root));
+    assert_eq!(raw.ask(user(0), LookupParent { dir: raw.root }).await.err(), Some(FsError::Stale));
+
+    // Real inode numbers, and those that another token shows.
+    let whole = cluster.raw(cluster.token(top, Any, false)).await;
+    let borrowed = whole.lookup(whole.root, "outside").await.unwrap().file;
+    let requests: [Request; 5] = [
+        GetAttr { file: outside }.into(),
+        opening(borrowed, READ_WRITE).into(),
+        Lookup { dir: top, name: name("outside") }.into(),
+        Link { file: outside, dir: raw.root, name: name("link") }.into(),
+        renaming(raw.root, "sub", whole.root).into(),
+    ];
+    for request in requests {
+        assert_eq!(raw.ask(user(0), request).await.err(), Some(FsError::Stale));
+    }
+
+    cluster.files().rename(&Ctx::new(Cred::root()), renaming(inside, "sub", top)).await.unwrap();
+    assert_eq!(raw.ask(user(0), LookupParent { dir: sub }).await.err(), Some(FsError::Stale));
+    eventually("the moved directory is refused", async || raw.lookup(sub, "x").await == Err(FsError::Stale))
+        .await;
+}
+
+#[tokio::test]
+async fn guessing_inode_numbers_is_slow() {
+    let cluster = Cluster::start().await;
+    let raw = cluster.raw(cluster.token(cluster.root, Any, false)).await;
+    let start = Instant::now();
+    for guess in 1..=3 {
+        let file = FileId { ino: InodeId(guess), ..raw.root };
+        assert_eq!(raw.ask(user(0), GetAttr { file }).await.err(), Some(FsError::Stale));
+    }
+    assert!(start.elapsed() >= Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn a_read_only_token_changes_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.file(cluster.root, "file", (0, 0), 0o666).await;
+    let raw = cluster.raw(cluster.token(cluster.root, Any, true)).await;
+    let (dir, before) = (raw.root, raw.lookup(raw.root, "file").await.unwrap());
+    let (file, new, set, mode) = (before.file, name("new"), SetAttr::default(), Mode(0o777));
+    let xattr = XattrName::new("user.a".to_owned()).unwrap();
+    let changes: [Request; 16] = [
+        opening(file, READ_WRITE).into(),
+        Open { truncate: true, ..opening(file, READ_ONLY) }.into(),
+        Open { access: READ_ONLY, ..creating(dir, "new", 0o666) }.into(),
+        writing(file, None).into(),
+        setting(file, SetAttr { mode: Some(mode), ..SetAttr::default() }).into(),
+        Mkdir { dir, name: new.clone(), mode, set: set.clone() }.into(),
+        Mknod { dir, name: new.clone(), kind: NodeKind::Fifo, mode, set: set.clone() }.into(),
+        Symlink { dir, name: new.clone(), target: "x".into(), set }.into(),
+        Link { file, dir, name: new }.into(),
+        Unlink { dir, name: name("file") }.into(),
+        renaming(dir, "file", dir).into(),
+        Allocate { file, open: None, range: ByteRange::new(0, 9), how: AllocateHow::Zero }.into(),
+        CloneRange::whole(file, file).into(),
+        SetXattr { file, name: xattr.clone(), value: "x".into(), how: SetXattrHow::Either }.into(),
+        RemoveXattr { file, name: xattr }.into(),
+        locking(file, MOUNT, LockKind::Exclusive).into(),
+    ];
+    for change in changes {
+        for ctx in [user(0), restoring()] {
+            assert_eq!(raw.ask(ctx, change.clone()).await.err(), Some(FsError::ReadOnly), "{change:?}");
+        }
+    }
+    let open = raw.open(user(0), opening(file, READ_ONLY)).await.unwrap().open;
+    raw.ask(user(0), Read { file, open: Some(open), offset: 0, length: 1 }).await.unwrap();
+    raw.ask(user(0), Reopen { open, access: READ_WRITE, deny: NO_ACCESS }).await.unwrap_err();
+    raw.call(Call::Hello { client: MOUNT, mounted: None, listens: true }).await.unwrap();
+    let delegation = raw.call(Call::WriteBehind { client: MOUNT, file, reclaim: false }).await;
+    assert!(matches!(delegation, Ok(Answer::WriteBehind(None))));
+    assert_eq!(raw.lookup(dir, "file").await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn a_mount_acts_only_as_the_users_that_its_token_allows() {
+    let cluster = Cluster::start().await;
+    let dir = cluster.directory(cluster.root, "dir").await;
+    cluster.file(dir, "of-root", (0, 0), 0o660).await;
+    cluster.file(dir, "of-5", (5, 5), 0o660).await;
+    let claiming =
+        |uid, groups: &[u32]| Ctx { cred: Cred { uid, gid: uid, groups: Arc::from(groups) }, ..user(0) };
+    let cases: [(_, &[&str], _); 3] = [
+        (Any, &[], [0, 5]),
+        (SquashRoot, &["of-root"], [65_534, 5]),
+        (Fixed { uid: 9, gid: 9 }, &["of-root", "of-5"], [9, 9]),
+    ];
+    for (case, (users, forbidden, owners)) in cases.into_iter().enumerate() {
+        let raw = cluster.raw(cluster.token(dir, users, false)).await;
+        for (caller, owner) in [0, 5].into_iter().zip(owners) {
+            let created =
+                raw.open(user(caller), creating(raw.root, &format!("{case}-{caller}"), 0o600)).await;
+            let attr = created.unwrap().attr;
+            assert_eq!((attr.uid, attr.gid), (owner, owner));
+        }
+        for text in forbidden {
+            let file = raw.lookup(raw.root, text).await.unwrap().file;
+            let id = Some(RequestId { client: 1, channel: 0, sequence: 1, step: 0 });
+            let again = Ctx { again: true, request: id, ..restoring() };
+            for ctx in [user(0), user(5), claiming(6, &[0, 5]), restoring(), again] {
+                let requests: [Request; 7] = [
+                    opening(file, READ_ONLY).into(),
+                    Open { reclaim: true, ..opening(file, READ_WRITE) }.into(),
+                    Open { truncate: true, ..opening(file, NO_ACCESS) }.into(),
+                    Read { file, open: None, offset: 0, length: 1 }.into(),
+                    writing(file, None).into(),
+                    setting(file, SetAttr { mode: Some(Mode(0o777)), ..SetAttr::default() }).into(),
+                    setting(file, SetAttr { uid: Some(9), ..SetAttr::default() }).into(),
+                ];
+                for request in requests {
+                    let reply = raw.ask(ctx.clone(), request.clone()).await;
+                    assert!(reply.is_err(), "{users:?} {ctx:?} {request:?}");
+                }
+            }
+        }
+        if users != Any {
+            // Recovery passes the permission check of a file that the token owns, but not that of chown.
+            let own = raw.lookup(raw.root, &format!("{case}-5")).await.unwrap().file;
+            let to_root = setting(own, SetAttr { uid: Some(0), ..SetAttr::default() });
+            assert_eq!(raw.ask(restoring(), to_root).await.err(), Some(FsError::NotPermitted));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_mount_cannot_use_or_end_the_state_of_other_clients() {
+    let cluster = Cluster::start().await;
+    let real = cluster.file(cluster.root, "file", (0, 0), 0o644).await;
+    // The other client has the very ID that the mount claims.
+    let files = cluster.files();
+    let theirs = files.open(&user(0), opening(real, READ_WRITE)).await.unwrap().open;
+    files.lock(&user(0), locking(real, MOUNT, LockKind::Exclusive)).await.unwrap();
+    let id = Some(RequestId { client: MOUNT.0, channel: 0, sequence: 1, step: 0 });
+    let mkdir = |dir| Mkdir { dir, name: name("dir"), mode: Mode(0o755), set: SetAttr::default() };
+    files.mkdir(&Ctx { request: id, ..user(0) }, mkdir(cluster.root)).await.unwrap();
+
+    let raw = cluster.raw(cluster.token(cluster.root, SquashRoot, false)).await;
+    let file = raw.lookup(raw.root, "file").await.unwrap().file;
+    assert_eq!(raw.ask(user(0), writing(file, Some(theirs))).await.err(), Some(FsError::BadOpen));
+    assert_eq!(raw.ask(user(0), Close { open: theirs }).await.err(), Some(FsError::BadOpen));
+    let replayed = raw.ask(Ctx { request: id, again: true, ..user(0) }, mkdir(raw.root)).await;
+    assert_eq!(replayed.err(), Some(FsError::NotDone));
+    let denying = Open { deny: READ_WRITE, ..opening(file, READ_ONLY) };
+    assert_eq!(raw.open(user(0), denying).await.err(), Some(FsError::NotSupported));
+
+    let Lock { owner, space, range, kind, .. } = locking(file, MOUNT, LockKind::Shared);
+    let tested = raw.ask(user(0), TestLock { file, owner, space, range, kind }).await;
+    let Ok(Reply::TestLock(TestLockReply { conflict: Some((shown, ..)) })) = tested else {
+        panic!("{tested:?}")
+    };
+    assert_ne!(shown.client, MOUNT);
+    let client = ClientId(8);
+    let for_others: [Request; 3] = [
+        EndClient { client }.into(),
+        Reclaimed { client }.into(),
+        locking(file, client, LockKind::Unlock).into(),
+    ];
+    for request in for_others {
+        assert_eq!(raw.ask(user(0), request).await.err(), Some(FsError::NotPermitted));
+    }
+    raw.ask(user(0), locking(file, MOUNT, LockKind::Unlock)).await.unwrap();
+    raw.ask(user(0), ReleaseOwner { file, owner }).await.unwrap();
+    raw.ask(user(0), EndClient { client: MOUNT }).await.unwrap();
+
+    let refused = files.lock(&user(0), locking(real, client, LockKind::Shared)).await;
+    assert_eq!(refused, Err(FsError::LockConflict));
+    files.write(&user(0), writing(real, Some(theirs))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_token_has_a_limited_number_of_mounts() {
+    let cluster = Cluster::start().await;
+    let secret = cluster.token(cluster.root, Any, true);
+    let mounts = async |secret, id| {
+        let (raw, client) = (Raw { client: cluster.guest().await, root: cluster.root }, ClientId(id));
+        raw.call(Call::Authenticate { secret, client }).await.unwrap();
+        raw.call(Call::Hello { client, mounted: None, listens: false }).await.is_ok()
+    };
+    for id in 0..512 {
+        assert!(mounts(secret, id).await);
+    }
+    assert!(!mounts(secret, 512).await);
+    assert!(mounts(secret, 0).await, "a known mount can reconnect");
+    assert!(mounts(cluster.token(cluster.root, Any, true), 512).await);
+}
