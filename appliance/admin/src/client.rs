@@ -3,6 +3,7 @@
 use crate::addresses::{AddAddress, AddressReport, Addresses};
 use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
 use crate::control::{ControlError, ErrorKind};
+use crate::mount_tokens::{CreateMountToken, MountTokenReport, MountTokens};
 use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
     Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
@@ -259,6 +260,33 @@ impl Client {
     /// See [`ClientError`].
     pub async fn share_remove(&self, name: &str) -> Result<(), ClientError> {
         self.ask(Method::DELETE, &format!("/v1/shares/{}", escaped(name)), &()).await
+    }
+
+    /// Lists the mount tokens.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mount_tokens(&self) -> Result<MountTokens, ClientError> {
+        self.ask(Method::GET, "/v1/mount-tokens", &()).await
+    }
+
+    /// Creates a mount token.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mount_token_create(
+        &self,
+        request: &CreateMountToken,
+    ) -> Result<MountTokenReport, ClientError> {
+        self.ask(Method::POST, "/v1/mount-tokens", request).await
+    }
+
+    /// Revokes a mount token.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mount_token_revoke(&self, name: &str) -> Result<(), ClientError> {
+        self.ask(Method::DELETE, &format!("/v1/mount-tokens/{}", escaped(name)), &()).await
     }
 
     /// Creates a cluster. The daemon restarts after the reply.

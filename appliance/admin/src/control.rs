@@ -2,6 +2,7 @@
 
 use crate::addresses::{AddAddress, AddressReport, Addresses};
 use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
+use crate::mount_tokens::{CreateMountToken, MountTokenReport, MountTokens};
 use crate::report::{
     ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
     Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
@@ -144,6 +145,12 @@ control! {
     share_set(request: SetShare) -> ShareReport, "share set";
     /// Removes an SMB share.
     share_remove(name: String) -> (), "share remove";
+    /// All mount tokens, without their secrets.
+    mount_tokens() -> MountTokens, "mount-token list";
+    /// Creates a mount token.
+    mount_token_create(request: CreateMountToken) -> MountTokenReport, "mount-token create";
+    /// Revokes a mount token and ends its mounts.
+    mount_token_revoke(name: String) -> (), "mount-token revoke";
     /// Makes this daemon the first node of a new cluster. It restarts after the reply.
     cluster_create(request: CreateCluster) -> NodeReport, "cluster create";
     /// Issues a one-time join token.

@@ -12,6 +12,7 @@ mod bounded;
 mod client;
 mod cluster;
 mod control;
+mod mount_tokens;
 mod report;
 mod routes;
 mod server;
@@ -24,6 +25,7 @@ pub use addresses::{AddAddress, AddressProblem, AddressReport, AddressState, Add
 pub use client::{Client, ClientError};
 pub use cluster::{ClusterStatus, CreateCluster, JoinCluster, JoinTokenReport, NodeReport, NodeState, Nodes};
 pub use control::{Control, ControlCall, ControlError, ErrorKind};
+pub use mount_tokens::{CreateMountToken, MountTokenReport, MountTokens};
 pub use report::{
     Background, Capacity, ChunkPlace, ChunkPlaces, CreateFilesystem, CreateS3Key, Damage, DataCache,
     DeleteFilesystem, Drive, DriveFault, DriveState, Drives, ExportReport, ExportSource, Exports,

@@ -168,6 +168,21 @@ pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
             delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.share_remove(name).await)),
         )
         .route(
+            "/v1/mount-tokens",
+            get(async |State(c): Shared<C>| reply(c.mount_tokens().await)).post(
+                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
+                    Ok(request) => reply(c.mount_token_create(request).await),
+                    Err(err) => err.into_response(),
+                },
+            ),
+        )
+        .route(
+            "/v1/mount-tokens/{name}",
+            delete(async |State(c): Shared<C>, Path(name): Path<String>| {
+                reply(c.mount_token_revoke(name).await)
+            }),
+        )
+        .route(
             "/v1/cluster",
             post(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
                 Ok(request) => reply(c.cluster_create(request).await),

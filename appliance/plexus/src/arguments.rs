@@ -29,7 +29,7 @@ pub(crate) struct HelperArguments {
     /// The mount point, an existing directory
     #[arg(value_name = "DIR")]
     pub(crate) folder: PathBuf,
-    /// Comma-separated options: data=DIR (the daemon's data directory), log=FILE, ro, nosuid, nodev, noexec, allow_other
+    /// Comma-separated options: data=DIR (the daemon's data directory), cluster=HOST (repeatable), token_file=FILE, log=FILE, ro, nosuid, nodev, noexec, allow_other
     #[arg(short = 'o', value_name = "OPTIONS")]
     pub(crate) options: Vec<String>,
     /// Only validate the options
@@ -124,6 +124,9 @@ pub(crate) enum Command {
     /// SMB shares
     #[command(subcommand)]
     Share(crate::share::ShareCommand),
+    /// Manage the tokens with which machines without a daemon mount
+    #[command(subcommand)]
+    MountToken(crate::mount_token::MountTokenCommand),
     /// Mount a filesystem here through FUSE; stays in the foreground until unmounted
     Mount {
         /// The filesystem
@@ -132,6 +135,12 @@ pub(crate) enum Command {
         /// The mount point, an existing directory
         #[arg(value_name = "DIR")]
         folder: PathBuf,
+        /// Mount from a machine without a daemon, through any of these nodes [default port: 7440]
+        #[arg(long, value_name = "HOST[,HOST]", value_delimiter = ',', requires = "token_file")]
+        cluster: Vec<String>,
+        /// The file with the token from `plexus mount-token create`
+        #[arg(long, value_name = "FILE", requires = "cluster")]
+        token_file: Option<PathBuf>,
         /// Return once it is mounted
         #[arg(long)]
         background: bool,

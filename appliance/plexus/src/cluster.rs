@@ -121,7 +121,7 @@ pub(crate) async fn restarted(client: &Client, id: u32) -> io::Result<NodeReport
     })
 }
 
-fn read_token(path: &Path) -> io::Result<String> {
+pub(crate) fn read_token(path: &Path) -> io::Result<String> {
     let failed =
         |why: String| io::Error::other(format!("cannot read a token from {}: {why}", path.display()));
     let mut token = String::new();

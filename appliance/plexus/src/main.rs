@@ -11,6 +11,7 @@ mod demo;
 mod fsck;
 mod mount;
 mod mount_options;
+mod mount_token;
 mod printable;
 mod reachability;
 mod reference;

@@ -1,6 +1,7 @@
 //! Mounting a filesystem here through FUSE.
 
 use crate::mount_options::Options;
+use crate::mount_token;
 use crate::printable::printable;
 use crate::run::Failure;
 use client::{Address, ClientOptions, VfsClient};
@@ -38,18 +39,30 @@ pub(crate) struct Request {
 pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     telemetry::init().map_err(|error| Failure::Mount(error.to_string()))?;
     let Request { data, filesystem, folder, .. } = request;
-    check_mount_point(data, folder)?;
+    let token = match &request.options.token_file {
+        Some(file) => Some(mount_token::access(&request.options.cluster, file).await?),
+        None => check_mount_point(data, folder).map(|()| None)?,
+    };
     let mut session = [0; 16];
     SystemRandom.fill(&mut session);
     let options = ClientOptions::new(u128::from_be_bytes(session));
     let client = options.client();
-    let vfs = Arc::new(VfsClient::connect(Address::Folder(data.clone()), options).await?);
+    let address = token.clone().map_or_else(|| Address::Folder(data.clone()), Address::Token);
+    let vfs = Arc::new(VfsClient::connect(address, options).await?);
+    let admission = token.and_then(|token| token.admission());
+    if let Some(allowed) = admission.as_ref().map(|admission| &admission.filesystem)
+        && allowed != filesystem
+    {
+        return Err(Failure::Mount(format!("the token is for filesystem {allowed}, not for {filesystem}")));
+    }
     let name = filesystem.clone();
     let found = vfs.filesystem(&Ctx::new(Cred::root()), Filesystem { name }).await;
     let root = found.map_err(|error| Failure::Mount(format!("filesystem {filesystem}: {error}")))?.root;
     let options = MountOptions {
         source: format!("plexus:{filesystem}"),
         client,
+        read_only: request.options.read_only
+            || admission.as_ref().is_some_and(|admission| admission.read_only),
         ..as_the_kernel_has(&request.options)
     };
     let mount = Mount::new(vfs.clone(), root, options, Handle::current());
@@ -79,7 +92,7 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     tokio::select! {
         written = written => written,
         () = signals.next() => Err(unwritten("stopped by a signal before they were flushed to the daemon")),
-        () = until_gone(data) => Err(unwritten("the daemon and its data directory no longer exist")),
+        () = until_gone(data), if admission.is_none() => Err(unwritten("the daemon and its data directory no longer exist")),
     }
 }
 
@@ -170,6 +183,9 @@ pub(crate) fn in_background(request: &Request) -> Result<String, Failure> {
     let Request { data, filesystem, folder, options, log } = request;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--data").arg(data).arg("mount").arg(filesystem).arg(folder);
+    if let Some(file) = &options.token_file {
+        command.arg("--cluster").arg(options.cluster.join(",")).arg("--token-file").arg(file);
+    }
     let log = log.as_deref().unwrap_or(Path::new(NOWHERE));
     command.args(["-o", &options.list(), "--log"]).arg(log).process_group(0);
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -19,6 +19,10 @@ pub(crate) struct Options {
     pub(crate) remount: bool,
     /// The daemon's data folder, for lines in fstab(5).
     pub(crate) data: Option<PathBuf>,
+    /// Nodes of the cluster, for a mount with a token.
+    pub(crate) cluster: Vec<String>,
+    /// The file with the mount token.
+    pub(crate) token_file: Option<PathBuf>,
     /// Where messages go.
     pub(crate) log: Option<PathBuf>,
 }
@@ -48,13 +52,23 @@ impl Options {
                 ("noexec", "") => options.no_exec = true,
                 ("exec", "") => options.no_exec = false,
                 ("defaults", "") => {
-                    let Options { remount, allow_other, data, log, .. } = options;
-                    options = Options { remount, allow_other, data, log, ..Options::default() };
+                    let Options { remount, allow_other, data, cluster, token_file, log, .. } = options;
+                    options = Options {
+                        remount,
+                        allow_other,
+                        data,
+                        cluster,
+                        token_file,
+                        log,
+                        ..Options::default()
+                    };
                 }
                 ("user" | "users" | "owner" | "group", "") => {
                     (options.no_suid, options.no_dev, options.no_exec) = (true, true, true);
                 }
                 ("data", folder) if !folder.is_empty() => options.data = Some(with_home(folder.into())),
+                ("cluster", host) if !host.is_empty() => options.cluster.push(host.to_owned()),
+                ("token_file", file) if !file.is_empty() => options.token_file = Some(with_home(file.into())),
                 ("log", file) if !file.is_empty() => options.log = Some(with_home(file.into())),
                 ("allow_other", "") => options.allow_other = true,
                 (name @ ("atime" | "relatime" | "strictatime" | "diratime"), "") => {
@@ -83,6 +97,9 @@ impl Options {
                 _ if sloppy => {}
                 _ => return Err(format!("mount option '{option}' is unknown")),
             }
+        }
+        if options.cluster.is_empty() != options.token_file.is_none() {
+            return Err("the mount options 'cluster' and 'token_file' need each other".to_owned());
         }
         Ok(options)
     }
@@ -125,6 +142,16 @@ mod tests {
     }
 
     #[test]
+    fn a_line_in_fstab_can_name_a_cluster_and_a_token() {
+        let options: Options = "cluster=a,cluster=b:1,token_file=/t,defaults".parse().unwrap();
+        assert_eq!(
+            (options.cluster, options.token_file),
+            (vec!["a".into(), "b:1".into()], Some("/t".into()))
+        );
+        assert!("cluster=a".parse::<Options>().is_err());
+    }
+
+    #[test]
     fn a_remount_takes_what_the_kernel_shows_of_a_mount() {
         let shown =
             "ro,noatime,remount,user_id=0,group_id=0,default_permissions,allow_other,max_read=1048576";
@@ -135,7 +162,7 @@ mod tests {
 
     #[test]
     fn what_would_do_nothing_is_refused() {
-        for bad in ["sync", "ro=1", "data=", "ro,acl"] {
+        for bad in ["sync", "ro=1", "data=", "ro,acl", "cluster="] {
             assert!(bad.parse::<Options>().is_err(), "{bad}");
             assert!(Options::parse(bad, true).is_ok(), "{bad}");
         }

@@ -6,7 +6,7 @@ use crate::arguments::{
 };
 use crate::mount_options::Options;
 use crate::printable::printable;
-use crate::{cluster, delete, demo, fsck, mount, reference, share, status, text, user};
+use crate::{cluster, delete, demo, fsck, mount, mount_token, reference, share, status, text, user};
 use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
@@ -134,8 +134,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Address(command) => crate::address::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,
-        Command::Mount { filesystem, folder, background, log, options } => {
-            let options: Options = options.join(",").parse().map_err(Failure::Mount)?;
+        Command::MountToken(command) => mount_token::run(command, &client, &out).await?,
+        Command::Mount { filesystem, folder, cluster, token_file, background, log, options } => {
+            let mut options: Options = options.join(",").parse().map_err(Failure::Mount)?;
+            options.cluster.extend(cluster);
+            options.token_file = token_file.map(with_home).or(options.token_file);
             options.warn();
             let (data, log) = (options.data.clone().unwrap_or(data), log.or_else(|| options.log.clone()));
             let request = mount::Request { data, filesystem, folder, options, log };

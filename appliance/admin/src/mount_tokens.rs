@@ -1,0 +1,56 @@
+//! Requests and reports about mount tokens.
+
+use serde::{Deserialize, Serialize};
+
+/// A mount token to create.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreateMountToken {
+    /// The name under which it is listed and revoked.
+    pub name: String,
+    /// The only filesystem that it opens.
+    pub filesystem: String,
+    /// The directory that mounts see as their root; `/` if omitted.
+    pub path: Option<String>,
+    /// Whether changes are refused.
+    #[serde(default)]
+    pub read_only: bool,
+    /// The user that all requests run as. Requires `gid`.
+    pub uid: Option<u32>,
+    /// The group that all requests run as. Requires `uid`.
+    pub gid: Option<u32>,
+    /// Whether root on the mounting machine acts as root. Excludes `uid` and `gid`.
+    #[serde(default)]
+    pub no_root_squash: bool,
+}
+
+/// One mount token.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MountTokenReport {
+    /// Its name.
+    pub name: String,
+    /// The filesystem.
+    pub filesystem: String,
+    /// The path that its directory had when the token was created.
+    pub path: String,
+    /// Whether changes are refused.
+    pub read_only: bool,
+    /// The user that all requests run as, if it fixes one.
+    pub uid: Option<u32>,
+    /// The group that all requests run as, if it fixes one.
+    pub gid: Option<u32>,
+    /// Whether user and group 0 become 65534. False if it fixes a user.
+    pub root_squash: bool,
+    /// When it was created, in seconds since 1970.
+    pub created: i64,
+    /// The token itself; only in the reply to its creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+}
+
+/// `plexus mount-token list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MountTokens {
+    /// All tokens, sorted by name.
+    pub tokens: Vec<MountTokenReport>,
+}

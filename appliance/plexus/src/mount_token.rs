@@ -1,0 +1,126 @@
+//! `plexus mount-token`, and connecting a mount with such a token.
+
+use crate::cluster::read_token;
+use crate::run::{Failure, Output};
+use crate::text::table;
+use admin::{Client, CreateMountToken, MountTokenReport, MountTokens};
+use clap::Subcommand;
+use client::TokenAccess;
+use control::tokens::MountToken;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::lookup_host;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum MountTokenCommand {
+    /// Create a token and print it; it cannot be shown again
+    Create {
+        /// The name under which it is listed and revoked
+        name: String,
+        /// The only filesystem that the token opens
+        #[arg(long, value_name = "FS")]
+        filesystem: String,
+        /// An existing directory of the filesystem that mounts see as their root [default: /]
+        #[arg(long, value_name = "DIR")]
+        path: Option<String>,
+        /// Refuse all changes
+        #[arg(long)]
+        read_only: bool,
+        /// Run all requests as this user
+        #[arg(long, value_name = "N", requires = "gid")]
+        uid: Option<u32>,
+        /// Run all requests as this group
+        #[arg(long, value_name = "N", requires = "uid")]
+        gid: Option<u32>,
+        /// Let root on the mounting machine act as root [default: root becomes 65534]
+        #[arg(long, conflicts_with_all = ["uid", "gid"])]
+        no_root_squash: bool,
+    },
+    /// List the tokens, without their secrets
+    List,
+    /// Revoke a token and end the mounts that use it
+    Revoke {
+        /// The token's name
+        name: String,
+    },
+}
+
+pub(crate) async fn run(command: MountTokenCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        MountTokenCommand::Create { name, filesystem, path, read_only, uid, gid, no_root_squash } => {
+            let request = CreateMountToken { name, filesystem, path, read_only, uid, gid, no_root_squash };
+            let created = client.mount_token_create(&request).await?;
+            out.say(&created, |created| format!("{}\n", created.token.as_deref().unwrap_or_default()))?;
+        }
+        MountTokenCommand::List => out.say(&client.mount_tokens().await?, list)?,
+        MountTokenCommand::Revoke { name } => {
+            client.mount_token_revoke(&name).await?;
+            out.done(&format!("revoked mount token {name}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn list(tokens: &MountTokens) -> String {
+    let row = |token: &MountTokenReport| {
+        let access = if token.read_only { "read-only" } else { "read-write" };
+        let users = match token.uid.zip(token.gid) {
+            Some((uid, gid)) => format!("{uid}:{gid}"),
+            None if token.root_squash => "all but root".to_owned(),
+            None => "all".to_owned(),
+        };
+        [token.name.clone(), token.filesystem.clone(), token.path.clone(), access.to_owned(), users]
+    };
+    table(
+        ["NAME", "FILESYSTEM", "PATH", "ACCESS", "USERS"],
+        &tokens.tokens.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+/// Reads the token in `file` and contacts the cluster through any of `hosts`.
+pub(crate) async fn access(hosts: &[String], file: &Path) -> Result<Arc<TokenAccess>, Failure> {
+    let MountToken { fingerprint, secret } =
+        read_token(file)?.parse().map_err(|error| Failure::Mount(format!("{}: {error}", file.display())))?;
+    let (mut addresses, mut unresolved) = (Vec::new(), Vec::new());
+    for host in hosts {
+        match resolve(host).await {
+            Ok(found) => addresses.extend(found),
+            Err(error) => unresolved.push(format!("cannot resolve {host:?}: {error}")),
+        }
+    }
+    if addresses.is_empty() {
+        return Err(Failure::Mount(unresolved.join("; ")));
+    }
+    unresolved.iter().for_each(|problem| tracing::warn!("{problem}"));
+    Ok(TokenAccess::discover(addresses, fingerprint, secret).await?)
+}
+
+/// A host name or IP address, with or without a port.
+async fn resolve(host: &str) -> std::io::Result<Vec<SocketAddr>> {
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    Ok(match bare.parse::<IpAddr>() {
+        Ok(ip) => vec![SocketAddr::new(ip, config::CLUSTER_PORT)],
+        Err(_) if host.contains(':') => lookup_host(host).await?.collect(),
+        Err(_) => lookup_host((host, config::CLUSTER_PORT)).await?.collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_host_without_a_port_gets_the_default_one() {
+        for (host, address) in [
+            ("127.0.0.11", "127.0.0.11:7440"),
+            ("127.0.0.11:9", "127.0.0.11:9"),
+            ("::1", "[::1]:7440"),
+            ("[::1]", "[::1]:7440"),
+            ("[::1]:9", "[::1]:9"),
+        ] {
+            assert_eq!(resolve(host).await.unwrap(), [address.parse::<SocketAddr>().unwrap()]);
+        }
+        assert!(resolve("127.0.0.1:port").await.is_err());
+    }
+}
