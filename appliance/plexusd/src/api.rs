@@ -196,6 +196,21 @@ impl Control for Daemon {
         Err(not_a_cluster())
     }
 
+    async fn mount_tokens(&self) -> Result<admin::MountTokens, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn mount_token_create(
+        &self,
+        _: admin::CreateMountToken,
+    ) -> Result<admin::MountTokenReport, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn mount_token_revoke(&self, _: String) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+
     async fn nodes(&self) -> Result<admin::Nodes, ControlError> {
         let address = self.heads.nfs_address().ip().to_string();
         let only = NodeReport {

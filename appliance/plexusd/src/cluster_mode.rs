@@ -7,6 +7,7 @@ mod addresses;
 mod api;
 mod enrol;
 mod forward;
+mod mount_tokens;
 mod owner;
 mod owner_api;
 
@@ -22,6 +23,7 @@ use config::Config;
 use control::documents::DocumentError;
 use control::topology::TopologyError;
 use env::{Random, SystemRandom};
+use mount_tokens::MountTokenStore;
 use node::cluster_node::{ClusterNode, NodeError};
 use std::error::Error;
 use std::sync::Arc;
@@ -44,6 +46,7 @@ struct Context {
     node: Arc<ClusterNode>,
     addresses: Arc<AddressStore>,
     random: Arc<dyn Random>,
+    mount_tokens: Arc<MountTokenStore>,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
 }
@@ -71,8 +74,16 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     write_endpoint(&config, &node)?;
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
-    let context =
-        Arc::new(Context { addresses, config, node: node.clone(), random, heads: watch::Sender::new(None) });
+    let mount_tokens = Arc::new(MountTokenStore::open(node.clone())?);
+    let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
+    let context = Arc::new(Context {
+        addresses,
+        config,
+        mount_tokens,
+        node: node.clone(),
+        random,
+        heads: watch::Sender::new(None),
+    });
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
     let control = Arc::new(NodeAdmin::new(context.clone()));

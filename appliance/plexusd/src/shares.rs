@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serve::{Share, Shares};
 use std::path::Path;
 use std::sync::Arc;
-use types::{Cred, FileKind, FsError, Name};
+use types::{Cred, FileId, FileKind, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
 
 const NAME: &str = "shares";
@@ -107,7 +107,7 @@ impl ShareStore {
         let path = path.as_deref().or(old.map(|old| old.path.as_str())).unwrap_or("/");
         let row = Row {
             name: old.map_or(name, |old| old.name.clone()),
-            path: resolve(files, &filesystem, path).await?,
+            path: resolve(files, &filesystem, path).await?.0,
             filesystem,
             read_only: read_only.unwrap_or(old.is_some_and(|old| old.read_only)),
         };
@@ -174,8 +174,13 @@ fn check_name(name: &str) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form.
-async fn resolve(files: &impl Vfs, filesystem: &str, path: &str) -> Result<String, ControlError> {
+/// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form,
+/// with that directory.
+pub(crate) async fn resolve(
+    files: &impl Vfs,
+    filesystem: &str,
+    path: &str,
+) -> Result<(String, FileId), ControlError> {
     let failed = |what: String, error| match error {
         FsError::NotFound => ControlError::new(ErrorKind::NotFound, format!("there is no {what}")),
         error => ControlError::new(ErrorKind::Failed, format!("cannot look up {what}: {error}")),
@@ -185,7 +190,7 @@ async fn resolve(files: &impl Vfs, filesystem: &str, path: &str) -> Result<Strin
         components.iter().map(|text| Name::new(text.as_bytes().to_vec())).collect();
     let Some(names) = names.ok().filter(|_| (1..=PATH_BYTES_MAX).contains(&path.len())) else {
         let rule = "and no component that is \".\", \"..\" or not a file name";
-        return Err(invalid(format!("a share's path has 1 to {PATH_BYTES_MAX} bytes {rule}")));
+        return Err(invalid(format!("a path has 1 to {PATH_BYTES_MAX} bytes {rule}")));
     };
     let ctx = Ctx::new(Cred::root());
     let found = files.filesystem(&ctx, vfs::Filesystem { name: filesystem.to_owned() }).await;
@@ -199,7 +204,7 @@ async fn resolve(files: &impl Vfs, filesystem: &str, path: &str) -> Result<Strin
         }
         dir = found.attr.file;
     }
-    Ok(format!("/{}", components.join("/")))
+    Ok((format!("/{}", components.join("/")), dir))
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub use removals::{FilesystemRemoval, RemoveError};
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease, serve_cluster};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
-pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_cluster_with_tokens, serve_mount_nodes};
+pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};
 
 use env::{Clock, Random, Workers};
 use inode::active::Nodes;

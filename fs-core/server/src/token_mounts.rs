@@ -20,8 +20,7 @@ mod users;
 pub use users::MountUser;
 
 use crate::recall::coherent::Coherent;
-use crate::sessions::cluster::{ClusterHandler, ClusterService, HasLease};
-use crate::sessions::serve::ServeOptions;
+use crate::sessions::cluster::{ClusterHandler, ClusterService};
 use bytes::Bytes;
 use fabric::{Access, Handler, Peer, Port, Registration};
 use parking_lot::Mutex;
@@ -72,31 +71,31 @@ pub trait MountTokens: Send + Sync + 'static {
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
-/// Like [`crate::serve_cluster`], and also serves mounts that have one of `tokens`.
-pub fn serve_cluster_with_tokens<V: Vfs>(
-    vfs: Arc<Coherent<V>>,
-    port: &Port,
-    options: ServeOptions,
-    has_lease: HasLease,
-    tokens: Arc<dyn MountTokens>,
-) -> ClusterService {
-    let instance = options.instance;
-    let handler = ClusterHandler::new(vfs.clone(), options, has_lease);
-    let changes = tokens.changes();
-    let gate = Arc::new(Gate {
-        instance,
-        inner: handler.clone(),
-        vfs,
-        tokens,
-        sessions: Mutex::default(),
-        mounts: Mutex::default(),
-        delayed: Mutex::default(),
-        subtrees: Subtrees::new(),
-    });
-    tokio::spawn(end_revoked(Arc::downgrade(&gate), changes));
-    let mut service = handler.serve(port, Access::Nodes, |handler| handler);
-    service.registrations.push(port.register(&token_mount::service(), Access::Anyone, gate, wire::limits()));
-    service
+impl<V: Vfs> ClusterHandler<V> {
+    /// Serves the nodes of the cluster, and mounts that have one of `tokens`. Call on the runtime of the tenure.
+    pub fn serve_with_tokens(self, port: &Port, tokens: Arc<dyn MountTokens>) -> ClusterService {
+        let (inner, vfs, instance) = self.for_mounts();
+        let changes = tokens.changes();
+        let gate = Arc::new(Gate {
+            instance,
+            inner,
+            vfs,
+            tokens,
+            sessions: Mutex::default(),
+            mounts: Mutex::default(),
+            delayed: Mutex::default(),
+            subtrees: Subtrees::new(),
+        });
+        tokio::spawn(end_revoked(Arc::downgrade(&gate), changes));
+        let mut service = self.serve(port, Access::Nodes, |handler| handler);
+        service.registrations.push(port.register(
+            &token_mount::service(),
+            Access::Anyone,
+            gate,
+            wire::limits(),
+        ));
+        service
+    }
 }
 
 /// Reports the addresses of the cluster's nodes to mounts with a token. Every node calls this.

@@ -22,11 +22,22 @@ impl Mount {
     /// # Errors
     /// What the system says, or that the mount has ended at once.
     pub fn new(daemon: &Daemon, at: &Path) -> io::Result<Mount> {
+        Mount::start(Command::new(program("plexus")?).env("PLEXUS_DATA", daemon.data()).arg("mount"), at)
+    }
+
+    /// Mounts the filesystem `default` at `at` with these flags of `plexus mount`, without a data directory.
+    ///
+    /// # Errors
+    /// As [`Mount::new`].
+    pub fn with_flags(flags: &[&str], at: &Path) -> io::Result<Mount> {
+        Mount::start(Command::new(program("plexus")?).arg("mount").args(flags), at)
+    }
+
+    fn start(command: &mut Command, at: &Path) -> io::Result<Mount> {
         std::fs::create_dir_all(at)?;
-        let mut child = Command::new(program("plexus")?)
-            .args(["mount", "default"])
+        let mut child = command
+            .arg("default")
             .arg(at)
-            .env("PLEXUS_DATA", daemon.data())
             .stdout(Stdio::piped())
             .stderr(File::create(at.with_extension("log"))?)
             .spawn()?;

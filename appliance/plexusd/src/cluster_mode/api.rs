@@ -86,7 +86,27 @@ impl Control for NodeAdmin {
 
     async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         let delete = self.change(ControlCall::filesystem_delete { request: request.clone() });
-        self.heads().await?.delete_filesystem(&request, delete).await
+        let removal = self.heads().await?.delete_filesystem(&request, delete).await?;
+        if let Err(error) = self.context.mount_tokens.revoke_all_of(request.name).await {
+            tracing::warn!(%error, "the mount tokens of a deleted filesystem stay listed; they open nothing");
+        }
+        Ok(removal)
+    }
+
+    async fn mount_tokens(&self) -> Result<admin::MountTokens, ControlError> {
+        Ok(self.context.mount_tokens.list())
+    }
+
+    async fn mount_token_create(
+        &self,
+        request: admin::CreateMountToken,
+    ) -> Result<admin::MountTokenReport, ControlError> {
+        let heads = self.heads().await?;
+        self.context.mount_tokens.create(&*heads.files, &*self.context.random, request).await
+    }
+
+    async fn mount_token_revoke(&self, name: String) -> Result<(), ControlError> {
+        self.context.mount_tokens.revoke(name).await
     }
 
     async fn cluster_create(&self, _: admin::CreateCluster) -> Result<NodeReport, ControlError> {

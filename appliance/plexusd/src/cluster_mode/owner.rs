@@ -111,7 +111,7 @@ async fn serve(
     tokio::spawn(super::addresses::assigner::run(addresses.clone()));
     let handler = server::ClusterHandler::new(shared.clone(), options, has_lease.clone())
         .with_holdings(move |holding| addresses.is_current(holding));
-    let clients = handler.serve(node.port(), fabric::Access::Nodes, |handler| handler);
+    let clients = handler.serve_with_tokens(node.port(), context.mount_tokens.clone());
     let core = CoreAdmin::new((files.clone(), shared.clone()), ownership.clone(), rebuilt, random.clone());
     let admin = forward::serve(node, OwnerAdmin::new(context.clone(), ownership.clone(), core), has_lease);
     let (_s3_jobs, s3_stopped) = serve::shutdown();

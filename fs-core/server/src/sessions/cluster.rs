@@ -50,12 +50,6 @@ pub struct ClusterHandler<V> {
     is_current: Box<dyn Fn(Holding) -> bool + Send + Sync>,
 }
 
-impl<V> Clone for ClusterHandler<V> {
-    fn clone(&self) -> Self {
-        ClusterHandler { mounts: self.mounts.clone(), heads: self.heads.clone(), lease: self.lease.clone() }
-    }
-}
-
 /// Keeps the VFS service registered. Dropping it closes all connections.
 #[must_use = "the service ends when this is dropped"]
 pub struct ClusterService {
@@ -117,6 +111,21 @@ impl<V: Vfs> ClusterHandler<V> {
         let lease = self.lease.clone();
         let registration = port.register(wire::SERVICE, access, Arc::new(wrap(self)), wire::cluster_limits());
         ClusterService { lease, registrations: vec![registration] }
+    }
+
+    /// A handler of the same mounts for connections that hold no floating address, with the files that it serves
+    /// and the owner's instance.
+    pub(crate) fn for_mounts(&self) -> (ClusterHandler<V>, Arc<Coherent<V>>, u64) {
+        let (mounts, heads, lease) = (self.mounts.clone(), self.heads.clone(), self.lease.clone());
+        let (vfs, instance) = (mounts.vfs.clone(), mounts.options.instance);
+        let handler = ClusterHandler {
+            mounts,
+            heads,
+            lease,
+            holdings: Mutex::default(),
+            is_current: Box::new(|_| false),
+        };
+        (handler, vfs, instance)
     }
 
     /// Whether `client` is a mount that has connected and has not been ended.

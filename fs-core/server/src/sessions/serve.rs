@@ -63,8 +63,8 @@ pub async fn serve_tcp<V: Vfs>(
 
 /// Shared with the tasks that end clients.
 pub(super) struct Service<V> {
-    vfs: Arc<Coherent<V>>,
-    options: ServeOptions,
+    pub(super) vfs: Arc<Coherent<V>>,
+    pub(super) options: ServeOptions,
     clients: Arc<Mutex<Clients>>,
 }
 

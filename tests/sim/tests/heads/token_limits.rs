@@ -39,7 +39,7 @@ async fn nothing_is_served_without_a_token_and_nothing_of_the_nodes_with_one() {
     assert!(matches!(stranger.call(hello).await, Err(FabricError::Closed)));
 
     for call in [
-        Call::HeadHello { session: MOUNT, is_new: true },
+        Call::HeadHello { session: MOUNT, is_new: true, holding: None },
         Call::Restored { reclaimed: vec![ClientId(1)] },
         Call::Authenticate { secret, client: ClientId(8) },
     ] {
@@ -255,7 +255,11 @@ async fn a_mount_cannot_use_or_end_the_state_of_other_clients() {
 
 #[tokio::test]
 async fn a_token_has_a_limited_number_of_mounts() {
-    let cluster = Cluster::start().await;
+    let mut cluster = Cluster::start().await;
+    // No mount expires during the test. The first owner's node starts again with this lease.
+    cluster.client_lease = Duration::from_secs(3600);
+    cluster.fail_over().await;
+    cluster.fail_over().await;
     let secret = cluster.token(cluster.root, Any, true);
     let mounts = async |secret, id| {
         let (raw, client) = (Raw { client: cluster.guest().await, root: cluster.root }, ClientId(id));
