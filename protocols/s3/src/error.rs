@@ -63,8 +63,22 @@ pub(crate) fn from_fs(error: FsError) -> S3Error {
         | FsError::NoAttribute
         | FsError::NothingThere
         | FsError::NotSupported
-        | FsError::Io => s3_error!(InternalError, "{}", error),
+        | FsError::Io => {
+            let mut internal = s3_error!(InternalError, "{}", error);
+            internal.set_source(Box::new(error));
+            internal
+        }
     }
+}
+
+/// The error of a change in a cluster. There an I/O error also means that the head was cut off from the owner and has
+/// lost its opens and locks, which a retry overcomes.
+pub(crate) fn of_change_in_cluster(error: S3Error) -> S3Error {
+    if error.source().and_then(|source| source.downcast_ref()) != Some(&FsError::Io) {
+        return error;
+    }
+    tracing::warn!("an S3 change failed with an I/O error; the client is asked to retry");
+    slow_down()
 }
 
 /// The error of a request on a staged file. If that file is gone, a fail-over has lost it; the key is not at fault.

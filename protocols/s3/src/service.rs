@@ -1,5 +1,6 @@
 //! The operations of S3, each handed to its own file.
 
+use crate::error::of_change_in_cluster;
 use crate::head::Head;
 use crate::ops::*;
 use s3s::dto::*;
@@ -11,7 +12,9 @@ macro_rules! serve {
         #[async_trait::async_trait]
         impl<V: Vfs> S3 for Head<V> {
             $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                $module::$function(self, request).await
+                let is_cluster_change = self.is_clustered() && !request.method.is_safe();
+                let result = $module::$function(self, request).await;
+                if is_cluster_change { result.map_err(of_change_in_cluster) } else { result }
             })*
         }
     };
