@@ -91,14 +91,40 @@ impl<V: Vfs> Head<V> {
         Ok(way)
     }
 
+    /// The root of the filesystem that buckets are in.
+    pub(crate) async fn filesystem_root(&self) -> S3Result<FileId> {
+        let known = self.0.buckets.lock().first().copied();
+        if let Some(root) = known.filter(|_| !self.is_clustered()) {
+            return Ok(root);
+        }
+        let request = vfs::Filesystem { name: self.0.config.filesystem.clone() };
+        Ok(self.0.vfs.filesystem(&self.files(Cred::root()).ctx, request).await.map_err(from_fs)?.root)
+    }
+
+    /// As [`Self::buckets`], but creates nothing: background work must leave an unused filesystem empty, or its node
+    /// could no longer form a cluster.
+    pub(crate) async fn existing_buckets(&self) -> S3Result<Option<FileId>> {
+        let known = self.0.buckets.lock().last().copied();
+        if known.is_some() && !self.is_clustered() {
+            return Ok(known);
+        }
+        let (files, mut dir) = (self.files(Cred::root()), self.filesystem_root().await?);
+        for name in self.root_names().map_err(from_fs)? {
+            let Some(attr) = files.find(dir, &name).await? else { return Ok(None) };
+            dir = attr.file;
+        }
+        Ok(Some(dir))
+    }
+
+    /// The parts of `s3.root`.
+    fn root_names(&self) -> Result<Vec<Name>, FsError> {
+        let parts = self.0.config.root.split('/').filter(|part| !part.is_empty());
+        parts.map(|part| Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid)).collect()
+    }
+
     async fn way_from(&self, root: Option<FileId>) -> Result<Vec<FileId>, FsError> {
         let (files, config) = (self.files(Cred::root()), &self.0.config);
-        let names: Vec<Name> = config
-            .root
-            .split('/')
-            .filter(|part| !part.is_empty())
-            .map(|part| Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid))
-            .collect::<Result<_, _>>()?;
+        let names = self.root_names()?;
         // Only a lookup in the cached root shows that it is stale.
         let mut dir = match root.filter(|_| !names.is_empty()) {
             Some(root) => root,

@@ -13,7 +13,7 @@ const PAGE: u32 = 256;
 /// Removes what is kept of buckets that are not there any more.
 pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
     let root = head.files(Cred::root());
-    let Some(&top) = head.way_to_buckets().await?.first() else { return Ok(()) };
+    let top = head.filesystem_root().await?;
     let system = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
     let Ok(name) = Name::new("s3") else { return Ok(()) };
     let Some(kept) = root.find(system, &name).await? else { return Ok(()) };

@@ -50,7 +50,8 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
 }
 
 async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
-    let mut buckets = Walk::new(head.files(Cred::root()), head.buckets().await?, None, b"", 100);
+    let Some(dir) = head.existing_buckets().await? else { return Ok(()) };
+    let mut buckets = Walk::new(head.files(Cred::root()), dir, None, b"", 100);
     while let Some(found) = buckets.next().await? {
         buckets.skip();
         let Some(name) = found.path.strip_suffix(b"/").map(text_of) else { continue };

@@ -221,3 +221,29 @@ impl<V: Vfs> Server<V> {
         Ok(response)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Webhook;
+    use types::{Cred, Name};
+
+    #[tokio::test(start_paused = true)]
+    async fn background_work_leaves_an_unused_filesystem_empty() {
+        let model = Arc::new(model::Model::new());
+        let url = "http://127.0.0.1/".parse().unwrap();
+        let webhooks = vec![Webhook { name: "unused".into(), url, authorities: None, token: String::new() }];
+        let config = S3Config { webhooks, ..S3Config::default() };
+        let two_passes = config.lifecycle_period * 2;
+        let (clock, random) = (Arc::new(env::SystemClock::new()), Arc::new(env::SystemRandom));
+        let server = Server::new(model.clone(), config, Accounts::default(), clock, random);
+        let (_running, shutdown) = serve::shutdown();
+        tokio::spawn(server.clone().keep_house(shutdown.clone()));
+        tokio::spawn(server.clone().send_events(shutdown));
+        tokio::time::sleep(two_passes).await;
+        let (files, name) = (server.head.files(Cred::root()), Name::new("buckets").unwrap());
+        assert_eq!(files.find(model.root(), &name).await.unwrap(), None);
+        let created = server.head.buckets().await.unwrap();
+        assert_eq!(files.find(model.root(), &name).await.unwrap().map(|attr| attr.file), Some(created));
+    }
+}

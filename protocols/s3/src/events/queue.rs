@@ -160,7 +160,7 @@ impl<V: Vfs> Head<V> {
 
     /// The directory where the events of a target wait. Its size is their number.
     pub(super) async fn events_dir(&self, root: &Files<V>, target: &str) -> S3Result<Attr> {
-        let top = self.way_to_buckets().await?.first().copied().ok_or_else(|| from_fs(FsError::Stale))?;
+        let top = self.filesystem_root().await?;
         let mut dir = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
         for part in ["s3", "events"] {
             dir = root.sub(dir, &name(part), MODE).await.map_err(from_fs)?.0.file;
