@@ -8,7 +8,7 @@ use admin::{
     Filesystems, NodeReport, NodeState, Removal, Status,
 };
 use client::VfsClient;
-use control::topology::NodeRecord;
+use control::topology::{NodeRecord, Topology};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Instant;
@@ -42,6 +42,26 @@ impl NodeAdmin {
         to_owner(&self.context.node, call, false).await
     }
 
+    /// Giving up the drive of the owner's voter ends the tenure before the owner can reply. The topology then
+    /// shows whether the change `is_done`.
+    async fn change_drive(
+        &self,
+        call: ControlCall,
+        is_done: impl Fn(&Topology) -> bool,
+    ) -> Result<(), ControlError> {
+        let result: Result<(), ControlError> = self.change(call).await;
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Failed) {
+            let mut topology = self.context.node.watch_topology();
+            if matches!(
+                tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(|now| is_done(now))).await,
+                Ok(Ok(_))
+            ) {
+                return Ok(());
+            }
+        }
+        result
+    }
+
     fn is_a_node(&self) -> ControlError {
         let id = self.context.node.id();
         ControlError::new(ErrorKind::Conflict, format!("this daemon is already node {id} of a cluster"))
@@ -61,11 +81,15 @@ impl Control for NodeAdmin {
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
-        self.change(ControlCall::drive_fail { id }).await
+        let drive = self.context.node.topology().drive_numbered(id).ok();
+        let has_failed = |now: &Topology| drive.is_some_and(|drive| now.has_failed(drive));
+        self.change_drive(ControlCall::drive_fail { id }, has_failed).await
     }
 
     async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
-        self.change(ControlCall::drive_replace { id }).await
+        let old = self.context.node.topology().drive_numbered(id).ok();
+        let is_replaced = |now: &Topology| now.drive_numbered(id).ok() != old;
+        self.change_drive(ControlCall::drive_replace { id }, is_replaced).await
     }
 
     async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {

@@ -4,12 +4,18 @@ use super::{Context, control_error};
 use crate::core_admin::{CoreAdmin, StorageStatus};
 use admin::{
     ClusterStatus, Control, ControlError, CreateFilesystem, DeleteFilesystem, DriveFault, DriveState,
-    FilesystemReport, Filesystems, Removal, Status,
+    ErrorKind, FilesystemReport, Filesystems, Removal, Status,
 };
 use cluster::CellState;
-use control::topology::drive_number;
+use control::topology::{drive_number, node_of_drive};
 use node::cluster_node::Ownership;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long `drive replace` waits for the new drive's node.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct OwnerAdmin {
     context: Arc<Context>,
@@ -20,6 +26,27 @@ pub(super) struct OwnerAdmin {
 impl OwnerAdmin {
     pub(super) fn new(context: Arc<Context>, ownership: Arc<Ownership>, core: CoreAdmin) -> OwnerAdmin {
         OwnerAdmin { context, ownership, core }
+    }
+
+    /// Waits until a node reports on the newest drive with this number.
+    async fn formatted(&self, number: u32) -> Result<(), ControlError> {
+        let node = &self.context.node;
+        loop {
+            let (topology, reports) = (node.topology(), node.reports());
+            let id = topology.drive_numbered(number).map_err(|error| control_error(error.into()))?;
+            let report = reports.values().flat_map(|report| &report.drives).find(|drive| drive.id == id);
+            match report.map(|report| &report.stat) {
+                Some(Ok(_)) => return Ok(()),
+                Some(Err(reason)) => {
+                    let why = format!(
+                        "node {} cannot format drive {number} yet, and keeps trying: {reason}",
+                        node_of_drive(id)
+                    );
+                    return Err(ControlError::new(ErrorKind::Conflict, why));
+                }
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
     }
 
     async fn storage(&self) -> Result<StorageStatus, ControlError> {
@@ -110,7 +137,9 @@ impl Control for OwnerAdmin {
         self.ownership
             .change(|topology, observed| topology.replace_drive(id, observed))
             .await
-            .map_err(control_error)
+            .map_err(control_error)?;
+        // A drive that takes longer to format shows its outcome in `drive list`.
+        timeout(FORMAT_TIMEOUT, self.formatted(id)).await.unwrap_or(Ok(()))
     }
 
     async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
