@@ -9,7 +9,7 @@ use std::fmt;
 pub struct CreateCluster {
     /// The number of nodes that must have joined before the cluster serves; 3 if omitted.
     pub nodes: Option<u16>,
-    /// `D+P`; if omitted 2+1, or 4+2 from six failure domains.
+    /// `D+P`; if omitted 2+1, or 4+2 from six nodes.
     pub protection: Option<String>,
     /// `IP` or `IP:PORT` of this node's cluster port; if omitted, that of the configuration.
     pub address: Option<String>,

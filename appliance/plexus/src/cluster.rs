@@ -23,7 +23,7 @@ pub(crate) enum ClusterCommand {
         /// The cluster serves once this many nodes, this one included, have joined [default: 3]
         #[arg(long, value_name = "N")]
         nodes: Option<u16>,
-        /// Data and parity chunks per stripe; any P failure domains may fail [default: 2+1, from 6 domains 4+2]
+        /// Data and parity chunks per stripe; any P failure domains may fail [default: 2+1, from 6 nodes 4+2]
         #[arg(long, value_name = "D+P")]
         protection: Option<String>,
         #[command(flatten)]

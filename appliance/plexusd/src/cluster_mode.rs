@@ -19,7 +19,7 @@ use crate::heads::{Heads, Listeners, ServerIdentity, Settings, random_id};
 use admin::{AdminDoors, ControlError, ErrorKind};
 use api::NodeAdmin;
 use client::{Address, ClientOptions, VfsClient};
-use config::Config;
+use config::{Config, Protection};
 use control::documents::DocumentError;
 use control::topology::TopologyError;
 use env::{Random, SystemRandom};
@@ -71,6 +71,10 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let mut hangup = signal(SignalKind::hangup())?;
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let node = ClusterNode::start(&config.data, config.memory_cache.0, random.clone()).await?;
+    let scheme = node.topology().scheme.to_string();
+    if config.protection != Protection::NONE && config.protection.to_string() != scheme {
+        tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
+    }
     write_endpoint(&config, &node)?;
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
@@ -106,11 +110,13 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     };
     let started = tokio::select! {
         started = start_heads(&context, files.clone()) => Some(started?),
+        error = node.removed() => return Err(error.into()),
         () = told_to_stop() => None,
     };
     let mut head_tasks = None;
     if let Some((heads, mut tasks)) = started {
-        background.spawn(heads.clone().follow_settings());
+        let of_listener = heads.clone();
+        node.on_documents(move || of_listener.refresh_settings());
         context.heads.send_replace(Some(heads.clone()));
         let (stop_holder, holder_stopped) = serve::shutdown();
         let holder = tokio::spawn(addresses::holder::run(context.clone(), heads.clone(), holder_stopped));
@@ -118,6 +124,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         loop {
             tokio::select! {
                 error = tasks.failed() => return Err(error),
+                error = node.removed() => return Err(error.into()),
                 () = told_to_stop() => break,
                 _ = hangup.recv() => heads.reload(&options).await,
             }

@@ -185,8 +185,8 @@ impl Loaded {
 
 impl<V: Vfs> Exports<V> {
     /// Puts the changes of other nodes in force.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        self.rows.follow().await;
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
     }
 
     fn lists(&self) -> Lists {

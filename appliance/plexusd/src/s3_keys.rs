@@ -145,8 +145,8 @@ impl S3Keys {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        self.rows.follow().await;
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
     }
 
     /// The accounts, for the S3 server.

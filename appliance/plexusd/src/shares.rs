@@ -67,8 +67,8 @@ impl ShareStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        self.rows.follow().await;
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
     }
 
     pub(crate) fn list(&self) -> Vec<ShareReport> {
@@ -235,9 +235,9 @@ mod tests {
     async fn a_share_that_one_node_removes_is_gone_on_another() {
         let documents = Arc::new(crate::table::tests::MemoryDocuments::default());
         let [one, other] = [(); 2].map(|()| Arc::new(ShareStore::replicated(documents.clone()).unwrap()));
-        tokio::spawn(other.clone().follow());
         assert!(other.table.get("default").is_some());
         one.remove("default").await.unwrap();
+        other.refresh();
         assert_eq!(other.table.get("default"), None);
     }
 

@@ -125,18 +125,6 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         }
     }
 
-    /// Publishes the changes of other nodes for as long as there can be any.
-    pub(crate) async fn follow(&self) {
-        let Storage::Cluster(documents) = &self.storage else { return };
-        let mut changes = documents.changes();
-        loop {
-            self.refresh();
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
     /// Applies `change`, makes the result durable, then publishes it. In a cluster `change` runs again if
     /// another node changed the table first.
     ///

@@ -58,8 +58,8 @@ impl UserStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        self.rows.follow().await;
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
     }
 
     pub(crate) fn list(&self) -> Vec<UserReport> {
@@ -174,9 +174,9 @@ mod tests {
         UserStore::open(data.path()).unwrap().create(request("Ann", "first")).await.unwrap();
         let documents = crate::table::tests::MemoryDocuments::importing(data.path(), NAME).await;
         let [one, other] = [(); 2].map(|()| Arc::new(UserStore::replicated(documents.clone()).unwrap()));
-        tokio::spawn(other.clone().follow());
         assert!(other.table.get("ann").is_some());
         one.delete("ann".into()).await.unwrap();
+        other.refresh();
         assert_eq!(other.table.get("ann"), None);
     }
 

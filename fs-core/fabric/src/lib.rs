@@ -27,7 +27,7 @@ pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, node_name};
 pub use link::{Address, Link};
 pub use peer::{Peer, Who};
-pub use port::{Access, Port, Registration};
+pub use port::{Access, Port, Registration, not_a_member};
 pub use server::{serve_tcp, serve_unix};
 pub use token::Token;
 

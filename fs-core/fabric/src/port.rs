@@ -252,7 +252,7 @@ impl Inner {
         if let Who::Node(node) = peer.who
             && !(self.admits)(node)
         {
-            return Err(format!("node {node} is not a member of this cluster"));
+            return Err(not_a_member(node));
         }
         let missing = || format!("node {} does not offer the service {name:?}", self.identity.node());
         let service = lock(&self.services).get(name).cloned().ok_or_else(missing)?;
@@ -282,6 +282,13 @@ impl Inner {
         }
         Ok(service)
     }
+}
+
+/// The reason in [`FabricError::Refused`] for a node that a port does not admit. That node recognises its
+/// removal by this text.
+#[must_use]
+pub fn not_a_member(node: u32) -> String {
+    format!("node {node} is not a member of this cluster")
 }
 
 fn is_guest(peer: &Peer) -> bool {

@@ -32,8 +32,8 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
@@ -86,6 +86,8 @@ pub struct ClusterNode {
     port: Port,
     snapshot: RwLock<Arc<Snapshot>>,
     revision: watch::Sender<u64>,
+    /// See [`ClusterNode::on_documents`].
+    listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     topology: watch::Sender<Arc<Topology>>,
     /// Held by the first node through each change of a document while the cluster is forming.
     forming: AsyncMutex<()>,
@@ -135,6 +137,7 @@ impl ClusterNode {
             credentials: Mutex::new(state.credentials.clone()),
             snapshot: RwLock::new(Arc::new(state.snapshot.clone())),
             revision: watch::Sender::new(state.snapshot.revision),
+            listener: OnceLock::new(),
             topology,
             forming: AsyncMutex::default(),
             state: AsyncMutex::new(state),
@@ -146,7 +149,11 @@ impl ClusterNode {
             runtime: Handle::current(),
             tasks: Mutex::default(),
         });
-        node.converge().await?;
+        match node.converge().await {
+            // The node serves without that drive; `local::run` logs the error and tries again.
+            Ok(()) | Err(NodeError::Bay(BayError::Occupied { .. })) => {}
+            Err(error) => return Err(error),
+        }
         let services = [peers::serve(&node), raft_links::serve(&node), join::serve(&node)];
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {

@@ -53,15 +53,12 @@ impl Settings {
 }
 
 impl<V: Vfs> Heads<V> {
-    /// Puts the changes of other nodes in force, until the task is aborted.
-    pub(crate) async fn follow_settings(self: Arc<Self>) {
-        let Heads { exports, keys, users, shares, .. } = &*self;
-        tokio::join!(
-            exports.clone().follow(),
-            keys.clone().follow(),
-            users.clone().follow(),
-            shares.clone().follow()
-        );
+    /// Puts the changes of other nodes in force.
+    pub(crate) fn refresh_settings(&self) {
+        self.exports.refresh();
+        self.keys.refresh();
+        self.users.refresh();
+        self.shares.refresh();
     }
 
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.

@@ -44,8 +44,23 @@ impl Documents for ClusterNode {
 }
 
 impl ClusterNode {
+    /// Calls `listener` now, and whenever documents arrive, before this node confirms that it has them. A
+    /// change is therefore in force on every node that is up when [`Documents::put`] returns. A node has one
+    /// listener, which must be quick.
+    pub fn on_documents(&self, listener: impl Fn() + Send + Sync + 'static) {
+        self.listener.get_or_init(|| Box::new(listener))();
+    }
+
     /// Makes `snapshot` this node's copy, if it is newer.
     pub(super) fn install(&self, snapshot: Snapshot) {
+        self.replace_snapshot(snapshot);
+        // Also if it is not newer: the task that installed it may not have finished the listener.
+        if let Some(listener) = self.listener.get() {
+            listener();
+        }
+    }
+
+    fn replace_snapshot(&self, snapshot: Snapshot) {
         let mut own = self.snapshot.write();
         if snapshot.revision <= own.revision {
             return;

@@ -2,8 +2,8 @@
 //!
 //! Each node judges for itself. Nothing that is safety-critical depends on that judgement.
 
-use super::ClusterNode;
 use super::wire::{self, Heartbeat, HeartbeatReply, NodeReport, Put, PutReply};
+use super::{ClusterNode, NodeError};
 use bytes::Bytes;
 use control::snapshot::Snapshot;
 use env::{Clock, SystemClock, awake};
@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::Time;
@@ -37,6 +38,8 @@ pub(super) struct Peers {
     correction_us: Arc<AtomicI64>,
     /// How far the fullest node that is up is below [`Room::Ample`].
     shortage: AtomicU8,
+    /// Notified when a member refuses this node as removed.
+    removed: Notify,
 }
 
 pub(super) struct Peer {
@@ -104,6 +107,15 @@ impl ClusterNode {
     /// The cluster's time.
     pub fn clock(&self) -> ClusterClock {
         ClusterClock { own: SystemClock::new(), correction_us: self.peers.correction_us.clone() }
+    }
+
+    /// Waits until a member reports that this node was removed, which is final. Cancel-safe.
+    pub async fn removed(&self) -> NodeError {
+        self.peers.removed.notified().await;
+        NodeError::Refused(format!(
+            "node {} was removed from its cluster; to use this machine again, empty its data directory and join",
+            self.id
+        ))
     }
 
     /// Whether `node` answers this one.
@@ -229,6 +241,11 @@ impl ClusterNode {
                 drop(seen);
                 newer.into_iter().for_each(|snapshot| self.install(snapshot));
                 report
+            }
+            Err(FabricError::Refused(reason)) if reason == fabric::not_a_member(self.id) => {
+                self.peers.removed.notify_one();
+                seen.report = None;
+                None
             }
             Err(error) => {
                 let error = error.to_string();
