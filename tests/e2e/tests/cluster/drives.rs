@@ -1,0 +1,81 @@
+//! The drives of cluster nodes: replacing them, foreign ones, and recovering a node from them.
+
+use crate::fixture::{Fixture, options, refused};
+use admin::{DriveState, Health};
+use e2e::{Cluster, ClusterOptions};
+use std::fs;
+
+#[test]
+fn a_failed_drive_is_replaced_and_rebuilt() {
+    let mut fixture = Fixture::start("");
+    fixture.healthy(1);
+    // The owner's drive also holds the replica that leads the shards.
+    let owner = fixture.owner().unwrap();
+    let other = owner % 3 + 1;
+    let (id, drive) = (owner as u32 * 100, (owner * 100).to_string());
+    refused(&fixture, other, &["drive", "replace", &drive], "is in service");
+    refused(&fixture, other, &["drive", "fail", "7"], "there is no drive 7");
+    fixture.plexus(other, &["drive", "fail", &drive]).unwrap();
+    assert_eq!(fixture.wait_drive(other, id, DriveState::Failed).node, Some(owner as u32));
+    refused(&fixture, other, &["drive", "fail", &(other * 100).to_string()], "data would be lost");
+    fixture.wait_status(owner, |status| status.health == Health::Degraded).unwrap();
+    fixture.write(owner);
+    fixture.plexus(other, &["drive", "replace", &drive]).unwrap();
+    fixture.healthy(owner);
+    fixture.kill(other).unwrap();
+    fixture.verify(owner);
+}
+
+#[test]
+fn a_node_with_two_drives_rebuilds_one_on_the_other() {
+    let mut fixture = Fixture::start("drives = 2");
+    fixture.healthy(1);
+    fixture.plexus(1, &["drive", "fail", "200"]).unwrap();
+    fixture.wait_drive(1, 200, DriveState::Failed);
+    fixture.healthy(2);
+    fixture.kill(3).unwrap();
+    fixture.verify(2);
+}
+
+#[test]
+fn a_foreign_drive_is_neither_used_nor_erased() {
+    let mut fixture = Fixture::start("");
+    let shape = ClusterOptions { nodes: 1, ..options("") };
+    let mut stranger = Cluster::unformed(&fixture.scratch.path().join("stranger"), &shape).unwrap();
+    stranger.plexus(1, &["filesystem", "create", "precious"]).unwrap();
+    stranger.stop(1).unwrap();
+    fixture.kill(3).unwrap();
+    let [own, foreign] = [fixture.node(3), stranger.node(1)].map(|node| node.data().join("drive-0"));
+    fs::remove_dir_all(&own).unwrap();
+    fs::rename(&foreign, &own).unwrap();
+    fixture.restart(3).unwrap();
+    let status = fixture.wait_status(1, |status| !status.drive_faults.is_empty()).unwrap();
+    assert_eq!((status.health, status.drive_faults[0].drive), (Health::Degraded, 300));
+    assert!(status.drive_faults[0].reason.contains("cluster"), "{:?}", status.drive_faults);
+    fixture.verify(3);
+    refused(&fixture, 1, &["drive", "replace", "300"], "empty the directory first");
+
+    fs::rename(&own, &foreign).unwrap();
+    stranger.restart(1).unwrap();
+    assert!(stranger.plexus(1, &["filesystem", "list"]).unwrap().contains("precious"));
+    fixture.healthy(3);
+}
+
+#[test]
+fn nodes_are_recovered_from_their_drives_alone() {
+    let mut fixture = Fixture::start("");
+    for node in 1..=3 {
+        fixture.kill(node).unwrap();
+        for entry in fs::read_dir(fixture.node(node).data()).unwrap().map(Result::unwrap) {
+            if !entry.file_name().to_string_lossy().starts_with("drive-") {
+                fs::remove_file(entry.path()).unwrap();
+            }
+        }
+    }
+    (1..=3).for_each(|node| fixture.respawn(node).unwrap());
+    (1..=3).for_each(|node| fixture.wait_ready(node).unwrap());
+    fixture.healthy(2);
+    fixture.write(3);
+    let mount = fixture.mount(1, &fixture.scratch.path().join("mount")).unwrap();
+    assert_eq!(fs::metadata(mount.at.join("buckets/bucket/0")).unwrap().len(), 100);
+}
