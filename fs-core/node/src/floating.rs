@@ -8,9 +8,11 @@ mod announce;
 mod cidr;
 mod interfaces;
 mod netlink;
+mod reset;
 pub mod table;
 
 pub use cidr::{Cidr, CidrError};
+pub use reset::reset_connection;
 
 use interfaces::Interface;
 use rustix::thread::CapabilitySet;

@@ -1,6 +1,7 @@
 //! Clients, from EXCHANGE_ID to the end of their lease (RFC 8881 sections 2.4, 8.3 and 18.35).
 
 mod former;
+mod peers;
 mod record;
 
 use crate::backchannel::BackChannel;
@@ -9,6 +10,7 @@ use crate::session::{SLOTS_KEPT, Session, check_back, negotiate_fore};
 use crate::state::StateTable;
 use bytes::Bytes;
 use nfs_wire::{ChannelAttrs, ClientOwner, CreateSessionArgs, CreateSessionOk, SessionId, Status, Verifier};
+use peers::Peers;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -56,6 +58,7 @@ pub(crate) struct ClientState {
     /// Of former lives, the oldest first.
     former_sessions: Vec<SessionId>,
     next_ordinal: u32,
+    peers: Peers,
     pub(crate) reclaimed: bool,
     pub(crate) table: StateTable,
 }
@@ -164,6 +167,7 @@ impl ClientState {
             sessions: Vec::new(),
             former_sessions: Vec::new(),
             next_ordinal: 0,
+            peers: Peers::default(),
             reclaimed: false,
             table,
         }
@@ -279,6 +283,8 @@ impl Clients {
         let opened = StateTable::new(self.bounds.instance as u32, self.bounds.states_per_client);
         let mut state = ClientState::new(opened, now);
         state.next_ordinal = former.as_ref().map_or(0, |former| former.state().next_ordinal);
+        state.peers =
+            Peers::new(former.iter().flat_map(|former| former.state().peers.addresses.clone()).collect());
         let recording = former.as_ref().map(|former| Arc::clone(&former.recording)).unwrap_or_default();
         let fresh = ClientId(u128::from(self.bounds.instance) << 64 | u128::from(id));
         let client = Arc::new(Client {
@@ -350,7 +356,7 @@ impl Clients {
         let reply = CreateSessionOk { session: id, sequence: args.sequence, flags, fore: fore.clone(), back };
         let session = Session::new(id, Arc::clone(&client), ordinal, (fore, channel), flags & PERSIST != 0);
         let session = Arc::new(session);
-        let record = table.kept_of(&client, Some(&session)).to_bytes(self.bounds.server);
+        let record = table.kept_of(self.bounds.server, &client, Some(&session));
         Ok(Planned::New(Box::new(Plan { client, session, reply, record })))
     }
 
@@ -404,7 +410,7 @@ impl Clients {
         let table = self.table();
         let client = table.by_vfs.get(&client.vfs).map_or(client, |client| client);
         let ended = client.state().ended;
-        (!ended).then(|| table.kept_of(client, None).to_bytes(self.bounds.server))
+        (!ended).then(|| table.kept_of(self.bounds.server, client, None))
     }
 
     /// The session with this id.

@@ -17,6 +17,7 @@ use nfs_wire::{
 use serve::Peer;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use vfs::Vfs;
 use xdr::rpc::{Credential, ReplyStatus};
 use xdr::{Decode, Decoder, Encode, Encoder};
@@ -286,6 +287,12 @@ impl<V: Vfs> Compound<'_, V> {
             return Err(Status::TooManyOps);
         }
         let begin = session.begin(args, digest)?;
+        if self.shared.config.records_peers
+            && !session.is_former()
+            && !self.caller.line.is_recorded.swap(true, Ordering::Relaxed)
+        {
+            self.shared.record_peer(&session.client, self.caller.peer.address);
+        }
         let highest = session.slot_count() - 1;
         let reply = SequenceOk {
             session: args.session,

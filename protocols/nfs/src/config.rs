@@ -28,6 +28,9 @@ pub struct NfsConfig {
     /// Which server of a cluster this is, the same over restarts and on whichever node it runs; `None` on a
     /// single node. Each server has its own clients. Server 1 continues with those of the single node.
     pub server_id: Option<u32>,
+    /// Whether client records list the clients' connections, for [`crate::Server::former_peers`] of the next
+    /// run. For a server whose address can move to another machine.
+    pub records_peers: bool,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -59,6 +62,7 @@ impl NfsConfig {
             instance,
             scope: "plexus".to_owned(),
             server_id: None,
+            records_peers: false,
             connections: 16_384,
             requests: 512,
             clients: 16_384,

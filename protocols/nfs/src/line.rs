@@ -3,7 +3,7 @@
 use crate::outlet::{Outgoing, WeakOutlet};
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -21,6 +21,8 @@ pub(crate) const CALLS_MAX: usize = 64;
 pub(crate) struct Line {
     out: WeakOutlet,
     next: AtomicU32,
+    /// Whether the connection has been added to its client's record.
+    pub(crate) is_recorded: AtomicBool,
     /// `None` after the end of the connection.
     waiting: Mutex<Option<HashMap<u32, oneshot::Sender<Bytes>>>>,
 }
@@ -42,7 +44,7 @@ impl Drop for Call<'_> {
 impl Line {
     pub(crate) fn new(out: WeakOutlet) -> Arc<Line> {
         let waiting = Mutex::new(Some(HashMap::new()));
-        Arc::new(Line { out, next: AtomicU32::new(1), waiting })
+        Arc::new(Line { out, next: AtomicU32::new(1), is_recorded: AtomicBool::new(false), waiting })
     }
 
     fn waiting(&self) -> MutexGuard<'_, Option<HashMap<u32, oneshot::Sender<Bytes>>>> {

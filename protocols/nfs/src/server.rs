@@ -13,7 +13,7 @@ use bytes::Bytes;
 use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Shutdown};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -155,6 +155,12 @@ impl<V: Vfs> Server<V> {
     /// fail. Clients repeat their pending requests there.
     pub fn stop_replying(&self) {
         self.shared.is_replying.store(false, Ordering::Release);
+    }
+
+    /// The remote ends of the connections that clients had to an earlier run, for those that have not returned.
+    #[must_use]
+    pub fn former_peers(&self) -> Vec<SocketAddr> {
+        self.shared.clients.former_peers()
     }
 
     /// Ends all clients and deletes their records, for a server id that will not be used again.

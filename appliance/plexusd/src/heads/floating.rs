@@ -10,12 +10,16 @@ use rustix::net::sockopt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use types::FsError;
 use vfs::Vfs;
 
 const BACKLOG: u32 = 1024;
+/// The pauses before each round of resets. A packet may be lost, or a neighbour may not have learnt of the move.
+const RESET_PAUSES: [Duration; 4] =
+    [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
 /// The running servers of one address.
 pub(crate) struct AddressServers<V> {
@@ -66,7 +70,22 @@ impl<V: Vfs> Heads<V> {
         identity: &ServerIdentity,
         files: Arc<V>,
     ) -> Result<nfs::Server<V>, FsError> {
-        self.nfs_server.open_sibling(files, nfs_config(config, nfs::ExportTable::default(), identity)).await
+        let nfs = nfs_config(config, nfs::ExportTable::default(), identity);
+        self.nfs_server.open_sibling(files, nfs::NfsConfig { records_peers: true, ..nfs }).await
+    }
+
+    /// Resets the connections that NFS clients have to the former holder of `ip`, so that they reconnect at once.
+    pub(crate) async fn reset_former_connections(&self, ip: IpAddr, nfs: &nfs::Server<V>) {
+        let Some(local) = address_at(ip, Some(self.nfs)) else { return };
+        for pause in RESET_PAUSES {
+            tokio::time::sleep(pause).await;
+            for peer in nfs.former_peers() {
+                if let Err(error) = node::floating::reset_connection(local, peer) {
+                    tracing::debug!(%peer, %error, "cannot reset a connection to the former holder of an address");
+                }
+                tokio::task::consume_budget().await;
+            }
+        }
     }
 
     /// Starts to serve at `ip`. SMB and S3 use the node's session, because their state does not move.

@@ -1,6 +1,8 @@
 //! Floating addresses against the real kernel. Each test runs in a network namespace of its own.
 
 use super::*;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Instant;
 
@@ -109,4 +111,28 @@ fn an_address_that_does_not_fit_the_machine_is_refused() {
     ip("link set near down");
     assert!(matches!(named.refresh(), Err(AddressError::Down(_))));
     assert!(matches!(refusal("192.0.2.10/24", None), AddressError::Down(_)));
+}
+
+#[test]
+fn only_a_connection_that_this_machine_does_not_know_is_reset() {
+    if !in_namespace() {
+        return;
+    }
+    ip("link set lo up");
+    for address in ["192.0.2.1:2049", "[2001:db8::1]:2049"] {
+        let listener = TcpListener::bind(address).unwrap();
+        rustix::net::sockopt::set_socket_reuseport(&listener, true).unwrap();
+        let mut client = TcpStream::connect(address).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let (mut server, peer) = listener.accept().unwrap();
+        reset_connection(address.parse().unwrap(), peer).unwrap();
+        server.write_all(b"x").unwrap();
+        client.read_exact(&mut [0]).unwrap();
+
+        // In repair mode a socket closes without sending anything.
+        nix::sys::socket::setsockopt(&server, nix::sys::socket::sockopt::TcpRepair, &1).unwrap();
+        drop(server);
+        reset_connection(address.parse().unwrap(), peer).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
 }

@@ -4,6 +4,7 @@
 //! on the other side of the contract: there it claims what it had. Its former sessions live only to answer requests that
 //! took effect in the former life (RFC 8881 sections 2.10.6.5 and 8.4.2).
 
+use super::peers::Peers;
 use super::record::Record;
 use super::{Client, ClientState, Clients, Ended, Principal, SESSIONS_MAX, Table};
 use crate::session::Session;
@@ -26,11 +27,12 @@ impl Clients {
             tracing::error!(client = format!("{:032x}", vfs.0), %error, "the record of an NFS client cannot be used");
             FsError::Io
         })?;
-        let Some(record) = record else { return Ok(false) };
+        let Some((record, peers)) = record else { return Ok(false) };
         let sessions: Vec<_> = record.sessions.iter().map(|session| session.id).collect();
         let state = ClientState {
             next_ordinal: record.next_ordinal,
             former_sessions: sessions,
+            peers: Peers::new(peers),
             confirmed: true,
             ..ClientState::new(StateTable::new(self.bounds.instance as u32, 0), now)
         };

@@ -1,10 +1,12 @@
 //! What is kept of a client over restarts of the server (`docs/formats/nfs-clients.md`).
 
+use super::peers::PEERS_MAX;
 use super::{Client, SESSIONS_MAX, Table};
 use crate::config::FIRST_SERVER;
 use crate::session::Session;
 use bytes::Bytes;
 use nfs_wire::{ChannelAttrs, OWNER_BYTES_MAX, SessionId, Verifier};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use xdr::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct};
 
@@ -12,6 +14,8 @@ use xdr::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct};
 const WITHOUT_SERVER: u32 = 1;
 /// The version that begins with a server id.
 const WITH_SERVER: u32 = 2;
+/// The version that begins with a server id and the client's connections.
+const WITH_PEERS: u32 = 3;
 
 mod on_drive {
     use super::*;
@@ -25,12 +29,30 @@ mod on_drive {
             pub next_ordinal: u32,
             pub sessions: List<KeptSession, { 2 * SESSIONS_MAX }>,
         }
+        /// The remote end of a connection.
+        pub struct KeptPeer { pub ip: [u8; 16], pub port: u32 }
         /// A session.
         pub struct KeptSession { pub id: SessionId, pub ordinal: u32, pub fore: ChannelAttrs }
     }
 }
 
+use on_drive::KeptPeer;
 pub(super) use on_drive::{KeptSession, Record};
+
+impl KeptPeer {
+    fn of(peer: &SocketAddr) -> KeptPeer {
+        let ip = match peer.ip() {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        KeptPeer { ip: ip.octets(), port: peer.port().into() }
+    }
+
+    fn address(&self) -> Result<SocketAddr, XdrError> {
+        let port = self.port.try_into().map_err(|_| XdrError::Invalid)?;
+        Ok(SocketAddr::new(Ipv6Addr::from(self.ip).to_canonical(), port))
+    }
+}
 
 /// Why a record cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +64,13 @@ pub(super) enum RecordError {
 }
 
 impl Record {
-    pub(super) fn to_bytes(&self, server: u32) -> Bytes {
+    pub(super) fn to_bytes(&self, server: u32, peers: &[SocketAddr]) -> Bytes {
         let mut e = Encoder::new();
-        if server == FIRST_SERVER {
+        if !peers.is_empty() {
+            e.u32(WITH_PEERS);
+            e.u32(server);
+            List::<_, PEERS_MAX>(peers.iter().map(KeptPeer::of).collect()).encode(&mut e);
+        } else if server == FIRST_SERVER {
             e.u32(WITHOUT_SERVER);
         } else {
             e.u32(WITH_SERVER);
@@ -54,28 +80,35 @@ impl Record {
         e.into_bytes()
     }
 
-    /// `None` if the record belongs to a server other than `server`.
-    pub(super) fn from_bytes(bytes: Bytes, server: u32) -> Result<Option<Record>, RecordError> {
+    /// The record and the client's connections; `None` if it belongs to a server other than `server`.
+    pub(super) fn from_bytes(
+        bytes: Bytes,
+        server: u32,
+    ) -> Result<Option<(Record, Vec<SocketAddr>)>, RecordError> {
         let mut d = Decoder::new(bytes);
-        let kept_by = match d.u32()? {
+        let version = d.u32()?;
+        let kept_by = match version {
             WITHOUT_SERVER => FIRST_SERVER,
-            WITH_SERVER => d.u32()?,
+            WITH_SERVER | WITH_PEERS => d.u32()?,
             version => return Err(RecordError::Version(version)),
         };
         if kept_by != server {
             return Ok(None);
         }
+        let peers: List<KeptPeer, PEERS_MAX> =
+            if version == WITH_PEERS { List::decode(&mut d)? } else { List(Vec::new()) };
+        let peers = peers.0.iter().map(KeptPeer::address).collect::<Result<_, _>>()?;
         let record = Record::decode(&mut d)?;
         if d.remaining() > 0 {
             return Err(XdrError::Invalid.into());
         }
-        Ok(Some(record))
+        Ok(Some((record, peers)))
     }
 }
 
 impl Table {
     /// The client with its persistent sessions, those of former lives, and `more`.
-    pub(super) fn kept_of(&self, client: &Client, more: Option<&Arc<Session>>) -> Record {
+    pub(super) fn kept_of(&self, server: u32, client: &Client, more: Option<&Arc<Session>>) -> Bytes {
         let former = self.former.get(&client.owner);
         let former = former.filter(|former| former.vfs == client.vfs && !std::ptr::eq(&***former, client));
         let of_former = former.map(|former| former.state().former_sessions.clone()).unwrap_or_default();
@@ -90,13 +123,14 @@ impl Table {
             ordinal: session.ordinal,
             fore: session.fore.clone(),
         });
-        Record {
+        let record = Record {
             owner: client.owner.clone().into(),
             verifier: client.verifier,
             principal: client.principal.into_iter().collect::<Vec<_>>().into(),
             next_ordinal: state.next_ordinal,
             sessions: sessions.collect::<Vec<_>>().into(),
-        }
+        };
+        record.to_bytes(server, &state.peers.addresses)
     }
 }
 
@@ -130,9 +164,15 @@ mod tests {
         let bytes = b"\0\0\0\x01\0\0\0\x03own\0verifier\0\0\0\x01\0\0\0\x07\0\0\0\x08\0\0\0\x010123456789abcdef\0\0\0\x06\
             \0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0\x03\0\0\0\x04\0\0\0\x05\0\0\0\0";
         let with_server = Bytes::from([b"\0\0\0\x02\0\x01\0\x03", &bytes[4..]].concat());
-        for (server, bytes) in [(1, Bytes::from_static(bytes)), (0x1_0003, with_server)] {
-            assert_eq!(record(1).to_bytes(server), bytes);
-            assert_eq!(Record::from_bytes(bytes.clone(), server).unwrap(), Some(record(1)));
+        let head = b"\0\0\0\x03\0\x01\0\x03\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\xff\xff\xc0\0\x02\x01\0\0\x03\xff";
+        let with_peers = Bytes::from([&head[..], &bytes[4..]].concat());
+        for (server, peers, bytes) in [
+            (1, vec![], Bytes::from_static(bytes)),
+            (0x1_0003, vec![], with_server),
+            (0x1_0003, vec![SocketAddr::from(([192, 0, 2, 1], 1023))], with_peers),
+        ] {
+            assert_eq!(record(1).to_bytes(server, &peers), bytes);
+            assert_eq!(Record::from_bytes(bytes.clone(), server).unwrap(), Some((record(1), peers)));
             assert_eq!(Record::from_bytes(bytes, 2).unwrap(), None);
         }
     }
@@ -141,18 +181,20 @@ mod tests {
     fn the_largest_record_is_small_enough() {
         let mut largest = record(2 * SESSIONS_MAX);
         largest.owner = Bytes::from(vec![1; OWNER_BYTES_MAX]).into();
-        assert!(largest.to_bytes(2).len() <= CLIENT_RECORD_BYTES_MAX);
+        assert!(
+            largest.to_bytes(2, &[SocketAddr::from(([0; 4], 0)); PEERS_MAX]).len() <= CLIENT_RECORD_BYTES_MAX
+        );
     }
 
     #[test]
     fn what_is_no_record_is_refused() {
-        let good = record(2).to_bytes(2);
+        let good = record(2).to_bytes(2, &[SocketAddr::from(([0; 4], 0))]);
         for cut in 0..good.len() {
             assert!(Record::from_bytes(good.slice(..cut), 2).is_err(), "{cut}");
         }
         let mut other = good.to_vec();
-        other[3] = 3;
-        assert!(matches!(Record::from_bytes(other.into(), 2), Err(RecordError::Version(3))));
+        other[3] = 4;
+        assert!(matches!(Record::from_bytes(other.into(), 2), Err(RecordError::Version(4))));
         let long: Bytes = [&good[..], b"0000"].concat().into();
         assert!(Record::from_bytes(long, 2).is_err());
     }

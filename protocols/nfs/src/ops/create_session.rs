@@ -20,6 +20,7 @@ pub(super) async fn create_session<V: Vfs>(
     let clients = &c.shared.clients;
     let client = clients.client(args.clientid)?;
     let _one = client.recording.lock().await;
+    c.shared.note_peer(&client, c.caller.peer.address);
     let plan = match clients.plan_session(
         client.clone(),
         &args,

@@ -48,7 +48,13 @@ impl Cluster {
 
     async fn serve(&mut self, server_id: impl Into<Option<u32>>) -> Running<Owner> {
         self.runs += 1;
-        let config = NfsConfig { server_id: server_id.into(), lease: LONG, ..config(self.runs) };
+        let server_id = server_id.into();
+        let config = NfsConfig {
+            server_id,
+            records_peers: server_id == Some(FLOATING),
+            lease: LONG,
+            ..config(self.runs)
+        };
         start(self.owner.as_ref().unwrap(), config).await
     }
 }
@@ -283,4 +289,21 @@ async fn connections_to_the_address_of_another_server_are_closed() {
             is_served = client.is_served() => assert_eq!(is_served, !is_foreign),
         }
     }
+}
+
+#[tokio::test]
+async fn a_floating_server_knows_the_connections_of_clients_that_have_not_returned() {
+    let mut cluster = Cluster::new(LONG).await;
+    let floating = cluster.serve(FLOATING).await;
+    let (client, _) = holder(&floating).await;
+    assert!(client.reconnect(floating.address).await.at(&[], Vec::new()).await.is_ok());
+    // The second connection is recorded in the background.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut successor = cluster.serve(FLOATING).await;
+    while successor.server.former_peers().len() != 2 {
+        assert!(Instant::now() < deadline, "{:?}", successor.server.former_peers());
+        successor = cluster.serve(FLOATING).await;
+    }
+    come_back(&successor).await;
+    assert_eq!(successor.server.former_peers(), []);
 }

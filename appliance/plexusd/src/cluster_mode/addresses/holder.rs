@@ -222,7 +222,7 @@ impl Holder {
             Err(FsError::Delay | FsError::Grace | FsError::Uncertain) => return Ok(()),
             Err(error) => return Err(failure(entry, &error, Problem::Failed)),
         };
-        let servers = self.heads.serve_at(config, &identity, entry.address.ip(), nfs);
+        let servers = self.heads.serve_at(config, &identity, entry.address.ip(), nfs.clone());
         serving.servers = Some(servers.map_err(|error| failure(entry, &error, Problem::Failed))?);
         let failed = |error: AddressError| failure(entry, &error, problem_of(&error));
         let begun = Instant::now();
@@ -235,8 +235,9 @@ impl Holder {
             }
         };
         tracing::info!(address = %entry.address, interface = held.interface(), "serving a floating address");
+        let resets = self.heads.reset_former_connections(entry.address.ip(), &nfs);
         tokio::select! {
-            () = self.report_served(entry) => Ok(()),
+            _ = async { tokio::join!(resets, self.report_served(entry)) } => Ok(()),
             refreshed = keep_refreshed(held) => refreshed.map_err(failed),
         }
     }

@@ -1,0 +1,78 @@
+//! The remote ends of a client's connections, as stored in its record.
+//!
+//! When the server's machine vanishes, a client that is waiting for a reply sends nothing, and so does not notice
+//! that another machine has the address. With these the successor can reset its connections.
+
+use super::{Client, Clients};
+use crate::server::Shared;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use vfs::Vfs;
+
+/// Connections recorded for one client: twice what Linux opens for a mount.
+pub(super) const PEERS_MAX: usize = 32;
+
+/// A client's latest connections.
+#[derive(Default)]
+pub(super) struct Peers {
+    /// The oldest first.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// A task is about to store them.
+    is_queued: bool,
+}
+
+impl Peers {
+    pub(super) fn new(addresses: Vec<SocketAddr>) -> Peers {
+        Peers { addresses, is_queued: false }
+    }
+
+    /// Returns whether `peer` is new.
+    fn add(&mut self, peer: SocketAddr) -> bool {
+        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        if self.addresses.contains(&peer) {
+            return false;
+        }
+        if self.addresses.len() == PEERS_MAX {
+            self.addresses.remove(0);
+        }
+        self.addresses.push(peer);
+        true
+    }
+}
+
+impl Clients {
+    /// The recorded connections of the clients that have not returned since an earlier run.
+    pub(crate) fn former_peers(&self) -> Vec<SocketAddr> {
+        self.table().former.values().flat_map(|former| former.state().peers.addresses.clone()).collect()
+    }
+}
+
+impl<V: Vfs> Shared<V> {
+    /// Notes a connection of `client`, whose record the caller is about to store.
+    pub(crate) fn note_peer(&self, client: &Client, peer: SocketAddr) {
+        if self.config.records_peers {
+            client.state().peers.add(peer);
+        }
+    }
+
+    /// Notes a connection of `client` and, if it is new, stores the record in the background.
+    pub(crate) fn record_peer(self: &Arc<Self>, client: &Arc<Client>, peer: SocketAddr) {
+        let mut state = client.state();
+        if !state.peers.add(peer) || std::mem::replace(&mut state.peers.is_queued, true) {
+            return;
+        }
+        let (shared, client) = (Arc::clone(self), Arc::clone(client));
+        tokio::spawn(async move {
+            let _one = client.recording.lock().await;
+            client.state().peers.is_queued = false;
+            let Some(record) = shared.clients.record(&client) else { return };
+            if let Err(status) = shared.keep(&client, record).await {
+                tracing::debug!(?status, "cannot record a client's connection: it may notice a move late");
+            }
+            if client.state().ended {
+                // It ended meanwhile, and the record would stay for ever.
+                shared.end_clients(vec![Arc::clone(&client)]).await;
+            }
+        });
+    }
+}
