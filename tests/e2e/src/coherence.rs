@@ -2,7 +2,8 @@
 //! names, and what they have seen must be explained by one order in which each operation happens at once, at some
 //! moment between its beginning and its end (Herlihy and Wing 1990); for NFS with defaults, by close-to-open.
 //!
-//! Meanwhile the daemon, mounts, workers and the guest are stopped, or killed and started again.
+//! Meanwhile the daemon, mounts, workers and the guest are stopped, or killed and started again. In a
+//! cluster the mounts are on different nodes, and the nodes are killed, stopped and cut off.
 
 mod check;
 mod evidence;
@@ -12,8 +13,10 @@ mod history;
 mod linear;
 mod models;
 mod names;
+mod node_faults;
 mod places;
 mod run;
+mod servers;
 mod sessions;
 mod show;
 mod worker;
@@ -65,6 +68,17 @@ pub enum CoherenceError {
     },
 }
 
+/// The cluster of a run: `data + parity` nodes in network namespaces of their own.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterPlan {
+    /// Data chunks of a stripe.
+    pub data: u8,
+    /// Parity chunks of a stripe, and the number of nodes that may be hit at once.
+    pub parity: u8,
+    /// How long the workers run, whatever the number of operations.
+    pub duration: Duration,
+}
+
 /// What to do.
 #[derive(Clone, Debug)]
 pub struct Coherence {
@@ -93,6 +107,8 @@ pub struct Coherence {
     pub options: DaemonOptions,
     /// Where the logs of all workers are kept, if anywhere.
     pub kept: Option<PathBuf>,
+    /// A cluster in place of the daemon. Faults then hit only its nodes. Needs root.
+    pub cluster: Option<ClusterPlan>,
 }
 
 /// What was done.
@@ -144,7 +160,16 @@ impl Coherence {
                 ..DaemonOptions::default()
             },
             kept: None,
+            cluster: None,
         }
+    }
+
+    /// The same mounts on different nodes of a cluster, under faults.
+    #[must_use]
+    pub fn cluster(seed: u64, cluster: ClusterPlan) -> Coherence {
+        let options =
+            DaemonOptions { configuration: "drive_size = \"1G\"".to_owned(), ..DaemonOptions::default() };
+        Coherence { faults: true, options, cluster: Some(cluster), ..Coherence::plexus(seed, u64::MAX) }
     }
 
     /// Checks once more what a former run has kept in `folder`.

@@ -139,15 +139,7 @@ impl Daemon {
         std::fs::write(&configuration, text)?;
         let log = File::options().create(true).append(true).open(folder.join("log"))?;
         let program = options.program.clone().map_or_else(|| program("plexusd"), Ok)?;
-        let mut command = match &namespace {
-            None => Command::new(program),
-            // nsenter executes the program under its own pid.
-            Some(namespace) => {
-                let mut command = Command::new("nsenter");
-                command.arg(format!("--net={}", namespace.display())).arg(program);
-                command
-            }
-        };
+        let mut command = command_in(namespace.as_deref(), &program);
         command
             .arg("--data")
             .arg(folder.join("data"))
@@ -233,6 +225,11 @@ impl Daemon {
         let output = self.plexus(&[&["--json", "s3", "key", "create", account], more].concat())?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         serde_json::from_slice(&output.stdout).map_err(|_| io::Error::other(said))
+    }
+
+    /// A command that runs `program` in the daemon's network namespace, under the command's own pid.
+    pub(crate) fn beside(&self, program: &Path) -> Command {
+        command_in(self.namespace.as_deref(), program)
     }
 
     /// Its process id.
@@ -374,6 +371,14 @@ impl Drop for Daemon {
     fn drop(&mut self) {
         let _ = self.kill();
     }
+}
+
+fn command_in(namespace: Option<&Path>, program: &Path) -> Command {
+    let Some(namespace) = namespace else { return Command::new(program) };
+    // nsenter executes the program under its own pid.
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", namespace.display())).arg(program);
+    command
 }
 
 /// Reads the daemon's output to its end; tells when it is ready, hangs up when it ends before that.

@@ -19,6 +19,7 @@ mod environment;
 mod everyday;
 mod guest;
 mod kills;
+mod lan;
 mod moments;
 mod mount;
 mod power;
@@ -32,7 +33,9 @@ mod workload;
 
 pub use attached::{attach, make, run};
 pub use cluster::{Cluster, ClusterOptions};
-pub use coherence::{Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way, lead_hands};
+pub use coherence::{
+    ClusterPlan, Coherence, CoherenceError, CoherenceReport, CoherenceWorker, Way, lead_hands,
+};
 pub use daemon::{Daemon, DaemonError, DaemonOptions, Network, TABLES};
 pub use disk::Disk;
 pub use doors::{Doors, DoorsError, DoorsReport, serve};
@@ -40,6 +43,7 @@ pub use environment::isolate;
 pub use everyday::{Everyday, EverydayError, Through};
 pub use guest::{Guest, GuestDone, GuestError, RunningGuest};
 pub use kills::{KillError, KillReport, Kills};
+pub use lan::{Lan, Partition};
 pub use mount::Mount;
 pub use power::{Door, PowerCut, PowerCutError, PowerCutReport};
 pub use programs::{

@@ -22,7 +22,7 @@ impl Mount {
     /// # Errors
     /// What the system says, or that the mount has ended at once.
     pub fn new(daemon: &Daemon, at: &Path) -> io::Result<Mount> {
-        Mount::start(Command::new(program("plexus")?).env("PLEXUS_DATA", daemon.data()).arg("mount"), at)
+        Mount::start(daemon.beside(&program("plexus")?).env("PLEXUS_DATA", daemon.data()).arg("mount"), at)
     }
 
     /// Mounts the filesystem `default` at `at` with these flags of `plexus mount`, without a data directory.

@@ -1,9 +1,10 @@
 //! Checks that all doors see one truth, with as many operations as told.
 
 use clap::Parser;
-use e2e::Coherence;
+use e2e::{ClusterPlan, Coherence};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Runs plexusd with two FUSE mounts here and two NFS mounts in a guest, does random operations at all of them on the
 /// same few files and names, and checks that one order explains what they have seen
@@ -42,6 +43,12 @@ struct Arguments {
     /// Minor version of NFS, 1 or 2, at the mount with defaults; the other mount has the other
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=2))]
     minor: u32,
+    /// A cluster of D+P nodes in network namespaces, of which at most P are killed, stopped or cut off; needs root
+    #[arg(long, value_name = "D+P", value_parser = protection, conflicts_with_all = ["power_cuts", "operations", "flags"])]
+    cluster: Option<(u8, u8)>,
+    /// How long a run on a cluster lasts
+    #[arg(long, default_value_t = 60, requires = "cluster")]
+    seconds: u64,
     /// Flags of plexusd
     #[arg(long, default_value = "--drive-size 4G", allow_hyphen_values = true)]
     flags: String,
@@ -53,17 +60,27 @@ struct Arguments {
     weigh: Option<PathBuf>,
 }
 
+fn protection(text: &str) -> Result<(u8, u8), String> {
+    let count = |text: &str| text.parse().ok().filter(|count| (1..=16).contains(count));
+    let counts = text.split_once('+').and_then(|(data, parity)| count(data).zip(count(parity)));
+    counts.ok_or_else(|| "expected D+P, each from 1 to 16".to_owned())
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut coherence = Coherence::plexus(arguments.seed, arguments.operations);
     coherence.faults = arguments.faults || arguments.power_cuts;
     coherence.power_cuts = arguments.power_cuts;
+    coherence.options.flags = arguments.flags.split_whitespace().map(str::to_owned).collect();
+    if let Some((data, parity)) = arguments.cluster {
+        let duration = Duration::from_secs(arguments.seconds);
+        coherence = Coherence::cluster(arguments.seed, ClusterPlan { data, parity, duration });
+    }
     coherence.unsynced = arguments.unsynced;
     coherence.at_fuse = arguments.at_fuse;
     coherence.at_nfs = arguments.at_nfs;
     coherence.generation = arguments.generation;
     coherence.minor = arguments.minor;
-    coherence.options.flags = arguments.flags.split_whitespace().map(str::to_owned).collect();
     if arguments.qemu {
         coherence.guest = Some(e2e::Guest::qemu());
     }

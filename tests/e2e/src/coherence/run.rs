@@ -4,7 +4,9 @@ use super::evidence::{self, Evidence};
 use super::faults::{Fault, Faults, Victims};
 use super::hands::{Far, Hands, Order, Push, Reply};
 use super::history::{Behind, now};
+use super::node_faults::Nodes;
 use super::places::Way;
+use super::servers::Servers;
 use super::worker::log_of;
 use super::{Coherence, CoherenceError, CoherenceReport};
 use crate::daemon::{Daemon, tail};
@@ -31,13 +33,13 @@ const DISK_BYTES: u64 = 16 << 30;
 /// So long after a mount is back, one of its workers may still meet what the former one had open.
 const AFTER_KILL: u64 = 5_000_000_000;
 
-/// Mounts twice and leads workers: `PORT MINOR MASTER-PORT`. Two mounts of one minor version would be one client to the
+/// Mounts twice and leads workers: `PORT MINOR MASTER-PORT SECOND-PORT`. Two mounts of one minor version would be one client to the
 /// server, which has nothing to ask back from a client for the client's own sake.
 const SCRIPT: &str = r#"#!/bin/bash
 modprobe nfsv4
 mkdir -p /tmp/strict /tmp/defaults
 mount -t nfs4 -o vers=4.$((3 - $2)),port=$1,actimeo=0,lookupcache=none $HOST:/default /tmp/strict || exit 3
-mount -t nfs4 -o vers=4.$2,port=$1 $HOST:/default /tmp/defaults || exit 3
+mount -t nfs4 -o vers=4.$2,port=$4 $HOST:/default /tmp/defaults || exit 3
 /host/coherence-hand lead $HOST:$3 || exit 4
 umount /tmp/strict /tmp/defaults || exit 5
 "#;
@@ -64,7 +66,7 @@ struct Run<'a> {
     plan: &'a Coherence,
     folder: PathBuf,
     job: PathBuf,
-    daemon: Daemon,
+    servers: Servers,
     /// What the daemon's data are on, where its power shall be cut.
     disk: Option<Disk>,
     mounts: Vec<Mount>,
@@ -106,18 +108,21 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
     if let Some(disk) = &disk {
         options.program = Some(disk.machine(&program("plexusd")?)?);
     }
-    let daemon = Daemon::start(&home, &options)?;
-    let mounts = DOORS[..2].iter().map(|(name, _)| Mount::new(&daemon, &folder.join(name)));
+    let servers = match &plan.cluster {
+        Some(cluster) => Servers::Cluster(Box::new(Nodes::start(&home, cluster, &options)?)),
+        None => Servers::Single(Box::new(Daemon::start(&home, &options)?)),
+    };
+    let mounts = (0..2).map(|door| servers.mount(door, &folder.join(DOORS[door].0)));
     let mounts = mounts.collect::<io::Result<Vec<Mount>>>()?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
     File::create(job.join("gen-1"))?;
-    let guest = plan.guest.as_ref().map(|guest| boot(guest, plan, &daemon, &listener, &job)).transpose()?;
+    let guest = plan.guest.as_ref().map(|guest| boot(guest, plan, &servers, &listener, &job)).transpose()?;
     let doors = if guest.is_some() { DOORS.len() } else { 2 };
     let mut run = Run {
         plan,
         folder,
         job,
-        daemon,
+        servers,
         disk,
         mounts,
         here: Hands::default(),
@@ -139,23 +144,25 @@ pub(super) fn run(plan: &Coherence) -> Result<CoherenceReport, CoherenceError> {
             run.hire(run.posts.len() - 1)?;
         }
     }
-    run.work()?;
-    run.end()?;
+    let ended = run.work().and_then(|()| run.end());
+    run.keep_logs()?;
+    ended?;
     run.check()
 }
 
 fn boot(
     guest: &Guest,
     plan: &Coherence,
-    daemon: &Daemon,
+    servers: &Servers,
     listener: &TcpListener,
     job: &Path,
 ) -> Result<(RunningGuest, Far), CoherenceError> {
-    let limit = Duration::from_secs(600)
-        + Duration::from_millis(50) * u32::try_from(plan.operations).unwrap_or(u32::MAX);
+    let for_operations = Duration::from_millis(50) * u32::try_from(plan.operations).unwrap_or(u32::MAX);
+    let limit = Duration::from_secs(600) + plan.cluster.map_or(for_operations, |cluster| cluster.duration);
     let guest = guest.clone().host(&build_folder()?).shared(job).limit(limit);
-    let ports = [daemon.nfs().port().to_string(), listener.local_addr()?.port().to_string()];
-    let mut guest = guest.start(SCRIPT, &[&ports[0], &plan.minor.to_string(), &ports[1]])?;
+    let ports = [servers.nfs_port(2)?, listener.local_addr()?.port(), servers.nfs_port(3)?]
+        .map(|port| port.to_string());
+    let mut guest = guest.start(SCRIPT, &[&ports[0], &plan.minor.to_string(), &ports[1], &ports[2]])?;
     listener.set_nonblocking(true)?;
     let start = Instant::now();
     let mut far = loop {
@@ -180,8 +187,40 @@ fn boot(
 
 impl Run<'_> {
     fn failed(&mut self, what: impl Into<String>) -> CoherenceError {
-        let what = format!("{}\nfaults: {}", what.into(), self.told.join(" "));
-        CoherenceError::Failed { seed: self.plan.seed, what, daemon: self.daemon.log() }
+        let recovery = self.end_node_faults().err().map(|error| format!("; {error}")).unwrap_or_default();
+        let what = format!("{}{recovery}\nfaults: {}", what.into(), self.told.join(" "));
+        CoherenceError::Failed { seed: self.plan.seed, what, daemon: self.servers.logs() }
+    }
+
+    /// Ends the faults of a cluster, and records them. Fails if the cluster has not recovered from one.
+    fn end_node_faults(&mut self) -> io::Result<()> {
+        let (log, outcome) = self.servers.end_faults();
+        for (name, description) in log.faults {
+            *self.report.faults.entry(name).or_default() += 1;
+            self.told.push(description);
+        }
+        self.deaths.extend(log.outages);
+        // A FUSE mount that is cut off with its node may lose its locks and buffered writes, and reports that.
+        for (node, from, until) in log.partitions {
+            let on_node = (0..self.mounts.len()).filter(|mount| self.servers.node_of(*mount) == node);
+            self.excuses.extend(on_node.map(|mount| (mount, from, until + AFTER_KILL)));
+        }
+        outcome
+    }
+
+    /// Copies the logs of daemons, mounts and guest, if the run is to be kept.
+    fn keep_logs(&self) -> io::Result<()> {
+        if self.plan.kept.is_none() {
+            return Ok(());
+        }
+        for (name, _) in &DOORS[..2] {
+            std::fs::copy(self.folder.join(format!("{name}.log")), self.job.join(format!("{name}.txt")))?;
+        }
+        if let Some(job) = self.guest.as_ref().and_then(|(guest, _)| guest.job()) {
+            // Not every guest has one.
+            let _ = std::fs::copy(job.join("console"), self.job.join("console.txt"));
+        }
+        self.servers.keep_logs(&self.job)
     }
 
     /// Has the hands in the guest do something; nothing comes back if there is no guest.
@@ -269,7 +308,11 @@ impl Run<'_> {
         let (mut total, mut generation, mut generation_began) = (0, 1, 0);
         let (mut last_done, mut last_clock) = (Instant::now(), Instant::now());
         self.begun = Instant::now();
-        while total < self.plan.operations {
+        if self.plan.faults {
+            self.servers.start_faults(self.plan.seed);
+        }
+        let duration = self.plan.cluster.map_or(Duration::MAX, |cluster| cluster.duration);
+        while total < self.plan.operations && self.begun.elapsed() < duration && !self.servers.has_failed() {
             std::thread::sleep(LOOK);
             let counted = self.count()?;
             if counted > total {
@@ -290,10 +333,14 @@ impl Run<'_> {
                 last_clock = Instant::now();
             }
             if self.plan.faults
+                && self.plan.cluster.is_none()
                 && let Some(fault) = faults.due()
             {
                 self.disturb(fault, &mut faults)?;
             }
+        }
+        if let Err(error) = self.end_node_faults() {
+            return Err(self.failed(format!("the cluster did not recover: {error}")));
         }
         self.report.took = self.begun.elapsed();
         Ok(())
@@ -363,8 +410,8 @@ impl Run<'_> {
 
     fn signal(&mut self, fault: Fault, signal: Signal) -> io::Result<()> {
         match fault {
-            Fault::StopDaemon if signal == Signal::STOP => self.daemon.pause()?,
-            Fault::StopDaemon => self.daemon.resume()?,
+            Fault::StopDaemon if signal == Signal::STOP => self.servers.single()?.pause()?,
+            Fault::StopDaemon => self.servers.single()?.resume()?,
             Fault::StopMount(mount) if signal == Signal::STOP => self.mounts[mount].stop()?,
             Fault::StopMount(mount) => self.mounts[mount].resume()?,
             Fault::StopGuest => {
@@ -418,7 +465,7 @@ impl Run<'_> {
             Fault::KillDaemon => {
                 self.resumed.retain(|(_, other)| *other != Fault::StopDaemon);
                 self.deaths.push(now());
-                self.daemon.revive()?;
+                self.servers.single()?.revive()?;
             }
             Fault::CutPower => self.cut_power()?,
             Fault::KillMount(mount) => self.kill_mount(mount)?,
@@ -432,12 +479,12 @@ impl Run<'_> {
         let Some(disk) = &mut self.disk else { return Ok(()) };
         self.resumed.retain(|(_, other)| *other != Fault::StopDaemon);
         // Whoever is served now must not hear of a disk that fails.
-        self.daemon.pause()?;
+        self.servers.single()?.pause()?;
         disk.cut()?;
         self.deaths.push(now());
-        self.daemon.kill()?;
+        self.servers.single()?.kill()?;
         disk.restore()?;
-        self.daemon.revive()?;
+        self.servers.single()?.revive()?;
         Ok(())
     }
 
@@ -448,7 +495,7 @@ impl Run<'_> {
         // It asks the daemon when it starts.
         self.wake(|other| other == Fault::StopDaemon)?;
         let at = self.folder.join(DOORS[mount].0);
-        self.mounts[mount] = Mount::new(&self.daemon, &at)?;
+        self.mounts[mount] = self.servers.mount(mount, &at)?;
         self.excuses.push((mount, killed, now() + AFTER_KILL));
         Ok(())
     }
@@ -465,7 +512,7 @@ impl Run<'_> {
             self.clocks.push(far.behind);
         }
         self.wake(|other| other == Fault::StopDaemon)?;
-        self.guest = Some(boot(plan, self.plan, &self.daemon, &self.listener, &self.job)?);
+        self.guest = Some(boot(plan, self.plan, &self.servers, &self.listener, &self.job)?);
         for post in 0..self.posts.len() {
             if Self::in_guest(self.posts[post].door) {
                 self.hire(post)?;
@@ -488,9 +535,9 @@ impl Run<'_> {
             let output = self.cut();
             return Err(self.failed(format!("workers have failed: {ended:?}\n{output}")));
         }
-        let fsck = self.daemon.plexus(&["fsck"])?;
+        let fsck = self.servers.fsck()?;
         if !fsck.status.success() {
-            return Err(self.failed(String::from_utf8_lossy(&fsck.stdout)));
+            return Err(self.failed(String::from_utf8_lossy(&[fsck.stdout, fsck.stderr].concat())));
         }
         Ok(())
     }
@@ -512,13 +559,6 @@ impl Run<'_> {
             faults: self.told.join(" "),
         };
         evidence.keep(&self.job)?;
-        if self.plan.kept.is_some() {
-            std::fs::copy(self.daemon.log_file(), self.job.join("daemon.txt"))?;
-            if let Some(job) = self.guest.as_ref().and_then(|(guest, _)| guest.job()) {
-                // Not every guest has one.
-                let _ = std::fs::copy(job.join("console"), self.job.join("console.txt"));
-            }
-        }
         let weighed = evidence.weigh(&self.job)?;
         self.report.operations = weighed.operations;
         self.report.unknown = weighed.unknown;
