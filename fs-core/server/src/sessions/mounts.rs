@@ -32,7 +32,8 @@ const FIRST_LINE: &str = "plexus-mounts 1";
 const CLUSTER_FIRST_LINE: &str = "plexus-sessions 1";
 /// How long mounts that may still be alive are waited for, from when this run starts to serve.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a head session has to connect to a new owner. Once it has, it gets [`RECONNECT_TIMEOUT`].
+/// How long a new owner waits for absent head sessions after the latest one has connected. So it waits longer
+/// when all are slow, though never beyond [`RECONNECT_TIMEOUT`].
 pub(crate) const HEAD_RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed save of a cluster's registry is retried.
 const SAVE_RETRY: Duration = Duration::from_millis(250);
@@ -91,6 +92,8 @@ struct HeadSessions {
     all: BTreeSet<ClientId>,
     /// Those of the previous owner that have not connected to this one.
     absent: BTreeSet<ClientId>,
+    /// When a session last connected for the first time. That of the owner's own node always does.
+    latest_arrival: Option<Instant>,
 }
 
 /// The state of a fenced mount: other clients proceed without it.
@@ -158,7 +161,7 @@ impl MountRegistry {
         let known = Arc::new(AsyncMutex::new(known));
         MountRegistry {
             store,
-            heads: Mutex::new(HeadSessions { absent: heads.clone(), all: heads }),
+            heads: Mutex::new(HeadSessions { absent: heads.clone(), all: heads, latest_arrival: None }),
             known,
             missing,
             passed: Mutex::default(),
@@ -177,8 +180,9 @@ impl MountRegistry {
     /// Records that a head session has connected. Returns whether it may still restore its state.
     pub(crate) fn head_connected(&self, session: ClientId) -> bool {
         let mut heads = self.heads.lock();
-        heads.all.insert(session);
-        heads.absent.remove(&session);
+        if heads.all.insert(session) | heads.absent.remove(&session) {
+            heads.latest_arrival = Some(awake::now());
+        }
         drop(heads);
         self.may_return(session)
     }
@@ -310,11 +314,12 @@ impl MountRegistry {
         self.missing.lock().contains_key(&client)
     }
 
-    /// The mount has restored its state, or never will.
-    pub(crate) fn came_back(&self, client: ClientId) {
+    /// The mount has restored its state, or never will. Returns whether it was being waited for.
+    pub(crate) fn came_back(&self, client: ClientId) -> bool {
         let mut missing = self.missing.lock();
-        missing.remove(&client);
+        let was_missing = missing.remove(&client).is_some();
         self.note(&missing);
+        was_missing
     }
 
     fn note(&self, missing: &Mounts) {
@@ -351,11 +356,13 @@ impl MountRegistry {
     /// their state would be older than what other clients do from now on.
     pub(crate) async fn look(&self) {
         let Some(begun) = self.begun.get() else { return };
-        let waited = awake::now().saturating_duration_since(*begun);
-        let absent = self.heads.lock().absent.clone();
-        let too_late = |client: &ClientId| {
-            waited >= if absent.contains(client) { HEAD_RECONNECT_TIMEOUT } else { RECONNECT_TIMEOUT }
+        let now = awake::now();
+        let overdue = {
+            let heads = self.heads.lock();
+            let is_quiet = heads.latest_arrival.is_some_and(|at| now >= at + HEAD_RECONNECT_TIMEOUT);
+            if is_quiet { heads.absent.clone() } else { BTreeSet::new() }
         };
+        let too_late = |client: &ClientId| now >= *begun + RECONNECT_TIMEOUT || overdue.contains(client);
         let gone: Vec<(ClientId, bool)> = {
             let missing = self.missing.lock();
             let known = missing.iter().map(|(client, process)| (*client, process.is_none_or(Process::lives)));
@@ -367,11 +374,18 @@ impl MountRegistry {
                 true => self.pass_if(client, || self.may_return(client)).await,
                 false => self.leave(client).await,
             };
-            self.came_back(client);
+            let was_missing = self.came_back(client);
             if let Err(error) = written {
                 tracing::warn!(%error, "cannot unregister a missing mount: the next run may wait for it");
             }
-            tracing::warn!(client = format!("{:032x}", client.0), "mount did not recover: giving up on it");
+            // Every waiting request gets here.
+            if was_missing || !lives {
+                let kind = if self.heads.lock().all.contains(&client) { "head session" } else { "mount" };
+                tracing::warn!(
+                    client = format!("{:032x}", client.0),
+                    "{kind} did not recover: giving up on it"
+                );
+            }
         }
     }
 }
@@ -507,6 +521,27 @@ mod tests {
         assert!(next.may_pass(one) && !open().may_return(one));
         next.caught_up(one, None, next.passed(one).unwrap()).await.unwrap();
         assert!(open().may_return(one));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owner_waits_for_heads_as_long_as_they_keep_arriving() {
+        let stored = "plexus-sessions 1\n1 head\n2 head\n3 head\n4 mount\n";
+        let registry =
+            MountRegistry::replicated(Some(stored), Arc::new(|_| Box::pin(async { Ok(()) }))).unwrap();
+        let waited_for_after = async |millis| {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            registry.look().await;
+            [1, 2, 3, 4].map(|session| registry.may_return(ClientId(session)))
+        };
+        registry.start();
+        assert_eq!(waited_for_after(3000).await, [true; 4]);
+        assert!(registry.head_connected(ClientId(1)));
+        assert_eq!(waited_for_after(1500).await, [true; 4]);
+        assert!(registry.head_connected(ClientId(2)));
+        assert_eq!(waited_for_after(1500).await, [true; 4]);
+        assert_eq!(waited_for_after(600).await, [true, true, false, true]);
+        assert!(!registry.head_connected(ClientId(3)));
+        assert_eq!(waited_for_after(3500).await, [false; 4]);
     }
 
     #[test]

@@ -84,9 +84,11 @@ impl<V: Vfs> Heads<V> {
         let (left, client_lease) = (awake::now(), self.options.client_lease);
         let absent_after = |time: Duration| self.absent_at(session, connection, left + time);
 
-        let Some(transition) = absent_after(RECONNECT_GRACE).await else { return };
-        self.vfs.fence_head(session).await;
-        drop(transition);
+        // The registry decides when to fence a session of the previous owner.
+        if connection.is_some() {
+            let Some(_transition) = absent_after(RECONNECT_GRACE).await else { return };
+            self.vfs.fence_head(session).await;
+        }
 
         let Some(transition) = absent_after(SESSION_LEASE.min(client_lease)).await else { return };
         tracing::warn!(
