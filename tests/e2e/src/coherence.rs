@@ -75,7 +75,7 @@ pub struct ClusterPlan {
     pub data: u8,
     /// Parity chunks of a stripe, and the number of nodes that may be hit at once.
     pub parity: u8,
-    /// How long the workers run, whatever the number of operations.
+    /// How long the workers run at least. They go on until each kind of fault has been injected.
     pub duration: Duration,
 }
 

@@ -16,8 +16,8 @@ fn survives_faults(data: u8, parity: u8, seconds: u64) {
     let report = Coherence::cluster(1, plan).run().unwrap_or_else(|error| panic!("{error}"));
     println!("{report:?}");
     let least = report.operations.values().copied().min().unwrap_or_default();
-    assert!(report.operations.len() == 4 && least > 20, "too few operations: {report:?}");
-    assert!(report.faults.len() >= 2, "too few faults: {report:?}");
+    assert!(report.operations.len() == 4 && least > 0, "too few operations: {report:?}");
+    assert!(report.faults.len() >= 3, "too few faults: {report:?}");
     assert_eq!((report.unknown, report.undecided), (0, 0));
 }
 

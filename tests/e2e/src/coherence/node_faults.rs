@@ -12,7 +12,7 @@ use admin::{Health, NodeState};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use suites::Random;
@@ -69,10 +69,16 @@ pub(super) struct Nodes {
 /// The thread that injects faults. Dropping it ends the thread, and with it the cluster.
 pub(super) struct Injector {
     stop: Arc<AtomicBool>,
+    rounds: Arc<AtomicU32>,
     thread: Option<JoinHandle<(Nodes, io::Result<()>)>>,
 }
 
 impl Injector {
+    /// Whether a kill, a partition and a stop have each been completed.
+    pub(super) fn has_covered_each_kind(&self) -> bool {
+        self.rounds.load(Ordering::Relaxed) >= 3
+    }
+
     /// Whether it has ended by itself, with an error.
     pub(super) fn has_failed(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
@@ -107,8 +113,8 @@ impl Nodes {
 
     /// Starts to inject the faults that follow from `seed`.
     pub(super) fn inject(mut self, seed: u64) -> Injector {
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
+        let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+        let (stopped, completed) = (stop.clone(), rounds.clone());
         let thread = std::thread::spawn(move || {
             let (mut random, begun, mut outcome) = (Random::new(seed), Instant::now(), Ok(()));
             // In turn, so that a short run has every kind.
@@ -118,10 +124,11 @@ impl Nodes {
                     break;
                 }
                 outcome = self.round(fault, &mut random, begun);
+                completed.fetch_add(1, Ordering::Relaxed);
             }
             (self, outcome)
         });
-        Injector { stop, thread: Some(thread) }
+        Injector { stop, rounds, thread: Some(thread) }
     }
 
     fn round(&mut self, first: Fault, random: &mut Random, begun: Instant) -> io::Result<()> {

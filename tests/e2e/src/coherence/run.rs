@@ -312,7 +312,10 @@ impl Run<'_> {
             self.servers.start_faults(self.plan.seed);
         }
         let duration = self.plan.cluster.map_or(Duration::MAX, |cluster| cluster.duration);
-        while total < self.plan.operations && self.begun.elapsed() < duration && !self.servers.has_failed() {
+        while total < self.plan.operations && !self.servers.has_failed() {
+            if self.begun.elapsed() >= duration && !self.servers.needs_more_faults() {
+                break;
+            }
             std::thread::sleep(LOOK);
             let counted = self.count()?;
             if counted > total {

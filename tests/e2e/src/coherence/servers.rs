@@ -66,6 +66,11 @@ impl Servers {
         matches!(self, Servers::Disturbed(injector) if injector.has_failed())
     }
 
+    /// Whether a cluster has yet to meet one of the kinds of fault.
+    pub(super) fn needs_more_faults(&self) -> bool {
+        matches!(self, Servers::Disturbed(injector) if !injector.has_covered_each_kind())
+    }
+
     /// Ends the faults of a cluster. Returns what was done, and whether the cluster recovered each time.
     pub(super) fn end_faults(&mut self) -> (FaultLog, io::Result<()>) {
         let Servers::Disturbed(injector) = self else { return (FaultLog::default(), Ok(())) };
