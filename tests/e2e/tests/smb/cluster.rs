@@ -1,8 +1,9 @@
 //! Locks and deny modes across protocols and nodes, on a cluster of three daemons.
 
 use crate::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
-use crate::fixture::create_users;
+use crate::fixture::{create_users, samba};
 use crate::nfs_client::{self, Client, Outcome};
+use crate::torture;
 use e2e::{Cluster, ClusterOptions};
 use nfs_wire::{Args, CloseArgs, FileHandle, LockOutcome, LockType, LockuArgs, Reply, Stateid};
 use nix::errno::Errno;
@@ -16,6 +17,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -242,4 +244,59 @@ fn a_client_keeps_its_handles_locks_and_writes_when_the_owner_is_killed() {
     assert_eq!(fs::read(mount.at.join("private")).unwrap(), b"before and after");
     assert_eq!(fs::read(mount.at.join("shared")).unwrap(), b"\0x");
     assert_eq!(theirs.0.probe("temporary"), Err(Status::OBJECT_NAME_NOT_FOUND));
+}
+
+/// Adds 1 to the number in `counter` under a lock, and passes a file through every change of a name.
+fn work((smb, counter): &mut (Smb, u64), name: &str) {
+    smb.lock(*counter, 0, 8, EXCLUSIVE).unwrap();
+    let count: u32 = smb.read(*counter, 0, 8).unwrap().parse().unwrap();
+    smb.write(*counter, 0, &format!("{:08}", count + 1)).unwrap();
+    smb.lock(*counter, 0, 8, UNLOCK).unwrap();
+
+    let file = smb.create(name, READ_WRITE | access::DELETE, 0, CREATE, 0).unwrap();
+    smb.write(file, 0, name).unwrap();
+    smb.rename(file, &format!("{name}-renamed"), false).unwrap();
+    assert_eq!(smb.read(file, 0, 99).unwrap(), name);
+    smb.set_delete(file, true).unwrap();
+    smb.close(file).unwrap();
+}
+
+#[test]
+fn requests_in_flight_take_effect_once_when_the_owner_is_killed() {
+    let scratch = TempDir::new().unwrap();
+    let mut cluster = start(&scratch);
+    let owner = cluster.owner().unwrap();
+    let mut clients = [0, 1, 0, 1].map(|step| open_smb(&cluster, (owner + step) % 3 + 1, "counter"));
+    clients[0].0.write(clients[0].1, 0, "00000000").unwrap();
+    let (rounds, stop) = (&AtomicU32::new(0), &AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        for (number, client) in clients.iter_mut().enumerate() {
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    work(client, &format!("file-{number}"));
+                    rounds.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        let progress = |cluster: &Cluster| {
+            let goal = rounds.load(Ordering::Relaxed) + 20;
+            cluster.wait_for("progress", || (rounds.load(Ordering::Relaxed) >= goal).then_some(()))
+        };
+        let outcome = progress(&cluster).and_then(|()| cluster.kill(owner)).and_then(|()| progress(&cluster));
+        stop.store(true, Ordering::Relaxed);
+        outcome.unwrap();
+    });
+    let (smb, counter) = &mut clients[0];
+    assert_eq!(smb.read(*counter, 0, 8).unwrap(), format!("{:08}", rounds.load(Ordering::Relaxed)));
+    assert_eq!(smb.names(""), ["counter"]);
+}
+
+#[test]
+fn smbtorture_passes_as_on_a_single_node() {
+    let scratch = TempDir::new().unwrap();
+    let cluster = start(&scratch);
+    let port = cluster.smb(cluster.owner().unwrap() % 3 + 1).port().to_string();
+    for suite in ["lock", "sharemode", "rename"] {
+        torture::check(samba("smbtorture", scratch.path(), &port), suite, &[], || cluster.logs());
+    }
 }

@@ -3,6 +3,7 @@
 use e2e::{Daemon, DaemonOptions, program};
 use std::io::Write;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
 
@@ -26,20 +27,12 @@ impl Fixture {
         let daemon = Daemon::start(scratch.path(), &options).unwrap();
         let address: SocketAddr = daemon.status().unwrap().smb.unwrap().parse().unwrap();
         create_users(&daemon);
-        // Samba's tools read no configuration of the machine, and write only here.
-        let samba = scratch.path().display();
-        let directories = ["lock directory", "state directory", "cache directory", "private dir"];
-        let lines = directories.map(|key| format!("{key} = {samba}\n")).concat();
-        std::fs::write(scratch.path().join("smb.conf"), format!("[global]\n{lines}")).unwrap();
         Fixture { daemon, port: address.port().to_string(), scratch }
     }
 
     /// One of Samba's tools, with the port and the user; later arguments override them.
     pub(crate) fn samba(&self, tool: &str) -> Command {
-        let mut command = Command::new(tool);
-        command.current_dir(self.scratch.path()).arg("--configfile=smb.conf");
-        command.args(["-p", &self.port, "-U", &format!("{USER}%{PASSWORD}"), "--use-kerberos=off"]);
-        command
+        samba(tool, self.scratch.path(), &self.port)
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -48,6 +41,17 @@ impl Fixture {
         assert!(output.status.success(), "{command:?}:\n{}\n{}", text(&output), self.daemon.log());
         text(&output)
     }
+}
+
+/// One of Samba's tools. It reads no configuration of the machine, and writes only in `scratch`.
+pub(crate) fn samba(tool: &str, scratch: &Path, port: &str) -> Command {
+    let directories = ["lock directory", "state directory", "cache directory", "private dir"];
+    let lines = directories.map(|key| format!("{key} = {}\n", scratch.display())).concat();
+    std::fs::write(scratch.join("smb.conf"), format!("[global]\n{lines}")).unwrap();
+    let mut command = Command::new(tool);
+    command.current_dir(scratch).arg("--configfile=smb.conf");
+    command.args(["-p", port, "-U", &format!("{USER}%{PASSWORD}"), "--use-kerberos=off"]);
+    command
 }
 
 pub(crate) fn create_users(daemon: &Daemon) {

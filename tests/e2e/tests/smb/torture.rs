@@ -2,13 +2,18 @@
 
 use crate::fixture::{Fixture, text};
 use std::collections::BTreeSet;
+use std::process::Command;
 
 const KNOWN_FAILURES: &str = include_str!("../../known-failures/smbtorture");
 
 /// Runs the named tests of a suite, or all of them if none is named.
 fn run(suite: &str, tests: &[&str]) {
     let fixture = Fixture::start("");
-    let mut command = fixture.samba("smbtorture");
+    check(fixture.samba("smbtorture"), suite, tests, || fixture.daemon.log());
+}
+
+/// As [`run`], with a command that names the server.
+pub(crate) fn check(mut command: Command, suite: &str, tests: &[&str], log: impl Fn() -> String) {
     command.arg("//127.0.0.1/default").args(tests.iter().map(|test| format!("smb2.{suite}.{test}")));
     if tests.is_empty() {
         command.arg(format!("smb2.{suite}"));
@@ -26,7 +31,7 @@ fn run(suite: &str, tests: &[&str]) {
         .filter_map(|line| line.split(' ').next()?.strip_prefix(suite)?.strip_prefix('.'))
         .filter(|test| tests.is_empty() || tests.contains(test))
         .collect();
-    assert_eq!(with_outcome(&["failure", "error"]), known, "{output}\n{}", fixture.daemon.log());
+    assert_eq!(with_outcome(&["failure", "error"]), known, "{output}\n{}", log());
     assert!(!with_outcome(&["success"]).is_empty(), "{output}");
 }
 
