@@ -1,13 +1,13 @@
-//! Who calls: supplementary groups, the system call they are in, the signals that wait for them.
+//! What procfs shows of a caller: its supplementary groups, and whether it has been killed.
 
 use std::collections::HashMap;
 use std::fs;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use types::Cred;
 use types::limits::GROUPS_MAX;
 
-/// How long groups are believed; setgroups(2) is seen after this time at the latest.
+/// How long groups are cached. Outdated groups only cost a repeated request (see `rights`).
 const GROUPS_LIFE: Duration = Duration::from_secs(1);
 /// Callers remembered at once.
 const CALLERS_MAX: usize = 1024;
@@ -51,7 +51,12 @@ impl Callers {
 }
 
 fn status_of(pid: u32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{pid}/status")).ok()
+    // Requests carry the process IDs of the mount's PID namespace. Another namespace's procfs shows others.
+    static IS_OWN_PROCFS: LazyLock<bool> = LazyLock::new(|| {
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        field(&status, "NSpid").is_none_or(|ids| ids.split_whitespace().count() == 1)
+    });
+    IS_OWN_PROCFS.then(|| fs::read_to_string(format!("/proc/{pid}/status")).ok())?
 }
 
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
@@ -61,18 +66,6 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 fn groups_in(status: &str) -> Vec<u32> {
     let groups = field(status, "Groups").unwrap_or_default();
     groups.split_whitespace().filter_map(|group| group.parse().ok()).take(GROUPS_MAX).collect()
-}
-
-/// Whether a signal waits that the caller neither blocks nor ignores; `None` when nobody can say.
-pub(crate) fn has_signal(pid: u32) -> Option<bool> {
-    if pid == 0 {
-        return None;
-    }
-    signal_in(&status_of(pid)?)
-}
-
-fn signal_in(status: &str) -> Option<bool> {
-    Some(pending_in(status)? & !mask_in(status, "SigBlk")? & !mask_in(status, "SigIgn")? != 0)
 }
 
 /// Whether the caller has been killed and only waits for our answer to die.
@@ -89,15 +82,6 @@ fn pending_in(status: &str) -> Option<u64> {
     Some(mask_in(status, "SigPnd")? | mask_in(status, "ShdPnd")?)
 }
 
-/// Whether the caller is in flock(2), as far as procfs tells.
-pub(crate) fn is_in_flock(pid: u32) -> bool {
-    // flock's number: 73 on x86-64, 143 for 32-bit programs there, 32 where numbers are generic.
-    let flock: &[&str] = if cfg!(target_arch = "x86_64") { &["73", "143"] } else { &["32"] };
-    pid != 0
-        && fs::read_to_string(format!("/proc/{pid}/syscall"))
-            .is_ok_and(|text| text.split_whitespace().next().is_some_and(|number| flock.contains(&number)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,9 +92,8 @@ mod tests {
     #[test]
     fn status_is_read() {
         assert_eq!(groups_in(STATUS), [4, 24, 1000]);
-        assert_eq!(signal_in(STATUS), Some(true));
-        assert_eq!(signal_in(&STATUS.replace("SigBlk:\t0000000000000000", "SigBlk:\t2")), Some(false));
-        assert_eq!(signal_in("Name:\tx\n"), None);
+        assert_eq!(pending_in(STATUS), Some(2));
+        assert_eq!(pending_in("Name:\tx\n"), None);
     }
 
     #[test]

@@ -3,18 +3,21 @@
 use crate::answer::{Desk, Fail};
 use crate::caller::Callers;
 use crate::gone::Gone;
+use crate::interrupts::Interrupts;
 use crate::lockers::Lockers;
 use crate::ops;
 use crate::options::MountOptions;
+use crate::owners::Owners;
 use crate::pages::{Orders, Pages};
+use crate::rights::Rights;
 use crate::status;
 use crate::translate::Numbers;
 use crate::trusted::{Trusted, Trusts};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use std::ffi::OsStr;
 use std::future::Future;
@@ -27,6 +30,9 @@ use types::limits::IO_BYTES_MAX;
 use types::{FileId, FsError};
 use vfs::{Ctx, FsResult, Vfs};
 
+/// A user and group without rights of their own.
+pub(crate) const NOBODY: u32 = 65_534;
+
 /// One mounted session.
 pub(crate) struct Head<V> {
     pub(crate) vfs: Arc<V>,
@@ -34,11 +40,15 @@ pub(crate) struct Head<V> {
     pub(crate) options: MountOptions,
     pub(crate) callers: Callers,
     pub(crate) lockers: Arc<Lockers>,
+    pub(crate) interrupts: Arc<Interrupts>,
+    pub(crate) owners: Arc<Owners>,
     pub(crate) gone: Arc<Gone>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) trusted: Arc<Trusted>,
     /// Whether the kernel can let go of a name and of nothing else.
     pub(crate) names_expire: bool,
+    /// Whether the kernel marks the writes that must clear setuid and setgid bits.
+    pub(crate) marks_setid_kills: bool,
     pub(crate) desk: Desk,
 }
 
@@ -50,13 +60,23 @@ impl<V: Vfs> Head<V> {
         options: MountOptions,
         runtime: Handle,
     ) -> (Head<V>, Orders) {
-        let desk = Desk::new(runtime, options.in_flight);
-        let numbers = Numbers { root };
-        let (callers, lockers, gone) = (Callers::default(), Arc::default(), Arc::default());
         let (pages, orders) = Pages::new();
-        let pages = Arc::new(pages);
-        let (trusted, names_expire) = (Arc::default(), false);
-        (Head { vfs, numbers, options, callers, lockers, gone, pages, trusted, names_expire, desk }, orders)
+        let head = Head {
+            vfs,
+            numbers: Numbers { root },
+            desk: Desk::new(runtime, options.in_flight),
+            options,
+            callers: Callers::default(),
+            lockers: Arc::default(),
+            interrupts: Arc::default(),
+            owners: Arc::new(Owners::new(root)),
+            gone: Arc::default(),
+            pages: Arc::new(pages),
+            trusted: Arc::default(),
+            names_expire: false,
+            marks_setid_kills: false,
+        };
+        (head, orders)
     }
 
     /// What may be trusted of names in `dir` that are asked for now.
@@ -65,8 +85,13 @@ impl<V: Vfs> Head<V> {
     }
 
     pub(crate) fn ctx(&self, request: &Request) -> Ctx {
-        let cred = self.callers.cred(request.uid(), request.gid(), request.pid());
-        Ctx { client: self.options.client, ..Ctx::new(cred) }
+        let (uid, gid) = (request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
+        Ctx { client: self.options.client, ..Ctx::new(self.callers.cred(uid, gid, request.pid())) }
+    }
+
+    /// For a request whose permissions the server checks.
+    pub(crate) fn rights(&self, request: &Request) -> Rights<V> {
+        Rights { vfs: self.vfs.clone(), ctx: self.ctx(request), owners: self.owners.clone() }
     }
 
     /// Runs `work` with the file system, replies with `done` or the error. When the process `caller` is
@@ -90,13 +115,12 @@ impl<V: Vfs> Head<V> {
 }
 
 /// What the head asks the kernel for, where the kernel has it.
-const WANTED: [InitFlags; 10] = [
+const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_AUTO_INVAL_DATA,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_PARALLEL_DIROPS,
-    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
     InitFlags::FUSE_ASYNC_DIO,
@@ -111,6 +135,7 @@ impl<V: Vfs> Filesystem for Head<V> {
             }
         }
         self.names_expire = config.add_capabilities(InitFlags::FUSE_HAS_EXPIRE_ONLY).is_ok();
+        self.marks_setid_kills = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2).is_ok();
         // Refusals name the nearest value; these are within what every kernel takes.
         let _ = config.set_max_write(IO_BYTES_MAX as u32);
         let _ = config.set_max_background(64);
@@ -118,11 +143,17 @@ impl<V: Vfs> Filesystem for Head<V> {
         Ok(())
     }
 
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.interrupts.interrupt(interrupted);
+        Ok(())
+    }
+
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         ops::names::lookup(self, request, parent, name, reply);
     }
 
-    fn forget(&self, _request: &Request, ino: INodeNo, _lookups: u64) {
+    fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
+        self.owners.forget(self.numbers.file(ino), lookups);
         // Inode numbers are the file system's own; the kernel forgets one with all its look-ups.
         self.gone.forget(self.numbers.file(ino));
     }
@@ -147,6 +178,7 @@ impl<V: Vfs> Filesystem for Head<V> {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        kill_setid: bool,
         reply: ReplyAttr,
     ) {
         let set = types::SetAttr {
@@ -158,7 +190,7 @@ impl<V: Vfs> Filesystem for Head<V> {
             mtime: mtime.map(crate::translate::set_time),
             btime: None,
         };
-        ops::attributes::setattr(self, request, ino, open, set, reply);
+        ops::attributes::setattr(self, request, ino, open, (set, kill_setid), reply);
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
@@ -181,6 +213,7 @@ impl<V: Vfs> Filesystem for Head<V> {
         mode: u32,
         _umask: u32,
         device: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         ops::names::mknod(self, request, (parent, name), mode, device, reply);
@@ -193,12 +226,21 @@ impl<V: Vfs> Filesystem for Head<V> {
         name: &OsStr,
         mode: u32,
         _umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         ops::names::mkdir(self, request, (parent, name), mode, reply);
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
         ops::names::symlink(self, request, (parent, name), target, reply);
     }
 
@@ -222,13 +264,14 @@ impl<V: Vfs> Filesystem for Head<V> {
         to_dir: INodeNo,
         to: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         ops::names::rename(self, request, (from_dir, from), (to_dir, to), flags, reply);
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        ops::file::open(self, request, ino, flags, reply);
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, kill_setid: bool, reply: ReplyOpen) {
+        ops::file::open(self, request, ino, (flags, kill_setid), reply);
     }
 
     fn create(
@@ -239,9 +282,11 @@ impl<V: Vfs> Filesystem for Head<V> {
         mode: u32,
         _umask: u32,
         flags: i32,
+        kill_setid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
-        ops::file::create(self, request, (parent, name), mode, OpenFlags(flags), reply);
+        ops::file::create(self, request, (parent, name), mode, (OpenFlags(flags), kill_setid), reply);
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, open: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -372,7 +417,7 @@ impl<V: Vfs> Filesystem for Head<V> {
         &self,
         request: &Request,
         ino: INodeNo,
-        _open: FileHandle,
+        open: FileHandle,
         owner: LockOwner,
         start: u64,
         end: u64,
@@ -380,7 +425,7 @@ impl<V: Vfs> Filesystem for Head<V> {
         _pid: u32,
         reply: ReplyLock,
     ) {
-        ops::lock::test(self, request, ino, owner, (start, end), kind, reply);
+        ops::lock::test(self, request, (ino, open), owner, (start, end), kind, reply);
     }
 
     fn setlk(
@@ -396,7 +441,34 @@ impl<V: Vfs> Filesystem for Head<V> {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        ops::lock::set(self, request, (ino, open), owner, (start, end), (kind, sleep), reply);
+        ops::lock::set(self, request, (ino, open), owner, Some((start, end)), (kind, sleep), reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        open: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        _pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        ops::lock::set(self, request, (ino, open), owner, None, (kind, sleep), reply);
+    }
+
+    fn statx(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        _open: Option<FileHandle>,
+        _flags: u32,
+        _mask: fuser::StatxMask,
+        reply: fuser::ReplyStatx,
+    ) {
+        // The kernel uses getattr from now on.
+        reply.error(Errno::ENOSYS);
     }
 
     fn ioctl(

@@ -5,11 +5,8 @@
 //! times). Names are not cached beyond a call, because other heads change the same folders; attributes are for as long
 //! as the file system lets them be trusted.
 //!
-//! Known limits of the kernel interface as `fuser` 0.18 offers it:
-//! - flock(2) and fcntl(2) locks look alike in a request. The head asks procfs which system call the
-//!   caller is in; where it cannot see that, the lock counts as an fcntl lock.
-//! - Interrupts do not arrive. A waiting lock looks at the caller's pending signals ten times a second.
-//! - `O_TMPFILE` and reflink ioctls do not arrive.
+//! The kernel decides who may do what; see `rights`. `O_TMPFILE`, `RENAME_WHITEOUT` and reflink ioctls are
+//! refused.
 
 #![forbid(unsafe_code)]
 
@@ -19,12 +16,15 @@ mod caller;
 mod entries;
 mod gone;
 mod head;
+mod interrupts;
 mod kernel;
 mod listings;
 mod lockers;
 mod mount;
 mod options;
+mod owners;
 mod pages;
+mod rights;
 mod status;
 mod translate;
 mod trusted;

@@ -129,7 +129,7 @@ fn to_system(time: Time) -> SystemTime {
     whole.and_then(|whole| whole.checked_add(nanoseconds)).unwrap_or(UNIX_EPOCH)
 }
 
-/// Undoes how `fuser` 0.18 reads times before 1970: it takes the nanoseconds off instead of adding them.
+/// The nanoseconds count forward from the second, also before 1970.
 pub(crate) fn from_system(time: SystemTime) -> Time {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => Time {
@@ -139,7 +139,10 @@ pub(crate) fn from_system(time: SystemTime) -> Time {
         Err(before) => {
             let before = before.duration();
             let seconds = i64::try_from(before.as_secs()).map_or(i64::MIN, |seconds| -seconds);
-            Time { seconds, nanoseconds: before.subsec_nanos() }
+            match before.subsec_nanos() {
+                0 => Time { seconds, nanoseconds: 0 },
+                back => Time { seconds: seconds.saturating_sub(1), nanoseconds: 1_000_000_000 - back },
+            }
         }
     }
 }
@@ -166,14 +169,11 @@ mod tests {
 
     #[test]
     fn times_before_1970_keep_their_nanoseconds() {
-        let fuser_reads = UNIX_EPOCH - Duration::new(5, 7);
-        assert_eq!(from_system(fuser_reads), Time { seconds: -5, nanoseconds: 7 });
         let sent = to_system(Time { seconds: -5, nanoseconds: 7 });
         assert_eq!(sent, UNIX_EPOCH - Duration::new(4, 999_999_993));
-        assert_eq!(
-            to_system(Time { seconds: i64::MIN, nanoseconds: 0 }),
-            to_system(Time { seconds: i64::MIN, nanoseconds: 0 })
-        );
+        for (seconds, nanoseconds) in [(-5, 7), (-5, 0), (i64::MIN, 0), (i64::MIN, 1)] {
+            assert_eq!(from_system(to_system(Time { seconds, nanoseconds })), Time { seconds, nanoseconds });
+        }
     }
 
     #[test]

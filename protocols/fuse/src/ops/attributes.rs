@@ -13,10 +13,11 @@ const STATFS_UNIT: u32 = 4096;
 impl<V: Vfs> Head<V> {
     fn attr(&self) -> impl FnOnce(ReplyAttr, (Attr, Duration)) + Send + 'static {
         let (numbers, timeout) = (self.numbers, self.options.attr_timeout);
-        let (pages, trusted) = (self.pages.clone(), self.trusted.clone());
+        let (pages, trusted, owners) = (self.pages.clone(), self.trusted.clone(), self.owners.clone());
         let asked = trusted.asked();
         move |reply, (attr, trust)| {
             pages.told(&attr);
+            owners.refreshed(&attr);
             let trust = trusted.attributes(asked, attr.file, trust);
             reply.attr(&timeout.max(trust), &numbers.attr(&attr));
         }
@@ -50,10 +51,10 @@ pub(crate) fn setattr<V: Vfs>(
     request: &Request,
     ino: INodeNo,
     open: Option<FileHandle>,
-    set: SetAttr,
+    (set, kill_setid): (SetAttr, bool),
     reply: ReplyAttr,
 ) {
-    let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let (rights, file, owners) = (head.rights(request), head.numbers.file(ino), head.owners.clone());
     let (pages, numbers, timeout) = (head.pages.clone(), head.numbers, head.options.attr_timeout);
     // The open speaks for the size only; an open that reads must not stand in the way of the rest.
     let open = open.filter(|_| set.size.is_some()).map(|open| OpenId(open.0));
@@ -61,9 +62,10 @@ pub(crate) fn setattr<V: Vfs>(
     head.serve(
         request.pid(),
         reply,
-        |vfs| Ok(async move { Ok(vfs.setattr(&ctx, wanted).await?.attr) }),
+        |_| Ok(async move { rights.setattr(wanted, kill_setid).await }),
         move |reply, attr| {
             pages.set(&attr);
+            owners.set(&attr);
             reply.attr(&timeout, &numbers.attr(&attr));
         },
     );

@@ -1,9 +1,10 @@
 //! Requests about data.
 
-use crate::head::Head;
+use crate::head::{Head, NOBODY};
 use crate::ops::file::has;
 use fuser::{FileHandle, INodeNo, OpenFlags, ReplyData, ReplyWrite, Request, WriteFlags};
 use rustix::fs::OFlags;
+use types::Cred;
 use vfs::{Durability, OpenId, Read, Vfs, Write, WriteOffset};
 
 pub(crate) fn read<V: Vfs>(
@@ -33,7 +34,16 @@ pub(crate) fn write<V: Vfs>(
     (how, flags): (WriteFlags, OpenFlags),
     reply: ReplyWrite,
 ) {
-    let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let (mut ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    // The open grants the write. The credential decides only whether setuid and setgid bits are cleared,
+    // which the server does for all users but root, and Linux for all callers without `CAP_FSETID`.
+    if head.marks_setid_kills {
+        match (how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID), ctx.cred.uid) {
+            (true, 0) => ctx.cred.uid = NOBODY,
+            (false, 1..) => ctx.cred = Cred::root(),
+            _ => {}
+        }
+    }
     let length = data.len() as u32;
     // The kernel's idea of the end may be old. Pages of a mapping have their place already.
     let appends = has(flags, OFlags::APPEND) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);

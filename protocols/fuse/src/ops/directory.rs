@@ -1,7 +1,9 @@
 //! Requests that list directories.
 
 use crate::head::{Head, UNTIL_DONE};
+use crate::owners::Owners;
 use crate::pages::Pages;
+use crate::rights::Rights;
 use crate::translate::{Numbers, kind};
 use crate::trusted::{Trusted, Trusts};
 use fuser::{
@@ -13,7 +15,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{Attr, Cookie, FileId};
-use vfs::{Ctx, DirEntry, FsResult, GetAttr, GetAttrReply, LookupParent, ReadDir, ReadDirReply, Vfs};
+use vfs::{DirEntry, FsResult, GetAttr, GetAttrReply, LookupParent, ReadDir, ReadDirReply, Vfs};
 
 /// Entries to ask for at once; what the kernel's buffer does not hold is asked for again.
 const BATCH: u32 = 128;
@@ -50,6 +52,7 @@ struct Entries {
     reply: ReplyDirectoryPlus,
     numbers: Numbers,
     pages: Arc<Pages>,
+    owners: Arc<Owners>,
     timeout: Duration,
     trusts: Trusts,
 }
@@ -67,15 +70,18 @@ impl Buffer for Entries {
         self.pages.told(attr);
         let name = OsStr::from_bytes(entry.name.as_bytes());
         let trust = self.timeout.max(self.trusts.entry(name, attr, entry.trust));
-        let attr = self.numbers.attr(attr);
-        self.reply.add(attr.ino, entry.cookie.0, name, &trust, &attr, Generation(0))
+        let sent = self.numbers.attr(attr);
+        let is_full = self.reply.add(sent.ino, entry.cookie.0, name, &trust, &sent, Generation(0));
+        if !is_full {
+            self.owners.looked_up(attr);
+        }
+        is_full
     }
 }
 
 /// A folder that is listed.
 struct Folder<V> {
-    vfs: Arc<V>,
-    ctx: Ctx,
+    rights: Rights<V>,
     dir: FileId,
     root: FileId,
     pages: Arc<Pages>,
@@ -85,8 +91,7 @@ struct Folder<V> {
 impl<V: Vfs> Folder<V> {
     fn of(head: &Head<V>, request: &Request, ino: INodeNo) -> Folder<V> {
         Folder {
-            vfs: head.vfs.clone(),
-            ctx: head.ctx(request),
+            rights: head.rights(request),
             dir: head.numbers.file(ino),
             root: head.numbers.root,
             pages: head.pages.clone(),
@@ -97,7 +102,8 @@ impl<V: Vfs> Folder<V> {
     /// What it is, from before any of its names is asked for.
     async fn begin(&self) -> FsResult<Attr> {
         let asked = self.trusted.asked();
-        let GetAttrReply { attr, trust } = self.vfs.getattr(&self.ctx, GetAttr { file: self.dir }).await?;
+        let GetAttrReply { attr, trust } =
+            self.rights.vfs.getattr(&self.rights.ctx, GetAttr { file: self.dir }).await?;
         self.pages.listed(&attr);
         self.trusted.listed(asked, &attr, trust);
         Ok(attr)
@@ -105,7 +111,7 @@ impl<V: Vfs> Folder<V> {
 }
 
 async fn fill<V: Vfs, B: Buffer>(folder: &Folder<V>, offset: u64, buffer: &mut B) -> FsResult<()> {
-    let Folder { vfs, ctx, dir, root, .. } = folder;
+    let Folder { rights, dir, root, .. } = folder;
     let (dir, root) = (*dir, *root);
     if offset < DOT {
         let own = folder.begin().await?;
@@ -117,12 +123,12 @@ async fn fill<V: Vfs, B: Buffer>(folder: &Folder<V>, offset: u64, buffer: &mut B
         let parent = if dir == root {
             Err(types::FsError::NotFound)
         } else {
-            vfs.lookup_parent(ctx, LookupParent { dir }).await
+            rights.lookup_parent(LookupParent { dir }).await
         };
         // What is above the mount is not ours to show; the kernel goes up by itself.
         let above = match parent {
             Ok(parent) => parent.attr,
-            Err(_) => vfs.getattr(ctx, GetAttr { file: dir }).await?.attr,
+            Err(_) => rights.vfs.getattr(&rights.ctx, GetAttr { file: dir }).await?.attr,
         };
         if buffer.special(&above, DOT_DOT, "..") {
             return Ok(());
@@ -131,7 +137,7 @@ async fn fill<V: Vfs, B: Buffer>(folder: &Folder<V>, offset: u64, buffer: &mut B
     let mut after = if offset < Cookie::FIRST.0 { Cookie::START } else { Cookie(offset) };
     loop {
         let request = ReadDir { dir, after, limit: BATCH, attrs: B::PLUS };
-        let ReadDirReply { entries, end } = vfs.readdir(ctx, request).await?;
+        let ReadDirReply { entries, end } = rights.readdir(request).await?;
         for entry in &entries {
             if buffer.entry(entry) {
                 return Ok(());
@@ -197,7 +203,8 @@ pub(crate) fn readdirplus<V: Vfs>(
     let folder = Folder::of(head, request, ino);
     let timeout = head.options.entry_timeout.min(head.options.attr_timeout);
     let (pages, trusts) = (head.pages.clone(), head.trusts(folder.dir));
-    let mut entries = Entries { reply, numbers: head.numbers, pages, timeout, trusts };
+    let mut entries =
+        Entries { reply, numbers: head.numbers, pages, owners: head.owners.clone(), timeout, trusts };
     head.desk.answer(
         UNTIL_DONE,
         Settled,

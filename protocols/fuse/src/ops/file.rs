@@ -47,16 +47,16 @@ pub(crate) fn open<V: Vfs>(
     head: &Head<V>,
     request: &Request,
     ino: INodeNo,
-    flags: OpenFlags,
+    (flags, kill_setid): (OpenFlags, bool),
     reply: ReplyOpen,
 ) {
-    let (ctx, file, caching) = (head.ctx(request), head.numbers.file(ino), caching(head));
+    let (rights, file, caching) = (head.rights(request), head.numbers.file(ino), caching(head));
     let pages = head.pages.clone();
     let wanted = request_of(OpenTarget::File(file), flags, None);
     head.serve(
         UNTIL_DONE,
         reply,
-        |vfs| Ok(async move { vfs.open(&ctx, wanted).await }),
+        |_| Ok(async move { rights.open(wanted, kill_setid).await }),
         move |reply, opened| {
             pages.opened(&opened.attr);
             reply.opened(FileHandle(opened.open.0), caching);
@@ -69,24 +69,26 @@ pub(crate) fn create<V: Vfs>(
     request: &Request,
     (parent, text): (INodeNo, &OsStr),
     bits: u32,
-    flags: OpenFlags,
+    (flags, kill_setid): (OpenFlags, bool),
     reply: ReplyCreate,
 ) {
-    let (ctx, dir, caching) = (head.ctx(request), head.numbers.file(parent), caching(head));
+    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head));
     let (numbers, timeout) = (head.numbers, head.options.entry_timeout.min(head.options.attr_timeout));
     let (pages, trusts, named) = (head.pages.clone(), head.trusts(dir), text.to_owned());
+    let owners = head.owners.clone();
     head.serve(
         UNTIL_DONE,
         reply,
-        |vfs| {
+        |_| {
             let target = OpenTarget::Entry { dir, name: name(text)? };
             let how = if has(flags, OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
             let create = Create { how, mode: mode(bits), set: SetAttr::default() };
             let request = request_of(target, flags, Some(create));
-            Ok(async move { vfs.open(&ctx, request).await })
+            Ok(async move { rights.open(request, kill_setid).await })
         },
         move |reply, opened| {
             pages.opened(&opened.attr);
+            owners.looked_up(&opened.attr);
             let trust = timeout.max(trusts.made(&named, &opened.attr, opened.trust));
             let attr = numbers.attr(&opened.attr);
             reply.created(&trust, &attr, Generation(0), FileHandle(opened.open.0), caching);
@@ -104,7 +106,8 @@ pub(crate) fn flush<V: Vfs>(
     reply: ReplyEmpty,
 ) {
     let file = head.numbers.file(ino);
-    let locks = head.lockers.closes(file, owner.0).then(|| (head.ctx(request), head.owner(owner)));
+    let locks = head.lockers.closes(file, owner.0, open.0).then(|| (head.ctx(request), head.owner(owner)));
+    let lockers = head.lockers.clone();
     head.serve(
         request.pid(),
         reply,
@@ -114,6 +117,7 @@ pub(crate) fn flush<V: Vfs>(
                 if let Some((ctx, owner)) = locks {
                     vfs.release_owner(&ctx, ReleaseOwner { file, owner }).await?;
                 }
+                lockers.flushed(file, open.0);
                 written
             })
         },
@@ -133,6 +137,7 @@ pub(crate) fn release<V: Vfs>(
     head.pages.closed(file);
     let owners: Vec<_> =
         head.lockers.ends(file, open.0).into_iter().map(|owner| head.owner(LockOwner(owner))).collect();
+    let lockers = head.lockers.clone();
     head.serve(
         UNTIL_DONE,
         reply,
@@ -143,6 +148,7 @@ pub(crate) fn release<V: Vfs>(
                         tracing::warn!(%error, %file, "cannot release the locks of a closed file");
                     }
                 }
+                lockers.ended(file, open.0);
                 vfs.close(&ctx, Close { open: OpenId(open.0) }).await
             })
         },

@@ -1,13 +1,11 @@
 //! Requests about locks.
 
-use crate::caller;
 use crate::head::{Head, NONSENSE};
+use crate::interrupts::Interruptible;
 use crate::lockers::Lockers;
 use crate::status;
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, Request};
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use types::{ByteRange, FsError};
 use vfs::{Ctx, FsResult, Lock, LockKind, LockSpace, OpenId, ReleaseOwner, TestLock, Vfs};
 
@@ -17,10 +15,6 @@ const F_WRLCK: i32 = 1;
 const F_UNLCK: i32 = 2;
 /// The last byte that a lock can cover; the kernel sends it for "to the end".
 const OFFSET_MAX: u64 = i64::MAX as u64;
-/// How often a waiting lock looks for signals of its caller.
-const LOOK: Duration = Duration::from_millis(100);
-/// Looks after which a caller whose signals nobody can see is sent back with EINTR.
-const BLIND_LOOKS: u32 = 300;
 
 impl<V: Vfs> Head<V> {
     pub(crate) fn owner(&self, owner: LockOwner) -> vfs::LockOwner {
@@ -42,28 +36,31 @@ fn range((start, end): (u64, u64)) -> ByteRange {
     ByteRange { offset: start, end: if end >= OFFSET_MAX { u64::MAX } else { end + 1 } }
 }
 
-fn space(request: &Request, range: ByteRange) -> LockSpace {
-    let whole = range == ByteRange { offset: 0, end: u64::MAX };
-    if whole && caller::is_in_flock(request.pid()) { LockSpace::Flock } else { LockSpace::Range }
-}
-
 pub(crate) fn test<V: Vfs>(
     head: &Head<V>,
     request: &Request,
-    ino: INodeNo,
+    (ino, open): (INodeNo, FileHandle),
     owner: LockOwner,
     bytes: (u64, u64),
     asked: i32,
     reply: ReplyLock,
 ) {
     let (ctx, file, owner) = (head.ctx(request), head.numbers.file(ino), head.owner(owner));
+    let (lockers, closing) = (head.lockers.clone(), head.lockers.closing(file, open.0));
     head.serve(
         request.pid(),
         reply,
         |vfs| {
             let request =
                 TestLock { file, owner, space: LockSpace::Range, range: range(bytes), kind: kind(asked)? };
-            Ok(async move { vfs.test_lock(&ctx, request).await })
+            Ok(async move {
+                let tested = vfs.test_lock(&ctx, request.clone()).await?;
+                if tested.conflict.is_none() || closing.is_empty() {
+                    return Ok(tested);
+                }
+                lockers.releases_expected(file, &closing).await;
+                vfs.test_lock(&ctx, request).await
+            })
         },
         |reply, tested| match tested.conflict {
             None => reply.locked(0, 0, F_UNLCK, 0),
@@ -76,17 +73,17 @@ pub(crate) fn test<V: Vfs>(
     );
 }
 
+/// Takes or releases an fcntl(2) lock on `bytes`, or without them a flock(2) lock.
 pub(crate) fn set<V: Vfs>(
     head: &Head<V>,
     request: &Request,
     (ino, open): (INodeNo, FileHandle),
     owner: LockOwner,
-    bytes: (u64, u64),
+    bytes: Option<(u64, u64)>,
     (asked, wait): (i32, bool),
     reply: ReplyEmpty,
 ) {
     let (ctx, file, pid) = (head.ctx(request), head.numbers.file(ino), request.pid());
-    let range = range(bytes);
     let noted = kind(asked).and_then(|kind| {
         if kind != LockKind::Unlock {
             head.lockers.note(file, owner.0, open.0)?;
@@ -102,44 +99,62 @@ pub(crate) fn set<V: Vfs>(
         file,
         open: Some(OpenId(open.0)),
         owner: head.owner(owner),
-        space: space(request, range),
-        range,
+        space: if bytes.is_some() { LockSpace::Range } else { LockSpace::Flock },
+        range: range(bytes.unwrap_or((0, OFFSET_MAX))),
         kind,
         wait,
         reclaim: false,
     };
-    let vfs = head.vfs.clone();
+    let (vfs, lockers) = (head.vfs.clone(), head.lockers.clone());
+    let attempt = Attempt { vfs, ctx, closing: lockers.closing(file, open.0), lockers, lock };
     if wait && kind != LockKind::Unlock {
-        head.desk.answer_at_leisure(reply, wait_for(vfs, ctx, lock, pid), |reply, ()| reply.ok());
+        let interruptible = head.interrupts.register(request.request_id());
+        head.desk.answer_at_leisure(reply, attempt.wait(interruptible), |reply, ()| reply.ok());
     } else {
-        head.desk.answer(pid, reply, try_for(vfs, head.lockers.clone(), ctx, lock), |reply, ()| reply.ok());
+        head.desk.answer(pid, reply, attempt.at_once(), |reply, ()| reply.ok());
     }
 }
 
-/// Asks for a lock without waiting for others. An owner that closes the file before the answer, as one that is killed does, keeps nothing.
-async fn try_for<V: Vfs>(vfs: Arc<V>, lockers: Arc<Lockers>, ctx: Ctx, lock: Lock) -> FsResult<()> {
-    let Lock { file, owner, kind, .. } = lock;
-    vfs.lock(&ctx, lock).await?;
-    if kind != LockKind::Unlock && !lockers.knows(file, owner.owner) {
-        vfs.release_owner(&ctx, ReleaseOwner { file, owner }).await?;
-    }
-    Ok(())
+/// A lock request on its way to the file system.
+struct Attempt<V> {
+    vfs: Arc<V>,
+    ctx: Ctx,
+    lockers: Arc<Lockers>,
+    /// The file's other opens that may have been closed before the request was made.
+    closing: Vec<u64>,
+    lock: Lock,
 }
 
-/// Waits until the lock is granted or the caller has a signal to attend to: the kernel cannot tell us, and
-/// leaves even a killed caller in its wait until we answer.
-async fn wait_for<V: Vfs>(vfs: Arc<V>, ctx: Ctx, lock: Lock, pid: u32) -> FsResult<()> {
-    let mut granted = pin!(vfs.lock(&ctx, lock));
-    let mut blind = 0;
-    loop {
-        match tokio::time::timeout(LOOK, granted.as_mut()).await {
-            Ok(result) => return result,
-            Err(_) => match caller::has_signal(pid) {
-                Some(true) => return Err(FsError::Interrupted),
-                Some(false) => {}
-                None if blind >= BLIND_LOOKS => return Err(FsError::Interrupted),
-                None => blind += 1,
-            },
+impl<V: Vfs> Attempt<V> {
+    async fn send(&self) -> FsResult<()> {
+        // A closed open may have had the same owner, so its release must not overtake this request.
+        self.lockers.releases_in_progress(self.lock.file, &self.closing).await;
+        self.vfs.lock(&self.ctx, self.lock.clone()).await
+    }
+
+    /// Does not wait for other holders. An owner that closes the file before the reply, as a killed process
+    /// does, keeps nothing.
+    async fn at_once(self) -> FsResult<()> {
+        let Lock { file, owner, kind, .. } = self.lock;
+        match self.send().await {
+            Err(FsError::LockConflict) if !self.closing.is_empty() => {
+                self.lockers.releases_expected(file, &self.closing).await;
+                self.send().await?;
+            }
+            result => result?,
+        }
+        if kind != LockKind::Unlock && !self.lockers.knows(file, owner.owner) {
+            self.vfs.release_owner(&self.ctx, ReleaseOwner { file, owner }).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the lock is granted or the caller gets a signal.
+    async fn wait(self, interruptible: Interruptible) -> FsResult<()> {
+        tokio::select! {
+            biased;
+            granted = self.send() => granted,
+            () = interruptible.interrupted() => Err(FsError::Interrupted),
         }
     }
 }

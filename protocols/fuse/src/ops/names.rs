@@ -44,11 +44,12 @@ impl<V: Vfs> Head<V> {
     }
 
     fn timed_entry(&self) -> impl FnOnce(ReplyEntry, Attr, Duration, Duration) + Send + 'static {
-        let (numbers, pages) = (self.numbers, self.pages.clone());
+        let (numbers, pages, owners) = (self.numbers, self.pages.clone(), self.owners.clone());
         let (entry, timeout) = (self.options.entry_timeout, self.options.attr_timeout);
         // Inode numbers are never reused, so that one generation is enough.
         move |reply, attr, attributes, name| {
             pages.told(&attr);
+            owners.looked_up(&attr);
             let (attributes, name) = (timeout.max(attributes), entry.max(name));
             reply.entry_with_ttls(&attributes, &name, &numbers.attr(&attr), Generation(0));
         }
@@ -62,19 +63,21 @@ pub(crate) fn lookup<V: Vfs>(
     text: &OsStr,
     reply: ReplyEntry,
 ) {
-    let (ctx, dir) = (head.ctx(request), head.numbers.file(parent));
+    let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     match text.as_bytes() {
         b"." => return by_number(head, request, dir, reply),
+        // The root of a mounted subdirectory is its own parent.
+        b".." if dir == head.numbers.root => return by_number(head, request, dir, reply),
         b".." => return parent_of(head, request, dir, reply),
         _ => {}
     }
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let name = name(text)?;
             Ok(async move {
-                let found = vfs.find(&ctx, Find { dir, name: name.clone() }).await?;
+                let found = rights.find(Find { dir, name: name.clone() }).await?;
                 Ok((name, found))
             })
         },
@@ -92,8 +95,8 @@ fn by_number<V: Vfs>(head: &Head<V>, request: &Request, file: FileId, reply: Rep
 
 /// As [`by_number`], on the way from a folder up to the root.
 fn parent_of<V: Vfs>(head: &Head<V>, request: &Request, dir: FileId, reply: ReplyEntry) {
-    let ctx = head.ctx(request);
-    let work = |vfs: Arc<V>| Ok(async move { vfs.lookup_parent(&ctx, LookupParent { dir }).await });
+    let rights = head.rights(request);
+    let work = |_| Ok(async move { rights.lookup_parent(LookupParent { dir }).await });
     let entry = head.entry();
     head.serve(request.pid(), reply, work, |reply, found| entry(reply, found.attr));
 }
@@ -116,14 +119,14 @@ pub(crate) fn mknod<V: Vfs>(
     device: u32,
     reply: ReplyEntry,
 ) {
-    let (ctx, dir) = (head.ctx(request), head.numbers.file(parent));
+    let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let (name, kind) = (name(text)?, node_kind(bits, device)?);
             let request = Mknod { dir, name, kind, mode: mode(bits), set: SetAttr::default() };
-            Ok(async move { Ok(vfs.mknod(&ctx, request).await?.attr) })
+            Ok(async move { Ok(rights.mknod(request).await?.attr) })
         },
         head.entry(),
     );
@@ -136,13 +139,13 @@ pub(crate) fn mkdir<V: Vfs>(
     bits: u32,
     reply: ReplyEntry,
 ) {
-    let (ctx, dir) = (head.ctx(request), head.numbers.file(parent));
+    let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = Mkdir { dir, name: name(text)?, mode: mode(bits), set: SetAttr::default() };
-            Ok(async move { Ok(vfs.mkdir(&ctx, request).await?.attr) })
+            Ok(async move { Ok(rights.mkdir(request).await?.attr) })
         },
         head.entry(),
     );
@@ -155,14 +158,14 @@ pub(crate) fn symlink<V: Vfs>(
     target: &Path,
     reply: ReplyEntry,
 ) {
-    let (ctx, dir) = (head.ctx(request), head.numbers.file(parent));
+    let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let target = Bytes::copy_from_slice(target.as_os_str().as_bytes());
             let request = Symlink { dir, name: name(text)?, target, set: SetAttr::default() };
-            Ok(async move { Ok(vfs.symlink(&ctx, request).await?.attr) })
+            Ok(async move { Ok(rights.symlink(request).await?.attr) })
         },
         head.entry(),
     );
@@ -175,13 +178,13 @@ pub(crate) fn link<V: Vfs>(
     (parent, text): (INodeNo, &OsStr),
     reply: ReplyEntry,
 ) {
-    let (ctx, file, dir) = (head.ctx(request), head.numbers.file(ino), head.numbers.file(parent));
+    let (rights, file, dir) = (head.rights(request), head.numbers.file(ino), head.numbers.file(parent));
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = Link { file, dir, name: name(text)? };
-            Ok(async move { Ok(vfs.link(&ctx, request).await?.attr) })
+            Ok(async move { Ok(rights.link(request).await?.attr) })
         },
         head.entry(),
     );
@@ -193,13 +196,13 @@ pub(crate) fn unlink<V: Vfs>(
     (parent, text): (INodeNo, &OsStr),
     reply: ReplyEmpty,
 ) {
-    let (ctx, dir) = (head.ctx(request), head.numbers.file(parent));
+    let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = Unlink { dir, name: name(text)? };
-            Ok(async move { vfs.unlink(&ctx, request).await })
+            Ok(async move { rights.unlink(request).await })
         },
         |reply, _| reply.ok(),
     );
@@ -211,14 +214,14 @@ pub(crate) fn rmdir<V: Vfs>(
     (parent, text): (INodeNo, &OsStr),
     reply: ReplyEmpty,
 ) {
-    let (ctx, dir, gone) = (head.ctx(request), head.numbers.file(parent), head.gone.clone());
+    let (rights, dir, gone) = (head.rights(request), head.numbers.file(parent), head.gone.clone());
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = Rmdir { dir, name: name(text)? };
             Ok(async move {
-                let removed = vfs.rmdir(&ctx, request).await?;
+                let removed = rights.rmdir(request).await?;
                 removed.gone.into_iter().for_each(|attr| gone.note(attr));
                 Ok(())
             })
@@ -235,13 +238,13 @@ pub(crate) fn rename<V: Vfs>(
     flags: RenameFlags,
     reply: ReplyEmpty,
 ) {
-    let ctx = head.ctx(request);
+    let rights = head.rights(request);
     let (from_dir, to_dir) = (head.numbers.file(from_dir), head.numbers.file(to_dir));
     let (gone, trusted) = (head.gone.clone(), head.trusted.clone());
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let how = if flags.is_empty() {
                 RenameHow::Replace
             } else if flags == RenameFlags::RENAME_NOREPLACE {
@@ -249,7 +252,8 @@ pub(crate) fn rename<V: Vfs>(
             } else if flags == RenameFlags::RENAME_EXCHANGE {
                 RenameHow::Exchange
             } else {
-                // Whiteouts and combinations that renameat2(2) refuses.
+                // Combinations that renameat2(2) refuses, and RENAME_WHITEOUT: no logged command renames and
+                // creates in one step, and a crash between two would uncover overlayfs's lower file.
                 return Err(NONSENSE);
             };
             let (from_name, to_name) = (name(from)?, name(to)?);
@@ -259,7 +263,7 @@ pub(crate) fn rename<V: Vfs>(
             trusted.renaming(&from, &to, exchange);
             let request = Rename { from_dir, from_name, to_dir, to_name, how };
             Ok(async move {
-                let renamed = vfs.rename(&ctx, request).await?;
+                let renamed = rights.rename(request).await?;
                 trusted.renamed(from, to, exchange);
                 renamed.gone.into_iter().for_each(|attr| gone.note(attr));
                 Ok(())

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 use rustix::fs::XattrFlags;
 use std::ffi::OsStr;
-use types::{Cred, FsError};
+use types::FsError;
 use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow, Vfs};
 
 /// What a program may do beyond its user.
@@ -31,16 +31,20 @@ pub(crate) fn get<V: Vfs>(
     size: u32,
     reply: ReplyXattr,
 ) {
-    let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let (mut rights, file) = (head.rights(request), head.numbers.file(ino));
+    if text.as_encoded_bytes().starts_with(b"trusted.") {
+        // The kernel has checked `CAP_SYS_ADMIN`. The server would hide the attribute, not refuse it.
+        rights.ctx = rights.as_root();
+    }
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = GetXattr { file, name: xattr_name(text)? };
             if text == CAPABILITY && head.trusted.is_bare(file) {
                 return Err(FsError::NoAttribute);
             }
-            Ok(async move { vfs.getxattr(&ctx, request).await })
+            Ok(async move { rights.getxattr(request).await })
         },
         move |reply, got| give(reply, size, &got.value),
     );
@@ -72,12 +76,12 @@ pub(crate) fn set<V: Vfs>(
     flags: i32,
     reply: ReplyEmpty,
 ) {
-    let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let (rights, file) = (head.rights(request), head.numbers.file(ino));
     head.trusted.dresses(file);
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let flags = XattrFlags::from_bits(flags as u32).ok_or(NONSENSE)?;
             let how = match (flags.contains(XattrFlags::CREATE), flags.contains(XattrFlags::REPLACE)) {
                 (false, false) => SetXattrHow::Either,
@@ -87,7 +91,7 @@ pub(crate) fn set<V: Vfs>(
             };
             let value = Bytes::copy_from_slice(value);
             let request = SetXattr { file, name: xattr_name(text)?, value, how };
-            Ok(async move { vfs.setxattr(&ctx, request).await })
+            Ok(async move { rights.setxattr(request).await })
         },
         |reply, _| reply.ok(),
     );
@@ -100,17 +104,17 @@ pub(crate) fn remove<V: Vfs>(
     text: &OsStr,
     reply: ReplyEmpty,
 ) {
-    let (mut ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let (mut rights, file) = (head.rights(request), head.numbers.file(ino));
     if text == CAPABILITY {
         // The kernel has decided (cap_inode_removexattr), also where it does this itself for who changes the file.
-        ctx.cred = Cred::root();
+        rights.ctx = rights.as_root();
     }
     head.serve(
         request.pid(),
         reply,
-        |vfs| {
+        |_| {
             let request = RemoveXattr { file, name: xattr_name(text)? };
-            Ok(async move { vfs.removexattr(&ctx, request).await })
+            Ok(async move { rights.removexattr(request).await })
         },
         |reply, _| reply.ok(),
     );

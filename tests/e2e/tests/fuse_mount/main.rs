@@ -6,4 +6,5 @@
 
 mod mounted;
 mod programs;
+mod rights;
 mod semantics;

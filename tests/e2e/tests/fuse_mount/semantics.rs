@@ -437,3 +437,36 @@ os.close(removed); os.close(replaced)
 "#,
     );
 }
+
+#[test]
+fn flock_and_ofd_locks_are_free_when_close_returns() {
+    Mounted::new().python(
+        r#"
+import fcntl, os, struct
+def ofd(fd): fcntl.fcntl(fd, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 1, 0))
+def flock(fd): fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+for lock in flock, ofd:
+    holder = os.open("f", os.O_RDWR | os.O_CREAT); lock(holder)
+    for _ in range(1000):
+        successor = os.open("f", os.O_RDWR); os.close(holder); lock(successor)
+        holder = successor
+    os.close(os.dup(holder))
+    try: lock(os.open("f", os.O_RDWR))
+    except BlockingIOError: pass
+    else: raise SystemExit("closing a duplicate released the lock")
+    os.close(holder)
+"#,
+    );
+}
+
+#[test]
+fn a_rename_with_a_whiteout_is_refused_and_changes_nothing() {
+    Mounted::new().python(
+        r#"
+import ctypes, errno, os
+open("a", "w").close()
+assert ctypes.CDLL(None, use_errno=True).renameat2(-100, b"a", -100, b"b", 4) == -1
+assert ctypes.get_errno() == errno.EINVAL and os.listdir(".") == ["a"]
+"#,
+    );
+}
