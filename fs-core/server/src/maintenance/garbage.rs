@@ -69,7 +69,9 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
             looks.rest -= 1;
             continue;
         }
-        if let Err(error) = this.free_garbage(&mut looks).await {
+        let result = this.free_garbage(&mut looks).await;
+        this.0.progress.freeing_fails.store(result.is_err() || looks.vain > 0, Ordering::Relaxed);
+        if let Err(error) = result {
             // Fails closed: what could not be listed or freed stays.
             tracing::warn!(%error, "garbage not freed");
         }

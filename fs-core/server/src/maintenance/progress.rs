@@ -4,13 +4,15 @@ use super::OnDrives;
 use super::scrub::{ScrubReport, Scrubbed};
 use crate::{Frontend, Shards, Stripes};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use types::FsError;
 
 /// Counters of all background work.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub(crate) freed: AtomicU64,
+    /// Whether the last attempt to free garbage failed.
+    pub(crate) freeing_fails: AtomicBool,
     pub(crate) folded: AtomicU64,
     pub(crate) cleaned: AtomicU64,
     pub(crate) check: Mutex<Checks>,

@@ -70,7 +70,7 @@ async fn set_aside<S: Shards, D: Stripes>(
     // Flushing to free space would block on this file, so only check for space freed meanwhile.
     fe.0.stripes.look_at_usage().await;
     fe.with_ledger(|_| ()).await?;
-    fe.room_to_reserve(more).map(Some).ok_or(FsError::NoSpace)
+    fe.reserve_after_garbage(|| fe.room_to_reserve(more)).await.map(Some)
 }
 
 async fn reserve<S: Shards, D: Stripes>(

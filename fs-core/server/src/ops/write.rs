@@ -6,7 +6,7 @@ use crate::inode::active::{Held, State};
 use crate::maintenance::Work;
 use crate::metadata_read::{Stop, answer};
 use crate::propose::TRIES;
-use crate::writeback::reservation::CounterGuard;
+use crate::writeback::reservation::{CounterGuard, GarbageWait};
 use crate::{Frontend, Shards, Stripes};
 use map::OrderedMap;
 use namespace::queries::Answer;
@@ -120,7 +120,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
         let grown = |now: u64| (now == 0 || now + bytes <= max).then_some(now + bytes);
         counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok()
     };
-    let (mut result, mut refused) = (Ok(()), false);
+    let (mut result, mut refused, mut garbage) = (Ok(()), false, GarbageWait::default());
     for attempt in 0.. {
         let ended = fe.0.write_back_ended.notified();
         if reserve() {
@@ -134,7 +134,8 @@ async fn make_room<'a, S: Shards, D: Stripes>(
             }
             drop(memory);
             if refused {
-                return Err(FsError::NoSpace);
+                Box::pin(fe.wait_for_garbage(&mut garbage)).await?;
+                continue;
             }
             refused = true;
             Box::pin(fe.look_for_room()).await?;

@@ -11,12 +11,25 @@
 use crate::inode::active::State;
 use crate::{Frontend, Room, Shards, Stripes, Usage};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use types::FsError;
 use types::limits::INLINE_WRITE_BYTES_MAX;
 
 /// Preallocated bytes withhold this multiple of their size as whole stripes from other writers, if that much
 /// is free, because they may be written in small pieces.
 const RESERVED_TIMES: u64 = 2;
+
+/// How often a writer that waits for garbage collection checks for space, and how many times.
+const GARBAGE_POLL: Duration = Duration::from_millis(100);
+const GARBAGE_POLLS_MAX: u32 = 200;
+
+/// The state of one request's wait for garbage collection.
+#[derive(Default)]
+pub(crate) struct GarbageWait {
+    polls: u32,
+    /// The bytes freed since startup, at the last poll.
+    freed: u64,
+}
 
 /// An amount added to a counter, subtracted again on drop.
 pub(crate) struct CounterGuard<'a> {
@@ -71,6 +84,41 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.0.stripes.look_at_usage().await;
         // Refresh the count of inline bytes.
         self.with_ledger(|_| ()).await
+    }
+
+    /// Call after a reservation has failed, and try again when it returns. The space of removed data becomes
+    /// free only after two garbage scans. Fails with [`FsError::NoSpace`] when no more can be expected soon.
+    pub(crate) async fn wait_for_garbage(&self, wait: &mut GarbageWait) -> Result<(), FsError> {
+        let progress = &self.0.progress;
+        let is_pending = self.with_ledger(|sums| sums.total.garbage > 0).await?
+            && !progress.freeing_fails.load(Ordering::Relaxed);
+        // Read second: bytes are counted here before their garbage records are deleted.
+        let freed = progress.freed.load(Ordering::Relaxed);
+        let has_freed = std::mem::replace(&mut wait.freed, freed) != freed;
+        wait.polls += 1;
+        let can_help = (is_pending || has_freed) && self.0.stripes.metadata_room() == Room::Ample;
+        if !can_help || wait.polls > GARBAGE_POLLS_MAX {
+            return Err(FsError::NoSpace);
+        }
+        if !has_freed {
+            tokio::time::sleep(GARBAGE_POLL).await;
+        }
+        self.0.stripes.look_at_usage().await;
+        Ok(())
+    }
+
+    /// Calls `reserve` until it succeeds, for as long as garbage collection can help.
+    pub(crate) async fn reserve_after_garbage<T>(
+        &self,
+        reserve: impl Fn() -> Option<T>,
+    ) -> Result<T, FsError> {
+        let mut wait = GarbageWait::default();
+        loop {
+            if let Some(reserved) = reserve() {
+                return Ok(reserved);
+            }
+            Box::pin(self.wait_for_garbage(&mut wait)).await?;
+        }
     }
 
     /// Bytes on drives set aside in addition to the reservations for dirty data: for small writes that are

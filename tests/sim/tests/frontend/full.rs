@@ -262,3 +262,33 @@ async fn what_was_reserved_of_the_last_space_can_be_written() {
     clear(&real, top).await;
     rig.must_be_empty().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_waits_for_the_space_of_removed_data() {
+    let mut rig = Rig::new(64 << 10);
+    rig.stripes = rig.stripes.of_size(2_000_000);
+    let (real, top) = rig.start().await;
+    let fill = async |one| {
+        for at in 0..20 {
+            write(&real, one, at * 60_000, &[1; 60_000]).await.unwrap();
+        }
+        commit(&real, one).await.unwrap();
+    };
+    fill(file(&real, top, "old").await).await;
+    unlink(&real, top, "old").await.unwrap();
+    let new = file(&real, top, "new").await;
+    fill(new).await;
+    truncate(&real, new, 0).await.unwrap();
+    fill(new).await;
+    truncate(&real, new, 0).await.unwrap();
+    let allocate = async |length| {
+        let range = types::ByteRange::new(0, length);
+        real.allocate(&root(), Allocate { file: new, open: None, range, how: AllocateHow::Reserve }).await
+    };
+    allocate(1_200_000).await.unwrap();
+    // Without garbage there is nothing to wait for.
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    let before = tokio::time::Instant::now();
+    refused(allocate(3_000_000).await, FsError::NoSpace);
+    assert!(before.elapsed() < std::time::Duration::from_secs(1));
+}

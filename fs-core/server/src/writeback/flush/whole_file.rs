@@ -62,6 +62,6 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             return Ok(room);
         }
         self.look_for_room().await?;
-        room().ok_or(FsError::NoSpace)
+        self.reserve_after_garbage(room).await
     }
 }
