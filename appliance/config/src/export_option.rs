@@ -1,6 +1,6 @@
 //! The table of options of one export.
 
-use crate::fits::{LIST_MAX, is_filesystem_name};
+use crate::fits::{LIST_MAX, filesystem_path};
 use crate::option::{OptionSpec, Reload};
 use crate::value::{Value, quoted};
 use serve::{ClientPorts, ClientRule, Export, ExportAccess, Squash};
@@ -26,12 +26,11 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
         flag: None,
         default: "",
         unit: "",
-        meaning: "The filesystem to export. Required.",
-        fits: "a name of 1 to 64 letters, digits, \"-\", \"_\" or \".\"",
+        meaning: "The filesystem to export, or one directory of it. Required.",
+        fits: "a name of 1 to 64 letters, digits, \"-\", \"_\" or \".\", optionally followed by a path, as in \"default/team\"",
         reload: Reload::Hot,
         read: |export, value| {
-            let name = value.text().filter(|name| is_filesystem_name(name))?;
-            export.filesystem = name.to_owned();
+            export.filesystem = filesystem_path(value.text()?)?;
             Some(())
         },
         show: |export| format!("{:?}", export.filesystem),

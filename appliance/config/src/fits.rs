@@ -14,6 +14,15 @@ pub(crate) fn is_filesystem_name(name: &str) -> bool {
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
+/// `NAME` or `NAME/DIR/...` without doubled and trailing slashes; `None` if it cannot name a directory.
+pub(crate) fn filesystem_path(text: &str) -> Option<String> {
+    let path = serve::Export::normal_path(text);
+    let mut parts = path.split('/');
+    let is_name =
+        |part: &str| part.len() <= 255 && part != "." && part != ".." && !part.contains(char::is_control);
+    (parts.next().is_some_and(is_filesystem_name) && parts.all(is_name) && path.len() <= 1024).then_some(path)
+}
+
 /// A domain in lower case and without its final dot; `None` when it is no host name.
 pub(crate) fn domain(text: &str) -> Option<String> {
     let text = text.trim();

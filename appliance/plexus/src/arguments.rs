@@ -129,7 +129,7 @@ pub(crate) enum Command {
     MountToken(crate::mount_token::MountTokenCommand),
     /// Mount a filesystem here through FUSE; stays in the foreground until unmounted
     Mount {
-        /// The filesystem
+        /// The filesystem, or FS/PATH for one directory of it
         #[arg(value_name = "FS")]
         filesystem: String,
         /// The mount point, an existing directory
@@ -253,7 +253,7 @@ pub(crate) enum ExportCommand {
     Set {
         /// The path that clients mount
         path: String,
-        /// The filesystem to export; required for a new export
+        /// The filesystem to export, or FS/PATH for one directory of it; required for a new export
         #[arg(long, value_name = "FS")]
         filesystem: Option<String>,
         /// Clients allowed to mount: an address, a network, or "*"; may be repeated [default: this machine]

@@ -15,8 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use types::Cred;
-use vfs::{Ctx, Filesystem, Vfs};
 
 /// Where messages of a mount in the background go that nobody asked for: whoever started it has gone.
 const NOWHERE: &str = "/dev/null";
@@ -51,13 +49,12 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     let vfs = Arc::new(VfsClient::connect(address, options).await?);
     let admission = token.and_then(|token| token.admission());
     if let Some(allowed) = admission.as_ref().map(|admission| &admission.filesystem)
-        && allowed != filesystem
+        && filesystem.split('/').next() != Some(allowed.as_str())
     {
         return Err(Failure::Mount(format!("the token is for filesystem {allowed}, not for {filesystem}")));
     }
-    let name = filesystem.clone();
-    let found = vfs.filesystem(&Ctx::new(Cred::root()), Filesystem { name }).await;
-    let root = found.map_err(|error| Failure::Mount(format!("filesystem {filesystem}: {error}")))?.root;
+    let found = vfs::find_directory(&*vfs, filesystem).await;
+    let root = found.map_err(|error| Failure::Mount(format!("filesystem {filesystem}: {error}")))?;
     let options = MountOptions {
         source: format!("plexus:{filesystem}"),
         client,

@@ -240,7 +240,7 @@ impl<V: Vfs> Exports<V> {
     pub(crate) async fn of(&self, filesystem: &str) -> Vec<String> {
         let lists = self.lists();
         let merged = lists.merged();
-        let of = merged.values().filter(|(export, _)| export.filesystem == filesystem);
+        let of = merged.values().filter(|(export, _)| export.filesystem_name() == filesystem);
         of.map(|(export, _)| export.path.clone()).collect()
     }
 
@@ -248,7 +248,7 @@ impl<V: Vfs> Exports<V> {
     pub(crate) async fn remove_of(&self, filesystem: &str) -> Result<(), ControlError> {
         let filesystem = filesystem.to_owned();
         self.update(move |lists| {
-            lists.set.retain(|export| export.filesystem != filesystem);
+            lists.set.retain(|export| export.filesystem_name() != filesystem);
             Ok(())
         })
         .await
@@ -271,9 +271,11 @@ impl<V: Vfs> Exports<V> {
     }
 
     async fn must_exist(&self, filesystem: &str) -> Result<(), ControlError> {
-        let request = vfs::Filesystem { name: filesystem.to_owned() };
-        match self.files.filesystem(&vfs::Ctx::new(types::Cred::root()), request).await {
+        match vfs::find_directory(&*self.files, filesystem).await {
             Ok(_) => Ok(()),
+            Err(types::FsError::NotFound | types::FsError::NotDirectory) if filesystem.contains('/') => {
+                Err(ControlError::new(ErrorKind::NotFound, format!("there is no directory {filesystem}")))
+            }
             Err(types::FsError::NotFound) => Err(ControlError::new(
                 ErrorKind::NotFound,
                 format!("there is no filesystem {filesystem}; `plexus filesystem create` makes one"),

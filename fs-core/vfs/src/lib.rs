@@ -19,11 +19,13 @@ mod ctx;
 mod delegation;
 mod locks;
 mod ops;
+mod path;
 
 pub use ctx::{ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};
 pub use locks::{decided, in_way};
 pub use ops::*;
+pub use path::find_directory;
 
 use std::future::Future;
 use std::time::Duration;

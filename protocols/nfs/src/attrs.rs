@@ -172,7 +172,7 @@ pub(crate) fn of_file(
     minor: u32,
     lease: Duration,
 ) -> Attributes {
-    let is_root = file.export.root() == Some(attr.file);
+    let is_root = file.root.dir == attr.file;
     let mounted_on = if is_root { file.export.mounted_on() } else { attr.file.ino.0 };
     Attributes {
         file_type: Some(file_type(attr.kind)),

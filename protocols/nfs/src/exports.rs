@@ -1,5 +1,6 @@
 //! What is served to whom, and the pseudo directories that lead there (RFC 8881 section 7.3).
 
+use crate::subtree::HandleKey;
 use serve::{Export, Squash};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +34,22 @@ pub(crate) struct Exported {
     /// Short form of the path, part of file handles.
     pub(crate) id: u32,
     parts: Vec<Name>,
-    root: Mutex<Option<FileId>>,
+    root: Mutex<Option<ExportRoot>>,
+}
+
+/// The directory that an export serves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExportRoot {
+    pub(crate) dir: FileId,
+    /// Present unless the directory is the root of its filesystem.
+    pub(crate) key: Option<HandleKey>,
+}
+
+impl ExportRoot {
+    /// The signature in the handle of `file`.
+    pub(crate) fn sign(self, file: FileId) -> Option<u64> {
+        self.key.map(|key| key.sign(file))
+    }
 }
 
 /// A directory on the way to exports, known by the hash of its path.
@@ -183,11 +199,11 @@ impl Exported {
     }
 
     /// The root directory as it was last seen.
-    pub(crate) fn root(&self) -> Option<FileId> {
+    pub(crate) fn root(&self) -> Option<ExportRoot> {
         *self.root.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set_root(&self, root: FileId) {
+    pub(crate) fn set_root(&self, root: ExportRoot) {
         *self.root.lock().unwrap_or_else(PoisonError::into_inner) = Some(root);
     }
 

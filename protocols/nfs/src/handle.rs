@@ -8,32 +8,37 @@ use types::{FileId, FsId, InodeId};
 const VERSION: u8 = 1;
 const PSEUDO: u8 = 1;
 const FILE: u8 = 2;
+const SIGNED_FILE: u8 = 3;
 const PSEUDO_BYTES: usize = 4 + 8;
 const FILE_BYTES: usize = 4 + 4 + 4 + 8;
+const SIGNED_FILE_BYTES: usize = FILE_BYTES + 8;
 
 /// What a handle says; whether there is such a file is not known from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Handle {
     /// A directory on the way to exports.
     Pseudo(PseudoId),
-    /// An inode, reached through an export.
-    File { export: u32, file: FileId },
+    /// An inode, reached through an export. The export of a subdirectory signs its handles.
+    File { export: u32, file: FileId, signature: Option<u64> },
 }
 
 impl Handle {
     /// Version, kind, two zero bytes, then the numbers, big end first.
     pub(crate) fn encode(self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(FILE_BYTES);
+        let mut bytes = BytesMut::with_capacity(SIGNED_FILE_BYTES);
         match self {
             Handle::Pseudo(id) => {
                 bytes.put_slice(&[VERSION, PSEUDO, 0, 0]);
                 bytes.put_u64(id.0);
             }
-            Handle::File { export, file } => {
-                bytes.put_slice(&[VERSION, FILE, 0, 0]);
+            Handle::File { export, file, signature } => {
+                bytes.put_slice(&[VERSION, if signature.is_some() { SIGNED_FILE } else { FILE }, 0, 0]);
                 bytes.put_u32(export);
                 bytes.put_u32(file.fs.0);
                 bytes.put_u64(file.ino.0);
+                if let Some(signature) = signature {
+                    bytes.put_u64(signature);
+                }
             }
         }
         bytes.freeze()
@@ -49,10 +54,11 @@ impl Handle {
         bytes.advance(4);
         match (kind, length) {
             (PSEUDO, PSEUDO_BYTES) => Some(Handle::Pseudo(PseudoId(bytes.get_u64()))),
-            (FILE, FILE_BYTES) => {
+            (FILE, FILE_BYTES) | (SIGNED_FILE, SIGNED_FILE_BYTES) => {
                 let export = bytes.get_u32();
                 let fs = FsId(bytes.get_u32());
-                Some(Handle::File { export, file: FileId { fs, ino: InodeId(bytes.get_u64()) } })
+                let file = FileId { fs, ino: InodeId(bytes.get_u64()) };
+                Some(Handle::File { export, file, signature: (kind == SIGNED_FILE).then(|| bytes.get_u64()) })
             }
             _ => None,
         }
@@ -65,10 +71,18 @@ mod tests {
 
     #[test]
     fn handles_survive_the_wire_and_never_change() {
-        let file = Handle::File { export: 0x0102_0304, file: FileId { fs: FsId(5), ino: InodeId(6) } };
+        let handle = |signature| Handle::File {
+            export: 0x0102_0304,
+            file: FileId { fs: FsId(5), ino: InodeId(6) },
+            signature,
+        };
+        let file = handle(None);
         let bytes = file.encode();
         assert_eq!(&bytes[..], b"\x01\x02\0\0\x01\x02\x03\x04\0\0\0\x05\0\0\0\0\0\0\0\x06");
         assert_eq!(Handle::decode(&bytes), Some(file));
+        let signed = handle(Some(7)).encode();
+        assert_eq!(signed, [b"\x01\x03", &bytes[2..], b"\0\0\0\0\0\0\0\x07"].concat());
+        assert_eq!(Handle::decode(&signed), Some(handle(Some(7))));
         let root = Handle::Pseudo(PseudoId::ROOT);
         assert_eq!(Handle::decode(&root.encode()), Some(root));
     }

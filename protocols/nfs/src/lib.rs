@@ -25,6 +25,7 @@ mod server;
 mod session;
 mod state;
 mod status;
+mod subtree;
 
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};

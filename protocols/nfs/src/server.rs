@@ -3,11 +3,13 @@
 use crate::clients::{Bounds, Client, Clients, Ended};
 use crate::connection;
 use crate::delegations;
+use crate::exports::ExportRoot;
 use crate::exports::ExportTable;
 use crate::groups::Groups;
 use crate::refusals::RefusalLog;
 use crate::seen::Seen;
 use crate::session::Session;
+use crate::subtree::{HandleKey, Subtrees};
 use crate::{NfsConfig, status};
 use bytes::Bytes;
 use env::awake;
@@ -51,6 +53,7 @@ pub(crate) struct Shared<V> {
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
     pub(crate) seen: Seen,
+    pub(crate) subtrees: Subtrees,
     pub(crate) refusals: RefusalLog,
     pub(crate) requests: Arc<Semaphore>,
     /// Cleared by [`Server::stop_replying`].
@@ -94,6 +97,7 @@ impl<V: Vfs> Server<V> {
             vfs,
             clients,
             seen: Seen::default(),
+            subtrees: Subtrees::default(),
             refusals: RefusalLog::default(),
             requests: Arc::new(Semaphore::new(config.requests)),
             is_replying: AtomicBool::new(true),
@@ -308,14 +312,14 @@ impl<V: Vfs> Shared<V> {
         }
     }
 
-    /// The root of an export's filesystem, asked anew.
-    pub(crate) async fn export_root(
-        &self,
-        export: &crate::exports::Exported,
-    ) -> Result<types::FileId, Status> {
-        let request = vfs::Filesystem { name: export.rules.filesystem.clone() };
-        let reply = self.vfs.filesystem(&Ctx::new(Cred::root()), request).await.map_err(status::status)?;
-        export.set_root(reply.root);
-        Ok(reply.root)
+    /// Looks up the directory that an export serves.
+    pub(crate) async fn export_root(&self, export: &crate::exports::Exported) -> Result<ExportRoot, Status> {
+        let dir = vfs::find_directory(&*self.vfs, &export.rules.filesystem).await.map_err(status::status)?;
+        let key = match export.rules.is_of_subdirectory() {
+            true => Some(HandleKey::of(&*self.vfs, dir).await.map_err(status::status)?),
+            false => None,
+        };
+        export.set_root(ExportRoot { dir, key });
+        Ok(ExportRoot { dir, key })
     }
 }

@@ -10,7 +10,7 @@ use std::str::FromStr;
 pub struct Export {
     /// The path as clients mount it, such as `/default`; absolute, without `.`, `..` or empty parts.
     pub path: String,
-    /// The filesystem behind it, by its name in the cluster.
+    /// The filesystem behind it, by its name in the cluster, or `NAME/DIR` for a directory in it.
     pub filesystem: String,
     /// Who may mount it; nobody when empty.
     pub clients: Vec<ClientRule>,
@@ -55,6 +55,18 @@ impl Export {
     pub fn normal_path(path: &str) -> String {
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         format!("{}{}", if path.starts_with('/') { "/" } else { "" }, parts.join("/"))
+    }
+
+    /// The name of the filesystem, without a directory.
+    #[must_use]
+    pub fn filesystem_name(&self) -> &str {
+        self.filesystem.split_once('/').map_or(&self.filesystem, |(name, _)| name)
+    }
+
+    /// Whether only one directory of the filesystem is exported.
+    #[must_use]
+    pub fn is_of_subdirectory(&self) -> bool {
+        self.filesystem.contains('/')
     }
 
     /// Whether the export is there for a client at this address.

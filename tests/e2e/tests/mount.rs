@@ -264,3 +264,60 @@ fn a_user_mounts_for_others_only_where_fuse_conf_allows_it() {
         assert_eq!(said(&output).contains("allow_other"), for_others, "{}", said(&output));
     }
 }
+
+#[test]
+fn a_subdirectory_is_mounted_and_exported() {
+    let scene = Scene::new();
+    let at = scene.at.to_str().unwrap();
+    let mount = |source| scene.daemon.plexus(&["mount", source, at, "--background"]).unwrap();
+    let export = |source| scene.daemon.plexus(&["export", "set", "/t", "--filesystem", source]).unwrap();
+    assert!(scene.daemon.plexus(&["filesystem", "create", "p"]).unwrap().status.success());
+    assert!(mount("p").status.success());
+    fs::create_dir_all(scene.at.join("a/team")).unwrap();
+    fs::write(scene.at.join("a/team/mark"), "x").unwrap();
+    symlink("a", scene.at.join("link")).unwrap();
+    scene.unmount();
+    for bad in ["p/missing", "p/a/team/mark", "p/link", "p/a/..", "other/a"] {
+        for output in [mount(bad), export(bad)] {
+            assert_eq!(output.status.code(), Some(1), "{bad}");
+            assert!(said(&output).contains(bad), "{}", said(&output));
+        }
+    }
+    assert!(mount("p/a/team/").status.success());
+    assert_eq!(fs::read(scene.at.join("mark")).unwrap(), b"x");
+    scene.unmount();
+    assert!(export("p/a//team/").status.success());
+    assert!(said(&scene.daemon.plexus(&["export", "list"]).unwrap()).contains("p/a/team "));
+    let refused = scene.daemon.plexus(&["filesystem", "delete", "p", "--yes"]).unwrap();
+    assert!(!refused.status.success() && said(&refused).contains("/t"), "{}", said(&refused));
+}
+
+#[test]
+fn callers_outside_the_mounts_pid_namespace_keep_groups_locks_and_signals() {
+    let scene = Scene::new();
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--kill-child"]).arg(program("plexus").unwrap()).args(["mount", "default"]);
+    let mut mount = command.arg(&scene.at).env("PLEXUS_DATA", scene.daemon.data()).spawn().unwrap();
+    let started = Instant::now();
+    while scene.mounted().is_none() {
+        assert!(started.elapsed() < Duration::from_secs(60) && mount.try_wait().unwrap().is_none());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let script = r#"
+import fcntl, os, signal
+os.mkdir("d"); os.chown("d", 0, 77); os.chmod("d", 0o770)
+os.setgroups([77]); os.setgid(2000); os.setuid(2000)
+first, second = open("d/f", "w"), open("d/f", "w")
+os.chown("d/f", -1, 77); os.chmod("d/f", 0o2755)
+found = os.stat("d/f"); assert (found.st_uid, found.st_gid, found.st_mode) == (2000, 77, 0o102755)
+fcntl.flock(first, fcntl.LOCK_EX)
+fcntl.lockf(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+signal.signal(signal.SIGALRM, lambda *_: os._exit(0)); signal.setitimer(signal.ITIMER_REAL, 0.2)
+fcntl.flock(second, fcntl.LOCK_EX)
+raise SystemExit("two holders of a flock")
+"#;
+    let output = Command::new("python3").args(["-c", script]).current_dir(&scene.at).output().unwrap();
+    scene.unmount();
+    mount.wait().unwrap();
+    assert!(output.status.success(), "{}", said(&output));
+}

@@ -1,7 +1,7 @@
 //! What an operation has at hand: file handles, stateids, and for whom it is done.
 
 use super::{Caller, Compound};
-use crate::exports::{Exported, PseudoId};
+use crate::exports::{ExportRoot, Exported, PseudoId};
 use crate::handle::Handle;
 use crate::seen::Sight;
 use crate::status::{name_status, status};
@@ -26,6 +26,7 @@ pub(crate) enum Place {
 #[derive(Clone)]
 pub(crate) struct FileRef {
     pub(crate) export: Arc<Exported>,
+    pub(crate) root: ExportRoot,
     pub(crate) file: FileId,
     pub(crate) cred: Cred,
 }
@@ -98,29 +99,48 @@ impl<V: Vfs> Compound<'_, V> {
         match handle {
             Handle::Pseudo(id) if self.shared.exports().exists(id) => Ok(Place::Pseudo(id)),
             Handle::Pseudo(_) => Err(Status::Stale),
-            Handle::File { export, file } => {
+            Handle::File { export, file, signature } => {
                 let export = self.shared.exports().by_id(export).cloned().ok_or(Status::Stale)?;
                 let root = match export.root() {
-                    Some(root) => root,
-                    None => self.shared.export_root(&export).await?,
+                    Some(root) if root.sign(file) == signature => root,
+                    // Another server may already have seen a new directory at the export's path.
+                    _ => match Box::pin(self.shared.export_root(&export)).await {
+                        Err(Status::NoEnt | Status::NotDir) => return Err(Status::Stale),
+                        root => root?,
+                    },
                 };
-                // A handle of an export must not lead into another filesystem.
-                if root.fs != file.fs {
+                // A handle of an export must not lead out of it.
+                if root.dir.fs != file.fs || root.sign(file) != signature {
                     return Err(Status::Stale);
                 }
-                self.admit(export, file).map(Place::File)
+                let admitted = self.admit(export, root, file)?;
+                self.check_inside(root, file).await?;
+                Ok(Place::File(admitted))
             }
         }
+    }
+
+    /// Refuses a directory that has been moved out of an exported subdirectory.
+    pub(crate) async fn check_inside(&self, root: ExportRoot, file: FileId) -> Result<(), Status> {
+        if root.key.is_none() {
+            return Ok(());
+        }
+        Box::pin(self.shared.subtrees.check(self.vfs(), root.dir, file)).await.or_status()
     }
 
     /// The root of an export.
     pub(crate) async fn enter_export(&self, export: &Arc<Exported>) -> Result<Place, Status> {
         let root = self.shared.export_root(export).await?;
-        self.admit(Arc::clone(export), root).map(Place::File)
+        self.admit(Arc::clone(export), root, root.dir).map(Place::File)
     }
 
     /// `file` as the caller sees it through `export`, if it may.
-    pub(crate) fn admit(&self, export: Arc<Exported>, file: FileId) -> Result<FileRef, Status> {
+    pub(crate) fn admit(
+        &self,
+        export: Arc<Exported>,
+        root: ExportRoot,
+        file: FileId,
+    ) -> Result<FileRef, Status> {
         let Caller { credential, peer, .. } = self.caller;
         if let Err(refusal) = export.rules.check(peer) {
             self.shared.refusals.record(peer, export.id, &export.rules, refusal);
@@ -128,7 +148,7 @@ impl<V: Vfs> Compound<'_, V> {
         }
         let Credential::Sys(sys) = credential else { return Err(Status::WrongSec) };
         let cred = export.cred(sys, || self.shared.groups_of(sys));
-        Ok(FileRef { export, file, cred })
+        Ok(FileRef { export, root, file, cred })
     }
 
     /// The stateid that is meant: "current" stands for that of an operation before.
@@ -179,7 +199,7 @@ impl FileRef {
     }
 
     pub(crate) fn handle(&self) -> Handle {
-        Handle::File { export: self.export.id, file: self.file }
+        Handle::File { export: self.export.id, file: self.file, signature: self.root.sign(self.file) }
     }
 }
 

@@ -8,7 +8,7 @@ use vfs::{GetAttr, LookupParent, Vfs};
 pub(super) async fn lookupp<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Status> {
     let parent = match c.place()? {
         Place::Pseudo(id) => c.shared.exports().parent(*id).map(Place::Pseudo).ok_or(Status::NoEnt)?,
-        Place::File(dir) if dir.export.root() == Some(dir.file) => {
+        Place::File(dir) if dir.root.dir == dir.file => {
             dir.export.parent().map(Place::Pseudo).ok_or(Status::NoEnt)?
         }
         Place::File(dir) => {
@@ -22,6 +22,7 @@ pub(super) async fn lookupp<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Statu
                 }
                 reply => reply.or_status()?,
             };
+            c.check_inside(dir.root, reply.attr.file).await?;
             Place::File(dir.sibling(reply.attr.file))
         }
     };

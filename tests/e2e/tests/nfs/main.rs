@@ -17,3 +17,4 @@ mod restart;
 mod servers;
 mod sessions;
 mod sparse;
+mod subdirectory;
