@@ -68,7 +68,11 @@ impl Daemon {
                 .map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?,
             metadata_left: self.headrooms.status().left,
             counters: self.drives.store().counters(),
-            damaged_replicas: current.bays.iter().map(|bay| bay.damage.len() as u64).sum(),
+            damaged_replicas: current
+                .bays
+                .iter()
+                .map(|bay| (bay.damage.len() + bay.store_damage().len()) as u64)
+                .sum(),
             faults: self.drives.faults().into_iter().map(report).collect(),
         })
     }

@@ -41,6 +41,17 @@ impl Default for MapOptions {
     }
 }
 
+/// Damage that a read or a compaction has found in one shard's store.
+#[derive(Clone, Debug)]
+pub struct StoreDamage {
+    /// The shard.
+    pub shard: types::ShardId,
+    /// The store's directory, and what is wrong.
+    pub reason: String,
+    /// Whether the damaged store has been deleted since.
+    pub is_deleted: bool,
+}
+
 /// The drive's map could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum MapOpenError {

@@ -15,7 +15,7 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use recover::{complete_mark, recover};
+pub(crate) use recover::{complete_mark, first_index, recover};
 
 use crate::Home;
 use crate::roll::{HomeStanding, Roll};

@@ -27,6 +27,7 @@ mod host;
 mod maps;
 mod member;
 mod raft;
+mod recoverable;
 mod remote;
 mod replicas;
 mod roll;
@@ -44,6 +45,7 @@ pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range};
 pub use member::{Member, ShardView, UnderWay};
 pub use raft::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
+pub use recoverable::is_recoverable;
 pub use remote::{
     AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardDoor, ShardLimits, ShardTell, serve_shard_tcp,
 };

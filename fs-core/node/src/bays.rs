@@ -11,7 +11,7 @@ use control::topology::GENERATION_STEP;
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
-use drive::map::DriveMap;
+use drive::map::{DriveMap, StoreDamage};
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError};
 use env::{Engine, Random, durable};
 use metadata::{Home, MapSeat};
@@ -59,12 +59,16 @@ pub(crate) struct Inspected {
 }
 
 impl Inspected {
-    pub(crate) fn has_log(&self) -> bool {
-        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_log())
+    /// As [`OpenDrive::log_replica`]; `None` if the log is damaged.
+    pub(crate) fn log_replica(&self, shard: ShardId, since: u64) -> Option<Home> {
+        let (stores, chunks) = self.parts.as_ref().ok()?;
+        Some(Home { log: stores.log()?.shard(shard), incarnation: incarnation(chunks, since) })
     }
 
-    pub(crate) fn has_store(&self) -> bool {
-        self.parts.as_ref().is_ok_and(|(stores, _)| stores.has_store())
+    /// As [`OpenDrive::store_replica`]; `None` if the store is damaged.
+    pub(crate) fn store_replica(&self, since: u64) -> Option<MapSeat> {
+        let (stores, chunks) = self.parts.as_ref().ok()?;
+        Some(MapSeat { map: stores.store()?.clone(), incarnation: incarnation(chunks, since) })
     }
 
     /// Damage in its log or metadata store.
@@ -73,7 +77,16 @@ impl Inspected {
     }
 }
 
+fn incarnation(chunks: &ChunkStore, since: u64) -> u128 {
+    u128::from_be_bytes(chunks.incarnation().0) ^ u128::from(since)
+}
+
 impl Bay {
+    /// Damage that was found in its metadata store after the start.
+    pub fn store_damage(&self) -> Vec<StoreDamage> {
+        self.open.as_ref().map(|open| open.map.damage()).unwrap_or_default()
+    }
+
     /// Damaged replicas that were set aside on this drive.
     pub fn quarantined(&self) -> impl Iterator<Item = PathBuf> {
         QUARANTINED.iter().map(|name| self.path.join(name)).filter(|path| path.exists())
@@ -113,7 +126,7 @@ impl OpenDrive {
     /// The incarnation of a replica assigned to this drive at cluster map epoch `since`. If the drive is
     /// assigned the same replica again, its earlier contents must not count.
     pub(crate) fn incarnation(&self, since: u64) -> u128 {
-        u128::from_be_bytes(self.chunks.incarnation().0) ^ u128::from(since)
+        incarnation(&self.chunks, since)
     }
 
     /// The drive's log replica for `shard`; `None` if its log is closed or has failed.
@@ -267,7 +280,9 @@ impl DriveSettings {
             Err(error) => return Ok(Inspected { drive, number, size: 0, parts: Err(error.to_string()) }),
         };
         let (size, cache_bytes) = (directory.identity().size, self.cache_bytes);
-        let stores = tokio::task::spawn_blocking(move || Stores::open(directory, path, cache_bytes)).await;
+        let has_chunks = chunks.stat().chunks > 0;
+        let stores =
+            tokio::task::spawn_blocking(move || Stores::open(directory, path, cache_bytes, has_chunks)).await;
         let parts = stores.map(|stores| (stores, chunks)).map_err(|error| error.to_string());
         Ok(Inspected { drive, number, size, parts })
     }
@@ -339,6 +354,23 @@ impl DriveSettings {
         }
         Err(IdentityError::InUse { path }.into())
     }
+}
+
+/// Erases the first `bays` drives of a cluster that has never served, and leaves those of other clusters.
+pub fn discard_unused(data_dir: &Path, cluster: [u8; 16], bays: u16) -> Result<(), BayError> {
+    for number in 0..bays {
+        let path = data_dir.join(format!("drive-{number}"));
+        let erased = match DriveIdentity::read(&path) {
+            Ok(found) if found.cluster == drive::directory::hex(&cluster) => wipe(&path),
+            // A drive whose creation failed.
+            Err(IdentityError::Missing { .. }) if path.join("chunks").exists() => {
+                std::fs::remove_file(path.join("chunks"))
+            }
+            _ => Ok(()),
+        };
+        erased.map_err(|error| BayError::Io { path, error })?;
+    }
+    Ok(())
 }
 
 /// Removes the identity first, so that what a crash leaves is not taken for a drive.

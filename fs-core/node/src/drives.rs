@@ -3,9 +3,9 @@
 //! Every change has the same order: the cluster map becomes durable, the data plane adopts it, then the
 //! shards move to their new replicas. After a crash, the next start resumes from the stored cluster map.
 
-use crate::bays::{
-    Bay, BayError, DriveSettings, Inspected, OpenDrive, applied_bytes, bay_of, newest, next_generation,
-};
+mod damage;
+
+use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, bay_of, newest, next_generation};
 use crate::shards::{self, Shards};
 use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 use control::cluster_map::{self, ClusterLayout, weight};
@@ -55,7 +55,7 @@ pub struct DriveManager {
     changed: Notify,
 }
 
-/// A damaged replica found at this start, or the reason why a drive is not in use.
+/// A damaged replica found in this run, or the reason why a drive is not in use.
 pub struct DriveFault {
     /// The bay's number.
     pub drive: u32,
@@ -123,7 +123,7 @@ impl DriveSet {
             settings.inspect(number, info.id, fresh).map_ok(move |inspected| (inspected, fresh))
         });
         let inspected = join_all(inspecting).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        check_repairable(&layout, &inspected.iter().map(|(bay, _)| bay).collect::<Vec<_>>())?;
+        damage::check_repairable(&layout, &inspected.iter().map(|(bay, _)| bay).collect::<Vec<_>>())?;
         let opening = inspected.into_iter().map(|(bay, fresh)| settings.activate(bay, fresh));
         let mut opened = join_all(opening).await.into_iter().collect::<Result<Vec<Bay>, _>>()?;
         opened.extend(failed.into_iter().map(|(number, info)| out_of_service(settings, number, info.id)));
@@ -131,7 +131,11 @@ impl DriveSet {
         let in_use = opened.iter().filter(|bay| bay.open.is_ok());
         let bytes = in_use.map(|bay| applied_bytes(&bay.headroom())).min().unwrap_or_default();
         let persist_budget = Arc::new(PersistBudget::new(APPLIED_COMMANDS_MAX, bytes));
-        Ok(DriveSet { layout, bays: opened, persist_budget })
+        let mut set = DriveSet { layout, bays: opened, persist_budget };
+        if complete {
+            set.note_missing_stores();
+        }
+        Ok(set)
     }
 
     /// Fences earlier epochs of `writer` on all drives. A drive that cannot record the fence is not used.
@@ -297,22 +301,6 @@ impl DriveSet {
     }
 }
 
-/// Refuses damage unless a majority of the log replicas and one metadata store are intact.
-fn check_repairable(layout: &ClusterLayout, bays: &[&Inspected]) -> Result<(), BayError> {
-    let intact = |placements: &[cluster_map::ReplicaPlacement], has: fn(&Inspected) -> bool| {
-        bays.iter()
-            .filter(|bay| has(bay) && placements.iter().any(|placement| placement.drive == bay.drive))
-            .count()
-    };
-    let mut damage = Vec::new();
-    for bay in bays {
-        damage.extend(bay.damage().iter().map(|reason| format!("drive {}: {reason}", bay_of(bay.drive))));
-    }
-    let has_sources = intact(&layout.log_replicas, Inspected::has_log) > layout.log_replicas.len() / 2
-        && intact(&layout.store_replicas, Inspected::has_store) > 0;
-    if damage.is_empty() || has_sources { Ok(()) } else { Err(BayError::Unrepairable(damage.join("; "))) }
-}
-
 pub(crate) fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
     let open = Err("out of service".to_owned());
     Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new() }
@@ -367,21 +355,6 @@ impl DriveManager {
         };
         let left: Option<Vec<usize>> = shards::replica_status(&self.shards)?.into_iter().map(left).collect();
         left?.into_iter().min()
-    }
-
-    /// Damaged replicas that were found at this start, and drives that are not in use, with the reason.
-    pub fn faults(&self) -> Vec<DriveFault> {
-        let current = self.current();
-        let is_redundant =
-            self.metadata_failures_left().is_some_and(|left| left >= current.layout.map.scheme.parity());
-        let mut faults = Vec::new();
-        for bay in &current.bays {
-            let drive = u32::from(bay.number);
-            let fault = |reason: &String, repaired| DriveFault { drive, reason: reason.clone(), repaired };
-            faults.extend(bay.damage.iter().map(|reason| fault(reason, is_redundant && bay.is_healthy())));
-            faults.extend(bay.open.as_ref().err().map(|reason| fault(reason, false)));
-        }
-        faults
     }
 
     /// Takes a drive out of service permanently. Its chunks move to the other drives if there are enough of
@@ -485,12 +458,16 @@ impl DriveManager {
         Ok(())
     }
 
+    /// Rebuilds damaged stores in place.
     /// Moves replicas that a shard has dropped, or whose drives are absent, to usable drives. Then deletes
     /// the store replicas that are no longer assigned.
     pub async fn move_failed_replicas(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();
         let Some(all) = shards::replica_status(&self.shards) else { return Ok(()) };
+        if self.rebuild_damaged_stores(&all).await? {
+            return Ok(());
+        }
         all.iter().for_each(|status| mark_dropped_replicas(&current, status));
         let mut next = DriveSet::clone(&current);
         if next.reassign_replicas(&all) {

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use types::{Cred, Name};
+use types::{Cred, Name, XattrName};
 use vfs::*;
 
 const FILES: usize = 5;
@@ -120,4 +120,146 @@ fn with_parity_the_replica_is_refilled_and_its_drive_is_named() {
         daemon.revive().unwrap();
         must_have_files(&daemon);
     }
+}
+
+fn wait_until_repaired(daemon: &Daemon) -> admin::Status {
+    let begun = Instant::now();
+    loop {
+        let status = daemon.status().unwrap();
+        if status.health == Health::Healthy && status.integrity.repaired >= status.integrity.found.max(1) {
+            return status;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "{status:?}: {}", daemon.log());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// The tree of drive 0 with the largest table, and that table.
+fn largest_table(data: &Path) -> (PathBuf, PathBuf) {
+    let trees = children(&data.join("drive-0/map").join(TABLES));
+    let tables =
+        trees.flat_map(|tree| children(&tree.join("tables")).map(move |table| (tree.clone(), table)));
+    tables.max_by_key(|(_, table)| fs::metadata(table).unwrap().len()).unwrap()
+}
+
+/// Files and directories of drive 0 to delete, each with the path that a message must contain.
+fn deletions(data: &Path) -> [(Vec<PathBuf>, PathBuf); 5] {
+    let (log, map, tree) = (data.join("drive-0/log"), data.join("drive-0/map"), largest_table(data).0);
+    [
+        (vec![log.clone()], log.clone()),
+        (children(&log).collect(), log.clone()),
+        (vec![map.clone()], map.clone()),
+        (vec![tree.join("current")], tree.join("current")),
+        (vec![log.clone(), map], log),
+    ]
+}
+
+#[test]
+fn one_drive_refuses_to_start_without_a_deleted_file_and_starts_when_it_is_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "1", "none");
+    for kind in 0..deletions(&daemon.data()).len() {
+        let (paths, named) = deletions(&daemon.data())[kind].clone();
+        let kept = |n: usize| dir.path().join(format!("kept-{n}"));
+        paths.iter().enumerate().for_each(|(n, path)| fs::rename(path, kept(n)).unwrap());
+        for _ in 0..2 {
+            fs::write(daemon.log_file(), b"").unwrap();
+            let refusal = daemon.revive().expect_err("started in spite of a deletion").to_string();
+            assert!(refusal.contains(named.to_str().unwrap()), "{paths:?}: {refusal}");
+        }
+        paths.iter().enumerate().for_each(|(n, path)| fs::rename(kept(n), path).unwrap());
+    }
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
+}
+
+#[test]
+fn with_parity_a_deletion_is_repaired_and_its_drive_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "3", "2+1");
+    let data = daemon.data();
+    for kind in 0..=deletions(&data).len() {
+        let whole_tree = (vec![largest_table(&data).0], data.join("drive-0/map"));
+        let (paths, named) = deletions(&data).get(kind).cloned().unwrap_or(whole_tree);
+        for path in &paths {
+            fs::remove_dir_all(path).or_else(|_| fs::remove_file(path)).unwrap();
+        }
+        daemon.revive().unwrap();
+        let status = wait_until_repaired(&daemon);
+        let fault = &status.drive_faults[0];
+        assert!(fault.drive == 0 && fault.reason.contains(named.to_str().unwrap()), "{paths:?}: {fault:?}");
+        must_have_files(&daemon);
+        assert!(daemon.stop().unwrap().success());
+    }
+}
+
+#[test]
+fn a_bad_table_block_that_a_client_meets_is_repaired_and_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "3", "2+1");
+    let name = XattrName::new(&b"user.large"[..]).unwrap();
+    let value = b"only a client reads this block. ".repeat(1000);
+    daemon.revive().unwrap();
+    let file = run(async {
+        let (vfs, dir) = attach(&daemon.data()).await.unwrap();
+        let file = make(&vfs, dir, "large").await.unwrap();
+        // The neighbours give the value a block of its own, which no start reads.
+        for (name, value) in
+            [("user.a", vec![1; 8192]), ("user.large", value.clone()), ("user.z", vec![2; 8192])]
+        {
+            let name = XattrName::new(name.to_owned()).unwrap();
+            let set = SetXattr { file, name, value: value.into(), how: SetXattrHow::Either };
+            vfs.setxattr(&Ctx::new(Cred::root()), set).await.unwrap();
+        }
+        file
+    });
+    assert!(daemon.stop().unwrap().success());
+    let (tree, table) = largest_table(&daemon.data());
+    flip(&table, fs::read(&table).unwrap().windows(32).position(|it| it == &value[..32]).unwrap() as u64);
+    let must_have_value = |daemon: &Daemon| {
+        run(async {
+            let (vfs, _) = attach(&daemon.data()).await.unwrap();
+            let got = vfs.getxattr(&Ctx::new(Cred::root()), GetXattr { file, name: name.clone() }).await;
+            assert!(got.unwrap().value == value);
+        });
+    };
+    daemon.revive().unwrap();
+    must_have_value(&daemon);
+    let status = wait_until_repaired(&daemon);
+    let [fault] = &status.drive_faults[..] else { panic!("{status:?}") };
+    assert!(fault.drive == 0 && fault.reason.contains(tree.to_str().unwrap()), "{fault:?}");
+    assert!(daemon.log().contains("rebuilding a damaged metadata store"), "{}", daemon.log());
+    daemon.kill().unwrap();
+    fs::remove_dir_all(daemon.data().join("drive-1")).unwrap();
+    daemon.revive().unwrap();
+    must_have_value(&daemon);
+}
+
+#[test]
+fn a_store_that_lags_behind_the_log_is_no_source_for_a_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut daemon = populated(dir.path(), "3", "2+1");
+    let (map, old) = (daemon.data().join("drive-1/map"), dir.path().join("old"));
+    assert!(std::process::Command::new("cp").arg("-a").arg(&map).arg(&old).status().unwrap().success());
+    daemon.revive().unwrap();
+    run(async {
+        let (vfs, dir) = attach(&daemon.data()).await.unwrap();
+        let (file, value) = (make(&vfs, dir, "newer").await.unwrap(), vec![7; 60_000]);
+        // Enough for the shard to flush its stores and purge its log.
+        for n in 0..200 {
+            let name = XattrName::new(format!("user.{}", n % 4)).unwrap();
+            let set = SetXattr { file, name, value: value.clone().into(), how: SetXattrHow::Either };
+            vfs.setxattr(&Ctx::new(Cred::root()), set).await.unwrap();
+        }
+    });
+    assert!(daemon.stop().unwrap().success());
+    fs::remove_dir_all(&map).unwrap();
+    fs::rename(&old, &map).unwrap();
+    let current = largest_table(&daemon.data()).0.join("current");
+    flip(&current, 10);
+    let refusal = daemon.revive().expect_err("started without a current store").to_string();
+    assert!(refusal.contains("too few intact replicas"), "{refusal}");
+    flip(&current, 10);
+    daemon.revive().unwrap();
+    must_have_files(&daemon);
 }

@@ -1,6 +1,6 @@
 //! What a drive's maps are kept in: the LSM, or memory in a simulation.
 
-use super::MapOpenError;
+use super::{MapOpenError, StoreDamage};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, WriteSet};
 use std::sync::Arc;
@@ -22,6 +22,11 @@ pub(super) trait Copies: Send + Sync {
 
     /// Whether a write has failed, after which none is taken.
     fn has_failed(&self) -> bool;
+
+    /// The first damage found in each store since the drive was opened.
+    fn damage(&self) -> Vec<StoreDamage> {
+        Vec::new()
+    }
 }
 
 /// Keys of machines, and the host's mark beside them. Never asked for a key that cannot be one of a machine's.

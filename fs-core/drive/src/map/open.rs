@@ -3,7 +3,7 @@
 use super::cells::Copies;
 use super::fence::Fences;
 use super::tables::Tables;
-use super::{MapOpenError, MapOptions, ShardMap};
+use super::{MapOpenError, MapOptions, ShardMap, StoreDamage};
 use crate::directory::Keeper;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -121,6 +121,12 @@ impl DriveMap {
     pub fn shards(&self) -> Vec<ShardId> {
         let all: BTreeSet<ShardId> = self.copies.all().into_iter().map(|(of, _)| of).collect();
         all.into_iter().collect()
+    }
+
+    /// The first damage that reads and compactions have found in each store since the drive was opened.
+    #[must_use]
+    pub fn damage(&self) -> Vec<StoreDamage> {
+        self.copies.damage()
     }
 
     /// Whether a write has met an error of the disk, as when the file system was full. Nothing more can be written then before the

@@ -4,10 +4,11 @@ use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
 use super::tree::{self, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
-use super::{MapOpenError, MapOptions, verify};
+use super::{MapOpenError, MapOptions, StoreDamage, verify};
 use crate::directory::Keeper;
 use bytes::Bytes;
 use env::durable::{self, FileLock};
+use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{Cache, DescriptorTable};
 use map::{MapError, OrderedMap, Visit, WriteSet};
 use parking_lot::Mutex;
@@ -49,6 +50,8 @@ pub(super) struct Common {
     pub(super) in_memory: AtomicU64,
     memtable_bytes: u64,
     failed: AtomicBool,
+    /// The first damage found in each tree, by its directory.
+    damage: Mutex<BTreeMap<PathBuf, String>>,
     _lock: FileLock,
     drive: Option<Arc<Keeper>>,
 }
@@ -59,6 +62,16 @@ impl Common {
         if !self.failed.swap(true, Ordering::Relaxed) {
             tracing::error!(%error, "cannot write the metadata store's tables");
         }
+    }
+
+    /// Records damage in the tree at `path`, and returns the error for whoever met it.
+    pub(super) fn damaged(&self, path: &Path, what: &dyn std::fmt::Display) -> MapError {
+        let reason = format!("{}: {what}", path.display());
+        self.damage.lock().entry(path.to_owned()).or_insert_with(|| {
+            tracing::error!(%reason, "the metadata store is damaged");
+            reason.clone()
+        });
+        MapError::Broken(reason)
     }
 
     /// # Errors
@@ -87,6 +100,10 @@ fn parse(name: &str) -> Option<(ShardId, u64)> {
     Some((ShardId(shard.parse().ok()?), generation.parse().ok()?))
 }
 
+fn name_of(path: &Path) -> Option<(ShardId, u64)> {
+    parse(path.file_name()?.to_str()?)
+}
+
 impl Tables {
     /// Opens those in `dir`. They keep the drive's lock as long as anything of them is at work: files are named by path, and would be written
     /// into those of a later drive in the same folder.
@@ -106,6 +123,7 @@ impl Tables {
             in_memory: AtomicU64::new(0),
             memtable_bytes: options.memtable_bytes,
             failed: AtomicBool::new(false),
+            damage: Mutex::default(),
             _lock,
             drive,
         });
@@ -118,11 +136,11 @@ impl Tables {
     fn open_all(&self) -> Result<(), MapOpenError> {
         let folder = self.dir.join(COPIES);
         fs::create_dir_all(&folder).map_err(io(&folder))?;
-        let mut trees = Vec::new();
+        let (mut trees, mut unfinished) = (Vec::new(), Vec::new());
         for entry in fs::read_dir(&folder).map_err(io(&folder))? {
             let path = entry.map_err(io(&folder))?.path();
             if !tree::is_whole(&path).map_err(io(&path))? {
-                tree::remove(&path).map_err(io(&path))?;
+                unfinished.push(path);
                 continue;
             }
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -130,6 +148,15 @@ impl Tables {
                 parse(&name).ok_or_else(|| MapOpenError::UnknownFormat(name.to_string()))?;
             verify::tree(&path)?;
             trees.push(self.tree(shard, generation)?);
+        }
+        for path in unfinished {
+            // An interrupted removal of an older generation may have left the same.
+            let is_replaced =
+                name_of(&path).is_some_and(|(shard, _)| self.all().iter().any(|it| it.0 == shard));
+            if !is_replaced && tree::has_lost_current(&path).map_err(io(&path))? {
+                return Err(verify::damaged(&path.join(CURRENT_VERSION_FILE), "the file is missing"));
+            }
+            tree::remove(&path).map_err(io(&path))?;
         }
         // No compaction starts in a store that turns out to be damaged.
         for tree in trees {
@@ -205,6 +232,15 @@ impl Copies for Tables {
 
     fn has_failed(&self) -> bool {
         self.common.check().is_err()
+    }
+
+    fn damage(&self) -> Vec<StoreDamage> {
+        let (found, present) = (self.common.damage.lock().clone(), self.all());
+        let describe = |(path, reason): (PathBuf, String)| {
+            let name = name_of(&path)?;
+            Some(StoreDamage { shard: name.0, reason, is_deleted: !present.contains(&name) })
+        };
+        found.into_iter().filter_map(describe).collect()
     }
 }
 

@@ -7,6 +7,7 @@ use super::dead::Dead;
 use super::recent::Recent;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
 use super::tables::Common;
+use super::verify;
 use bytes::Bytes;
 use env::durable;
 use lsm_tree::compaction::Leveled;
@@ -43,6 +44,8 @@ const PATIENCE: Duration = Duration::from_millis(100);
 
 /// In the folder of a copy that is deleted, as long as somebody uses it.
 const DELETED: &str = "deleted";
+/// The engine's directory of tables.
+const TABLES: &str = "tables";
 
 pub(super) struct Tree {
     engine: AnyTree,
@@ -73,6 +76,13 @@ struct Moments {
 /// Whether the folder `path` has a whole copy: neither one that was never made to the end, nor a deleted one.
 pub(super) fn is_whole(path: &Path) -> io::Result<bool> {
     Ok(path.join(CURRENT_VERSION_FILE).try_exists()? && !path.join(DELETED).try_exists()?)
+}
+
+/// Whether a tree that is not whole was in use: the engine writes `current` before the first table, and
+/// [`remove`] deletes the tables before the mark.
+pub(super) fn has_lost_current(path: &Path) -> io::Result<bool> {
+    let has_tables = std::fs::read_dir(path.join(TABLES)).is_ok_and(|mut tables| tables.next().is_some());
+    Ok(has_tables && !path.join(DELETED).try_exists()?)
 }
 
 impl Tree {
@@ -199,7 +209,8 @@ impl Tree {
         }
         // Held meanwhile, so that the files of what was merged go here, and not on the thread of a reader.
         let before = self.engine.current_version();
-        let merged = self.engine.compact(Arc::new(Leveled::default()), self.first_moment()).map_err(engine);
+        let merged = self.engine.compact(Arc::new(Leveled::default()), self.first_moment());
+        let merged = merged.map_err(|error| self.unreadable(&error));
         merged.inspect_err(|error| self.common.fail(error))?;
         self.forget();
         self.go_on();
@@ -255,12 +266,19 @@ impl Tree {
 
     /// A failed read, with the path that names the drive.
     fn unreadable(&self, error: &lsm_tree::Error) -> MapError {
+        if verify::is_damage(error) {
+            return self.common.damaged(&self.path, error);
+        }
         MapError::Broken(format!("{}: {error}", self.path.display()))
+    }
+
+    fn value<'a>(&self, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], MapError> {
+        cell::open(key, stored).map_err(|error| self.common.damaged(&self.path, &error))
     }
 
     fn stored(&self, key: &[u8], at: SeqNo) -> Result<Option<Bytes>, MapError> {
         let Some(cell) = self.engine.get(key, at).map_err(|e| self.unreadable(&e))? else { return Ok(None) };
-        let value = cell::open(key, &cell)?;
+        let value = self.value(key, &cell)?;
         if value.len() < SHARED_BYTES_MIN {
             return Ok(Some(Bytes::copy_from_slice(value)));
         }
@@ -282,7 +300,7 @@ impl Tree {
         while let Some(guard) = if is_back { cells.next_back() } else { cells.next() } {
             found += 1;
             let (key, stored) = guard.into_inner().map_err(|e| self.unreadable(&e))?;
-            if *key != *MARK_KEY && !visit(&key, cell::open(&key, &stored)?) {
+            if *key != *MARK_KEY && !visit(&key, self.value(&key, &stored)?) {
                 break;
             }
         }
@@ -310,6 +328,10 @@ impl Drop for Tree {
 /// Removes the folder of a copy, so that a part of it is never taken for a copy.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path.join(CURRENT_VERSION_FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    match std::fs::remove_dir_all(path.join(TABLES)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }

@@ -67,18 +67,18 @@ fn bad_section_count(table: &Path) -> io::Result<Option<u64>> {
     Ok((word.starts_with(SECTIONS_MAGIC) && count > end - at).then_some(at + 4))
 }
 
-/// Tells damage from errors of the system, such as a full disk, when the engine cannot open the tree in `dir`.
+/// Tells damage from errors of the system, such as a full disk.
+pub(super) fn is_damage(error: &lsm_tree::Error) -> bool {
+    let lsm_tree::Error::Io(io) = error else { return true };
+    matches!(io.kind(), ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput)
+}
+
+/// Why the engine cannot open the tree in `dir`.
 pub(super) fn classify(dir: &Path, error: &lsm_tree::Error) -> MapOpenError {
-    match error {
-        lsm_tree::Error::Io(io)
-            if !matches!(
-                io.kind(),
-                ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput
-            ) =>
-        {
-            MapOpenError::Engine(format!("{}: {error}", dir.display()))
-        }
-        _ => damaged(dir, &format!("a table is missing or bad: {error}")),
+    if is_damage(error) {
+        damaged(dir, &format!("a table is missing or bad: {error}"))
+    } else {
+        MapOpenError::Engine(format!("{}: {error}", dir.display()))
     }
 }
 

@@ -93,6 +93,13 @@ fn find(home: &Home) -> Result<Found, MetadataError> {
     Ok(Found { counts, ballot, last, purged })
 }
 
+/// The index at which the log would begin after recovery from `homes`; `None` if too few of them count.
+pub(crate) fn first_index(home_count: usize, homes: &[Home]) -> Option<u64> {
+    let found: Vec<Found> = homes.iter().filter_map(|home| find(home).ok()).collect();
+    let Plan::Recover(common) = plan(home_count, &found).ok()? else { return None };
+    Some(common.purged.map_or(0, |purged| purged.index + 1))
+}
+
 /// Why the first home that does not count does not.
 struct Failed {
     shard: ShardId,

@@ -7,7 +7,7 @@ use super::applied_bytes;
 use drive::DriveDirectory;
 use drive::headroom::Headroom;
 use drive::log::{DriveLog, LogError, LogOptions};
-use drive::map::{DriveMap, MapOpenError, MapOptions};
+use drive::map::{COPIES, DriveMap, MapOpenError, MapOptions};
 use env::durable;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,14 @@ pub(super) struct Stores {
 }
 
 impl Stores {
-    /// Opens both in the drive directory `path`. Blocks on the disk.
-    pub(super) fn open(directory: DriveDirectory, path: PathBuf, cache_bytes: u64) -> Stores {
+    /// Opens both in the drive directory `path`. `has_chunks` shows that the drive has been in service. Blocks on
+    /// the disk.
+    pub(super) fn open(
+        directory: DriveDirectory,
+        path: PathBuf,
+        cache_bytes: u64,
+        has_chunks: bool,
+    ) -> Stores {
         let size = directory.identity().size;
         let memtable_bytes = applied_bytes(&Headroom::of(&path, size));
         let purge_bytes = (size / 64).clamp(LOG_BYTES.0, LOG_BYTES.1);
@@ -35,18 +41,31 @@ impl Stores {
             LogOptions { purge_bytes, ..LogOptions::default() },
             MapOptions { cache_bytes, memtable_bytes, ..MapOptions::default() },
         );
-        let (log, map) = (directory.open_log(options.0), directory.open_map(&options.1));
+        // A drive is created with both directories, and has a log file before it stores anything.
+        let (log_dir, map_dir) = (path.join("log"), path.join("map"));
+        let has_served = has_chunks || has_entry(&map_dir.join(COPIES), |_| true) == Some(true);
+        let has_log_file = has_entry(&log_dir, |file| file.extension().is_some_and(|it| it == "raftlog"));
+        let log = if is_missing(&log_dir) || has_served && has_log_file == Some(false) {
+            Err(LogError::Damaged(format!("{}: its files are missing", log_dir.display())))
+        } else {
+            directory.open_log(options.0)
+        };
+        let map = if is_missing(&map_dir) {
+            Err(MapOpenError::Damaged { path: map_dir, reason: "the directory is missing".to_owned() })
+        } else {
+            directory.open_map(&options.1)
+        };
         Stores { log, map, options, path, directory }
     }
 
-    /// Whether the log can be a source for refilling another.
-    pub(super) fn has_log(&self) -> bool {
-        self.is_usable() && self.log.as_ref().is_ok_and(|log| !log.shards().is_empty())
+    /// The log, if it is undamaged.
+    pub(super) fn log(&self) -> Option<&DriveLog> {
+        self.log.as_ref().ok().filter(|_| self.is_usable())
     }
 
-    /// Whether the store can be a source for rebuilding another.
-    pub(super) fn has_store(&self) -> bool {
-        self.is_usable() && self.map.as_ref().is_ok_and(|map| !map.shards().is_empty())
+    /// The store, if it is undamaged.
+    pub(super) fn store(&self) -> Option<&DriveMap> {
+        self.map.as_ref().ok().filter(|_| self.is_usable())
     }
 
     /// Any error but damage keeps the whole drive out of service.
@@ -82,8 +101,20 @@ impl Stores {
     }
 }
 
-/// Renames `dir` to `dir.damaged`, replacing an earlier one.
+fn is_missing(dir: &Path) -> bool {
+    matches!(dir.try_exists(), Ok(false))
+}
+
+/// `None` if the directory cannot be listed.
+fn has_entry(dir: &Path, wanted: impl Fn(&Path) -> bool) -> Option<bool> {
+    Some(std::fs::read_dir(dir).ok()?.any(|entry| entry.map_or(true, |entry| wanted(&entry.path()))))
+}
+
+/// Renames `dir` to `dir.damaged`, replacing an earlier one, unless there is nothing in it to keep.
 fn quarantine(dir: &Path) -> Result<(), String> {
+    if is_missing(dir) || has_entry(dir, |_| true) == Some(false) {
+        return Ok(());
+    }
     let kept = dir.with_extension("damaged");
     let cleared = match std::fs::remove_dir_all(&kept) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
