@@ -7,7 +7,8 @@ const DOMAIN_BYTES_MAX: usize = 253;
 pub(crate) const LIST_MAX: usize = 1024;
 
 /// Whether a filesystem can have this name.
-pub(crate) fn is_filesystem_name(name: &str) -> bool {
+#[must_use]
+pub fn is_filesystem_name(name: &str) -> bool {
     (1..=FILESYSTEM_NAME_BYTES_MAX).contains(&name.len())
         && name != "."
         && name != ".."

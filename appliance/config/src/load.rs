@@ -31,6 +31,37 @@ pub struct ConfigError {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Overrides(pub Vec<(&'static str, String)>);
 
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    let failed = |problem: String| ConfigError { place: path.display().to_string(), problem };
+    let expanded = expand_home(path).unwrap_or_else(|| path.to_owned());
+    let file = std::fs::File::open(expanded).map_err(|err| failed(format!("cannot be read: {err}")))?;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|err| failed(format!("cannot be read: {err}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(failed("is over 1 MiB, too large for a configuration".to_owned()));
+    }
+    String::from_utf8(bytes).map_err(|err| {
+        let line = line_at(err.as_bytes(), err.utf8_error().valid_up_to());
+        failed(format!("cannot be read: line {line} is not UTF-8; save the file as UTF-8"))
+    })
+}
+
+/// The keys of the options that the file or the command line sets, even to their defaults.
+#[must_use]
+pub fn given_options(file: Option<&Path>, overrides: &Overrides) -> Vec<&'static str> {
+    let text = file.and_then(|file| read_file(file).ok()).unwrap_or_default();
+    let source = Source { name: "", text: &text };
+    let table = source.table().ok();
+    let in_file = table.as_ref().and_then(|table| source.options(table.get_ref()).ok()).unwrap_or_default();
+    let is_given = |spec: &&OptionSpec<Config>| {
+        in_file.iter().any(|(key, ..)| *key == spec.key)
+            || overrides.0.iter().any(|(flag, _)| spec.flag == Some(flag))
+    };
+    OPTIONS.iter().filter(is_given).map(|spec| spec.key).collect()
+}
+
 impl Config {
     /// The defaults, then the file, then the command line.
     ///
@@ -38,22 +69,7 @@ impl Config {
     /// The first thing that is wrong.
     pub fn load(file: Option<&Path>, overrides: &Overrides) -> Result<Config, ConfigError> {
         let Some(path) = file else { return Config::from_text("", "", overrides) };
-        let name = path.display().to_string();
-        let failed = |problem: String| ConfigError { place: name.clone(), problem };
-        let path = expand_home(path).unwrap_or_else(|| path.to_owned());
-        let file = std::fs::File::open(path).map_err(|err| failed(format!("cannot be read: {err}")))?;
-        let mut bytes = Vec::new();
-        file.take(FILE_BYTES_MAX + 1)
-            .read_to_end(&mut bytes)
-            .map_err(|err| failed(format!("cannot be read: {err}")))?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(failed("is over 1 MiB, too large for a configuration".to_owned()));
-        }
-        let text = String::from_utf8(bytes).map_err(|err| {
-            let line = line_at(err.as_bytes(), err.utf8_error().valid_up_to());
-            failed(format!("cannot be read: line {line} is not UTF-8; save the file as UTF-8"))
-        })?;
-        Config::from_text(&name, &text, overrides)
+        Config::from_text(&path.display().to_string(), &read_file(path)?, overrides)
     }
 
     /// As [`Config::load`], with the text of a file that is called `name` in errors.
@@ -100,8 +116,11 @@ impl Config {
         Ok(config)
     }
 
-    /// What no option can say alone.
-    fn check(&self, source: &Source<'_>, lines: &Lines, place_of_scheme: &str) -> Result<(), ConfigError> {
+    /// Checks that there are enough drives for the protection.
+    ///
+    /// # Errors
+    /// If not; `place_of_scheme` says where the options were given.
+    pub fn check_protection(&self, place_of_scheme: &str) -> Result<(), ConfigError> {
         if self.protection.domains_min() > self.drives {
             let fits: Vec<String> =
                 Protection::fitting(self.drives).iter().map(ToString::to_string).collect();
@@ -116,6 +135,15 @@ impl Config {
                     fits.join(", "),
                 ),
             });
+        }
+        Ok(())
+    }
+
+    /// What no option can say alone.
+    fn check(&self, source: &Source<'_>, lines: &Lines, place_of_scheme: &str) -> Result<(), ConfigError> {
+        // An existing data directory has its own drives and protection.
+        if !self.data.join("cluster").exists() {
+            self.check_protection(place_of_scheme)?;
         }
         let conflict = |keys: &[&str], problem: String| Err(source.error(None, problem + &lines.of(keys)));
         if self.nfs_grace < self.nfs_lease {

@@ -75,6 +75,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
+    crate::shape::warn_of_node_differences(&node, &config, &options);
     write_endpoint(&config, &node)?;
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));

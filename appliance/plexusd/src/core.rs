@@ -44,7 +44,7 @@ pub(crate) struct Core {
 impl Core {
     /// Opens the drives, or makes them in a new folder, and recovers what is on them.
     pub(crate) async fn open(
-        data_dir: &mut DataDirectory,
+        data_dir: &DataDirectory,
         config: &Config,
         transport: &Transport,
         random: Arc<dyn Random>,
@@ -60,9 +60,6 @@ impl Core {
         };
         let mut current =
             DriveSet::open(layout, &settings, data_dir.state.drives, data_dir.state.complete).await?;
-        if !data_dir.state.complete {
-            data_dir.mark_complete()?;
-        }
         let writer = Writer { id: 1, epoch: data_dir.state.starts };
         current.fence(writer).await?;
         let clock = Arc::new(SystemClock::new());

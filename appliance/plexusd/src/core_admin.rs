@@ -191,6 +191,10 @@ impl CoreAdmin {
         request: CreateFilesystem,
     ) -> Result<FilesystemReport, ControlError> {
         let name = request.name;
+        if !config::is_filesystem_name(&name) {
+            let rule = "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"";
+            return Err(ControlError::new(ErrorKind::Invalid, rule));
+        }
         let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
         if known.iter().any(|(other, _)| *other == name) {
             return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));

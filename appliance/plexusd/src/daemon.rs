@@ -6,6 +6,7 @@ use crate::args::Options;
 use crate::cluster_mode::Enroller;
 use crate::core::Core;
 use crate::heads::{Listeners, ServerIdentity, Settings};
+use crate::shape;
 use admin::AdminDoors;
 use config::Config;
 use control::data_directory::DataDirectory;
@@ -31,7 +32,7 @@ const DELEGATED_FILE: &str = "delegated";
 const BOOT_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Runs until told to stop. After `cluster create` or `cluster join` the process restarts as a cluster node.
-pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<dyn Error>> {
     let begun = Instant::now();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -40,6 +41,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let shape = (config.drives, config.protection.data, config.protection.parity);
     let mut data_dir =
         DataDirectory::open(&config.data, shape, &*random, node::headrooms::release_for_startup)?;
+    shape::settle(&mut data_dir, &mut config, &options)?;
     // The ports first: that one is taken should not cost a recovery.
     let listeners = Listeners::bind(&config).await?;
     let cluster = data_dir.cluster();
@@ -48,7 +50,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         config::Transport::Local => Transport::Local,
         config::Transport::Tcp => Transport::tcp(&*random),
     };
-    let core = Core::open(&mut data_dir, &config, &transport, random.clone()).await?;
+    let core = Core::open(&data_dir, &config, &transport, random.clone()).await?;
+    shape::warn_of_shared_disks(&config);
 
     // Every change passes the coherence layer, so that mounts may cache.
     let former = LeaseMarker::open(config.data.join(TRUSTED_FILE))?;
@@ -63,6 +66,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let clock = Arc::new(SystemClock::new());
     let identity = ServerIdentity { cluster, node: None, addresses: None, clock, random: random.clone() };
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
+    data_dir.mark_complete()?;
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();
     let s3_jobs = tokio::spawn(heads.clone().run_s3_jobs(stopped.clone()));

@@ -18,14 +18,14 @@ async fn core(drives: u16, parity: u8) -> (TempDir, Core) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config { drives, ..Config::default() };
     config.drive_size.0 = 64 << 20;
-    let mut data_dir = DataDirectory::open(
+    let data_dir = DataDirectory::open(
         dir.path(),
         (drives, 1 + parity, parity),
         &SystemRandom,
         headrooms::release_for_startup,
     )
     .unwrap();
-    let core = Core::open(&mut data_dir, &config, &Transport::Local, Arc::new(SystemRandom)).await.unwrap();
+    let core = Core::open(&data_dir, &config, &Transport::Local, Arc::new(SystemRandom)).await.unwrap();
     (dir, core)
 }
 

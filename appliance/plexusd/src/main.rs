@@ -22,6 +22,7 @@ mod memory;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;
+mod shape;
 mod shares;
 mod smb;
 mod table;
@@ -80,7 +81,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("plexusd: {error}");
-            let usage = error.downcast_ref().is_some_and(ExportsError::is_of_configuration);
+            let usage = error.is::<config::ConfigError>()
+                || error.downcast_ref().is_some_and(ExportsError::is_of_configuration);
             if usage { ExitCode::from(USAGE) } else { ExitCode::FAILURE }
         }
     }

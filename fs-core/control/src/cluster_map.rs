@@ -139,11 +139,16 @@ fn reassigned(
 
 /// Loads the layout, or plans and saves one for drives of `drive_bytes` if the data directory is new.
 pub fn load_or_plan(data_dir: &DataDirectory, drive_bytes: u64) -> Result<ClusterLayout, ClusterMapError> {
+    load(data_dir)?.map_or_else(|| plan(data_dir, drive_bytes), Ok)
+}
+
+/// Loads the layout; `None` if the data directory is new.
+pub fn load(data_dir: &DataDirectory) -> Result<Option<ClusterLayout>, ClusterMapError> {
     let path = file(&data_dir.path);
     let size = match std::fs::metadata(&path) {
         Ok(metadata) => metadata.len(),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !data_dir.state.complete => {
-            return plan(data_dir, drive_bytes);
+            return Ok(None);
         }
         Err(error) => return Err(DataDirectoryError::Io { path, error }.into()),
     };
@@ -165,7 +170,13 @@ pub fn load_or_plan(data_dir: &DataDirectory, drive_bytes: u64) -> Result<Cluste
     if layout.map.cluster != data_dir.cluster() {
         return Err(damaged("it belongs to another cluster").into());
     }
-    Ok(layout)
+    // The file `cluster` may be of format 1, without a checksum.
+    let (drives, data, parity) = data_dir.shape();
+    let bays = layout.map.drives.iter().map(|drive| drive.domain.0 + 1).max();
+    if bays != Some(u32::from(drives)) || layout.map.scheme != Scheme::new(data, parity)? {
+        return Err(damaged("its drives or protection differ from those in the file `cluster`").into());
+    }
+    Ok(Some(layout))
 }
 
 /// Every drive of one machine is a failure domain of its own.
@@ -202,7 +213,7 @@ fn digest(json: &str) -> String {
     format!("{:08x}", checksum(CrcAlgorithm::Crc32Iscsi, json.as_bytes()))
 }
 
-fn file(data_dir: &Path) -> PathBuf {
+pub(crate) fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("cluster-map")
 }
 

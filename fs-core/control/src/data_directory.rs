@@ -23,7 +23,7 @@ pub struct ClusterState {
     pub(crate) parity_chunks: u8,
     /// Starts so far, this one included; the epoch of everything that this run writes.
     pub starts: u64,
-    /// All drives have been created: from now on an absent drive counts as missing.
+    /// A start has completed: from now on the shape is fixed, and an absent drive counts as missing.
     pub complete: bool,
 }
 
@@ -49,18 +49,9 @@ pub enum DataDirectoryError {
         /// The reason.
         why: String,
     },
-    /// The drive count or protection differs from the stored one.
-    #[error(
-        "{path}: was made with {was}, not with {wanted}; use the same values, or another --data directory"
-    )]
-    ShapeMismatch {
-        /// The file or directory.
-        path: PathBuf,
-        /// The stored drive count and protection.
-        was: String,
-        /// The configured drive count and protection.
-        wanted: String,
-    },
+    /// The file `cluster` is gone, but the cluster map shows that the directory is not new.
+    #[error("{0}: the file is missing from a data directory that is in use; restore it from a backup")]
+    Missing(PathBuf),
 }
 
 /// The data directory, locked until this is dropped.
@@ -74,7 +65,7 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Locks the directory, creating it if needed, and counts the start durably. `shape` is the number of
-    /// drives, data chunks and parity chunks.
+    /// drives, data chunks and parity chunks of a new directory; an existing one keeps its own.
     ///
     /// `free_space` runs under the lock, before the first write.
     pub fn open(
@@ -94,6 +85,9 @@ impl DataDirectory {
         let mut state = match std::fs::read_to_string(&file) {
             Ok(text) => parse(&file, &text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if crate::cluster_map::file(path).exists() {
+                    return Err(DataDirectoryError::Missing(file));
+                }
                 let mut id = [0; 16];
                 random.fill(&mut id);
                 let (drives, data_chunks, parity_chunks) = shape;
@@ -110,30 +104,41 @@ impl DataDirectory {
             }
             Err(error) => return Err(DataDirectoryError::Io { path: file, error }),
         };
-        let was = (state.drives, state.data_chunks, state.parity_chunks);
-        if was != shape {
-            return Err(DataDirectoryError::ShapeMismatch {
-                path: path.into(),
-                was: describe(was),
-                wanted: describe(shape),
-            });
-        }
         state.starts += 1;
         let data_dir = DataDirectory { path: path.into(), state, _lock: lock };
         data_dir.save()?;
         Ok(data_dir)
     }
 
-    /// Records durably that all drives have been created.
-    pub fn mark_complete(&mut self) -> Result<(), DataDirectoryError> {
-        self.state.complete = true;
+    /// The number of drives, data chunks and parity chunks.
+    pub fn shape(&self) -> (u16, u8, u8) {
+        (self.state.drives, self.state.data_chunks, self.state.parity_chunks)
+    }
+
+    /// Gives a directory that is not complete another shape, and drops the layout planned for the old one.
+    pub fn reshape(&mut self, shape: (u16, u8, u8)) -> Result<(), DataDirectoryError> {
+        assert!(!self.state.complete, "the shape of a complete data directory is fixed");
+        let path = crate::cluster_map::file(&self.path);
+        match std::fs::remove_file(&path).and_then(|()| durable::sync_parent(&path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(DataDirectoryError::Io { path, error });
+            }
+            _ => {}
+        }
+        (self.state.drives, self.state.data_chunks, self.state.parity_chunks) = shape;
         self.save()
+    }
+
+    /// Records durably that the first start has completed. Call it before anything is served.
+    pub fn mark_complete(&mut self) -> Result<(), DataDirectoryError> {
+        if std::mem::replace(&mut self.state.complete, true) { Ok(()) } else { self.save() }
     }
 
     fn save(&self) -> Result<(), DataDirectoryError> {
         let path = self.path.join("cluster");
         let text = toml::to_string(&self.state)
             .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
+        let text = format!("{}\n{text}", checksum_line(&text));
         durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
     }
 
@@ -151,6 +156,13 @@ impl DataDirectory {
 
 fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError> {
     let damaged = |why: String| DataDirectoryError::Damaged { path: file.into(), why };
+    // Format 1 has no checksum.
+    if let Some((first, rest)) = text.split_once('\n')
+        && first.starts_with('#')
+        && first != checksum_line(rest)
+    {
+        return Err(damaged("its checksum is wrong".into()));
+    }
     let state: ClusterState = toml::from_str(text).map_err(|e| damaged(e.message().to_owned()))?;
     if state.version != VERSION {
         return Err(damaged(format!("version {}", state.version)));
@@ -161,6 +173,33 @@ fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError> {
     Ok(state)
 }
 
-fn describe((drives, data, parity): (u16, u8, u8)) -> String {
-    format!("{drives} drives and protection {data}+{parity}")
+/// A comment, so that format 1 readers skip it.
+fn checksum_line(rest: &str) -> String {
+    format!("# crc32c {:08x}", crc_fast::crc32_iscsi(rest.as_bytes()))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+    use env::SeededRandom;
+
+    #[test]
+    fn every_flipped_bit_is_refused_and_a_file_without_a_checksum_opens() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDirectory::open(dir.path(), (3, 2, 1), &SeededRandom::new(1), |_| Ok(()));
+        open().unwrap();
+        let file = dir.path().join("cluster");
+        let text = std::fs::read_to_string(&file).unwrap();
+        for bit in 0..text.len() * 8 {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(String::from_utf8(bytes).map_or(true, |text| parse(&file, &text).is_err()), "bit {bit}");
+        }
+        // What format 1 reads, and what it writes.
+        assert!(toml::from_str::<ClusterState>(&text).is_ok());
+        std::fs::write(&file, text.split_once('\n').unwrap().1).unwrap();
+        assert_eq!(open().unwrap().state.starts, 2);
+        assert!(std::fs::read_to_string(&file).unwrap().starts_with("# crc32c "));
+    }
 }

@@ -86,3 +86,100 @@ fn a_second_daemon_on_the_same_data_is_refused_and_the_first_goes_on() {
     assert!(stderr.contains("another plexusd is running"), "{stderr}");
     daemon.status().unwrap();
 }
+
+fn start(folder: &Path, flags: &[&str]) -> Daemon {
+    let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    let _ = std::fs::remove_file(folder.join("log"));
+    Daemon::start(folder, &DaemonOptions { flags, ..DaemonOptions::default() }).unwrap()
+}
+
+fn drive_sizes(daemon: &Daemon) -> Vec<u64> {
+    let size = |n| std::fs::metadata(daemon.data().join(format!("drive-{n}/chunks"))).ok();
+    (0..).map_while(size).map(|chunks| chunks.len()).collect()
+}
+
+#[test]
+fn the_shape_comes_from_the_data_and_an_option_that_differs_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut daemon = start(folder.path(), &["--drives", "3", "--protection", "2+1", "--drive-size", "64M"]);
+    assert!(daemon.log().contains("drives 0, 1, 2 share one device"), "{}", daemon.log());
+    assert!(daemon.stop().unwrap().success());
+    for (flags, warning) in [
+        (&[][..], None),
+        (&["--protection", "2+1"], None),
+        (&["--drives", "1"], Some("ignoring `drives` = 1")),
+        (&["--protection", "4+2"], Some("ignoring `protection` = 4+2")),
+        (&["--drive-size", "128M"], Some("ignoring `drive_size` = 128M")),
+    ] {
+        let mut daemon = start(folder.path(), flags);
+        let log = daemon.log();
+        assert_eq!(log.matches("ignoring `").count(), usize::from(warning.is_some()), "{flags:?}: {log}");
+        assert!(warning.is_none_or(|warning| log.contains(warning)), "{flags:?}: {log}");
+        assert_eq!(daemon.status().unwrap().failures_left.data, 1);
+        assert!(daemon.stop().unwrap().success());
+    }
+    let daemon = start(folder.path(), &[]);
+    for verb in ["fail", "replace"] {
+        assert!(daemon.plexus(&["drive", verb, "2"]).unwrap().status.success(), "{}", daemon.log());
+    }
+    assert_eq!(drive_sizes(&daemon), [64 << 20; 3]);
+}
+
+#[test]
+fn a_failed_first_start_is_corrected_with_other_options() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    // The first fails before its drives exist, the second after.
+    for busy in ["nfs", "admin"] {
+        let folder = tempfile::tempdir().unwrap();
+        let listen = |key| {
+            format!("{key}.listen = \"{}\"\n", if key == busy { address } else { ([127, 0, 0, 1], 0).into() })
+        };
+        let text = ["nfs", "admin", "s3"].map(listen).concat() + "drives = 4\n";
+        assert_eq!(configured(folder.path(), &text).0, Some(1));
+        let daemon = start(folder.path(), &["--drives", "3", "--protection", "2+1", "--drive-size", "64M"]);
+        assert_eq!(drive_sizes(&daemon), [64 << 20; 3]);
+        assert_eq!(daemon.status().unwrap().failures_left.data, 1);
+    }
+}
+
+#[test]
+fn a_lost_cluster_file_is_not_taken_for_a_first_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut daemon = start(folder.path(), &["--drive-size", "64M"]);
+    assert!(daemon.stop().unwrap().success());
+    let text = "nfs.listen = \"127.0.0.1:0\"\nadmin.listen = \"127.0.0.1:0\"\ns3.listen = \"127.0.0.1:0\"\n";
+    let identity = std::fs::read(daemon.data().join("drive-0/identity")).unwrap();
+    for lost in ["cluster", "cluster-map"] {
+        std::fs::remove_file(daemon.data().join(lost)).unwrap();
+        assert_eq!(configured(folder.path(), text).0, Some(1));
+        assert_eq!(
+            refused(&[
+                "--data",
+                daemon.data().to_str().unwrap(),
+                "--config",
+                folder.path().join("plexus.toml").to_str().unwrap(),
+                "--drive-size",
+                "256M"
+            ])
+            .0,
+            Some(1)
+        );
+        assert_eq!(std::fs::read(daemon.data().join("drive-0/identity")).unwrap(), identity);
+        assert_eq!(drive_sizes(&daemon), [64 << 20]);
+    }
+}
+
+#[test]
+fn a_filesystem_gets_only_a_name_that_can_be_exported() {
+    let folder = tempfile::tempdir().unwrap();
+    let daemon = start(folder.path(), &["--drive-size", "64M"]);
+    for name in ["team data", "a\nb", "\u{1b}[2J", "..", "a/b", "", "b\u{fc}cher", &"n".repeat(65)] {
+        let output = daemon.plexus(&["filesystem", "create", name]).unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(1) && said.contains("1 to 64 letters"), "{name:?}: {said}");
+    }
+    let name = "Team_data-1.0";
+    assert!(daemon.plexus(&["filesystem", "create", name]).unwrap().status.success());
+    assert!(daemon.plexus(&["export", "set", "/t", "--filesystem", name]).unwrap().status.success());
+}
