@@ -92,7 +92,7 @@ fn union(a: OpenAccess, b: OpenAccess) -> OpenAccess {
     OpenAccess { read: a.read || b.read, write: a.write || b.write }
 }
 
-fn covers(a: OpenAccess, b: OpenAccess) -> bool {
+pub(crate) fn covers(a: OpenAccess, b: OpenAccess) -> bool {
     union(a, b) == a
 }
 
