@@ -273,6 +273,11 @@ impl Running {
                     continue;
                 }
                 primary = self.maps.suspected() => {
+                    if self.replica.is_some() {
+                        // Another voter has a store that can be read.
+                        self.gate.stop(&stopped("the metadata store cannot be read"));
+                        continue;
+                    }
                     // The applier is the one who may change it, between two entries.
                     let changed = self.raft.with_state_machine(move |applier: &mut Applier| {
                         Box::pin(async move { applier.replace_primary(primary).await })

@@ -58,7 +58,14 @@ struct Process {
 pub(crate) struct Drive {
     pub(crate) log: SimLog,
     pub(crate) maps: SimMaps,
-    random: Arc<SeededRandom>,
+    pub(crate) random: Arc<SeededRandom>,
+}
+
+impl Drive {
+    pub(crate) fn new(seed: u64) -> Drive {
+        let random = Arc::new(SeededRandom::new(seed));
+        Drive { log: SimLog::new(random.clone()), maps: SimMaps::new(random.clone()), random }
+    }
 }
 
 pub(crate) struct Cluster {
@@ -100,10 +107,7 @@ impl Cluster {
 
     /// Starts a process that is opening `voter`.
     pub(crate) fn launch(&mut self, voter: u64, fresh: bool) -> JoinHandle<Result<(), MetadataError>> {
-        let random = Arc::new(SeededRandom::new(self.random.next()));
-        let new_drive =
-            || Drive { log: SimLog::new(random.clone()), maps: SimMaps::new(random.clone()), random };
-        let drive = self.drives.entry(voter).or_insert_with(new_drive).clone();
+        let drive = self.drives.entry(voter).or_insert_with(|| Drive::new(self.random.next())).clone();
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let entered = runtime.enter();
         let offset = Mutex::new(Duration::from_secs(self.random.below(1_000_000)));

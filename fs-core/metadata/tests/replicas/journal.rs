@@ -67,6 +67,11 @@ pub(crate) fn values(store: &dyn OrderedMap, prefix: &[u8]) -> Vec<u64> {
     values
 }
 
+pub(crate) fn length(tenure: &Tenure, shard: u16) -> Result<u64, MetadataError> {
+    let view = tenure.member(ShardId(shard)).unwrap().view(Locking::AllOthers(None))?;
+    Ok(view.get(b"length")?.map_or(0, |mut value| value.get_u64()))
+}
+
 pub(crate) fn read(tenure: &Tenure, shard: u16) -> Result<Vec<u64>, MetadataError> {
     Ok(values(&tenure.member(ShardId(shard)).unwrap().view(Locking::AllOthers(None))?, &[]))
 }

@@ -3,6 +3,10 @@
 
 mod cluster;
 mod drives;
+mod faults;
+mod history;
 mod journal;
 mod network;
 mod scenarios;
+mod seeds;
+mod workload;

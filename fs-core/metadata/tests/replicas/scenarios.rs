@@ -1,11 +1,11 @@
 //! One behaviour of a replica set at a time, in simulated time.
 
-use crate::cluster::{Cluster, Pause};
-use crate::journal::{PERSIST_COMMANDS, append, read};
+use crate::cluster::{Cluster, Drive, Pause};
+use crate::journal::{PERSIST_COMMANDS, append, configs, length, read};
 use bytes::Bytes;
 use drive::log::LogOptions;
 use futures_util::FutureExt;
-use metadata::{MetadataError, Tenure};
+use metadata::{MetadataError, Shard, Tenure};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -267,6 +267,41 @@ fn a_voter_whose_drive_fails_stops_and_the_others_go_on() {
         assert!(set.tenure().await.is_err() && set.close().await.is_err());
     });
     cluster.tenure_among(&others(&cluster, old));
+}
+
+#[test]
+fn a_leader_that_cannot_read_its_store_stops() {
+    let mut cluster = Cluster::started(3, 2);
+    let (old, tenure) = cluster.tenure();
+    cluster.drives[&old].maps.set_dead(true);
+    assert!(length(&tenure, 1).is_err());
+    let set = cluster.set(old);
+    cluster.run(old, async move { set.stopped().await });
+    cluster.tenure_among(&others(&cluster, old));
+}
+
+#[test]
+fn the_log_and_store_of_a_lone_voter_become_those_of_a_single_founder() {
+    let mut cluster = Cluster::new(1, 1, 2);
+    let drive = Drive::new(1);
+    cluster.drives.insert(1, drive.clone());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let workers = env::sim::workers(drive.random.clone());
+        let log = drive.log.open(LogOptions::default(), &workers).unwrap();
+        for config in configs(1, 2, (&log, &drive.maps.open().unwrap()), &workers) {
+            let shard = Shard::open(config).await.unwrap();
+            shard.submit(Bytes::from_static(&[0; 8])).await.unwrap();
+            shard.close().await.unwrap();
+        }
+    });
+    cluster.start(1, false).unwrap();
+    let founder = cluster.tenure();
+    (2..=3).for_each(|voter| cluster.start(voter, true).unwrap());
+    set_voters(&mut cluster, &founder, &[1, 2, 3]).unwrap();
+    cluster.crash(1);
+    let next = cluster.tenure();
+    assert_holds(&cluster, &next, 1);
 }
 
 #[test]

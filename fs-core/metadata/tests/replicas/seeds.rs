@@ -1,0 +1,87 @@
+//! Seeded simulations of a cluster under faults, and the planted bugs that they must find.
+
+use crate::faults::Simulation;
+use crate::history::Violation;
+use metadata::sim::ReplicationBug;
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::Once;
+
+thread_local! {
+    /// A runtime swallows the panics of its tasks, such as openraft's assertions.
+    static PANICS: Cell<u64> = const { Cell::new(0) };
+}
+
+fn count_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            PANICS.set(PANICS.get() + 1);
+            print(panic);
+        }));
+    });
+}
+
+fn check(seeds: Range<u64>) {
+    count_panics();
+    let (mut failed, mut totals) = (Vec::new(), (0, 0, 0));
+    for seed in seeds.clone() {
+        let mut simulation = Simulation::new(seed, None);
+        let history = simulation.run();
+        totals =
+            (totals.0 + history.owners.len(), totals.1 + history.acknowledged(), totals.2 + history.reads);
+        if PANICS.replace(0) > 0 || !history.violations.is_empty() {
+            eprintln!("{}\nseed {seed}: {:#?}", simulation.events.join("\n"), history.violations);
+            failed.push(seed);
+        }
+    }
+    println!("seeds {seeds:?}: {} tenures, {} commands, {} reads", totals.0, totals.1, totals.2);
+    assert_eq!(failed, [0; 0], "replay one with PLEXUS_SEED and the test chosen_seeds");
+}
+
+#[test]
+fn seeds_0_to_9() {
+    check(0..10);
+}
+
+#[test]
+fn seeds_10_to_19() {
+    check(10..20);
+}
+
+/// `PLEXUS_SEED` is the first and `PLEXUS_SEEDS` their number; by default, the 1,000 after the ordinary ones.
+#[test]
+#[ignore = "run by the nineteenth part of make test-full"]
+fn chosen_seeds() {
+    let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
+    let first = number("PLEXUS_SEED");
+    let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { 1000 });
+    check(first.unwrap_or(20)..first.unwrap_or(20) + count);
+}
+
+#[test]
+fn a_seed_replays() {
+    for seed in 0..3 {
+        assert!(Simulation::new(seed, None).run() == Simulation::new(seed, None).run(), "seed {seed}");
+    }
+}
+
+fn is_found(bug: ReplicationBug, violation: Violation) -> bool {
+    (0..20).any(|seed| Simulation::new(seed, Some(bug)).run().violations.contains_key(&violation))
+}
+
+#[test]
+fn a_quorum_that_counts_an_absent_voter_is_found() {
+    assert!(is_found(ReplicationBug::Quorum, Violation::Lost));
+}
+
+#[test]
+fn a_missing_fence_is_found() {
+    assert!(is_found(ReplicationBug::Fencing, Violation::Unfenced));
+}
+
+#[test]
+fn a_lease_that_is_too_long_is_found() {
+    assert!(is_found(ReplicationBug::Lease, Violation::StaleRead));
+}
