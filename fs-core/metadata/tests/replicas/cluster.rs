@@ -1,16 +1,18 @@
 //! Voters on simulated drives. Each has a runtime with a paused clock of its own, and all are advanced in
 //! small steps on one thread: a crash drops a runtime, a pause skips it, and drift scales its steps.
+//!
+//! The fail-over simulation in `tests/sim` includes this file and `network.rs`.
 
-use crate::journal;
 use crate::network::{Endpoint, Network};
-use drive::log::LogOptions;
 use drive::log::sim::SimLog;
+use drive::log::{DriveLog, LogOptions};
+use drive::map::DriveMap;
 use drive::map::sim::SimMaps;
 use env::sim::SimClock;
-use env::{Clock, Random, SeededRandom};
+use env::{Clock, Random, SeededRandom, Workers};
 use futures_util::FutureExt;
 use metadata::sim::{ReplicationBug, open_replica_set};
-use metadata::{MetadataError, ReplicaSet, ReplicaSetConfig, Tenure};
+use metadata::{MetadataError, ReplicaSet, ReplicaSetConfig, ShardConfig, Tenure};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use types::{ShardId, Time};
+use types::Time;
 
 /// The runtime's time plus an offset, which grows while the machine is suspended.
 struct BootClock {
@@ -68,7 +70,11 @@ impl Drive {
     }
 }
 
+/// Configures the shards of a voter, given its id and their number.
+pub(crate) type Configs = fn(u64, u16, (&DriveLog, &DriveMap), &Workers) -> Vec<ShardConfig>;
+
 pub(crate) struct Cluster {
+    configs: Configs,
     pub(crate) shards: u16,
     pub(crate) founders: Vec<u64>,
     pub(crate) bug: Option<ReplicationBug>,
@@ -84,8 +90,9 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// A cluster whose voters 1 to `founders` are not started yet.
-    pub(crate) fn new(seed: u64, founders: u64, shards: u16) -> Cluster {
+    pub(crate) fn new(seed: u64, founders: u64, shards: u16, configs: Configs) -> Cluster {
         Cluster {
+            configs,
             shards,
             founders: (1..=founders).collect(),
             bug: None,
@@ -99,12 +106,6 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn started(founders: u64, shards: u16) -> Cluster {
-        let mut cluster = Cluster::new(1, founders, shards);
-        (1..=founders).for_each(|voter| cluster.start(voter, true).unwrap());
-        cluster
-    }
-
     /// Starts a process that is opening `voter`.
     pub(crate) fn launch(&mut self, voter: u64, fresh: bool) -> JoinHandle<Result<(), MetadataError>> {
         let drive = self.drives.entry(voter).or_insert_with(|| Drive::new(self.random.next())).clone();
@@ -116,7 +117,7 @@ impl Cluster {
         let (log, maps) =
             (drive.log.open(LogOptions::default(), &workers).unwrap(), drive.maps.open().unwrap());
         let config = ReplicaSetConfig {
-            shards: journal::configs(voter, self.shards, (&log, &maps), &workers),
+            shards: (self.configs)(voter, self.shards, (&log, &maps), &workers),
             fresh,
             founders: self.founders.clone(),
             transport: Arc::new(Endpoint { voter, network: self.network.clone() }),
@@ -271,13 +272,6 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn tenure(&mut self) -> (u64, Tenure) {
         self.tenure_among(&self.running())
-    }
-
-    /// The journal and the store generation of each shard of a voter that is not running.
-    pub(crate) fn stored(&self, voter: u64) -> Vec<(Vec<u64>, u64)> {
-        let maps = self.drives[&voter].maps.open().unwrap();
-        let store = |shard| maps.newest(ShardId(shard)).unwrap().unwrap();
-        (0..self.shards).map(store).map(|store| (journal::values(&store, &[1]), store.generation())).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Pause};
 use crate::history::{History, Violation};
-use crate::journal::read;
+use crate::journal::{configs, read};
 use crate::network::Faults;
 use crate::workload::{World, serve};
 use env::{Random, SeededRandom};
@@ -39,7 +39,7 @@ impl Simulation {
     pub(crate) fn new(seed: u64, bug: Option<ReplicationBug>) -> Simulation {
         let random = SeededRandom::new(seed ^ 0x5eed);
         let founders = [1, 3, 3, 3, 5][random.below(5) as usize];
-        let mut cluster = Cluster::new(seed, founders, 2 + random.below(2) as u16);
+        let mut cluster = Cluster::new(seed, founders, 2 + random.below(2) as u16, configs);
         cluster.bug = bug;
         let world = Arc::new(Mutex::new(World { wanted: cluster.founders.clone(), ..World::default() }));
         Simulation { cluster, world, random, repairs: Vec::new(), retired: Vec::new(), events: Vec::new() }

@@ -1,5 +1,6 @@
 //! A machine that keeps every command in order, so that a store shows its whole history.
 
+use crate::cluster::Cluster;
 use bytes::{Buf, Bytes};
 use cluster::SlotTable;
 use drive::log::DriveLog;
@@ -74,4 +75,19 @@ pub(crate) fn length(tenure: &Tenure, shard: u16) -> Result<u64, MetadataError> 
 
 pub(crate) fn read(tenure: &Tenure, shard: u16) -> Result<Vec<u64>, MetadataError> {
     Ok(values(&tenure.member(ShardId(shard)).unwrap().view(Locking::AllOthers(None))?, &[]))
+}
+
+impl Cluster {
+    pub(crate) fn started(founders: u64, shards: u16) -> Cluster {
+        let mut cluster = Cluster::new(1, founders, shards, configs);
+        (1..=founders).for_each(|voter| cluster.start(voter, true).unwrap());
+        cluster
+    }
+
+    /// The journal and the store generation of each shard of a voter that is not running.
+    pub(crate) fn stored(&self, voter: u64) -> Vec<(Vec<u64>, u64)> {
+        let maps = self.drives[&voter].maps.open().unwrap();
+        let store = |shard| maps.newest(ShardId(shard)).unwrap().unwrap();
+        (0..self.shards).map(store).map(|store| (values(&store, &[1]), store.generation())).collect()
+    }
 }

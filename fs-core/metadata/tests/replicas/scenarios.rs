@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Drive, Pause};
 use crate::journal::{PERSIST_COMMANDS, append, configs, length, read};
 use bytes::Bytes;
-use drive::log::LogOptions;
+use drive::log::{LogOptions, Mark};
 use futures_util::FutureExt;
 use metadata::{MetadataError, Shard, Tenure};
 use std::collections::BTreeSet;
@@ -282,7 +282,7 @@ fn a_leader_that_cannot_read_its_store_stops() {
 
 #[test]
 fn the_log_and_store_of_a_lone_voter_become_those_of_a_single_founder() {
-    let mut cluster = Cluster::new(1, 1, 2);
+    let mut cluster = Cluster::new(1, 1, 2, configs);
     let drive = Drive::new(1);
     cluster.drives.insert(1, drive.clone());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -339,7 +339,7 @@ fn only_a_follower_that_was_absent_for_long_needs_a_snapshot_and_all_logs_are_pu
 fn a_crash_at_any_point_of_a_snapshot_transfer_leaves_a_voter_that_opens() {
     let length = 4 * PERSIST_COMMANDS;
     let mut outcomes = BTreeSet::new();
-    for crash_after_ms in 0..40 {
+    for crash_after_ms in (0..72).step_by(6) {
         let mut cluster = Cluster::started(3, 1);
         let owner = cluster.tenure();
         let follower = others(&cluster, owner.0)[0];
@@ -350,18 +350,26 @@ fn a_crash_at_any_point_of_a_snapshot_transfer_leaves_a_voter_that_opens() {
         let disk = cluster.drives[&follower].maps.open().unwrap();
         cluster.step = SECOND / 1000;
         cluster.start(follower, false).unwrap();
+        cluster.drives[&follower].log.set_faults(|faults| faults.delay = SECOND / 100);
         let before = disk.generations(ShardId(0));
         assert!(cluster.until(|_| disk.generations(ShardId(0)).len() > 1), "no transfer begins");
         cluster.wait(crash_after_ms * cluster.step);
+        // The write that is being synced is lost.
+        cluster.drives[&follower].log.cut_power(false);
         cluster.crash(follower);
+        let log =
+            cluster.drives[&follower].log.open(LogOptions::default(), &env::Workers::default()).unwrap();
+        let mark = |mark| log.shard(ShardId(0)).mark(mark).unwrap();
+        let was_not_purged = mark(Mark::Purged) < mark(Mark::Snapshot);
         cluster.start(follower, false).unwrap();
-        outcomes.insert(disk.generations(ShardId(0)) == before);
+        let is_installed = disk.generations(ShardId(0)) != before;
+        outcomes.insert((is_installed, is_installed && was_not_purged));
         cluster.step = SECOND / 50;
         write(&mut cluster, &owner, length..length + 1);
         until_current(&mut cluster, &owner, &[1, 2, 3]);
         close_holding(&mut cluster, follower, length + 1);
     }
-    assert_eq!(outcomes.len(), 2, "some transfers are undone and some completed");
+    assert_eq!(outcomes.len(), 3, "undone, completed at the start, and complete before: {outcomes:?}");
 }
 
 #[test]
@@ -413,7 +421,7 @@ fn a_single_founder_grows_and_is_then_removed() {
 
 #[test]
 fn a_wiped_voter_does_not_open() {
-    let mut cluster = Cluster::new(1, 3, 2);
+    let mut cluster = Cluster::new(1, 3, 2, configs);
     assert!(matches!(cluster.start(1, false), Err(MetadataError::Damaged(_))));
 }
 

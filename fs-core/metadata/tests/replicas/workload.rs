@@ -87,7 +87,7 @@ impl Client {
                     history.report(Violation::Unfenced, format!("{value} accepted after the end"));
                 }
             }
-            think(&random, 150).await;
+            think(&random, 300).await;
         }
     }
 
