@@ -109,7 +109,11 @@ impl Cluster {
     /// Starts a process that is opening `voter`.
     pub(crate) fn launch(&mut self, voter: u64, fresh: bool) -> JoinHandle<Result<(), MetadataError>> {
         let drive = self.drives.entry(voter).or_insert_with(|| Drive::new(self.random.next())).clone();
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        // Timers and other nodes' wake-ups come in only when no task is ready, never between two tasks
+        // whose order tokio has chosen at random.
+        let mut builder = Builder::new_current_thread();
+        builder.event_interval(u32::MAX).global_queue_interval(u32::MAX);
+        let runtime = builder.enable_time().start_paused(true).build().unwrap();
         let entered = runtime.enter();
         let offset = Mutex::new(Duration::from_secs(self.random.below(1_000_000)));
         let clock = Arc::new(BootClock { running: SimClock::new(), offset });
@@ -146,6 +150,8 @@ impl Cluster {
         drive.log.cut_power(self.random.below(2) == 0);
         drive.maps.cut_power();
         let listener = self.network.lock().listeners.remove(&voter);
+        // In an order that replays, unlike that in which a runtime drops its tasks.
+        self.network.lock().calls.retain(|(to, _, _), _| *to != voter);
         drop((self.processes.remove(&voter), listener));
     }
 
@@ -186,6 +192,7 @@ impl Cluster {
     /// Lets one step pass.
     pub(crate) fn tick(&mut self) {
         self.elapsed += self.step;
+        self.network.lock().now = self.elapsed;
         for (voter, process) in &mut self.processes {
             let step = self.step * self.rates.get(voter).copied().unwrap_or(100) / 100;
             if process.pause == Some(Pause::Suspend) {

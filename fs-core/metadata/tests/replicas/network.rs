@@ -5,10 +5,12 @@ use env::{Random, SeededRandom};
 use metadata::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, ReplicaSet, TransportFuture};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -30,8 +32,10 @@ pub(crate) struct Network {
     pub(crate) listeners: BTreeMap<u64, (Handle, ReplicaSet)>,
     /// How many messages were sent, and the latest that was not urgent.
     pub(crate) sent: (u64, Bytes),
-    /// One generator for each link, so that the order of sends to different peers does not matter.
-    pub(crate) links: BTreeMap<(u64, u64, bool), SeededRandom>,
+    /// The simulation's time.
+    pub(crate) now: Duration,
+    /// The calls that wait for a reply, by receiver, sender and number.
+    pub(crate) calls: BTreeMap<(u64, u64, u64), oneshot::Sender<Bytes>>,
 }
 
 /// One voter's end of the network.
@@ -50,8 +54,11 @@ impl RaftTransport for Endpoint {
         }
         let is_cut = network.cut.contains(&(from, to)) || !urgent && network.cut_bulk.contains(&(from, to));
         let (faults, listener) = (network.faults, network.listeners.get(&to).cloned());
-        let seed = network.seed ^ (from << 48) ^ (to << 32) ^ (u64::from(urgent) << 31);
-        let random = network.links.entry((from, to, urgent)).or_insert_with(|| SeededRandom::new(seed));
+        // tokio wakes the waiters of a watch channel in random order, so a message's fate must not depend
+        // on the order of sends.
+        let mut hasher = DefaultHasher::new();
+        (network.seed, network.now, from, to, &message).hash(&mut hasher);
+        let random = SeededRandom::new(hasher.finish());
         let delay = |max_ms: u64| Duration::from_millis(random.below(max_ms + 1));
         let happens = |percent| random.below(100) < percent;
         let (there, back) = (delay(faults.delay_max_ms), delay(faults.delay_max_ms));
@@ -59,27 +66,27 @@ impl RaftTransport for Endpoint {
         let duplicate = happens(faults.duplicate_percent).then(|| delay(5000));
         // Most losses break a connection, and so are noticed. A partition is not.
         let is_noticed = !is_cut && happens(90);
-        drop(network);
-
-        let delivery = listener.filter(|_| !is_cut && !loses_request).map(|(runtime, set)| {
-            let deliver = |after| {
-                let (set, message) = (set.clone(), message.clone());
+        let (replier, reply) = oneshot::channel();
+        if let Some((runtime, set)) = listener.filter(|_| !is_cut && !loses_request) {
+            let call = (to, from, network.sent.0);
+            network.calls.insert(call, replier);
+            for (after, is_original) in
+                [(there, true)].into_iter().chain(duplicate.map(|after| (after, false)))
+            {
+                let (set, message, network) = (set.clone(), message.clone(), self.network.clone());
                 runtime.spawn(async move {
                     sleep(after).await;
                     let reply = set.handle(message).await;
                     sleep(back).await;
-                    reply
-                })
-            };
-            duplicate.map(deliver);
-            deliver(there)
-        });
+                    if is_original && let Some(replier) = network.lock().calls.remove(&call) {
+                        let _ = replier.send(reply);
+                    }
+                });
+            }
+        }
         let network = self.network.clone();
         Box::pin(async move {
-            let reply = match delivery {
-                Some(delivery) => delivery.await.ok().filter(|_| !loses_reply),
-                None => None,
-            };
+            let reply = reply.await.ok().filter(|_| !loses_reply);
             let is_cut = network.lock().cut.contains(&(to, from));
             match reply {
                 Some(reply) if !is_cut => Ok(reply),

@@ -366,6 +366,8 @@ fn a_crash_at_any_point_of_a_snapshot_transfer_leaves_a_voter_that_opens() {
         outcomes.insert((is_installed, is_installed && was_not_purged));
         cluster.step = SECOND / 50;
         write(&mut cluster, &owner, length..length + 1);
+        // A call that the crash left unanswered must time out first.
+        cluster.wait(4 * SECOND);
         until_current(&mut cluster, &owner, &[1, 2, 3]);
         close_holding(&mut cluster, follower, length + 1);
     }

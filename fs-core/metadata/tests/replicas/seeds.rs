@@ -23,6 +23,10 @@ fn count_panics() {
     });
 }
 
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|number| number.parse().unwrap())
+}
+
 fn check(seeds: Range<u64>) {
     count_panics();
     let (mut failed, mut totals) = (Vec::new(), (0, 0, 0));
@@ -64,7 +68,6 @@ fn seeds_15_to_19() {
 #[test]
 #[ignore = "run by the nineteenth part of make test-full"]
 fn chosen_seeds() {
-    let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
     let first = number("PLEXUS_SEED");
     let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { 1000 });
     check(first.unwrap_or(20)..first.unwrap_or(20) + count);
@@ -72,9 +75,10 @@ fn chosen_seeds() {
 
 #[test]
 fn a_seed_replays() {
-    for seed in 0..2 {
-        assert!(Simulation::new(seed, None).run() == Simulation::new(seed, None).run(), "seed {seed}");
-    }
+    let run = |seed| Simulation::new(seed, None).run();
+    let differing: Vec<u64> =
+        (0..number("PLEXUS_SEEDS").unwrap_or(2)).filter(|it| run(*it) != run(*it)).collect();
+    assert_eq!(differing, [0; 0]);
 }
 
 /// Tries 20 seeds. Starting with one that is known to find the bug only saves time.
@@ -85,7 +89,7 @@ fn is_found(bug: ReplicationBug, violation: Violation, first: u64) -> bool {
 
 #[test]
 fn a_quorum_that_counts_an_absent_voter_is_found() {
-    assert!(is_found(ReplicationBug::Quorum, Violation::Lost, 0));
+    assert!(is_found(ReplicationBug::Quorum, Violation::Lost, 1));
 }
 
 #[test]
@@ -95,5 +99,5 @@ fn a_missing_fence_is_found() {
 
 #[test]
 fn a_lease_that_is_too_long_is_found() {
-    assert!(is_found(ReplicationBug::Lease, Violation::StaleRead, 6));
+    assert!(is_found(ReplicationBug::Lease, Violation::StaleRead, 15));
 }

@@ -116,7 +116,7 @@ async fn own(voter: u64, tenure: &Tenure, world: &Arc<Mutex<World>>) -> Result<(
         world.epoch += 1;
         (world.epoch, world.seed, world.stripes.in_life(&world.stripe_access))
     };
-    let random = Arc::new(SeededRandom::new(seed << 16 | u64::from(epoch)));
+    let random = Arc::new(SeededRandom::new((seed << 16) | u64::from(epoch)));
     let clock = Arc::new(SimClock::new());
     clock.jump(100 * i64::from(epoch));
     let members = slots().shards().into_iter().map(|id| (id, tenure.member(id).unwrap())).collect();
