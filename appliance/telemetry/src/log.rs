@@ -7,8 +7,9 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
 const VARIABLE: &str = "PLEXUS_LOG";
-/// The engines talk much at `info`.
-const DEFAULT: &str = "info,openraft=warn,raft_engine=warn,lsm_tree=warn";
+/// The engines log much at `info`. openraft reports every absent follower of every shard and its own orderly
+/// shutdown as errors; the shards log what matters of that.
+const DEFAULT: &str = "info,openraft=off,raft_engine=warn,lsm_tree=warn";
 
 /// Why logging could not be set up.
 #[derive(Debug)]
