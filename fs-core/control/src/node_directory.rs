@@ -103,16 +103,15 @@ impl NodeDirectory {
         Ok((NodeDirectory { path: path.into(), _lock: lock }, state))
     }
 
-    /// Replaces the state durably, also on `drives`. A drive that fails is only logged. Blocks on the disks.
-    pub fn save(&self, state: &mut NodeState, drives: &[PathBuf]) -> Result<(), DataDirectoryError> {
+    /// Replaces the state durably. Blocks on the disk.
+    pub fn save(&self, state: &mut NodeState) -> Result<(), DataDirectoryError> {
         state.sequence += 1;
-        write(&self.path.join(FILE), state)?;
-        for drive in drives {
-            if let Err(error) = write(&drive.join(FILE), state) {
-                tracing::warn!(%error, "this drive's copy of the node's state is out of date");
-            }
-        }
-        Ok(())
+        write(&self.path.join(FILE), state)
+    }
+
+    /// Replaces the copy in a drive's directory with a state that was saved. Blocks on the disk.
+    pub fn copy_to_drive(drive: &Path, state: &NodeState) -> Result<(), DataDirectoryError> {
+        write(&drive.join(FILE), state)
     }
 }
 
@@ -202,9 +201,11 @@ mod tests {
         let open = || NodeDirectory::open(dir.path(), |_| Ok(()));
         NodeDirectory::enrol(dir.path(), &state(2)).unwrap();
         let (directory, mut saved) = open().unwrap();
-        directory.save(&mut saved, &drives).unwrap();
+        directory.save(&mut saved).unwrap();
+        NodeDirectory::copy_to_drive(&drives[0], &saved).unwrap();
         saved.voter = Some(2);
-        directory.save(&mut saved, &drives[1..]).unwrap();
+        directory.save(&mut saved).unwrap();
+        NodeDirectory::copy_to_drive(&drives[1], &saved).unwrap();
         drop(directory);
         std::fs::write(dir.path().join(FILE), b"plexus-node\nrubbish").unwrap();
         assert_eq!(open().unwrap().1, saved);

@@ -25,13 +25,14 @@ use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
 use control::snapshot::{self, Snapshot};
 use control::topology::{self, Topology, TopologyError};
+use drive::IdentityError;
 use env::Random;
 use fabric::{Address, Credentials, FabricError, Identity, Port};
 use metadata::{MetadataError, ReplicaSet, Tenure};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use tokio::net::TcpListener;
@@ -69,6 +70,16 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// Whether the node can serve in spite of it. Another daemon's drive, or a newer format, is no such error.
+    fn is_of_one_drive(&self) -> bool {
+        match self {
+            NodeError::Bay(BayError::Identity(
+                IdentityError::InUse { .. } | IdentityError::Version { .. },
+            )) => false,
+            error => matches!(error, NodeError::Bay(_)),
+        }
+    }
+
     fn failed(error: impl std::fmt::Display) -> NodeError {
         NodeError::Failed(error.to_string())
     }
@@ -151,8 +162,8 @@ impl ClusterNode {
         });
         match node.converge().await {
             // The node serves without that drive; `local::run` logs the error and tries again.
-            Ok(()) | Err(NodeError::Bay(BayError::Occupied { .. })) => {}
-            Err(error) => return Err(error),
+            Err(error) if error.is_of_one_drive() => {}
+            converged => converged?,
         }
         let services = [peers::serve(&node), raft_links::serve(&node), join::serve(&node)];
         let (port, of_headrooms) = (node.port.clone(), node.clone());
@@ -166,7 +177,7 @@ impl ClusterNode {
             tasks.spawn(local::run(node.clone()));
             tasks.spawn(documents::serve_while_forming(node.clone()));
             tasks.spawn(join::renew_certificate(node.clone()));
-            tasks.spawn(headrooms::run(node.headrooms.clone(), move || of_headrooms.local.headrooms()));
+            tasks.spawn(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));
         }
         Ok(node)
     }
@@ -245,9 +256,10 @@ impl ClusterNode {
             next.snapshot = Snapshot::clone(&newest);
         }
         change(&mut next);
-        let (directory, drives): (_, Vec<PathBuf>) = (self.directory.clone(), self.local.directories());
-        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next, &drives).map(|()| next));
+        let directory = self.directory.clone();
+        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next).map(|()| next));
         *state = saving.await.map_err(NodeError::failed)??;
+        self.local.copy_to_drives(&state).await;
         Ok(())
     }
 }

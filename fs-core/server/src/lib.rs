@@ -50,7 +50,7 @@ pub use recall::coherent::Coherent;
 pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;
 pub use removals::{FilesystemRemoval, RemoveError};
-pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease, serve_cluster};
+pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
 pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};

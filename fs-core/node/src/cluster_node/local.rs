@@ -10,30 +10,37 @@ use super::{ClusterNode, NodeError};
 use crate::bays::{Bay, DriveSettings, OpenDrive, applied_bytes};
 use crate::drives::{APPLIED_COMMANDS_MAX, OPTIONS, out_of_service};
 use cluster::SlotTable;
+use control::node_directory::{NodeDirectory, NodeState};
 use control::snapshot::{CONTROL_SHARD, ControlMachine};
 use control::topology::{Layout, Topology, Voter, drive_number};
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
 use fabric::Registration;
+use futures_util::future::join_all;
 use map::Machine;
 use metadata::{MetadataError, PersistBudget, ReplicaSet, ReplicaSetConfig, ShardConfig};
 use namespace::Namespace;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, oneshot};
+use tokio::time::timeout;
 use types::{DriveId, ShardId};
 
 /// The pause before a failed format is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// How long the node waits for a drive that may hang, before it goes on without it.
+const DRIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// This node's drives and voter.
 #[derive(Default)]
 pub(super) struct Local {
     bays: RwLock<BTreeMap<u16, Bay>>,
     failed_voter: Mutex<Option<u64>>,
+    /// The drives to which a copy of the node's state is being written.
+    copying: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// Held through every change.
     running: AsyncMutex<Running>,
 }
@@ -51,18 +58,33 @@ impl Local {
         self.bays.read().values().find(|bay| bay.drive == id)?.open.clone().ok()
     }
 
-    pub(super) fn headrooms(&self) -> BTreeMap<DriveId, Headroom> {
-        self.bays
-            .read()
-            .values()
-            .filter(|bay| bay.is_healthy())
-            .map(|bay| (bay.drive, bay.headroom()))
-            .collect()
+    /// Writes the node's state to every working drive. A drive that fails or hangs is only logged.
+    pub(super) async fn copy_to_drives(&self, state: &NodeState) {
+        let drives: Vec<PathBuf> =
+            self.bays.read().values().filter(|bay| bay.serves()).map(|bay| bay.path.clone()).collect();
+        join_all(drives.into_iter().map(|drive| self.copy_to_drive(drive, state.clone()))).await;
     }
 
-    /// The directories of the working drives.
-    pub(super) fn directories(&self) -> Vec<PathBuf> {
-        self.bays.read().values().filter(|bay| bay.serves()).map(|bay| bay.path.clone()).collect()
+    async fn copy_to_drive(&self, drive: PathBuf, state: NodeState) {
+        if !self.copying.lock().insert(drive.clone()) {
+            return;
+        }
+        let (copying, path, (done, copied)) = (self.copying.clone(), drive.clone(), oneshot::channel());
+        // A thread of its own: the runtime would wait for a hung one at its end.
+        let started = std::thread::Builder::new().name("node-copy".to_owned()).spawn(move || {
+            let result = NodeDirectory::copy_to_drive(&path, &state);
+            copying.lock().remove(&path);
+            drop(done.send(result));
+        });
+        let error = match timeout(DRIVE_TIMEOUT, copied).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(error))) => error.to_string(),
+            _ => "the drive does not answer".to_owned(),
+        };
+        if started.is_err() {
+            self.copying.lock().remove(&drive);
+        }
+        tracing::warn!(drive = %drive.display(), %error, "this drive's copy of the node's state is out of date");
     }
 
     pub(super) fn failed_voter(&self) -> Option<u64> {
@@ -119,17 +141,27 @@ impl ClusterNode {
         {
             tracing::warn!(%error, "the replaced metadata replica did not close cleanly");
         }
-        let mut result = Ok(());
+        let mut results = Vec::new();
         for (number, &drive) in (0..).zip(&record.drives) {
-            result = result.and(self.converge_bay(&mut running, &topology, number, drive).await);
+            results.push(self.converge_bay(&mut running, &topology, number, drive).await);
         }
         if let (Some(voter), Some(layout)) = (voter, &topology.layout)
             && running.voter.is_none()
             && self.local.failed_voter() != Some(voter.id)
         {
-            result = result.and(self.open_voter(&mut running, voter, layout).await);
+            results.push(self.open_voter(&mut running, voter, layout).await);
         }
-        result.and(self.save(|_| {}).await)
+        results.push(self.save(|_| {}).await);
+        let gravest = results.into_iter().filter_map(Result::err).min_by_key(NodeError::is_of_one_drive);
+        gravest.map_or(Ok(()), Err)
+    }
+
+    /// The headroom of the voter's drive. The other drives hold no metadata.
+    pub(super) fn voter_headroom(&self) -> BTreeMap<DriveId, Headroom> {
+        let drive = self.topology().voter_of(self.id).map(|voter| voter.drive);
+        let bays = self.local.bays.read();
+        let of_voter = bays.values().filter(|bay| Some(bay.drive) == drive && bay.is_healthy());
+        of_voter.map(|bay| (bay.drive, bay.headroom())).collect()
     }
 
     pub(super) async fn close_local(&self) -> Result<(), MetadataError> {
@@ -202,7 +234,10 @@ impl ClusterNode {
         running.services.remove(&number);
         let bay = self.local.bays.write().remove(&number);
         if let Some(Ok(open)) = bay.map(|bay| bay.open) {
-            open.close().await;
+            let closing = self.runtime.spawn(async move { open.close().await });
+            if timeout(DRIVE_TIMEOUT, closing).await.is_err() {
+                tracing::warn!(bay = number, "the drive does not close; going on without it");
+            }
         }
     }
 
@@ -274,7 +309,10 @@ impl ClusterNode {
         let replicas = self.replicas.borrow().clone();
         // It must still get messages while it hands over its leadership.
         let closed = match replicas {
-            Some(replicas) => replicas.close().await,
+            Some(replicas) => {
+                let hung = |_| Err(MetadataError::Stopped("its drive does not answer".to_owned()));
+                timeout(2 * DRIVE_TIMEOUT, replicas.close()).await.unwrap_or_else(hung)
+            }
             None => Ok(()),
         };
         self.replicas.send_replace(None);

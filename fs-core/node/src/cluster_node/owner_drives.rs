@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::OnceCell;
 use types::DriveId;
 
-/// A drive of any node. Earlier owners are fenced on it before its first use, and it fails at once while its
+/// A drive of any node. Earlier owners are fenced on it before its first change, and it fails at once while its
 /// node is down.
 #[derive(Clone)]
 pub(super) struct OwnerDrive(Arc<Inner>);
@@ -49,12 +49,13 @@ impl ChunkPeer for OwnerDrive {
             if !inner.node.is_up(node_of_drive(inner.id)) {
                 return Err(DriveError::Closed);
             }
-            let fence = || async { inner.send(DriveRequest::Fence { writer: inner.writer }).await.map(drop) };
-            match inner.fenced.get_or_try_init(fence).await {
-                // A drive that cannot record the fence takes no writes from any owner, and may still be read.
-                Ok(()) | Err(DriveError::Failed(_)) => inner.send(request).await,
-                Err(error) => Err(error),
+            // The fence is a write, for which a hung drive must not hold up the others' statistics.
+            if !matches!(request, DriveRequest::Write(_) | DriveRequest::Free { .. }) {
+                return inner.send(request).await;
             }
+            let fence = || async { inner.send(DriveRequest::Fence { writer: inner.writer }).await.map(drop) };
+            inner.fenced.get_or_try_init(fence).await?;
+            inner.send(request).await
         })
     }
 }

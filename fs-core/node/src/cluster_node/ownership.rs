@@ -12,7 +12,7 @@ use control::snapshot;
 use control::topology::repair::Observed;
 use control::topology::{self, Layout, Topology, TopologyError};
 use data::{ChunkPeer, StripeStore, StripeStoreConfig};
-use drive::Writer;
+use drive::{DriveRequest, Writer};
 use fabric::Registration;
 use metadata::{ShardSet, ShardSetConfig, Tenure};
 use namespace::Namespace;
@@ -78,6 +78,8 @@ impl Ownership {
         let shards = ShardSet::open(config, &*random).await?;
         let writer = Writer { id: OWNER.into(), epoch: epoch.into() };
         let peers = peers_of(&node, &map, writer, &Peers::new());
+        // Without waiting: a drive that misses this is fenced before its first change.
+        peers.values().for_each(|peer| drop(tokio::spawn(peer.call(DriveRequest::Fence { writer }))));
         let store = StripeStore::open(StripeStoreConfig { map, peers: peers.clone(), writer, random });
         Ok(Ownership {
             store: store.map_err(NodeError::failed)?,

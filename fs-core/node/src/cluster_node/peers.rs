@@ -6,6 +6,7 @@ use super::wire::{self, Heartbeat, HeartbeatReply, NodeReport, Put, PutReply};
 use super::{ClusterNode, NodeError};
 use bytes::Bytes;
 use control::snapshot::Snapshot;
+use control::topology::node_of_voter;
 use env::{Clock, SystemClock, awake};
 use fabric::{Access, FabricError, Handler, Link, Registration};
 use futures_util::future::join_all;
@@ -36,7 +37,7 @@ pub(super) struct Peers {
     all: RwLock<BTreeMap<u32, Arc<Peer>>>,
     /// What the cluster's time is ahead of this node's clock.
     correction_us: Arc<AtomicI64>,
-    /// How far the fullest node that is up is below [`Room::Ample`].
+    /// How far the other voters that a majority needs are below [`Room::Ample`].
     shortage: AtomicU8,
     /// Notified when a member refuses this node as removed.
     removed: Notify,
@@ -156,7 +157,7 @@ impl ClusterNode {
         claims.max_by_key(|(_, report)| report.owner_epoch).map(|(id, _)| id)
     }
 
-    /// The changes that the free metadata space of all nodes allows.
+    /// The changes that the free metadata space of this voter and of a majority allows.
     pub fn metadata_room(&self) -> Room {
         let of_peers = ROOMS[ROOMS.len() - 1 - usize::from(self.peers.shortage.load(Ordering::Relaxed))];
         self.headrooms.status().room.min(of_peers)
@@ -205,11 +206,14 @@ impl ClusterNode {
     }
 
     async fn detailed_report(&self) -> NodeReport {
-        let mut report = self.report();
+        // A hung drive must not make the node look down.
+        let (mut report, deadline) = (self.report(), Instant::now() + SILENCE / 3);
         for drive in report.drives.iter_mut().filter(|drive| drive.stat.is_ok()) {
             let path = std::path::PathBuf::from(&drive.path);
-            let measured = self.runtime.spawn_blocking(move || drive::footprint::metadata_bytes(&path)).await;
-            drive.metadata_bytes = measured.ok().and_then(Result::ok).unwrap_or(0);
+            let measuring = self.runtime.spawn_blocking(move || drive::footprint::metadata_bytes(&path));
+            if let Ok(Ok(Ok(bytes))) = tokio::time::timeout_at(deadline, measuring).await {
+                drive.metadata_bytes = bytes;
+            }
         }
         report
     }
@@ -274,11 +278,20 @@ impl ClusterNode {
                 ),
             }
         }
-        let ample = ROOMS.len() as u8 - 1;
-        let shortage =
-            peers.iter().filter_map(|peer| peer.report()).map(|report| ample.saturating_sub(report.room));
-        self.peers.shortage.store(shortage.max().unwrap_or(0), Ordering::Relaxed);
+        let topology = self.topology();
+        let voters = topology.layout.as_ref().map_or(&[][..], |layout| &layout.voters);
+        let reports = voters.iter().filter_map(|voter| self.peer(node_of_voter(voter.id))?.report());
+        let rooms = reports.map(|report| report.room).collect();
+        self.peers.shortage.store(shortage(rooms, voters.len()), Ordering::Relaxed);
     }
+}
+
+/// The shortage of the fullest voter in the roomiest majority of `voters` that includes this one. `rooms` are
+/// those of the others. A single full voter must not stop the cluster; it fails and is replaced.
+fn shortage(mut rooms: Vec<u8>, voters: usize) -> u8 {
+    rooms.sort_unstable_by(|a, b| b.cmp(a));
+    rooms.truncate(voters / 2);
+    rooms.last().map_or(0, |room| (ROOMS.len() as u8 - 1).saturating_sub(*room))
 }
 
 /// Sends heartbeats to every other member, until the task is aborted.
@@ -320,6 +333,14 @@ impl Handler<Heartbeat, HeartbeatReply> for Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_voter_limits_changes_only_if_the_majority_needs_it() {
+        assert_eq!(shortage(vec![0, 3], 3), 0);
+        assert_eq!(shortage(vec![0], 3), 3);
+        assert_eq!(shortage(vec![2, 0, 3, 1], 5), 1);
+        assert_eq!(shortage(vec![], 1), 0);
+    }
 
     #[test]
     fn only_a_clock_that_the_majority_contradicts_is_corrected() {

@@ -63,21 +63,11 @@ impl Drop for ClusterService {
     }
 }
 
-/// Serves `vfs` to the nodes of the cluster. Call on the runtime of the tenure.
-///
-/// A call starts, and its answer is released, only while `has_lease` is true. A deposed owner therefore gives
-/// neither a stale answer nor an error: its clients resend to the next owner.
-pub fn serve_cluster<V: Vfs>(
-    vfs: Arc<Coherent<V>>,
-    port: &Port,
-    options: ServeOptions,
-    has_lease: HasLease,
-) -> ClusterService {
-    ClusterHandler::new(vfs, options, has_lease).serve(port, Access::Nodes, |handler| handler)
-}
-
 impl<V: Vfs> ClusterHandler<V> {
-    /// The handler of [`serve_cluster`].
+    /// Serves `vfs` to the nodes of the cluster. Call on the runtime of the tenure.
+    ///
+    /// A call starts, and its answer is released, only while `has_lease` is true. A deposed owner therefore
+    /// gives neither a stale answer nor an error: its clients resend to the next owner.
     #[must_use]
     pub fn new(vfs: Arc<Coherent<V>>, options: ServeOptions, has_lease: HasLease) -> ClusterHandler<V> {
         let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });

@@ -38,6 +38,22 @@ fn a_node_with_two_drives_rebuilds_one_on_the_other() {
 }
 
 #[test]
+fn a_node_starts_without_a_drive_that_it_cannot_format() {
+    let mut fixture = Fixture::start("drives = 2");
+    fixture.healthy(1);
+    fixture.plexus(1, &["drive", "fail", "201"]).unwrap();
+    fixture.healthy(1);
+    let bay = fixture.node(2).data().join("drive-1");
+    fs::remove_dir_all(&bay).unwrap();
+    fs::create_dir_all(bay.join("chunks/in-the-way")).unwrap();
+    refused(&fixture, 1, &["drive", "replace", "201"], "drive-1");
+    fixture.kill(2).unwrap();
+    fixture.restart(2).unwrap();
+    fixture.healthy(2);
+    fixture.verify(2);
+}
+
+#[test]
 fn a_foreign_drive_is_neither_used_nor_erased() {
     let mut fixture = Fixture::start("");
     let shape = ClusterOptions { nodes: 1, ..options("") };
