@@ -1,49 +1,43 @@
-//! The owner and group that the kernel has cached for each inode.
+//! The owner, group and permission bits that the kernel has cached for each inode.
 //!
-//! The kernel refreshes an inode before it checks its mode, but not before it checks its owner (chmod, chown,
-//! utimes, the sticky bit). After another client's chown it may thus still grant a former owner's requests.
-//! This table shows whether such a decision was based on the current owner.
+//! The kernel does not refresh an inode before it checks its owner, and it silently drops a refreshing reply
+//! that overlaps a write. After another client's chown or chmod it may thus decide on the old values, for an
+//! unknown time. This table shows whether a decision was certainly based on the current ones.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 use types::{Attr, FileId};
 
-/// How long after the kernel learns of a new owner a request may arrive that it checked against the old one.
-const IN_TRANSIT: Duration = Duration::from_secs(2);
+/// The bits that decide access. A write may clear the others, setuid and setgid.
+const ACCESS_BITS: u16 = 0o1777;
 
 struct Cached {
     uid: u32,
     gid: u32,
+    mode: u16,
     /// The change attribute, which orders concurrent replies.
     change: u64,
     /// The kernel's lookup count. The entry lives as long as the kernel's inode.
     lookups: u64,
-    /// When the kernel last learned of another client's chown.
-    replaced: Option<Instant>,
+    /// Another client has changed the values, and no reply that the kernel cannot drop has carried them since.
+    is_uncertain: bool,
 }
 
 impl Cached {
     fn of(attr: &Attr) -> Cached {
-        Cached { uid: attr.uid, gid: attr.gid, change: attr.change, lookups: 0, replaced: None }
+        let (uid, gid, mode) = (attr.uid, attr.gid, attr.mode.0 & ACCESS_BITS);
+        Cached { uid, gid, mode, change: attr.change, lookups: 0, is_uncertain: false }
     }
 
-    fn has_owner_of(&self, attr: &Attr) -> bool {
-        (self.uid, self.gid) == (attr.uid, attr.gid)
+    fn matches(&self, attr: &Attr) -> bool {
+        (self.uid, self.gid, self.mode) == (attr.uid, attr.gid, attr.mode.0 & ACCESS_BITS)
     }
 
     fn update(&mut self, attr: &Attr) {
-        if attr.change < self.change {
-            return;
+        if attr.change >= self.change {
+            let is_uncertain = self.is_uncertain || !self.matches(attr);
+            *self = Cached { lookups: self.lookups, is_uncertain, ..Cached::of(attr) };
         }
-        if !self.has_owner_of(attr) {
-            self.replaced = Some(Instant::now());
-        }
-        (self.uid, self.gid, self.change) = (attr.uid, attr.gid, attr.change);
-    }
-
-    fn is_settled(&self) -> bool {
-        self.replaced.is_none_or(|at| at.elapsed() >= IN_TRANSIT)
     }
 }
 
@@ -80,11 +74,11 @@ impl Owners {
         }
     }
 
-    /// Records the reply to a setattr. The kernel holds the inode's lock, so no other request is in transit.
+    /// Records the reply to a setattr. The kernel holds the inode's lock, and always applies it.
     pub(crate) fn set(&self, attr: &Attr) {
         self.refreshed(attr);
-        if let Some(cached) = self.inodes().get_mut(&attr.file).filter(|cached| cached.has_owner_of(attr)) {
-            cached.replaced = None;
+        if let Some(cached) = self.inodes().get_mut(&attr.file).filter(|cached| cached.matches(attr)) {
+            cached.is_uncertain = false;
         }
     }
 
@@ -97,15 +91,13 @@ impl Owners {
         }
     }
 
-    /// Whether a request that arrives now was checked against the owner and group in `current`.
+    /// Whether the kernel checks requests against the owner, group and mode in `current`.
     pub(crate) fn is_current(&self, current: &Attr) -> bool {
-        self.inodes()
-            .get(&current.file)
-            .is_some_and(|cached| cached.has_owner_of(current) && cached.is_settled())
+        self.inodes().get(&current.file).is_some_and(|cached| cached.matches(current) && !cached.is_uncertain)
     }
 
-    /// The group against which a request that arrives now was checked, if that is certain.
+    /// The group against which the kernel checks requests, if that is certain.
     pub(crate) fn group(&self, file: FileId) -> Option<u32> {
-        self.inodes().get(&file).filter(|cached| cached.is_settled()).map(|cached| cached.gid)
+        self.inodes().get(&file).filter(|cached| !cached.is_uncertain).map(|cached| cached.gid)
     }
 }

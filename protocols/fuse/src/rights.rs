@@ -8,7 +8,7 @@
 //! 2. as root, for a caller with capabilities. New inodes still belong to the caller.
 //!
 //! Both are ordinary credentials. A server that squashes or replaces credentials does so here too, and its
-//! refusal stands. A request is not repeated if the kernel may have judged another owner ([`Owners`]) or
+//! refusal stands. A request is not repeated if the kernel may have judged another owner or mode ([`Owners`]) or
 //! another file.
 
 use crate::owners::Owners;
@@ -217,12 +217,9 @@ impl<V: Vfs> Rights<V> {
         for check in checks {
             match *check {
                 Check::Group(gid) => groups.push(gid),
-                Check::Mode(file) => groups.push(self.attr(file).await?.gid),
-                Check::Owner(file) => {
-                    groups.push(self.attr(file).await.filter(|attr| self.owners.is_current(attr))?.gid);
-                }
+                Check::Mode(file) | Check::Owner(file) => groups.push(self.as_checked(file).await?.gid),
                 Check::Entry(dir, name) => {
-                    let parent = self.attr(dir).await?;
+                    let parent = self.as_checked(dir).await?;
                     let entry = self.vfs.lookup(&self.as_root(), Lookup { dir, name: name.clone() }).await;
                     let is_current = match &entry {
                         Ok(entry) => self.owners.is_current(&entry.attr),
@@ -248,7 +245,9 @@ impl<V: Vfs> Rights<V> {
         Some(attempt(self.as_root()).await).filter(|as_root| !is_refusal(as_root))
     }
 
-    async fn attr(&self, file: FileId) -> Option<Attr> {
-        self.vfs.getattr(&self.ctx, GetAttr { file }).await.ok().map(|reply| reply.attr)
+    /// The inode's attributes, if the kernel's check was based on them.
+    async fn as_checked(&self, file: FileId) -> Option<Attr> {
+        let attr = self.vfs.getattr(&self.ctx, GetAttr { file }).await.ok()?.attr;
+        self.owners.is_current(&attr).then_some(attr)
     }
 }

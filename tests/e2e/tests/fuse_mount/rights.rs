@@ -146,14 +146,9 @@ assert child(use_the_opens) == 0
     );
 }
 
-#[test]
-fn a_former_owner_gains_nothing_from_the_kernels_cache() {
+/// Runs `script`, which prints a line, waits while another client gives `f` to root, and prints two results.
+fn with_foreign_chown(script: &str) {
     let mounted = Mounted::new();
-    let script = r#"
-make("f", 0o755, 2000, 2000); file = os.open("f", os.O_RDONLY)
-print(flush=True); sys.stdin.readline()
-print(child(lambda: os.fchmod(file, 0o4777)) == errno.EPERM, owner("f") == (0, 0, 0o755))
-"#;
     let mut python = Command::new("python3");
     python.args(["-c", &format!("{CHILD}{script}")]).current_dir(mounted.path(""));
     let mut python = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -170,4 +165,31 @@ print(child(lambda: os.fchmod(file, 0o4777)) == errno.EPERM, owner("f") == (0, 0
     output.read_to_string(&mut text).unwrap();
     assert!(python.wait().unwrap().success());
     assert_eq!(text.trim(), "True True");
+}
+
+#[test]
+fn a_former_owner_gains_nothing_from_the_kernels_cache() {
+    let script = r#"
+make("f", 0o755, 2000, 2000); file = os.open("f", os.O_RDONLY)
+print(flush=True); sys.stdin.readline()
+print(child(lambda: os.fchmod(file, 0o4777)) == errno.EPERM, owner("f") == (0, 0, 0o755))
+"#;
+    with_foreign_chown(script);
+}
+
+/// The kernel drops attribute replies that overlap a write, so it may never learn of the new owner.
+#[test]
+fn a_former_owner_gains_nothing_by_writing_during_a_refresh() {
+    let script = r#"
+import signal, time
+make("f", 0o755, 2000, 2000); file = os.open("f", os.O_RDWR | os.O_APPEND | os.O_SYNC)
+writer = os.fork()
+while writer == 0: os.write(file, b"x")
+print(flush=True); sys.stdin.readline()
+time.sleep(1.2); os.fstat(file); time.sleep(2.2)
+refused = child(lambda: os.fchmod(file, 0o4777)) == errno.EPERM
+os.kill(writer, signal.SIGKILL); os.waitpid(writer, 0)
+print(refused, owner("f")[2] == 0o755)
+"#;
+    with_foreign_chown(script);
 }
