@@ -87,12 +87,18 @@ impl Authority {
     }
 }
 
-/// Whether a tenth of the certificate's validity has passed, or it cannot be read. Early renewal lets a node
+/// Whether the certificate is valid at `now`.
+#[must_use]
+pub fn is_valid(credentials: &Credentials, now: i64) -> bool {
+    validity(&credentials.certificate).is_ok_and(|(from, until)| (from..until).contains(&now))
+}
+
+/// Whether a tenth of the certificate's validity has passed, or it is not valid. Early renewal lets a node
 /// that was off for years still connect.
 #[must_use]
 pub fn needs_renewal(credentials: &Credentials, now: i64) -> bool {
     match validity(&credentials.certificate) {
-        Ok((from, until)) => now >= from + (until - from) / 10,
+        Ok((from, until)) => now < from || now >= from + (until - from) / 10,
         Err(_) => true,
     }
 }
@@ -178,6 +184,9 @@ mod tests {
             assert_eq!(validity(&credentials.certificate).unwrap(), (now - DAY, now - DAY + NODE_VALIDITY));
             assert!(!needs_renewal(&credentials, now + 180 * DAY));
             assert!(needs_renewal(&credentials, now + 183 * DAY));
+            assert!(needs_renewal(&credentials, now - 2 * DAY));
+            let valid = [-2, 183, 1900].map(|days| is_valid(&credentials, now + days * DAY));
+            assert_eq!(valid, [false, true, false]);
             credentials.certificate.truncate(100);
             assert!(needs_renewal(&credentials, now));
         }

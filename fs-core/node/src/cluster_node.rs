@@ -165,6 +165,7 @@ impl ClusterNode {
             Err(error) if error.is_of_one_drive() => {}
             converged => converged?,
         }
+        node.renew_if_invalid().await?;
         let services = [peers::serve(&node), raft_links::serve(&node), join::serve(&node)];
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {

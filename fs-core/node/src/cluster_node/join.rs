@@ -25,7 +25,7 @@ const SERVICE: &str = "join/1";
 const TOKEN_ADDRESSES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(50);
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
 struct JoinRequest {
@@ -172,6 +172,14 @@ impl ClusterNode {
         let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
         let snapshot = Snapshot::clone(&self.snapshot.read());
         Ok(Enrolment { cluster: self.cluster(), node, credentials, snapshot })
+    }
+
+    /// A node that was off for longer than its certificate lasts could otherwise never connect again.
+    pub(super) async fn renew_if_invalid(&self) -> Result<(), NodeError> {
+        if authority::is_valid(&self.credentials(), self.clock().now().seconds) {
+            return Ok(());
+        }
+        self.renew_if_due().await
     }
 
     async fn renew_if_due(&self) -> Result<(), NodeError> {
