@@ -62,7 +62,6 @@ pub struct Holding {
 
 /// A message from a client to the daemon.
 #[derive(Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "a greeting comes once a connection")]
 pub enum Call {
     /// The first call on every connection.
     Hello {

@@ -227,7 +227,8 @@ impl Supervisor {
         let Ok(Reply::Answer { granted, term: peer_term }) = reply else {
             let is_latest = self.voter.answered.lock().get(&peer).is_none_or(|answered| *answered < sent);
             if is_latest && self.silent.insert(peer) {
-                tracing::warn!(peer, error = ?reply.err(), "a metadata voter does not answer");
+                let error = reply.err().map_or("unexpected reply".to_owned(), |error| error.to_string());
+                tracing::warn!(peer, error, "a metadata voter does not answer");
             }
             return;
         };

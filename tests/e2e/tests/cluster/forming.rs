@@ -114,7 +114,7 @@ fn age(cluster: &Cluster, token: &str) {
     tokens.issue(&token.parse::<JoinToken>().unwrap().secret, now() - 7200).unwrap();
     let version = state.snapshot.documents["join-tokens"].version;
     state.snapshot.put("join-tokens", version, snapshot::encode(&tokens)).unwrap();
-    directory.save(&mut state, &[]).unwrap();
+    directory.save(&mut state).unwrap();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The administration of a cluster of real daemons: forming it, its settings, and the loss of nodes and drives.
 
-#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests fail by panicking")]
 
 mod demo;
 mod drives;

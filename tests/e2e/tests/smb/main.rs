@@ -1,6 +1,6 @@
 //! The SMB server against real clients: smbclient, smbprotocol and smbtorture.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
 
 mod administration;
 mod cifs;
