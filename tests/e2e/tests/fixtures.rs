@@ -36,3 +36,13 @@ fn format_1_protected_stopped() {
 fn format_1_protected_killed() {
     check("format-1/4+2-killed");
 }
+
+#[test]
+fn format_2_cluster_stopped() {
+    check("format-2/cluster-stopped");
+}
+
+#[test]
+fn format_2_cluster_killed() {
+    check("format-2/cluster-killed");
+}
