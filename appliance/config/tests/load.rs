@@ -109,8 +109,8 @@ fn each_fault_is_one_line_with_place_and_what_fits() {
         ("[[export]]\npath = \"/a\"\n", "plexus.toml:1: an [[export]] must have `filesystem`"),
         ("[[export]]\npath = \"a\"\n", "plexus.toml:2: `path` is \"a\", but must be an absolute path"),
         (
-            "[[export]]\npath = \"/a\"\nfilesystem = \"a/b\"\n",
-            "plexus.toml:3: `filesystem` is \"a/b\", but must be a name",
+            "[[export]]\npath = \"/a\"\nfilesystem = \"a b\"\n",
+            "plexus.toml:3: `filesystem` is \"a b\", but must be a name",
         ),
         (
             "[[export]]\npath = \"/a\"\nclients = \"*\"\n",
