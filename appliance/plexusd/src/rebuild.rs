@@ -160,7 +160,7 @@ async fn pass(
 }
 
 /// Stripes from `at` on, and where to go on.
-async fn page(
+pub(crate) async fn page(
     files: &Files,
     fs: FsId,
     at: StripeId,
@@ -198,7 +198,7 @@ fn not_serving(cells: &[cluster::Cell]) -> usize {
 }
 
 /// The cells of its group that hold a chunk of a stripe, in the order of the chunks.
-fn cells_of(stripe: &PlacedStripe) -> impl Iterator<Item = usize> + use<> {
+pub(crate) fn cells_of(stripe: &PlacedStripe) -> impl Iterator<Item = usize> + use<> {
     let cells = stripe.cells;
     (0..32).filter(move |n| cells >> n & 1 == 1)
 }
@@ -254,13 +254,13 @@ async fn repair_all(
 }
 
 /// What became of a stripe: chunks written, and the indexes of those that it still lacks.
-struct Repaired {
-    written: u64,
-    away: Vec<u8>,
+pub(crate) struct Repaired {
+    pub(crate) written: u64,
+    pub(crate) away: Vec<u8>,
 }
 
 /// Repairs one stripe.
-async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStripe) -> Repaired {
+pub(crate) async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStripe) -> Repaired {
     let all = || Repaired { written: 0, away: (0u8..).take(cells_of(&stripe).count()).collect() };
     let none = || Repaired { written: 0, away: Vec::new() };
     let at: StripePlace = match stripe_place(stripe) {

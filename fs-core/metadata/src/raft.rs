@@ -49,7 +49,9 @@ pub(crate) fn config(lone: bool) -> Result<Arc<Config>, String> {
         enable_tick: false,
         // A leader restored without a vote would serve a map that is not synced.
         enable_leader_restore: Some(false),
-        allow_log_reversion: Some(false),
+        // A follower that was restored from an older copy is sent the log again. Otherwise the leader would
+        // panic, or never catch it up.
+        allow_log_reversion: Some(!lone),
         // We say when: by commands and bytes, not by entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,

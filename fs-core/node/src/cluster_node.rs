@@ -88,6 +88,8 @@ impl NodeError {
 /// A running node. It lives as long as the process.
 pub struct ClusterNode {
     id: u32,
+    /// Tells this start of the daemon from all others.
+    run: u64,
     settings: DriveSettings,
     directory: Arc<NodeDirectory>,
     /// Held while the file `node` is written.
@@ -134,6 +136,7 @@ impl ClusterNode {
         let admits = move |id| known.borrow().node(id).is_none_or(|node| !node.removed);
         let node = Arc::new(ClusterNode {
             id: state.node,
+            run: random.next(),
             settings: DriveSettings {
                 data_dir: path.into(),
                 cluster: state.cluster,

@@ -102,6 +102,7 @@ async fn serve(
         let shared = shared.clone();
         async move { shared.outlive().await }
     });
+    tokio::spawn(super::inventory::run(ownership.clone(), files.clone()));
     let rebuilt = Arc::new(rebuild::Progress::default());
     tokio::spawn(rebuild::run(ownership.clone(), files.clone(), rebuilt.clone()));
 

@@ -7,8 +7,10 @@ use admin::{
     ErrorKind, FilesystemReport, Filesystems, Removal, Status,
 };
 use cluster::CellState;
+use control::topology::repair::Observed;
 use control::topology::{drive_number, node_of_drive};
 use node::cluster_node::Ownership;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -66,10 +68,19 @@ impl OwnerAdmin {
             faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
+        // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
+        let certain = Observed { unchecked: BTreeSet::new(), ..observed.clone() }.worst_damage(&map);
+        let damage = observed.worst_damage(&map).min(map.scheme.parity().max(certain));
+        for drive in drives().filter(|drive| observed.unchecked.contains(&node_of_drive(drive.id))) {
+            if drive.serves() && map.drive(drive.id).is_some() {
+                let reason = "its node has started, and its chunks are being checked".to_owned();
+                faults.push(DriveFault { drive: drive_number(drive.id), reason, repaired: false });
+            }
+        }
         let in_map = drives().filter(|drive| map.drive(drive.id).is_some());
         Ok(StorageStatus {
             parity: map.scheme.parity(),
-            damage: observed.worst_damage(&map),
+            damage,
             // The owner answers, so a majority works, if only with a voter that is being replaced.
             metadata_failures_left: Some(to_spare.unwrap_or(0)),
             stats: in_map.filter_map(|drive| drive.stat.clone().ok()).collect(),

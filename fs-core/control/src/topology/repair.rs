@@ -15,6 +15,8 @@ use types::DriveId;
 pub struct Observed {
     /// Nodes that answer.
     pub up: BTreeSet<u32>,
+    /// Those of them that have restarted and may lack chunks.
+    pub unchecked: BTreeSet<u32>,
     /// Nodes that have not answered for so long that they are to be replaced.
     pub overdue: BTreeSet<u32>,
     /// Working drives of nodes that answer.
@@ -28,9 +30,13 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// The largest number of incomplete or unreachable cells in any stripe group.
+    /// The largest number of incomplete, unreachable or unchecked cells in any stripe group.
     pub fn worst_damage(&self, map: &ClusterMap) -> usize {
-        let is_whole = |cell: &Cell| cell.state == CellState::Serving && self.serving.contains(&cell.drive);
+        let is_whole = |cell: &Cell| {
+            cell.state == CellState::Serving
+                && self.serving.contains(&cell.drive)
+                && !self.unchecked.contains(&node_of_drive(cell.drive))
+        };
         let damage = map.groups.iter().map(|group| group.cells.iter().filter(|cell| !is_whole(cell)).count());
         damage.max().unwrap_or(0)
     }

@@ -27,6 +27,7 @@ fn observe(topology: &Topology, down: &[u32]) -> Observed {
         overdue: down.iter().copied().collect(),
         voter_drives: serving.clone(),
         serving,
+        unchecked: BTreeSet::new(),
         failed_voters: BTreeSet::new(),
         current_voters: voters.filter(|voter| !down.contains(&node_of_voter(*voter))).collect(),
     }
@@ -96,6 +97,8 @@ fn a_removed_node_is_rebuilt_on_the_next_that_joins() {
     let mut topology = formed(3, 0);
     assert!(topology.clone().remove_node(2, &observe(&topology, &[])).is_err());
     assert!(topology.clone().remove_node(2, &observe(&topology, &[2, 3])).is_err());
+    let restarted = Observed { unchecked: [3].into(), ..observe(&topology, &[2]) };
+    assert!(topology.clone().remove_node(2, &restarted).is_err());
     topology.remove_node(2, &observe(&topology, &[2])).unwrap();
     assert_eq!(topology.admit(&applicant(2, None)), Ok(4));
     topology.repair(&observe(&topology, &[]));

@@ -26,6 +26,8 @@ use types::DriveId;
 
 /// Counts tenures. The number fences earlier owners on the drives and in transactions.
 const EPOCH_DOCUMENT: &str = "owner-epoch";
+/// For each node, the last run whose drives were found to have all their chunks.
+const CHECKED_DOCUMENT: &str = "checked-runs";
 /// All owners are one writer and one executor, as all runs of a single node are.
 const OWNER: u32 = 1;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
@@ -137,6 +139,25 @@ impl Ownership {
         }
     }
 
+    /// The nodes whose drives have not been checked since they started, each with its run.
+    pub fn unchecked_runs(&self, reports: &BTreeMap<u32, Arc<NodeReport>>) -> BTreeMap<u32, u64> {
+        let checked = self.checked_runs();
+        let runs = reports.iter().map(|(node, report)| (*node, report.run));
+        runs.filter(|(node, run)| checked.get(node) != Some(run)).collect()
+    }
+
+    /// Records that the drives of `node` had all their chunks in this run. One task calls this.
+    pub async fn record_checked_run(&self, node: u32, run: u64) -> Result<(), DocumentError> {
+        let mut checked = self.checked_runs();
+        checked.insert(node, run);
+        self.write_document(CHECKED_DOCUMENT, snapshot::encode(&checked)).await
+    }
+
+    fn checked_runs(&self) -> BTreeMap<u32, u64> {
+        let document = self.node.get(CHECKED_DOCUMENT);
+        document.and_then(|document| snapshot::decode(&document.content).ok()).unwrap_or_default()
+    }
+
     /// The state of nodes, drives and voters according to `reports`.
     pub fn observe(&self, reports: &BTreeMap<u32, Arc<NodeReport>>) -> Observed {
         let drives = || reports.values().flat_map(|report| &report.drives);
@@ -145,6 +166,7 @@ impl Ownership {
         let is_up = |voter: &u64| reports.contains_key(&topology::node_of_voter(*voter));
         Observed {
             up: reports.keys().copied().collect(),
+            unchecked: self.unchecked_runs(reports).into_keys().collect(),
             overdue: self.node.topology().members().map(|node| node.id).filter(is_overdue).collect(),
             serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
             voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),

@@ -197,6 +197,7 @@ impl ClusterNode {
     fn report(&self) -> NodeReport {
         let space = self.headrooms.status();
         NodeReport {
+            run: self.run,
             owner_epoch: self.owner_epoch.load(Ordering::Acquire),
             failed_voter: self.local.failed_voter(),
             drives: self.local.reports(),

@@ -42,6 +42,8 @@ pub(super) struct HeartbeatReply {
 /// A node's account of itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeReport {
+    /// Drawn at each start of its daemon.
+    pub run: u64,
     /// The epoch under which it is the owner, or 0.
     pub owner_epoch: u64,
     /// Its drives.

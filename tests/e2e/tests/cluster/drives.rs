@@ -1,9 +1,10 @@
 //! The drives of cluster nodes: replacing them, foreign ones, and recovering a node from them.
 
 use crate::fixture::{Fixture, options, refused};
-use admin::{DriveState, Health};
+use admin::{DriveFault, DriveState, Health};
 use e2e::{Cluster, ClusterOptions};
 use std::fs;
+use std::process::Command;
 
 #[test]
 fn a_failed_drive_is_replaced_and_rebuilt() {
@@ -65,9 +66,9 @@ fn a_foreign_drive_is_neither_used_nor_erased() {
     fs::remove_dir_all(&own).unwrap();
     fs::rename(&foreign, &own).unwrap();
     fixture.restart(3).unwrap();
-    let status = fixture.wait_status(1, |status| !status.drive_faults.is_empty()).unwrap();
-    assert_eq!((status.health, status.drive_faults[0].drive), (Health::Degraded, 300));
-    assert!(status.drive_faults[0].reason.contains("cluster"), "{:?}", status.drive_faults);
+    let is_foreign = |fault: &DriveFault| fault.drive == 300 && fault.reason.contains("a drive of cluster");
+    let status = fixture.wait_status(1, |status| status.drive_faults.iter().any(is_foreign)).unwrap();
+    assert_eq!(status.health, Health::Degraded);
     fixture.verify(3);
     refused(&fixture, 1, &["drive", "replace", "300"], "empty the directory first");
 
@@ -94,4 +95,26 @@ fn nodes_are_recovered_from_their_drives_alone() {
     fixture.write(3);
     let mount = fixture.mount(1, &fixture.scratch.path().join("mount")).unwrap();
     assert_eq!(fs::metadata(mount.at.join("buckets/bucket/0")).unwrap().len(), 100);
+}
+
+#[test]
+fn a_node_that_is_restored_from_an_older_copy_gets_its_chunks_and_log_back() {
+    let mut fixture = Fixture::start("");
+    fixture.healthy(1);
+    let owner = fixture.owner().unwrap();
+    let (restored, other) = (owner % 3 + 1, (owner + 1) % 3 + 1);
+    let (data, copy) = (fixture.node(restored).data().to_owned(), fixture.scratch.path().join("copy"));
+    fixture.stop(restored).unwrap();
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    fixture.restart(restored).unwrap();
+    fixture.healthy(owner);
+    fixture.write(owner);
+    fixture.kill(restored).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&copy, &data).unwrap();
+    fixture.restart(restored).unwrap();
+    fixture.healthy(owner);
+    fixture.kill(other).unwrap();
+    fixture.write(restored);
+    fixture.verify(restored);
 }
