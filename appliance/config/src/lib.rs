@@ -20,6 +20,7 @@ mod reference;
 mod size;
 mod smb;
 mod transport;
+mod upgrade;
 mod value;
 mod webhooks;
 
@@ -99,6 +100,8 @@ pub struct Config {
     pub cluster_listen: Option<SocketAddr>,
     /// How long a node may be down before it is replaced.
     pub cluster_replace_after: Duration,
+    /// Whether a single node switches to the newest cluster version when it starts.
+    pub upgrade_automatic: bool,
     /// Bytes for cached metadata.
     pub memory_cache: Size,
     /// Bytes for data that were read, for who reads them again; an eighth of the machine's memory where nothing is said.

@@ -443,6 +443,7 @@ pub(crate) fn value_of(value: &DeValue<'_>) -> Value {
                 entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned)).collect();
             texts.map_or(Value::Other("list with non-string entries"), Value::List)
         }
+        DeValue::Boolean(value) => Value::Boolean(*value),
         other => Value::Other(other.type_str()),
     }
 }

@@ -105,6 +105,7 @@ impl Default for Config {
             admin_listen: listen(8420),
             cluster_listen: None,
             cluster_replace_after: Duration::from_secs(600),
+            upgrade_automatic: true,
             memory_cache: Size(128 << 20),
             memory_data: None,
             memory_dirty: Size(64 << 20),
@@ -425,6 +426,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
     },
     crate::cluster::LISTEN,
     crate::cluster::REPLACE_AFTER,
+    crate::upgrade::AUTOMATIC,
     OptionSpec {
         key: "memory.cache",
         flag: None,

@@ -15,6 +15,8 @@ pub(crate) enum Value {
     Text(String),
     /// A whole number of a file.
     Integer(i64),
+    /// `true` or `false` of a file.
+    Boolean(bool),
     /// Text of the command line, which stands for any kind.
     Flag(String),
     /// A list of texts.
@@ -29,6 +31,7 @@ impl fmt::Display for Value {
             Value::Text(text) => write!(f, "{:?}", shortened(text)),
             Value::Flag(text) => write!(f, "{:?}", shortened(text)),
             Value::Integer(number) => write!(f, "{number}"),
+            Value::Boolean(_) => write!(f, "a boolean"),
             Value::List(texts) => write!(f, "a list of {}", texts.len()),
             Value::Other(kind) => write!(f, "a {kind}"),
         }
@@ -62,6 +65,14 @@ impl Value {
         match self {
             Value::Text(text) | Value::Flag(text) => Some(text),
             _ => None,
+        }
+    }
+
+    /// `true` or `false`, with or without quotes.
+    pub(crate) fn boolean(&self) -> Option<bool> {
+        match self {
+            Value::Boolean(value) => Some(*value),
+            other => other.one_of(&[("true", true), ("false", false)]),
         }
     }
 

@@ -71,6 +71,9 @@ impl Core {
                 format!("{text}; keep the damaged replica {}", dir.display())
             })
         })?;
+        if data_dir.is_upgraded() {
+            shards.raise_to_newest().await?;
+        }
         let (map, peers) = (current.layout.map.clone(), current.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;
         let headrooms = Arc::new(Headrooms::new(current.headrooms()));

@@ -50,6 +50,9 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         config::Transport::Local => Transport::Local,
         config::Transport::Tcp => Transport::tcp(&*random),
     };
+    if config.upgrade_automatic {
+        data_dir.mark_upgraded()?;
+    }
     let core = Core::open(&data_dir, &config, &transport, random.clone()).await?;
     shape::warn_of_shared_disks(&config);
 

@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The file's version while the cluster version is 1.
 const VERSION: u32 = 1;
+/// Its version from the switch to cluster version 2 on, which older releases refuse. 2 marks a cluster node.
+const VERSION_UPGRADED: u32 = 3;
 
 /// The contents of the file `cluster`. Format: docs/formats/folder.md.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -93,7 +96,7 @@ impl DataDirectory {
                 let (drives, data_chunks, parity_chunks) = shape;
                 let cluster = drive::directory::hex(&id);
                 ClusterState {
-                    version: VERSION,
+                    version: VERSION_UPGRADED,
                     cluster,
                     drives,
                     data_chunks,
@@ -134,6 +137,21 @@ impl DataDirectory {
         if std::mem::replace(&mut self.state.complete, true) { Ok(()) } else { self.save() }
     }
 
+    /// Whether the directory has been switched to cluster version 2, or was created with it.
+    pub fn is_upgraded(&self) -> bool {
+        self.state.version == VERSION_UPGRADED
+    }
+
+    /// Makes older releases refuse the directory. Call it before the shards are raised.
+    pub fn mark_upgraded(&mut self) -> Result<(), DataDirectoryError> {
+        let before = std::mem::replace(&mut self.state.version, VERSION_UPGRADED);
+        if before == VERSION_UPGRADED {
+            Ok(())
+        } else {
+            self.save().inspect_err(|_| self.state.version = before)
+        }
+    }
+
     fn save(&self) -> Result<(), DataDirectoryError> {
         let path = self.path.join("cluster");
         let text = toml::to_string(&self.state)
@@ -164,7 +182,7 @@ fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError> {
         return Err(damaged("its checksum is wrong".into()));
     }
     let state: ClusterState = toml::from_str(text).map_err(|e| damaged(e.message().to_owned()))?;
-    if state.version != VERSION {
+    if ![VERSION, VERSION_UPGRADED].contains(&state.version) {
         return Err(damaged(format!("version {}", state.version)));
     }
     if state.cluster.len() != 32 || !state.cluster.bytes().all(|b| b.is_ascii_hexdigit()) {

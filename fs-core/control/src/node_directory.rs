@@ -16,6 +16,8 @@ use types::DriveId;
 /// The file's name, in the data directory and on the drives.
 pub const FILE: &str = "node";
 const MAGIC: &[u8] = b"plexus-node\n";
+/// Precedes the body from cluster version 2 on. Older releases read it as a format that they refuse.
+const UPGRADED: u8 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
@@ -152,7 +154,8 @@ fn drive_directories(path: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 fn write(file: &Path, state: &NodeState) -> Result<(), DataDirectoryError> {
-    let body = snapshot::encode(state);
+    let marker: &[u8] = if state.snapshot.cluster_version() > 1 { &[UPGRADED] } else { &[] };
+    let body = [marker, &snapshot::encode(state)].concat();
     let content = [MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat();
     durable::replace_secret(file, &content)
         .map_err(|error| DataDirectoryError::Io { path: file.into(), error })
@@ -170,7 +173,7 @@ fn read(file: &Path) -> Result<NodeState, DataDirectoryError> {
     if u32::from_be_bytes(*crc) != crc_fast::crc32_iscsi(body) {
         return Err(damaged("its checksum is wrong"));
     }
-    snapshot::decode(body).map_err(|why| damaged(&why))
+    snapshot::decode(body.strip_prefix(&[UPGRADED]).unwrap_or(body)).map_err(|why| damaged(&why))
 }
 
 #[cfg(test)]

@@ -13,6 +13,9 @@ use types::ShardId;
 /// The control shard's number, the first after the metadata shards.
 pub const CONTROL_SHARD: ShardId = ShardId(crate::cluster_map::SHARDS);
 
+/// The document with the cluster version; absent at version 1.
+pub const VERSION_DOCUMENT: &str = "cluster-version";
+
 const VERSION: u8 = 1;
 const REVISION_KEY: &[u8] = b"\0\0r";
 const DOCUMENTS_FROM: &[u8] = b"\0\0d";
@@ -28,6 +31,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// The cluster version that the cluster has switched to. The owner raises the shards to it.
+    pub fn cluster_version(&self) -> u32 {
+        let document = self.documents.get(VERSION_DOCUMENT);
+        document.and_then(|document| decode(&document.content).ok()).unwrap_or(1)
+    }
+
     /// Compare-and-set, as the control shard does it.
     pub fn put(&mut self, name: &str, expected: u64, content: Bytes) -> Result<(), DocumentError> {
         check_size(&content)?;

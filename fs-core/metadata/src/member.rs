@@ -45,6 +45,19 @@ pub trait Member: Send + Sync + 'static {
     /// # Errors
     /// Those of [`Shard::view`].
     fn ended(&self, tx: TxId) -> impl Future<Output = Result<(), MetadataError>> + Send;
+
+    /// See [`Shard::cluster_version`]. A simulated shard keeps none and accepts the commands of all versions.
+    fn cluster_version(&self) -> Option<u32> {
+        None
+    }
+
+    /// See [`Shard::raise_cluster_version`].
+    ///
+    /// # Errors
+    /// Those of [`Shard::submit`].
+    fn raise_cluster_version(&self, _: u32) -> impl Future<Output = Result<(), MetadataError>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// A view of a shard's map, be the shard here or elsewhere.
@@ -127,5 +140,13 @@ impl Member for Shard {
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
         self.board().until_ended(tx).await;
         Ok(())
+    }
+
+    fn cluster_version(&self) -> Option<u32> {
+        Some(Shard::cluster_version(self))
+    }
+
+    async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
+        Shard::raise_cluster_version(self, version).await
     }
 }

@@ -3,6 +3,7 @@
 mod active;
 mod execute;
 mod recover;
+mod version;
 mod views;
 
 pub use views::Views;
@@ -17,6 +18,7 @@ use map::{Locked, Machine};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock as AsyncRwLock};
 use tokio::task::JoinSet;
@@ -95,6 +97,8 @@ struct Inner<M> {
     recovery: Notify,
     /// Whether recovery asks the coordinator. That it does not is a bug which tests plant.
     asks: bool,
+    /// The cluster version that all shards have.
+    version: AtomicU32,
 }
 
 impl<M: Member> ShardSet<M> {
@@ -117,7 +121,9 @@ impl<M: Member> ShardSet<M> {
         }
         let mut key = [0; 16];
         random.fill(&mut key);
+        let version = AtomicU32::new(version::level(&members, &*machine).await?);
         let inner = Arc::new(Inner {
+            version,
             slots,
             members,
             machine,
@@ -155,6 +161,7 @@ impl<M: Member> ShardSet<M> {
     /// [`MetadataError::TooLarge`], [`MetadataError::Refused`], [`MetadataError::Busy`]: it changed nothing. All
     /// others: it may yet take effect.
     pub async fn submit(&self, home: Slot, command: Bytes, course: Course) -> Result<Bytes, MetadataError> {
+        self.admit(&command)?;
         let shard = self.shard_of(home);
         if course != Course::Across || self.inner.members.len() == 1 {
             let member = self.inner.member(shard)?;

@@ -21,6 +21,7 @@ pub mod queries;
 pub mod records;
 mod split;
 mod stored;
+mod version;
 
 pub use command::{
     APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Channels, Claim, Command, Create, Exists, Extent,
@@ -32,3 +33,4 @@ pub use fold::fold;
 pub use machine::{Applied, Namespace, appended, applied, first_answer, reply_of};
 pub use outcome::{DirChange, Failure, Outcome, Removed, Reply};
 pub use split::{Place, entries_of_split, whole_of};
+pub use version::{NEWEST_VERSION, VERSION_1, VERSION_2};

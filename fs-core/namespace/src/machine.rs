@@ -135,8 +135,11 @@ pub fn reply_of(encoded: &[u8]) -> Result<Outcome, MapError> {
 
 impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
-        // Every command so far belongs to format 1.
-        stored::decode_command(command).map(|_| 1)
+        stored::decode_command(command).map(|command| command.action.required_version())
+    }
+
+    fn newest_version(&self) -> u32 {
+        crate::NEWEST_VERSION
     }
 
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {

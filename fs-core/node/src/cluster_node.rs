@@ -11,10 +11,12 @@ mod owner_drives;
 mod ownership;
 mod peers;
 mod raft_links;
+mod upgrade;
 mod wire;
 
 pub use ownership::Ownership;
 pub use peers::ClusterClock;
+pub use upgrade::Release;
 pub use wire::{DriveReport, NodeReport};
 
 use crate::bays::{BayError, DriveSettings};
@@ -169,7 +171,8 @@ impl ClusterNode {
             converged => converged?,
         }
         node.renew_if_invalid().await?;
-        let services = [peers::serve(&node), raft_links::serve(&node), join::serve(&node)];
+        let services =
+            [peers::serve(&node), raft_links::serve(&node), join::serve(&node), upgrade::serve(&node)];
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {
             let mut tasks = node.tasks.lock();
@@ -179,6 +182,7 @@ impl ClusterNode {
             });
             tasks.spawn(peers::run(node.clone()));
             tasks.spawn(local::run(node.clone()));
+            tasks.spawn(upgrade::record_switch(node.clone()));
             tasks.spawn(documents::serve_while_forming(node.clone()));
             tasks.spawn(join::renew_certificate(node.clone()));
             tasks.spawn(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));

@@ -111,6 +111,24 @@ impl Member for ShardHandle {
             Kind::Replicated(leader) => leader.ended(tx).await,
         }
     }
+
+    fn cluster_version(&self) -> Option<u32> {
+        Some(match &self.0 {
+            // A shard that could not be reopened accepts nothing.
+            Kind::Single { local, .. } => local.current().map_or(0, |shard| shard.cluster_version()),
+            Kind::Replicated(leader) => leader.cluster_version(),
+        })
+    }
+
+    async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
+        match &self.0 {
+            Kind::Single { local, .. } => {
+                let _in_flight = local.0.commands.read().await;
+                local.current()?.raise_cluster_version(version).await
+            }
+            Kind::Replicated(leader) => leader.raise_cluster_version(version).await,
+        }
+    }
 }
 
 /// A shard in this process that can be reopened while it is in use.

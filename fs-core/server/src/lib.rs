@@ -36,6 +36,7 @@ mod sessions;
 pub mod sim;
 mod token_mounts;
 mod usage;
+mod version;
 mod writeback;
 
 pub use data_plane::{AskRoom, DataPlane, stripe_place};

@@ -35,6 +35,9 @@ pub trait Shards: Send + Sync + 'static {
     /// The shard of a slot.
     fn shard_of(&self, slot: Slot) -> ShardId;
 
+    /// See [`ShardSet::cluster_version`].
+    fn cluster_version(&self) -> u32;
+
     /// The number of shards.
     fn count(&self) -> usize;
 
@@ -94,6 +97,10 @@ impl<M: Member> Shards for ShardSet<M> {
 
     fn shard_of(&self, slot: Slot) -> ShardId {
         ShardSet::shard_of(self, slot)
+    }
+
+    fn cluster_version(&self) -> u32 {
+        ShardSet::cluster_version(self)
     }
 
     fn count(&self) -> usize {

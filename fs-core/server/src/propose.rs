@@ -81,6 +81,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let encoded = submitted.map_err(|error| match error {
             // A cross-shard command that moves a directory to a place with too many ancestors.
             MetadataError::TooLarge(_) => FsError::NameTooLong,
+            MetadataError::Refused(metadata::Refused::NeedsVersion(_)) => FsError::NotSupported,
             error @ (MetadataError::Busy | MetadataError::Refused(_)) => {
                 tracing::warn!(%error, "shards busy or refused the command");
                 FsError::Delay

@@ -216,4 +216,12 @@ impl Member for LeaderShard {
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
         self.tenure.unless_ended(Member::ended(self.shard(), tx)).await
     }
+
+    fn cluster_version(&self) -> Option<u32> {
+        Some(LeaderShard::cluster_version(self))
+    }
+
+    async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
+        LeaderShard::raise_cluster_version(self, version).await
+    }
 }

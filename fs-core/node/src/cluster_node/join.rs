@@ -92,6 +92,7 @@ pub async fn create(
         (topology::DOCUMENT, snapshot::encode(&topology)),
         (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
         (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
+        (snapshot::VERSION_DOCUMENT, snapshot::encode(&namespace::NEWEST_VERSION)),
     ];
     let mut snapshot = Snapshot::default();
     for (name, content) in own.into_iter().chain(documents) {

@@ -78,6 +78,7 @@ impl Ownership {
         };
         let random = node.settings.random.clone();
         let shards = ShardSet::open(config, &*random).await?;
+        shards.raise_cluster_version(node.cluster_version()).await?;
         let writer = Writer { id: OWNER.into(), epoch: epoch.into() };
         let peers = peers_of(&node, &map, writer, &Peers::new());
         // Without waiting: a drive that misses this is fenced before its first change.

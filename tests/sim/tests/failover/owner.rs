@@ -123,6 +123,7 @@ async fn own(voter: u64, tenure: &Tenure, world: &Arc<Mutex<World>>) -> Result<(
     let (slots, machine) = (Arc::new(slots()), Arc::new(Namespace));
     let config = ShardSetConfig { slots, members, machine, executor: 1, epoch, clock: clock.clone() };
     let shards = ShardSet::open(config, &*random).await.map_err(|error| error.to_string())?;
+    shards.raise_to_newest().await.map_err(|error| error.to_string())?;
     let workers = env::sim::workers(random.clone());
     let options = Options { grace: Duration::from_millis(500), workers, ..Options::default() };
     let files = Frontend::start(shards.clone(), stripes, options, clock, &*random).await;

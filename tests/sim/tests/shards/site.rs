@@ -112,6 +112,7 @@ impl Off {
         let (machine, executor, epoch) = (Arc::new(Namespace), 1, self.lives);
         let config = ShardSetConfig { slots, members, machine, executor, epoch, clock: clock.clone() };
         let shards = ShardSet::open(config, &random).await.unwrap();
+        shards.raise_to_newest().await.unwrap();
         let (stripes, options) = (MemoryStripes::new(4096), Options::default());
         let real = Frontend::start(shards.clone(), stripes, options, clock, &random).await.unwrap();
         let top = FileId::root(real.make_filesystem("default", &random).await.unwrap());

@@ -292,7 +292,9 @@ impl Site {
             Some(Bug::TwoPhase) => metadata::sim::open_without_asking(config, &**random).await,
             _ => ShardSet::open(config, &**random).await,
         };
-        opened.unwrap()
+        let shards = opened.unwrap();
+        shards.raise_to_newest().await.unwrap();
+        shards
     }
 }
 

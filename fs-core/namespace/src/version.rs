@@ -1,0 +1,20 @@
+//! The cluster version that each command needs (`docs/formats/README.md`).
+
+use crate::Action;
+
+/// The commands of formats 1 and 2.
+pub const VERSION_1: u32 = 1;
+/// The commands of format 3.
+pub const VERSION_2: u32 = 2;
+/// The highest cluster version that this release implements.
+pub const NEWEST_VERSION: u32 = VERSION_2;
+
+impl Action {
+    /// The lowest cluster version at which this may be logged.
+    #[must_use]
+    pub fn required_version(&self) -> u32 {
+        match self {
+            _ => VERSION_1,
+        }
+    }
+}

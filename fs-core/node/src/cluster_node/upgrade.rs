@@ -1,0 +1,117 @@
+//! The switch of a cluster to the newest cluster version.
+//!
+//! The document `cluster-version` decides. Each node records it in its file `node`, which older releases then
+//! refuse, and every owner raises the shards to it before it serves.
+
+use super::{ClusterNode, NodeError, Ownership, wire};
+use bytes::Bytes;
+use control::snapshot::{self, VERSION_DOCUMENT};
+use fabric::{Access, Client, Handler, Query, Registration};
+use futures_util::future::join_all;
+use namespace::NEWEST_VERSION;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Releases that implement only cluster version 1 lack this service.
+const SERVICE: &str = "release/1";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The software that a node runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Release {
+    /// Its version number.
+    pub name: String,
+    /// The highest cluster version that it implements.
+    pub newest_version: u32,
+}
+
+impl Release {
+    /// This software.
+    pub fn own() -> Release {
+        Release { name: env!("CARGO_PKG_VERSION").to_owned(), newest_version: NEWEST_VERSION }
+    }
+}
+
+/// Asks for a node's [`Release`]. The node first records a switch that it has heard of.
+#[derive(Serialize, Deserialize)]
+struct AskRelease;
+
+impl Query for AskRelease {}
+
+impl ClusterNode {
+    /// The cluster version that the cluster has switched to.
+    pub fn cluster_version(&self) -> u32 {
+        self.snapshot.read().cluster_version()
+    }
+
+    /// The release of every member; `None` for one that is down or too old to say.
+    pub async fn releases(&self) -> BTreeMap<u32, Option<Release>> {
+        let ask = |id: u32| async move {
+            let address = self.address_of(id).filter(|_| self.is_up(id))?;
+            let client: Client<AskRelease, Release> = address.connect(SERVICE, wire::limits()).await.ok()?;
+            Some(client.call(AskRelease, Bytes::new(), None).await.ok()?.0)
+        };
+        let ids: Vec<u32> = self.topology().members().map(|node| node.id).collect();
+        let asked =
+            ids.into_iter().map(|id| async move { (id, timeout(TIMEOUT, ask(id)).await.ok().flatten()) });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    async fn save_version(&self) -> Result<(), NodeError> {
+        let saved = self.state.lock().await.snapshot.cluster_version();
+        if saved < self.cluster_version() { self.save(|_| {}).await } else { Ok(()) }
+    }
+}
+
+impl Ownership {
+    /// Switches the cluster to the newest version, if every member is up and implements it.
+    pub async fn finish_upgrade(&self) -> Result<(), NodeError> {
+        let node = self.node();
+        if node.cluster_version() < NEWEST_VERSION {
+            for (id, release) in node.releases().await {
+                if release.is_none_or(|release| release.newest_version < NEWEST_VERSION) {
+                    let why = match node.is_up(id) {
+                        true => "runs an older release; upgrade it first",
+                        false => "is down; start it with this release, or remove it",
+                    };
+                    return Err(NodeError::Refused(format!("node {id} {why}")));
+                }
+            }
+            self.write_document(VERSION_DOCUMENT, snapshot::encode(&NEWEST_VERSION)).await?;
+            node.exchange_documents().await;
+            // Has each node record the switch.
+            node.releases().await;
+        }
+        Ok(self.shards().raise_to_newest().await?)
+    }
+}
+
+/// Records the switch when this node hears of it, until the task is aborted.
+pub(super) async fn record_switch(node: Arc<ClusterNode>) {
+    let mut revision = node.revision.subscribe();
+    loop {
+        if let Err(error) = node.save_version().await {
+            tracing::warn!(%error, "cannot record the new cluster version; will retry");
+            sleep(TIMEOUT).await;
+        } else if revision.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
+    node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), wire::limits())
+}
+
+struct Service(Arc<ClusterNode>);
+
+impl Handler<AskRelease, Release> for Service {
+    async fn handle(&self, _: &fabric::Peer, _: AskRelease, _: Bytes) -> (Release, Bytes) {
+        // `record_switch` reports a failure, and tries again.
+        let _ = self.0.save_version().await;
+        (Release::own(), Bytes::new())
+    }
+}

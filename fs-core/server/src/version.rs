@@ -1,0 +1,20 @@
+//! The cluster version, which decides whether the features of a newer format may be used.
+
+use crate::{Frontend, Shards, Stripes};
+use types::FsError;
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// The cluster version that all shards have. It never falls. Costs one atomic load.
+    #[must_use]
+    pub fn cluster_version(&self) -> u32 {
+        self.0.shards.cluster_version()
+    }
+
+    /// Checks that the features of cluster version `version` are switched on.
+    ///
+    /// # Errors
+    /// [`FsError::NotSupported`] until the upgrade is finished.
+    pub fn require_version(&self, version: u32) -> Result<(), FsError> {
+        if self.cluster_version() >= version { Ok(()) } else { Err(FsError::NotSupported) }
+    }
+}
