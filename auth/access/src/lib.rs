@@ -2,7 +2,18 @@
 
 #![forbid(unsafe_code)]
 
-use types::{AccessMask, Cred, FileKind, Mode};
+mod bits;
+mod change;
+mod decision;
+mod entries;
+mod posix;
+
+pub use change::{acl_after_chmod, derived_mode, inherit_acl};
+pub use decision::{Object, Reason, explain, granted, may_delete, rights};
+pub use entries::{entries, set_entries};
+pub use posix::{PosixAcl, PosixKind, is_posix, posix_acl, set_posix_acl};
+
+use types::{AccessMask, Cred, FileKind, Flags, Mode};
 
 /// The setuid bit of a mode.
 pub const SETUID: u16 = 0o4000;
@@ -13,23 +24,13 @@ pub const STICKY: u16 = 0o1000;
 /// Execution by the group.
 const GROUP_EXECUTE: u16 = 0o010;
 
-/// Which rights of `mask` the caller has on an inode with this owner, group, mode and kind.
+/// Which rights of `mask` the caller has on an inode with this owner, group, mode and kind, and no ACL.
 ///
 /// POSIX.1-2017 4.5: exactly one class (owner, group, others) is asked. The superuser reads and writes
 /// everything, searches every directory, and executes a file that anybody may execute.
 #[must_use]
 pub fn decide(cred: &Cred, uid: u32, gid: u32, mode: Mode, kind: FileKind, mask: AccessMask) -> AccessMask {
-    let granted = if cred.uid == 0 {
-        let execute = kind == FileKind::Directory || mode.0 & 0o111 != 0;
-        if execute { AccessMask::ALL } else { AccessMask::READ.union(AccessMask::WRITE) }
-    } else if cred.uid == uid {
-        class(mode.0 >> 6)
-    } else if cred.in_group(gid) {
-        class(mode.0 >> 3)
-    } else {
-        class(mode.0)
-    };
-    granted.intersection(mask)
+    granted(cred, &Object { uid, gid, mode, kind, flags: Flags::default(), acl: None }).intersection(mask)
 }
 
 /// Whether the caller has every right of `mask`.
@@ -93,10 +94,6 @@ pub fn kill_privileges(cred: &Cred, kind: FileKind, mode: Mode, gid: u32, by_roo
 /// Whether the caller may have others run programs as this group.
 fn is_of_group(cred: &Cred, gid: u32) -> bool {
     cred.uid == 0 || cred.in_group(gid)
-}
-
-const fn class(bits: u16) -> AccessMask {
-    AccessMask((bits & 7) as u8)
 }
 
 #[cfg(test)]

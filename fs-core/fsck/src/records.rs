@@ -34,8 +34,11 @@ impl Record for Counters {
 impl Record for Inode {
     const VERSION: u8 = 4;
 
-    /// That of split directories and their parts.
+    /// Version 5 is that of split directories and their parts; version 6 has flags and tagged extensions.
     fn of_version(version: u8, fields: &[u8]) -> Result<Inode, Unreadable> {
+        if version == 6 {
+            return extended_inode(fields);
+        }
         if version != 5 {
             return Err(unknown(version));
         }
@@ -46,6 +49,35 @@ impl Record for Inode {
             _ => Err(Unreadable("it is split, and no directory".into())),
         }
     }
+}
+
+/// Entries (allow, flags, mask, principal), masked, default mode, control, foreign owner and group.
+type Acl = (Vec<(bool, u8, u32, Principal)>, bool, Option<u16>, u8, Option<Sid>, Option<Sid>);
+type Sid = (u64, Vec<u32>);
+
+#[derive(Deserialize)]
+#[expect(dead_code, reason = "any user, group or SID will do")]
+enum Principal {
+    Owner,
+    OwningGroup,
+    Everyone,
+    User(u32),
+    Group(u32),
+    Sid(Sid),
+}
+
+fn extended_inode(fields: &[u8]) -> Result<Inode, Unreadable> {
+    let (mut inode, flags, _parent, project, tagged): (Inode, u32, u64, u32, Vec<(u8, Bytes)>) =
+        all_of(fields)?;
+    inode.permissions = (flags, project, None);
+    for (tag, bytes) in tagged {
+        match (tag, &inode.body) {
+            (1, Body::Directory { .. }) => inode.is_split = all_of::<Option<Time>>(&bytes).map(|_| true)?,
+            (2, _) => inode.permissions.2 = all_of::<Acl>(&bytes).map(|_| Some(bytes.clone()))?,
+            _ => return Err(Unreadable(format!("unknown extension {tag}"))),
+        }
+    }
+    Ok(inode)
 }
 
 /// Why a record cannot be read.
@@ -195,6 +227,9 @@ pub(crate) struct Inode {
     pub(crate) body: Body,
     #[serde(skip)]
     pub(crate) is_split: bool,
+    /// Flags, project and encoded ACL.
+    #[serde(skip)]
+    pub(crate) permissions: (u32, u32, Option<Bytes>),
 }
 
 #[derive(Deserialize)]

@@ -68,7 +68,7 @@ impl Walk<'_> {
         self.attributes(dir, &part);
         let like = |whole: Inode| {
             let said = |inode: &Inode| (inode.is_split, inode.mode, inode.owner_and_group);
-            whole.is_split && said(&whole) == said(&part)
+            whole.is_split && said(&whole) == said(&part) && whole.permissions == part.permissions
         };
         // One that cannot be read is named when the pass comes to it.
         let fits =

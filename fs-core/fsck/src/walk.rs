@@ -19,8 +19,8 @@ use types::{FileId, FsId, InodeId, Slot, StripeId};
 const REPLAY_STEPS_MAX: usize = 64;
 /// In a second.
 const NANOSECONDS: u32 = 1_000_000_000;
-/// Version of the replies in it.
-const REPLY_VERSION: u8 = 1;
+/// Versions of the replies in it.
+const REPLY_VERSIONS: [u8; 2] = [1, 2];
 /// The only folding table there is.
 const FOLD_VERSION: u8 = 1;
 const FILESYSTEM_NAME_BYTES_MAX: usize = 255;
@@ -312,7 +312,9 @@ impl Walk<'_> {
     fn replay(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) {
         let Some(Replay { replies, .. }) = self.read(raw, value) else { return };
         let in_order = replies.is_sorted_by(|a, b| a.0 < b.0);
-        let known = replies.iter().all(|(_, reply)| reply.first() == Some(&REPLY_VERSION));
+        let known = replies
+            .iter()
+            .all(|(_, reply)| reply.first().is_some_and(|version| REPLY_VERSIONS.contains(version)));
         if key.body.len() != 20 || !in_order || !known || !(1..=REPLAY_STEPS_MAX).contains(&replies.len()) {
             self.unreadable(raw, "it is no replay");
         }

@@ -33,13 +33,25 @@ pub struct Command {
     /// Where the proposer has seen that the [names](Action::names) belong.
     #[serde(skip)]
     pub places: [Place; 2],
+    /// Whether the cluster is at version 2. The command is then logged in version 4, and records primary parents.
+    #[serde(skip)]
+    pub keeps_parents: bool,
 }
 
 impl Command {
     /// One that no client will ask for again.
     #[must_use]
     pub fn new(now: Time, cred: Cred, fs: FsId, action: Action) -> Command {
-        Command { now, cred, request: None, fs, action, appends: Vec::new(), places: Default::default() }
+        Command {
+            now,
+            cred,
+            request: None,
+            fs,
+            action,
+            appends: Vec::new(),
+            places: Default::default(),
+            keeps_parents: false,
+        }
     }
 }
 
@@ -396,6 +408,7 @@ impl Action {
             Action::SetSystem { value, .. } if value.is_some() => Claim::New,
             Action::SetXattr { value, .. } if value.is_some() => Claim::New,
             Action::Space { space, .. } if *space != Space::Punch => Claim::New,
+            Action::Rename { exists: Exists::Whiteout, .. } => Claim::New,
             Action::SetAttr { set, .. } if set.size.is_none() => Claim::Other,
             Action::Rename { .. }
             | Action::Retain { .. }
@@ -474,6 +487,8 @@ pub enum Exists {
     Exchange,
     /// Rename: fail. A file is moved also when it is retained, as heads do with versions.
     Restore,
+    /// Rename: replace it, and leave a whiteout (character device 0:0) at the old name.
+    Whiteout,
 }
 
 /// A whole file and the name that it gets.

@@ -5,12 +5,15 @@ use crate::commands::system;
 use crate::cookie::{natural, neighbours};
 use crate::extents::less;
 use crate::outcome::{DirChange, Failure, Removed, Reply};
-use crate::records::{Body, Counters, Directory, Entry, EntryName, File, Inode, Intent, Orphan, Record};
+use crate::records::{
+    Body, Counters, Directory, Entry, EntryName, Extension, File, Inode, Intent, Orphan, Record,
+};
 use crate::split::{OF_PARTS, whole_of};
-use crate::{commands, keys};
+use crate::{commands, keys, permissions};
 use map::{MapError, OrderedMap, OrderedMapMut};
 use types::{
-    AccessMask, Attr, Cookie, Cred, Device, FileId, FileKind, FsError, FsId, InodeId, Mode, Name, Slot, Time,
+    AccessMask, Attr, Cookie, Cred, Device, FileId, FileKind, Flags, FsError, FsId, InodeId, Mode, Name,
+    Slot, Time, right,
 };
 
 /// Why a command or query ends early.
@@ -137,16 +140,19 @@ pub(crate) fn attr(file: FileId, inode: &Inode) -> Attr {
         btime: inode.btime,
         change: inode.change,
         content: inode.content,
+        flags: inode.extension.flags,
+        project: inode.extension.project,
+        acl: inode.extension.acl.clone(),
     }
 }
 
 /// The caller's right to `mask`, or [`FsError::AccessDenied`].
 pub(crate) fn allow(cred: &Cred, inode: &Inode, mask: AccessMask) -> Step<()> {
-    if access::allowed(cred, inode.uid, inode.gid, inode.mode, inode.kind, mask) {
-        Ok(())
-    } else {
-        Err(FsError::AccessDenied.into())
-    }
+    let of = |bit: AccessMask, right: u32| if mask.contains(bit) { right } else { 0 };
+    let rights = of(AccessMask::READ, right::READ_DATA)
+        | of(AccessMask::WRITE, right::WRITE_DATA)
+        | of(AccessMask::EXECUTE, right::EXECUTE);
+    permissions::allow_rights(cred, inode, rights)
 }
 
 impl Inode {
@@ -194,6 +200,7 @@ impl Inode {
     /// The content of a file changed, by what [`Self::touch`] or [`Self::modify`] has counted.
     pub(crate) fn mark_content(&mut self) {
         self.content = self.change;
+        self.extension.flags = self.extension.flags.without(Flags::BACKED_UP);
     }
 
     /// Content changed.
@@ -223,6 +230,8 @@ pub(crate) struct Work<'a> {
     pub(crate) fs: FsId,
     pub(crate) now: Time,
     pub(crate) cred: Cred,
+    /// See [`crate::Command::keeps_parents`].
+    pub(crate) keeps_parents: bool,
     pub(crate) accounts: Accounts,
 }
 
@@ -284,6 +293,7 @@ impl Work<'_> {
             xattrs: 0,
             content: 1,
             body,
+            extension: Extension::default(),
         }
     }
 
@@ -313,11 +323,6 @@ impl Work<'_> {
         counters.inodes = counters.inodes.saturating_add(1);
         self.put_counters(slot, &counters);
         Ok(InodeId::new(slot, counters.inode))
-    }
-
-    /// The caller may add and remove names in `dir`.
-    pub(crate) fn allow_entries(&self, dir: &Inode) -> Step<()> {
-        allow(&self.cred, dir, AccessMask::WRITE.union(AccessMask::EXECUTE))
     }
 
     pub(crate) fn find(&self, dir_ino: InodeId, dir: &Inode, name: &Name) -> Step<Option<(Cookie, Entry)>> {
@@ -379,15 +384,6 @@ impl Work<'_> {
         dir.size = less(dir.size, 1)?;
         dir.links = less(dir.links, u32::from(is_directory))?;
         Ok(dir.modify_entries(dir_ino, self.now))
-    }
-
-    /// The caller may remove the entry of `inode` from `dir` (sticky directories).
-    pub(crate) fn allow_removal(&self, dir: &Inode, inode: &Inode) -> Step<()> {
-        if access::sticky_allows(&self.cred, dir.mode, dir.uid, inode.uid) {
-            Ok(())
-        } else {
-            Err(FsError::NotPermitted.into())
-        }
     }
 
     /// Takes a name from an inode; the last one makes it an orphan or removes it, in steps if need be, and not

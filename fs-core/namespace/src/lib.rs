@@ -17,6 +17,7 @@ mod inodes;
 pub mod keys;
 mod machine;
 mod outcome;
+mod permissions;
 pub mod queries;
 pub mod records;
 mod split;

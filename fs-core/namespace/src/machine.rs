@@ -135,7 +135,9 @@ pub fn reply_of(encoded: &[u8]) -> Result<Outcome, MapError> {
 
 impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
-        stored::decode_command(command).map(|command| command.action.required_version())
+        stored::decode_command(command).map(|command| {
+            if command.keeps_parents { crate::VERSION_2 } else { command.action.required_version() }
+        })
     }
 
     fn newest_version(&self) -> u32 {
@@ -157,13 +159,14 @@ impl Machine for Namespace {
         let below: &dyn OrderedMap = map;
         let mut overlay = Overlay::new(below, &mut changes);
         let home = command.home();
-        let Command { now, cred, fs, action, appends, places, .. } = command;
+        let Command { now, cred, fs, action, appends, places, keeps_parents, .. } = command;
         if appends.len() > APPENDS_PER_COMMAND
             || !(appends.is_empty() || matches!(action, Action::Commit { .. }))
         {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
-        let mut work = Work { map: &mut overlay, fs, now, cred, accounts: Accounts::default() };
+        let mut work =
+            Work { map: &mut overlay, fs, now, cred, keeps_parents, accounts: Accounts::default() };
         let outcome = match run(&mut work, action, places) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),

@@ -1,5 +1,9 @@
 //! What stands behind the keys. Every value is a version byte and postcard; an unknown version is refused.
 
+mod extension;
+
+pub use extension::Extension;
+
 use bytes::Bytes;
 use locking::Holds;
 use map::MapError;
@@ -217,6 +221,9 @@ pub struct Inode {
     pub content: u64,
     /// What the kind needs beyond.
     pub body: Body,
+    /// What version 6 adds.
+    #[serde(skip)]
+    pub extension: Extension,
 }
 
 /// The part of an inode that depends on its kind.
@@ -501,12 +508,16 @@ impl Record for Inode {
 
     fn encode(&self) -> Bytes {
         match self.split() {
+            _ if self.extension != Extension::default() => extension::encode(self),
             Some(split) => encode_as(Split::INODE_VERSION, &(self, split)),
             None => encode_as(Self::VERSION, self),
         }
     }
 
     fn decode(value: &[u8]) -> Result<Inode, MapError> {
+        if value.first() == Some(&extension::VERSION) {
+            return extension::decode(value);
+        }
         if value.first() != Some(&Split::INODE_VERSION) {
             return decode_as(Self::VERSION, value);
         }

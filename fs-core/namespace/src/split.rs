@@ -4,7 +4,7 @@
 //! upper bits of their cookies. The base takes a name only beside one that is equal but for case, or in its place. So who has once seen
 //! that a name is not the base's knows that for good, and a command needs the shard of the part alone.
 //!
-//! A part is kept like the inode of a directory, with a copy of owner and mode, under a kind of key that no handle leads to.
+//! A part is kept like the inode of a directory, with a copy of owner, mode, flags and ACL, under a kind of key that no handle leads to.
 
 use crate::cookie::{natural, neighbours};
 use crate::inodes::{Reader, Step, Work, has_any};
@@ -75,10 +75,11 @@ pub(crate) fn may_split(dir: InodeId, body: &Directory) -> bool {
 #[must_use]
 pub fn entries_of_split(key: &[u8], value: &[u8]) -> Option<u64> {
     let is_inode = matches!(keys::parse_kind(key)?, (_, kind::INODE | kind::PART));
-    if !is_inode || value.first() != Some(&Split::INODE_VERSION) {
+    // The second byte is the kind, and 1 is a directory.
+    if !is_inode || !matches!(value, [Split::INODE_VERSION..=u8::MAX, 1, ..]) {
         return None;
     }
-    Inode::decode(value).ok().map(|inode| inode.size)
+    Inode::decode(value).ok().filter(|inode| inode.split().is_some()).map(|inode| inode.size)
 }
 
 impl Inode {
@@ -183,7 +184,13 @@ impl Work<'_> {
         let body = Body::Directory(Directory { parent: dir, guard: Guard::default(), ..body.clone() });
         let new = self.new_inode(inode.kind, inode.mode, (inode.uid, inode.gid), body);
         // Nothing of what the directory says of itself changes.
-        let part = Inode { change: 0, content: 0, ctime: Time::default(), ..new };
+        let part = Inode {
+            change: 0,
+            content: 0,
+            ctime: Time::default(),
+            extension: inode.extension.clone(),
+            ..new
+        };
         parts_from(dir, 0).for_each(|id| self.put_holder(id, &part));
         self.put_inode(dir, &inode);
         Ok(Reply::Done)
@@ -196,6 +203,7 @@ impl Work<'_> {
         }
         for (id, mut part) in self.read().parts(dir)? {
             (part.mode, part.uid, part.gid) = (inode.mode, inode.uid, inode.gid);
+            part.extension = inode.extension.clone();
             if sets_mtime {
                 part.as_directory_mut()?.split = Some(Split::default());
             }

@@ -5,10 +5,13 @@
 //! of changing the bytes in logs. The bytes are postcard's.
 
 mod layout;
+mod permissions;
 #[cfg(test)]
 mod tests;
 
-use crate::command::{Append, Command};
+pub(crate) use permissions::{decode_acl, encode_acl};
+
+use crate::command::{Action, Append, Command};
 use crate::outcome::Outcome;
 use crate::split::Place;
 use bytes::Bytes;
@@ -17,6 +20,9 @@ use types::{Name, Slot, XattrName};
 
 pub(crate) const COMMAND_VERSION: u8 = 3;
 const OUTCOME_VERSION: u8 = 1;
+/// The versions that add the fields in [`permissions`].
+const EXTENDED_COMMAND_VERSION: u8 = 4;
+const EXTENDED_OUTCOME_VERSION: u8 = 2;
 
 /// A value, or why the bytes are not one.
 type Decoded<T> = Result<T, String>;
@@ -28,13 +34,17 @@ trait Stored: Sized {
 }
 
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
-    let Command { now, cred, request, fs, action, appends, places } = command;
-    let mut out = vec![COMMAND_VERSION];
+    let Command { now, cred, request, fs, action, appends, places, keeps_parents } = command;
+    let is_extended = *keeps_parents || action.is_extended();
+    let mut out = vec![if is_extended { EXTENDED_COMMAND_VERSION } else { COMMAND_VERSION }];
     now.write(&mut out);
     cred.write(&mut out);
     request.write(&mut out);
     fs.write(&mut out);
     action.write(&mut out);
+    if is_extended {
+        permissions::write_action_tail(action, &mut out);
+    }
     let has_places = *places != [Place::Whole; 2];
     if has_places || !appends.is_empty() {
         appends.write(&mut out);
@@ -46,20 +56,31 @@ pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
 }
 
 pub(crate) fn decode_command(bytes: &[u8]) -> Decoded<Command> {
-    versioned("command", COMMAND_VERSION, bytes, |input| {
+    let keeps_parents = bytes.first() > Some(&COMMAND_VERSION);
+    let version = if keeps_parents { EXTENDED_COMMAND_VERSION } else { COMMAND_VERSION };
+    versioned("command", version, bytes, |input| {
         let (now, cred) = Stored::read(input)?;
         let (request, fs) = Stored::read(input)?;
-        let action = Stored::read(input)?;
+        let mut action: Action = Stored::read(input)?;
+        if keeps_parents {
+            permissions::read_action_tail(&mut action, input)?;
+        } else if action.is_extended() {
+            return Err("it needs version 4".into());
+        }
         let appends: Vec<Append> = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
         let places =
             if input.is_empty() { [Place::Whole; 2] } else { [Place::read(input)?, Place::read(input)?] };
-        Ok(Command { now, cred, request, fs, action, appends, places })
+        Ok(Command { now, cred, request, fs, action, appends, places, keeps_parents })
     })
 }
 
 pub(crate) fn encode_outcome(outcome: &Outcome) -> Bytes {
-    let mut out = vec![OUTCOME_VERSION];
+    let extended = permissions::extended_attr(outcome);
+    let mut out = vec![if extended.is_some() { EXTENDED_OUTCOME_VERSION } else { OUTCOME_VERSION }];
     outcome.write(&mut out);
+    if let Some(attr) = extended {
+        permissions::write_attr_tail(attr, &mut out);
+    }
     out.into()
 }
 
@@ -74,8 +95,12 @@ pub(crate) fn with_accounts(outcome: &Bytes, accounts: &[Slot]) -> Bytes {
 }
 
 pub(crate) fn decode_outcome(bytes: &[u8]) -> Decoded<(Outcome, Vec<Slot>)> {
-    versioned("reply", OUTCOME_VERSION, bytes, |input| {
-        let outcome = Stored::read(input)?;
+    let is_extended = bytes.first() > Some(&OUTCOME_VERSION);
+    versioned("reply", if is_extended { EXTENDED_OUTCOME_VERSION } else { OUTCOME_VERSION }, bytes, |input| {
+        let mut outcome = Stored::read(input)?;
+        if is_extended {
+            permissions::read_attr_tail(&mut outcome, input)?;
+        }
         Ok((outcome, if input.is_empty() { Vec::new() } else { Stored::read(input)? }))
     })
 }

@@ -21,5 +21,8 @@ pub fn attr(file: FileId) -> Attr {
         btime: time,
         change: 0,
         content: 0,
+        flags: types::Flags::default(),
+        project: 0,
+        acl: None,
     }
 }

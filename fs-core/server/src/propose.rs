@@ -52,7 +52,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         &self,
         ctx: &Ctx,
         fs: FsId,
-        action: Action,
+        mut action: Action,
         appends: Vec<Append>,
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
@@ -62,7 +62,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         if let Some(request) = &request {
             self.settled(request).await?;
         }
-        let command = Command { request, appends, ..Command::new(self.0.clock.now(), cred, fs, action) };
+        let keeps_parents = self.cluster_version() >= namespace::VERSION_2;
+        if let (Action::Create(create), false) = (&mut action, keeps_parents) {
+            // No directory has inheritable entries yet.
+            create.set.mode_before_umask = None;
+        }
+        let command =
+            Command { request, appends, keeps_parents, ..Command::new(self.0.clock.now(), cred, fs, action) };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,
             _ => Box::pin(self.routed(command, again)).await,

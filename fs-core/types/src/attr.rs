@@ -1,7 +1,8 @@
 //! What an inode says of itself.
 
-use crate::{FileId, Time};
+use crate::{Acl, AclChange, FileId, FlagChange, Flags, Time};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// What an inode is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -68,6 +69,12 @@ pub struct Attr {
     pub change: u64,
     /// What `change` was when the content of a regular file changed last: two contents of a file never have the same.
     pub content: u64,
+    /// DOS attributes and `chattr` flags.
+    pub flags: Flags,
+    /// The project, inherited from the directory; 0 is none.
+    pub project: u32,
+    /// The ACL, if there is more than the mode.
+    pub acl: Option<Arc<Acl>>,
 }
 
 /// A time to set.
@@ -96,9 +103,26 @@ pub struct SetAttr {
     pub mtime: Option<SetTime>,
     /// New creation time.
     pub btime: Option<Time>,
+    /// Flags to set and clear.
+    pub flags: Option<FlagChange>,
+    /// New project; for the superuser only.
+    pub project: Option<u32>,
+    /// New ACL, applied after the mode. In a create it replaces the inherited one.
+    pub acl: Option<AclChange>,
+    /// Only in a create: the mode to use instead where the directory has inheritable entries (RFC 8275).
+    pub mode_before_umask: Option<Mode>,
 }
 
 impl SetAttr {
+    /// Whether it has fields that need cluster version 2.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.flags.is_some()
+            || self.project.is_some()
+            || self.acl.is_some()
+            || self.mode_before_umask.is_some()
+    }
+
     /// Whether it gives an owner, a group or a mode, and nothing else.
     #[must_use]
     pub fn is_of_rights(&self) -> bool {

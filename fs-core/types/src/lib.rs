@@ -2,10 +2,12 @@
 
 #![forbid(unsafe_code)]
 
+mod acl;
 mod attr;
 mod cred;
 mod delegation;
 mod error;
+mod flags;
 mod id;
 mod leased;
 pub mod limits;
@@ -13,16 +15,20 @@ mod name;
 mod range;
 mod request;
 mod retention;
+mod sid;
 mod time;
 
+pub use acl::{Ace, Acl, AclChange, Who, right};
 pub use attr::{Attr, Device, FileKind, Mode, SetAttr, SetTime};
 pub use cred::{AccessMask, Cred};
 pub use delegation::{Delegation, DelegationId};
 pub use error::FsError;
+pub use flags::{FlagChange, Flags};
 pub use id::{ChunkId, Cookie, DriveId, FileId, FsId, GroupId, InodeId, ShardId, Slot, StripeId};
 pub use leased::Leased;
 pub use name::{Name, NameError, XattrName};
 pub use range::ByteRange;
 pub use request::RequestId;
 pub use retention::{Guard, Retention};
+pub use sid::Sid;
 pub use time::Time;

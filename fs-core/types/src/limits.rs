@@ -10,6 +10,8 @@ pub const XATTR_NAME_BYTES_MAX: usize = 255;
 pub const XATTR_VALUE_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of all extended attribute names of an inode, each with a NUL.
 pub const XATTR_LIST_BYTES_MAX: usize = 64 * 1024;
+/// Bytes of the entries of an ACL: 13 for an entry, 41 for one with a domain SID that maps to nothing.
+pub const ACL_BYTES_MAX: usize = 8 * 1024;
 /// System attributes of an inode.
 pub const SYSTEM_ATTRIBUTES_MAX: usize = 16;
 /// Bytes of the system attributes that are set together with a file's name.

@@ -188,7 +188,7 @@ impl<V: Vfs> Filesystem for Head<V> {
             size,
             atime: atime.map(crate::translate::set_time),
             mtime: mtime.map(crate::translate::set_time),
-            btime: None,
+            ..types::SetAttr::default()
         };
         ops::attributes::setattr(self, request, ino, open, (set, kill_setid), reply);
     }

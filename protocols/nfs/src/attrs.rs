@@ -309,6 +309,7 @@ pub(crate) fn settable(fattr: &Fattr, minor: u32, new: bool) -> Result<SetAttr, 
         atime: wire.time_access_set.map(set_time).transpose()?,
         mtime: wire.time_modify_set.map(set_time).transpose()?,
         btime: wire.time_create.map(checked_time).transpose()?,
+        ..SetAttr::default()
     })
 }
 

@@ -119,6 +119,9 @@ impl Inode {
             btime: self.btime,
             change: self.change,
             content: self.content,
+            flags: types::Flags::default(),
+            project: 0,
+            acl: None,
         }
     }
 

@@ -11,6 +11,9 @@ impl State {
         if from_dir.fs != to_dir.fs {
             return Err(FsError::CrossFilesystem);
         }
+        if request.how == RenameHow::Whiteout {
+            return Err(FsError::NotSupported);
+        }
         self.demand_search(&ctx.cred, from_dir)?;
         self.demand_search(&ctx.cred, to_dir)?;
         let source = self.entry(from_dir, &request.from_name)?;

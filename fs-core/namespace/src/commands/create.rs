@@ -4,6 +4,7 @@ use crate::command::{Create, Exists, NodeSpec};
 use crate::commands::setattr;
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::{DirChange, Reply};
+use crate::permissions;
 use crate::records::{Body, Directory, Entry, File, Inode};
 use crate::split::Place;
 use types::limits::SYMLINK_BYTES_MAX;
@@ -24,7 +25,8 @@ pub(crate) fn create(work: &mut Work<'_>, place: Place, create: Create) -> Step<
     if let Some((_, entry)) = work.find(holder, &dir, &create.name)? {
         return found(work, &create, &dir, &entry);
     }
-    work.allow_entries(&dir)?;
+    let is_directory = matches!(create.node, NodeSpec::Directory | NodeSpec::DirectoryAmong(_));
+    work.allow_adding(&dir, if is_directory { FileKind::Directory } else { FileKind::File })?;
     let (kind, device, body) = node(work, &create.node, &dir, create.dir)?;
     let slot = slot_of(&create, holder, dir.as_directory()?);
     let (gid, mode) = access::inherit(&work.cred, dir.gid, dir.mode, kind, Mode(create.mode.0 & 0o7777));
@@ -34,6 +36,8 @@ pub(crate) fn create(work: &mut Work<'_>, place: Place, create: Create) -> Step<
     if let Body::File(file) = &mut inode.body {
         file.verifier = create.verifier;
     }
+    permissions::inherit(&dir, &mut inode, create.set.mode_before_umask.unwrap_or(mode));
+    work.enter(&mut inode, create.dir);
     first_attributes(work, &mut inode, &create.set)?;
     let change = work.add_entry(holder, &mut dir, Entry { name: create.name, ino, kind })?;
     work.put_holder(holder, &dir);

@@ -2,10 +2,11 @@
 
 use crate::inodes::{Step, Work, allow};
 use crate::outcome::Reply;
+use crate::permissions;
 use crate::records::Entry;
 use crate::split::Place;
 use types::limits::LINKS_MAX;
-use types::{AccessMask, FileKind, FsError, InodeId, Name};
+use types::{AccessMask, FileKind, Flags, FsError, InodeId, Name};
 
 /// Gives `ino` the name `name` in `dir`.
 pub(crate) fn link(
@@ -20,7 +21,7 @@ pub(crate) fn link(
     if work.find(holder, &dir, &name)?.is_some() {
         return Err(FsError::Exists.into());
     }
-    work.allow_entries(&dir)?;
+    work.allow_adding(&dir, FileKind::File)?;
     let mut inode = work.read().inode(ino)?;
     if inode.kind == FileKind::Directory {
         return Err(FsError::NotPermitted.into());
@@ -31,6 +32,8 @@ pub(crate) fn link(
     if inode.links >= LINKS_MAX {
         return Err(FsError::TooManyLinks.into());
     }
+    permissions::refuse_flags(&inode, Flags::PROTECTING)?;
+    work.enter(&mut inode, dir_ino);
     inode.links += 1;
     inode.touch(work.now);
     let change = work.add_entry(holder, &mut dir, Entry { name, ino, kind: inode.kind })?;

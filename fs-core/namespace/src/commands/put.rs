@@ -20,19 +20,21 @@ pub(crate) fn put(work: &mut Work<'_>, places: [Place; 2], put: Put) -> Step<Rep
     if found.as_ref().map(|(_, entry)| entry.ino) != put.seen {
         return Err(Failure::Moved.into());
     }
-    work.allow_entries(&dir)?;
+    work.allow_adding(&dir, FileKind::File)?;
     let old = found.as_ref().map(|(_, entry)| work.read().inode(entry.ino)).transpose()?;
     check(work, &put, &dir, old.as_ref())?;
     let (ino, mut inode) = source(work, &put, holder, &dir)?;
 
     let mut removed = None;
-    if let (Some((cookie, entry)), Some(old)) = (found, old) {
+    if let (Some((cookie, entry)), Some(mut old)) = (found, old) {
+        old.leave(put.dir);
         work.remove_entry(holder, &mut dir, cookie, &entry)?;
         removed = set_aside(work, places, &put, &entry, old)?;
     }
     let entry = Entry { name: put.name.clone(), ino, kind: FileKind::File };
     work.add_entry(holder, &mut dir, entry)?;
     work.put_holder(holder, &dir);
+    work.enter(&mut inode, put.dir);
     inode.modify(work.now);
     inode.mark_content();
     inode.as_file_mut()?.retention = put.retention;
@@ -129,6 +131,7 @@ fn set_aside(
     let kept = Entry { name: name.clone(), ..entry.clone() };
     work.add_entry(holder, &mut keep, kept)?;
     work.put_holder(holder, &keep);
+    work.enter(&mut old, *keep_ino);
     old.touch(work.now);
     work.put_inode(entry.ino, &old);
     Ok(None)

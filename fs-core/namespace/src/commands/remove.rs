@@ -22,8 +22,7 @@ pub(crate) fn remove(
     if entry.ino != seen {
         return Err(Failure::Moved.into());
     }
-    work.allow_entries(&dir)?;
-    let inode = work.read().inode(entry.ino)?;
+    let mut inode = work.read().inode(entry.ino)?;
     work.allow_removal(&dir, &inode)?;
     retention::refuse(&inode, work.now)?;
     match (directory, inode.kind == FileKind::Directory) {
@@ -35,6 +34,7 @@ pub(crate) fn remove(
     }
     let change = work.remove_entry(holder, &mut dir, cookie, &entry)?;
     work.put_holder(holder, &dir);
+    inode.leave(dir_ino);
     let removed = work.drop_link(holder.slot(), entry.ino, inode, keep)?;
     Ok(Reply::Removed { dir: change, removed })
 }

@@ -5,9 +5,10 @@ use crate::commands::retention;
 use crate::inodes::{Step, Work, allow};
 use crate::keys;
 use crate::outcome::{DirChange, Failure, Removed, Reply};
-use crate::records::{Entry, Inode, Record, Renames};
+use crate::permissions;
+use crate::records::{Body, Entry, Inode, Record, Renames};
 use crate::split::{Place, whole_of};
-use types::{AccessMask, Cookie, FileKind, FsError, InodeId, Name};
+use types::{AccessMask, Cookie, FileKind, FsError, InodeId, Mode, Name, right};
 
 /// Most levels that the walk to the root follows; a deeper tree cannot be made through paths.
 const DEPTH_MAX: usize = 65_536;
@@ -90,6 +91,9 @@ pub(crate) fn rename(work: &mut Work<'_>, places: [Place; 2], args: Rename) -> S
     } else {
         replace(work, &args, &mut dirs, source, target)?
     };
+    if args.exists == Exists::Whiteout {
+        leave_whiteout(work, &mut dirs, args.from_name)?;
+    }
     work.put_holder(dirs.from_ino, &dirs.from);
     if let Some((ino, inode)) = &dirs.to {
         work.put_holder(*ino, inode);
@@ -148,13 +152,17 @@ fn check_rights(
     target: Option<&Side>,
 ) -> Step<()> {
     let moves = args.from_dir != args.to_dir;
-    work.allow_entries(&dirs.from)?;
     work.allow_removal(&dirs.from, &source.inode)?;
     if args.exists != Exists::Restore || is_directory(source) {
         retention::refuse_move(work, source.entry.ino, &source.inode)?;
     }
+    match (args.exists, target) {
+        (Exists::Exchange, Some(target)) => work.allow_adding(&dirs.from, target.inode.kind)?,
+        (Exists::Whiteout, _) => work.allow_adding(&dirs.from, FileKind::CharDevice)?,
+        _ => {}
+    }
     let to = dirs.to().1;
-    work.allow_entries(to)?;
+    work.allow_adding(to, source.inode.kind)?;
     if let Some(target) = target {
         work.allow_removal(to, &target.inode)?;
         retention::refuse_move(work, target.entry.ino, &target.inode)?;
@@ -169,7 +177,7 @@ fn check_rights(
     // A directory that changes its parent changes its own "..".
     let moved = [Some(source), target.filter(|_| args.exists == Exists::Exchange)];
     for side in moved.into_iter().flatten() {
-        if moves && is_directory(side) {
+        if moves && is_directory(side) && !permissions::acl_gives(&work.cred, &side.inode, right::DELETE) {
             allow(&work.cred, &side.inode, AccessMask::WRITE)?;
         }
     }
@@ -235,7 +243,8 @@ fn replace(
     target: Option<Side>,
 ) -> Step<Option<Removed>> {
     let removed = match target {
-        Some(target) => {
+        Some(mut target) => {
+            target.inode.leave(args.to_dir);
             let (to_ino, to) = dirs.to();
             work.remove_entry(to_ino, to, target.cookie, &target.entry)?;
             Some(work.drop_link(dirs.from_ino.slot(), target.entry.ino, target.inode, args.keep)?)
@@ -246,7 +255,7 @@ fn replace(
     let (to_ino, to) = dirs.to();
     let entry = Entry { name: args.to_name.clone(), ..source.entry.clone() };
     work.add_entry(to_ino, to, entry)?;
-    settle(work, &mut source, to_ino)?;
+    settle(work, &mut source, dirs.from_ino, to_ino)?;
     Ok(removed)
 }
 
@@ -257,12 +266,27 @@ fn exchange(work: &mut Work<'_>, dirs: &mut Dirs, mut source: Side, mut target: 
     work.add_entry(to_ino, to, Entry { name: target.entry.name.clone(), ..source.entry.clone() })?;
     let back = Entry { name: source.entry.name.clone(), ..target.entry.clone() };
     work.add_entry(dirs.from_ino, &mut dirs.from, back)?;
-    settle(work, &mut source, to_ino)?;
-    settle(work, &mut target, dirs.from_ino)
+    settle(work, &mut source, dirs.from_ino, to_ino)?;
+    settle(work, &mut target, to_ino, dirs.from_ino)
+}
+
+/// Puts the node with which overlayfs hides a name of a lower layer where the source was.
+fn leave_whiteout(work: &mut Work<'_>, dirs: &mut Dirs, name: Name) -> Step<()> {
+    let (kind, dir) = (FileKind::CharDevice, &mut dirs.from);
+    let (gid, mode) = access::inherit(&work.cred, dir.gid, dir.mode, kind, Mode(0));
+    let ino = work.new_inode_id(dirs.from_ino.slot())?;
+    let mut inode = work.new_inode(kind, mode, (work.cred.uid, gid), Body::None);
+    inode.extension.project = dir.extension.project;
+    work.enter(&mut inode, whole_of(dirs.from_ino));
+    work.add_entry(dirs.from_ino, dir, Entry { name, ino, kind })?;
+    work.put_inode(ino, &inode);
+    Ok(())
 }
 
 /// A moved inode: its status changed, and a directory has a new parent.
-fn settle(work: &mut Work<'_>, side: &mut Side, holder: InodeId) -> Step<()> {
+fn settle(work: &mut Work<'_>, side: &mut Side, from: InodeId, holder: InodeId) -> Step<()> {
+    side.inode.leave(whole_of(from));
+    work.enter(&mut side.inode, whole_of(holder));
     if is_directory(side) {
         side.inode.as_directory_mut()?.parent = whole_of(holder);
     }

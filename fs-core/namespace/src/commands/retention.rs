@@ -5,10 +5,16 @@
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
 use crate::records::{Body, Inode};
-use types::{FileKind, FsError, Guard, InodeId, Retention, Time};
+use types::{FileKind, Flags, FsError, Guard, InodeId, Retention, Time};
 
-/// Fails while the file is retained.
+/// Fails while the inode is retained, immutable or append-only.
 pub(crate) fn refuse(inode: &Inode, now: Time) -> Step<()> {
+    crate::permissions::refuse_flags(inode, Flags::PROTECTING)?;
+    refuse_retained(inode, now)
+}
+
+/// Fails while the file is retained. For writes, which are checked against the flags when they are accepted.
+pub(crate) fn refuse_retained(inode: &Inode, now: Time) -> Step<()> {
     if inode.retention().holds(now) { Err(FsError::NotPermitted.into()) } else { Ok(()) }
 }
 

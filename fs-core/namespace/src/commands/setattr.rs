@@ -5,9 +5,12 @@ use crate::extents::{EXTENTS_PER_COMMAND, shortened};
 use crate::inodes::{Step, Stop, Work, allow};
 use crate::keys;
 use crate::outcome::{Failure, Reply};
+use crate::permissions::{self, acl_gives, may_write_acl};
 use crate::records::{Inode, Intent};
 use types::limits::FILE_BYTES_MAX;
-use types::{AccessMask, ByteRange, Cred, FileKind, FsError, InodeId, SetAttr, SetTime, Time};
+use types::{
+    AccessMask, ByteRange, Cred, FileKind, Flags, FsError, InodeId, Mode, SetAttr, SetTime, Time, right,
+};
 
 /// Applies all of `set` or nothing.
 pub(crate) fn setattr(
@@ -35,7 +38,14 @@ pub(crate) fn setattr(
     if *set != SetAttr::default() {
         // Whoever reads leaves a time behind.
         if *set != (SetAttr { atime: set.atime, ..SetAttr::default() }) {
-            retention::refuse(&inode, work.now)?;
+            retention::refuse_retained(&inode, work.now)?;
+        }
+        if *set != (SetAttr { flags: set.flags, ..SetAttr::default() }) {
+            // As on Linux, the times of an append-only file may be set to the present.
+            let now = |time: Option<SetTime>| time.map(|_| SetTime::Now);
+            let touches =
+                *set == SetAttr { atime: now(set.atime), mtime: now(set.mtime), ..SetAttr::default() };
+            permissions::refuse_flags(&inode, if touches { Flags::IMMUTABLE } else { Flags::PROTECTING })?;
         }
         if let Some(size) = set.size {
             drain = resize(work, ino, &mut inode, size)?;
@@ -48,6 +58,8 @@ pub(crate) fn setattr(
         work.tell_parts(ino, &mut inode, set.mtime.is_some())?;
         if set.size.is_some() {
             inode.mark_content();
+            // The archive attribute that comes with the new size counts.
+            permissions::assign(&work.cred, &mut inode, &SetAttr { flags: set.flags, ..SetAttr::default() });
         }
         work.put_inode(ino, &inode);
     }
@@ -86,24 +98,31 @@ pub(crate) fn check(cred: &Cred, inode: &Inode, set: &SetAttr, may_write: bool) 
     if set.mode.is_some() && inode.kind == FileKind::Symlink {
         return Err(FsError::NotSupported.into());
     }
-    let uid_fits = set.uid.is_none_or(|uid| cred.uid == 0 || (owns && uid == inode.uid));
+    let may_chown = owns || acl_gives(cred, inode, right::WRITE_OWNER);
+    let uid_fits =
+        set.uid.is_none_or(|uid| cred.uid == 0 || (may_chown && [inode.uid, cred.uid].contains(&uid)));
     let gid_fits =
-        set.gid.is_none_or(|gid| cred.uid == 0 || (owns && (gid == inode.gid || cred.in_group(gid))));
-    if (set.mode.is_some() && !owns) || !uid_fits || !gid_fits {
+        set.gid.is_none_or(|gid| cred.uid == 0 || (may_chown && (gid == inode.gid || cred.in_group(gid))));
+    // WRITE_ACL does not let another user make a program that runs as the owner.
+    let is_setid =
+        |mode: Mode| mode.0 & (access::SETUID | access::SETGID) != 0 && inode.kind != FileKind::Directory;
+    let mode_fits = set.mode.is_none_or(|mode| may_write_acl(cred, inode) && (owns || !is_setid(mode)));
+    if !mode_fits || !uid_fits || !gid_fits {
         return Err(FsError::NotPermitted.into());
     }
     let given = |time: Option<SetTime>| if let Some(SetTime::At(time)) = time { Some(time) } else { None };
     let times = [given(set.atime), given(set.mtime), set.btime];
-    if !owns && times.iter().any(Option::is_some) {
+    let may_set_times = owns || acl_gives(cred, inode, right::WRITE_ATTRIBUTES);
+    if !may_set_times && times.iter().any(Option::is_some) {
         return Err(FsError::NotPermitted.into());
     }
     if times.iter().flatten().any(|time| time.nanoseconds >= 1_000_000_000) {
         return Err(FsError::Invalid.into());
     }
-    if !owns && !may_write && (set.atime.is_some() || set.mtime.is_some()) {
+    if !may_set_times && !may_write && (set.atime.is_some() || set.mtime.is_some()) {
         allow(cred, inode, AccessMask::WRITE)?;
     }
-    Ok(())
+    permissions::check(cred, inode, set)
 }
 
 /// Makes the changes of `set` that [`check`] has allowed, and what follows from them; the size itself is
@@ -117,10 +136,12 @@ pub(crate) fn assign(cred: &Cred, inode: &mut Inode, set: &SetAttr, now: Time) {
         inode.mode = access::kill_privileges(cred, inode.kind, inode.mode, inode.gid, true);
         inode.uid = set.uid.unwrap_or(inode.uid);
         inode.gid = set.gid.unwrap_or(inode.gid);
+        permissions::chown(inode, set);
     }
     if let Some(mode) = set.mode {
-        inode.mode = access::chmod(cred, inode.gid, mode);
+        permissions::chmod(inode, access::chmod(cred, inode.gid, mode));
     }
+    permissions::assign(cred, inode, set);
     let at = |time: SetTime| if let SetTime::At(time) = time { time } else { now };
     inode.atime = set.atime.map_or(inode.atime, at);
     inode.mtime = set.mtime.map_or(inode.mtime, at);

@@ -3,6 +3,7 @@
 use crate::inodes::{Step, Work, allow};
 use crate::keys;
 use crate::outcome::{DirChange, Reply};
+use crate::permissions;
 use crate::records::{Body, File, Inode, Orphan};
 use bytes::Bytes;
 use types::{AccessMask, FileKind, InodeId, Mode};
@@ -11,7 +12,7 @@ use types::{AccessMask, FileKind, InodeId, Mode};
 pub(crate) fn stage(work: &mut Work<'_>, near: InodeId, mode: Mode) -> Step<Reply> {
     let dir = work.read().directory(near)?;
     allow(&work.cred, &dir, AccessMask::EXECUTE)?;
-    work.allow_entries(&dir)?;
+    work.allow_adding(&dir, FileKind::File)?;
     let ino = work.new_inode_id(near.slot())?;
     let inode = Inode { links: 0, ..work.new_file(&dir, mode, Bytes::new()) };
     work.put_inode(ino, &inode);
@@ -27,6 +28,13 @@ impl Work<'_> {
         let asked = Mode(mode.0 & 0o7777);
         let (gid, mode) = access::inherit(&self.cred, dir.gid, dir.mode, FileKind::File, asked);
         let body = Body::File(File { inline: Some(content), ..File::default() });
-        self.new_inode(FileKind::File, mode, (self.cred.uid, gid), body)
+        let mut inode = self.new_inode(FileKind::File, mode, (self.cred.uid, gid), body);
+        // There is no umask here: a file that is not private takes what the directory's ACL gives.
+        permissions::inherit(
+            dir,
+            &mut inode,
+            Mode(if mode.0 & 0o077 == 0 { mode.0 } else { mode.0 | 0o666 }),
+        );
+        inode
     }
 }

@@ -26,7 +26,13 @@ pub fn attr_of(file: FileId, inode: &Inode) -> Attr {
 /// The rights of `mask` that `cred` has.
 #[must_use]
 pub fn access(cred: &Cred, inode: &Inode, mask: AccessMask) -> AccessMask {
-    access::decide(cred, inode.uid, inode.gid, inode.mode, inode.kind, mask)
+    access::granted(cred, &inode.object()).intersection(mask)
+}
+
+/// The [rights](types::right) that `cred` has.
+#[must_use]
+pub fn rights(cred: &Cred, inode: &Inode) -> u32 {
+    access::rights(cred, &inode.object())
 }
 
 /// Whether `cred` may do what only the owner and the superuser may.
@@ -43,12 +49,13 @@ pub fn require(cred: &Cred, inode: &Inode, mask: AccessMask) -> Answer<()> {
     Ok(allow(cred, inode, mask)?)
 }
 
-/// Fails while the file is retained.
+/// Fails while the file is retained or immutable.
 ///
 /// # Errors
 /// [`FsError::NotPermitted`].
 pub fn refuse_retained(inode: &Inode, now: Time) -> Answer<()> {
-    Ok(retention::refuse(inode, now)?)
+    crate::permissions::refuse_flags(inode, types::Flags::IMMUTABLE)?;
+    Ok(retention::refuse_retained(inode, now)?)
 }
 
 /// Whether `set` is an owner or a mode that the file has already, given by who may: only the time of its last change moves.

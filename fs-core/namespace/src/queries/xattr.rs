@@ -1,12 +1,13 @@
 //! Extended attributes, and who may see and change them.
 
 use super::{Answer, reader};
-use crate::inodes::{Reader, Step, allow};
+use crate::inodes::{Reader, Step};
 use crate::keys;
+use crate::permissions::allow_rights;
 use crate::records::{Inode, Record, Xattr};
 use bytes::Bytes;
 use map::{MapError, OrderedMap};
-use types::{AccessMask, Cred, FileId, FileKind, FsError, InodeId, Mode, XattrName};
+use types::{Cred, FileId, FileKind, FsError, InodeId, Mode, XattrName, right};
 
 /// The families of names that Linux knows (xattr(7)).
 enum Family {
@@ -29,6 +30,7 @@ fn family(name: &XattrName) -> Step<Family> {
 
 /// Fails unless `cred` may set or remove `name`.
 pub(crate) fn allow_change(cred: &Cred, inode: &Inode, name: &XattrName) -> Step<()> {
+    crate::permissions::refuse_flags(inode, types::Flags::PROTECTING)?;
     match family(name)? {
         Family::User if !matches!(inode.kind, FileKind::File | FileKind::Directory) => {
             Err(FsError::NotPermitted.into())
@@ -40,7 +42,7 @@ pub(crate) fn allow_change(cred: &Cred, inode: &Inode, name: &XattrName) -> Step
         {
             Err(FsError::NotPermitted.into())
         }
-        Family::User => allow(cred, inode, AccessMask::WRITE),
+        Family::User => allow_rights(cred, inode, right::WRITE_XATTRS),
         Family::Trusted | Family::Security if cred.uid == 0 => Ok(()),
         Family::Trusted | Family::Security => Err(FsError::NotPermitted.into()),
     }
@@ -57,7 +59,7 @@ pub fn get(map: &dyn OrderedMap, cred: &Cred, file: FileId, name: &XattrName) ->
         Family::User if !matches!(inode.kind, FileKind::File | FileKind::Directory) => {
             return Err(FsError::NoAttribute.into());
         }
-        Family::User => allow(cred, &inode, AccessMask::READ)?,
+        Family::User => allow_rights(cred, &inode, right::READ_XATTRS)?,
         Family::Trusted if cred.uid != 0 => return Err(FsError::NoAttribute.into()),
         Family::Trusted | Family::Security => {}
     }

@@ -28,6 +28,7 @@ fn inode(kind: FileKind, body: Body) -> Inode {
         xattrs: 1,
         content: 8,
         body,
+        extension: Extension::default(),
     }
 }
 

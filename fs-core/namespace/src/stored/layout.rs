@@ -34,17 +34,18 @@ macro_rules! numbers {
     )*};
 }
 
-/// The fields in the order given. The pattern names all of them, so that a new one does not compile.
+/// The fields in the order given. The pattern names all of them, so that a new one does not compile. Those after
+/// `later` are stored by `permissions.rs`, which lists the actions and replies that have them.
 macro_rules! structs {
-    ($($name:ident { $($field:ident: $type:ty),* $(,)? })*) => {$(
+    ($($name:ident { $($field:ident: $type:ty),* $(,)? $(; later $($later:ident),*)? })*) => {$(
         impl Stored for $name {
             fn write(&self, out: &mut Vec<u8>) {
-                let $name { $($field),* } = self;
+                let $name { $($field,)* $($($later: _),*)? } = self;
                 $(<$type as Stored>::write($field, out);)*
             }
 
             fn read(input: &mut &[u8]) -> Decoded<Self> {
-                Ok($name { $($field: <$type as Stored>::read(input)?),* })
+                Ok($name { $($field: <$type as Stored>::read(input)?,)* $($($later: Default::default()),*)? })
             }
         }
     )*};
@@ -103,7 +104,8 @@ structs! {
         ctime: Time,
         btime: Time,
         change: u64,
-        content: u64,
+        content: u64;
+        later flags, project, acl
     }
     SetAttr {
         mode: Option<Mode>,
@@ -112,7 +114,8 @@ structs! {
         size: Option<u64>,
         atime: Option<SetTime>,
         mtime: Option<SetTime>,
-        btime: Option<Time>,
+        btime: Option<Time>;
+        later flags, project, acl, mode_before_umask
     }
     ByteRange { offset: u64, end: u64 }
     Retention { until: i64, compliance: bool, hold: bool }
@@ -232,6 +235,7 @@ enums! {
         1 => Accept,
         2 => Exchange,
         3 => Restore,
+        64 => Whiteout,
     }
     PutSource {
         0 => Staged(value: InodeId),

@@ -50,6 +50,7 @@ fn actions_are_frozen() {
                 atime: Some(SetTime::Now),
                 mtime: Some(SetTime::Now),
                 btime: Some(Time { seconds: -24, nanoseconds: 225 }),
+                ..SetAttr::default()
             },
             exists: Exists::Fail,
             verifier: Some([28; 8]),
@@ -93,6 +94,7 @@ fn actions_are_frozen() {
                 atime: Some(SetTime::Now),
                 mtime: Some(SetTime::Now),
                 btime: Some(Time { seconds: -19, nanoseconds: 220 }),
+                ..SetAttr::default()
             },
             may_write: true,
             if_ctime: Some(Time { seconds: -24, nanoseconds: 225 }),
@@ -266,6 +268,7 @@ fn parts_of_actions_are_frozen() {
     frozen(Exists::Fail, "00");
     frozen(Exists::Accept, "01");
     frozen(Exists::Exchange, "02");
+    frozen(Exists::Whiteout, "40");
     frozen(Exists::Restore, "03");
     frozen(PutSource::Staged(InodeId(202)), "00ca01");
     frozen(PutSource::Content { data: "n1".into(), mode: Mode(203) }, "01026e31cb01");
@@ -323,6 +326,9 @@ fn replies_are_frozen() {
                 btime: Time { seconds: -28, nanoseconds: 229 },
                 change: 230,
                 content: 231,
+                flags: types::Flags(0),
+                project: 0,
+                acl: None,
             },
             dir: DirChange::new(32, 300),
             created: true,
@@ -375,6 +381,9 @@ fn replies_are_frozen() {
                 btime: Time { seconds: -28, nanoseconds: 229 },
                 change: 230,
                 content: 231,
+                flags: types::Flags(0),
+                project: 0,
+                acl: None,
             },
             removed: Some(Removed {
                 file: FileId { fs: FsId(236), ino: InodeId(238) },
@@ -404,6 +413,9 @@ fn replies_are_frozen() {
                 btime: Time { seconds: -28, nanoseconds: 229 },
                 change: 230,
                 content: 231,
+                flags: types::Flags(0),
+                project: 0,
+                acl: None,
             },
             before: 232,
             drain: true,
@@ -502,10 +514,10 @@ fn whole_commands_and_replies_are_frozen() {
 fn a_command_that_does_not_decode_is_an_error_and_not_a_reply() {
     use map::{Machine, MemoryMap};
     let good = encode_command(&Command::new(Time::default(), Cred::root(), FsId(1), Action::MakeSystem));
-    let (newer, longer) = ([&[4], &good[1..]].concat(), [&good[..], &[0; 4]].concat());
+    let (newer, longer) = ([&[5], &good[1..]].concat(), [&good[..], &[0; 4]].concat());
     let variant = [&good[..good.len() - 1], &[127]].concat();
     for (bytes, why) in [
-        (newer, "unknown version 4"),
+        (newer, "unknown version 5"),
         (longer, "left over"),
         (variant, "unknown variant 127"),
         (Vec::new(), "empty"),
@@ -515,5 +527,5 @@ fn a_command_that_does_not_decode_is_an_error_and_not_a_reply() {
         assert!(crate::Namespace.apply(&mut map, &bytes).unwrap_err().to_string().contains(why));
         assert!(map.is_empty());
     }
-    assert!(decode_outcome(&[2, 0, 0]).unwrap_err().contains("unknown version 2"));
+    assert!(decode_outcome(&[3, 0, 0]).unwrap_err().contains("unknown version 3"));
 }

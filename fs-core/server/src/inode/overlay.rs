@@ -109,6 +109,7 @@ pub(crate) fn lay_over(attr: &mut Attr, state: &State) {
         attr.mtime = written;
         attr.ctime = attr.ctime.max(written);
         attr.content = attr.change;
+        attr.flags = attr.flags.without(types::Flags::BACKED_UP);
     }
     if let Some(touched) = last(|dirty| dirty.touched) {
         attr.ctime = attr.ctime.max(touched);

@@ -26,8 +26,8 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
         HandleTarget::Existing { file, entry, for_execution } => {
             (file, existing(fe, ctx, handle, file, entry, for_execution).await?)
         }
-        HandleTarget::New { entry, directory, mode } => {
-            Box::pin(create(fe, ctx, handle, entry, directory, mode)).await?
+        HandleTarget::New { entry, directory, mode, set } => {
+            Box::pin(create(fe, ctx, handle, entry, directory, (mode, set))).await?
         }
         HandleTarget::Reclaim { file, name, locks } => {
             (file, Box::pin(reclaim(fe, ctx, handle, file, name, &locks)).await?)
@@ -84,11 +84,11 @@ async fn create<S: Shards, D: Stripes>(
     handle: Handle,
     entry: EntryPath,
     directory: bool,
-    mode: Mode,
+    (mode, set): (Mode, SetAttr),
 ) -> Result<(FileId, OpenId), FsError> {
     let role = role(if directory { FileKind::Directory } else { FileKind::File }, handle.mode);
     admit(fe, ctx, role, handle.mode).await?;
-    let (dir, name, set) = (entry.dir, entry.name.clone(), SetAttr::default());
+    let (dir, name) = (entry.dir, entry.name.clone());
     let _names = lock_names(fe, [(dir, &name)]).await;
     let check = match find_folded(fe, ctx, dir, &name).await? {
         Some(_) => Err(FsError::Exists),
@@ -150,7 +150,9 @@ async fn admit<S: Shards, D: Stripes>(
 
 fn may_open(cred: &Cred, inode: &Inode, access: Rights, for_execution: bool) -> Result<(), FsError> {
     let executes = for_execution && inode::access(cred, inode, AccessMask::EXECUTE) == AccessMask::EXECUTE;
-    let needs = rights(OpenAccess { read: access.read && !executes, write: access.write });
+    // The head keeps a handle that may only append from overwriting.
+    let appends = inode::rights(cred, inode) & types::right::APPEND_DATA != 0;
+    let needs = rights(OpenAccess { read: access.read && !executes, write: access.write && !appends });
     answer(inode::require(cred, inode, needs))
 }
 

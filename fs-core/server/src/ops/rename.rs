@@ -43,6 +43,7 @@ pub(super) async fn move_entry<S: Shards, D: Stripes>(
         RenameHow::NoReplace => Exists::Fail,
         RenameHow::Exchange => Exists::Exchange,
         RenameHow::Restore => Exists::Restore,
+        RenameHow::Whiteout => Exists::Whiteout,
     };
     // Wait for pending creates: under its new name the file would not be open yet either.
     fe.0.making.settled(from_dir, &from_name).await;
@@ -60,7 +61,7 @@ pub(super) async fn move_entry<S: Shards, D: Stripes>(
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..to_dir }, &inode));
         let _other =
             seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| fe.0.nodes.get(attr.file));
-        let replaced = seen.as_ref().filter(|_| how == RenameHow::Replace);
+        let replaced = seen.as_ref().filter(|_| matches!(how, RenameHow::Replace | RenameHow::Whiteout));
         let victim = Victim::hold(fe, (to_dir, &to_name), replaced).await;
         let action = Action::Rename {
             from_dir: from_dir.ino,

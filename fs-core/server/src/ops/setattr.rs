@@ -8,7 +8,7 @@ use crate::propose::unexpected;
 use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Reply};
-use types::{Attr, FileId, FsError, RequestId, SetAttr, Time};
+use types::{Attr, FileId, Flags, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
 pub(crate) async fn setattr<S: Shards, D: Stripes>(
@@ -65,9 +65,12 @@ async fn change<S: Shards, D: Stripes>(
 ) -> Result<Attr, FsError> {
     // A write is ordered entirely before or entirely after a change of size or mtime.
     let (size, orders_writes) = (set.size, set.size.is_some() || set.mtime.is_some());
-    let _still = if orders_writes { Some(node.gate.write().await) } else { None };
+    // Accepted writes are flushed before a flag protects the file, or marks it as backed up.
+    let settles =
+        set.flags.is_some_and(|change| change.values.has(Flags::PROTECTING.union(Flags::BACKED_UP)));
+    let _still = if orders_writes || settles { Some(node.gate.write().await) } else { None };
     let _one = node.flushing.lock().await;
-    if if_ctime.is_some() {
+    if if_ctime.is_some() || settles {
         fe.flush_held(node).await?;
     }
     if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {

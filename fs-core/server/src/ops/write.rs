@@ -245,6 +245,9 @@ fn take_seen<S: Shards, D: Stripes>(
         (WriteOffset::End, Some(part)) if part.offset + part.bytes == at_end => part.offset,
         (WriteOffset::End, _) => at_end,
     };
+    if offset < at_end && appended.is_none() && inode.extension.flags.has(types::Flags::APPEND_ONLY) {
+        return Err(FsError::NotPermitted.into());
+    }
     let end = offset.checked_add(request.data.len() as u64).filter(|end| *end <= FILE_BYTES_MAX);
     if end.is_none() {
         return Err(FsError::FileTooLarge.into());

@@ -33,6 +33,8 @@ pub enum HandleTarget {
         directory: bool,
         /// Permission bits.
         mode: Mode,
+        /// Further attributes to give it at once.
+        set: types::SetAttr,
     },
     /// The handle as it was before a restart; [`types::FsError::NoGrace`] if the client is owed nothing.
     Reclaim {

@@ -15,6 +15,8 @@ pub enum RenameHow {
     Exchange,
     /// As [`Self::NoReplace`], of a file also while it is retained: only heads ask for it, for versions.
     Restore,
+    /// As [`Self::Replace`], and a whiteout (character device 0:0) takes the old name, for overlayfs.
+    Whiteout,
 }
 
 /// Needs the right to write and search both directories, and what sticky directories ask. A

@@ -163,7 +163,7 @@ async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
         return Err(Status::CANNOT_DELETE);
     }
     let mode = if directory { DIRECTORY_MODE } else { attrs::with_read_only(FILE_MODE, read_only) };
-    let target = HandleTarget::New { entry: entry.clone(), directory, mode };
+    let target = HandleTarget::New { entry: entry.clone(), directory, mode, set: SetAttr::default() };
     let core = open_handle(call, request, access, target).await?;
     Ok(Opened { core, entry: Some(entry.clone()), access, action: CreateAction::Created })
 }

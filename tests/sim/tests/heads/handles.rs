@@ -19,7 +19,7 @@ async fn handle(vfs: &impl Vfs, id: u64, dir: FileId, text: &str, deny: Rights) 
         Ok(found) => {
             HandleTarget::Existing { file: found.attr.file, entry: Some(entry), for_execution: false }
         }
-        Err(_) => HandleTarget::New { entry, directory: false, mode: Mode(0o644) },
+        Err(_) => HandleTarget::New { entry, directory: false, mode: Mode(0o644), set: Default::default() },
     };
     let handle = Handle { id, mode: HandleMode { access: ALL_RIGHTS, deny }, delete_on_close: None };
     let reply = vfs.open_handle(&of(client), OpenHandle { handle, target }).await?;

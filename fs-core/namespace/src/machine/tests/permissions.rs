@@ -1,0 +1,146 @@
+//! ACLs, flags and primary parents in commands, and their stored bytes.
+
+use super::*;
+use crate::queries::route::route;
+use crate::records::{Extension, Inode};
+use std::sync::Arc;
+use types::{Ace, Acl, AclChange, FileKind, FlagChange, Flags, Sid, Who, right};
+
+fn run_as(map: &mut MemoryMap, uid: u32, action: Action) -> Outcome {
+    let mut command = Command { cred: Cred::user(uid, uid), keeps_parents: true, ..command(action) };
+    command.places = route(map, &command, false, u64::MAX).unwrap().places;
+    reply_of(&Namespace.apply(map, &command.encode().unwrap()).unwrap()).unwrap()
+}
+
+fn set(ino: InodeId, set: SetAttr) -> Action {
+    Action::SetAttr { ino, set, may_write: false, if_ctime: None }
+}
+
+fn acl(entries: Vec<Ace>) -> SetAttr {
+    let acl = Some(Arc::new(Acl { entries, ..Acl::default() }));
+    SetAttr { acl: Some(AclChange { acl, mode: Mode(0) }), ..SetAttr::default() }
+}
+
+fn flag(flags: Flags, on: bool) -> SetAttr {
+    SetAttr { flags: Some(FlagChange::of(flags, on)), ..SetAttr::default() }
+}
+
+fn inode(map: &MemoryMap, ino: InodeId) -> Inode {
+    queries::inode::inode(map, FileId { fs: FS, ino }).unwrap()
+}
+
+fn rename(from: &str, to_dir: InodeId, exists: Exists) -> Action {
+    let (from_name, to_name) = (name(from), name("moved"));
+    Action::Rename { from_dir: InodeId::ROOT, from_name, to_dir, to_name, exists, seen: None, keep: false }
+}
+
+const REFUSED: Outcome = Err(Failure::Fs(FsError::NotPermitted));
+
+#[test]
+fn only_commands_of_version_4_record_the_primary_parent() {
+    let mut map = filesystem();
+    let old = made(apply(&mut map, create(name("old"), NodeSpec::File)));
+    let new = made(run_as(&mut map, 0, create(name("new"), NodeSpec::File)));
+    assert_eq!(inode(&map, old).encode()[0], 4);
+    assert_eq!((inode(&map, old).parent(), inode(&map, new).parent()), (None, Some(InodeId::ROOT)));
+    let dir = made(run_as(&mut map, 0, create(name("dir"), NodeSpec::Directory)));
+    run_as(&mut map, 0, Action::Link { ino: old, dir, name: name("link") }).unwrap();
+    run_as(&mut map, 0, rename("new", dir, Exists::Whiteout)).unwrap();
+    assert_eq!((inode(&map, old).parent(), inode(&map, new).parent()), (Some(dir), Some(dir)));
+    assert_eq!(inode(&map, found(&map, &name("new")).unwrap()).kind, FileKind::CharDevice);
+    let unlink = Action::Remove { dir, name: name("link"), directory: false, seen: old, keep: false };
+    run_as(&mut map, 0, unlink).unwrap();
+    assert_eq!(inode(&map, old).parent(), None);
+}
+
+#[test]
+fn the_parts_of_a_split_directory_enforce_and_pass_on_its_acl() {
+    let mut map = filesystem();
+    let allow = |uid| acl(vec![Ace { flags: 3, ..Ace::allow(Who::User(uid), right::ALL) }]);
+    run_as(&mut map, 0, set(InodeId::ROOT, SetAttr { project: Some(9), ..allow(5) })).unwrap();
+    apply(&mut map, Action::SplitDirectory { dir: InodeId::ROOT }).unwrap();
+    assert_eq!(inode(&map, InodeId::ROOT).mode, Mode(0o070));
+    let ino = made(run_as(&mut map, 5, create(name("a"), NodeSpec::File)));
+    let Extension { acl: inherited, project, .. } = inode(&map, ino).extension;
+    assert_eq!((inherited.unwrap().entries[0].who.clone(), project), (Who::User(5), 9));
+    run_as(&mut map, 5, set(InodeId::ROOT, allow(6))).unwrap();
+    assert_eq!(run_as(&mut map, 5, create(name("b"), NodeSpec::File)), Err(FsError::AccessDenied.into()));
+    made(run_as(&mut map, 6, create(name("b"), NodeSpec::File)));
+}
+
+#[test]
+fn write_acl_and_write_owner_do_not_give_another_users_identity() {
+    let mut map = filesystem();
+    let ino = made(run_as(&mut map, 0, create(name("f"), NodeSpec::File)));
+    run_as(&mut map, 0, set(ino, acl(vec![Ace::allow(Who::User(5), right::ALL)]))).unwrap();
+    let none = SetAttr::default;
+    assert_eq!(run_as(&mut map, 5, set(ino, SetAttr { mode: Some(Mode(0o4777)), ..none() })), REFUSED);
+    assert_eq!(run_as(&mut map, 5, set(ino, SetAttr { uid: Some(6), ..none() })), REFUSED);
+    assert_eq!(run_as(&mut map, 6, set(ino, acl(Vec::new()))), REFUSED);
+    run_as(&mut map, 5, set(ino, SetAttr { uid: Some(5), ..none() })).unwrap();
+    assert_eq!(inode(&map, ino).mode, Mode(0o700));
+}
+
+#[test]
+fn a_protected_file_refuses_the_superuser_too() {
+    for flags in [Flags::IMMUTABLE, Flags::APPEND_ONLY] {
+        let (mut map, dir) = (filesystem(), InodeId::ROOT);
+        let ino = made(run_as(&mut map, 0, create(name("f"), NodeSpec::File)));
+        run_as(&mut map, 0, set(ino, SetAttr { uid: Some(5), ..SetAttr::default() })).unwrap();
+        assert_eq!(run_as(&mut map, 5, set(ino, flag(flags, true))), REFUSED);
+        run_as(&mut map, 0, set(ino, flag(flags, true))).unwrap();
+        let remove = Action::Remove { dir, name: name("f"), directory: false, seen: ino, keep: false };
+        for action in [
+            remove.clone(),
+            rename("f", dir, Exists::Accept),
+            Action::Link { ino, dir, name: name("g") },
+            set(ino, SetAttr { size: Some(0), ..SetAttr::default() }),
+            set(ino, acl(Vec::new())),
+            set(ino, flag(Flags::HIDDEN, true)),
+            Action::Space { ino, range: ByteRange::new(0, 1), space: Space::Punch, extend: false },
+        ] {
+            assert_eq!(run_as(&mut map, 0, action.clone()), REFUSED, "{action:?}");
+        }
+        run_as(&mut map, 0, set(ino, flag(flags, false))).unwrap();
+        run_as(&mut map, 0, remove).unwrap();
+    }
+}
+
+#[test]
+fn the_bytes_of_format_3_are_frozen() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let who = [
+        Who::Owner,
+        Who::OwningGroup,
+        Who::Everyone,
+        Who::User(7),
+        Who::Group(8),
+        Who::Sid(Sid::new(5, &[11])),
+    ];
+    let acl = Acl {
+        entries: who.map(|who| Ace { flags: 3, ..Ace::allow(who, 0x21) }).into(),
+        masked: true,
+        default_mode: Some(Mode(0o70)),
+        control: 2,
+        foreign_owner: None,
+        foreign_group: Some(Sid::new(5, &[9])),
+    };
+    let of_acl =
+        "060103210001032101010321020103210307010321040801032105 05010b 0101380200 01050109".replace(' ', "");
+    let acl = Some(AclChange { acl: Some(Arc::new(acl)), mode: Mode(0o100) });
+    let change =
+        SetAttr { acl, project: Some(9), mode_before_umask: Some(Mode(6)), ..flag(Flags::HIDDEN, true) };
+    let command = command(set(InodeId::ROOT, change)).encode().unwrap();
+    let expected = format!("04 0000 000000 00 01 0801 00000000000000 0000 010202 0109 0101{of_acl}40 0106");
+    assert_eq!(hex(&command), expected.replace(' ', ""));
+    assert_eq!(Namespace.required_version(&command), Ok(2));
+
+    let mut map = filesystem();
+    let reply = Namespace.apply(&mut map, &command).unwrap();
+    assert!(reply[0] == 2 && hex(&reply).ends_with(&format!("020901{of_acl}")), "{}", hex(&reply));
+    let root = inode(&map, InodeId::ROOT);
+    assert!(matches!(reply_of(&reply), Ok(Ok(Reply::Attr { attr, .. })) if attr.acl == root.extension.acl));
+    let old = Inode { extension: Extension::default(), ..root.clone() }.encode();
+    assert_eq!(hex(&root.encode()), format!("06{}020009010227{of_acl}", hex(&old[1..])));
+    assert!(Inode::decode(&[&[6], &old[1..], &[0, 0, 0, 1, 99, 0]].concat()).is_err());
+}
