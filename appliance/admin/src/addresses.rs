@@ -1,9 +1,10 @@
 //! Requests and reports about floating addresses.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// A floating address to add.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddAddress {
     /// The address and the prefix length of its subnet, as in `192.0.2.10/24`.
@@ -13,7 +14,7 @@ pub struct AddAddress {
 }
 
 /// One floating address.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct AddressReport {
     /// The address and the prefix length of its subnet.
     pub address: String,
@@ -32,7 +33,7 @@ pub struct AddressReport {
 }
 
 /// What is happening to a floating address.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AddressState {
     /// Its node serves it.
@@ -46,7 +47,7 @@ pub enum AddressState {
 }
 
 /// Why a node cannot hold a floating address.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct AddressProblem {
     /// The node.
     pub node: u32,
@@ -55,7 +56,7 @@ pub struct AddressProblem {
 }
 
 /// `plexus address list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Addresses {
     /// All floating addresses, in the order in which they were added.
     pub addresses: Vec<AddressReport>,

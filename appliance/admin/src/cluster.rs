@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use utoipa::ToSchema;
 
 /// A cluster to create, with this daemon as its first node.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateCluster {
     /// The number of nodes that must have joined before the cluster serves; 3 if omitted.
@@ -18,7 +19,7 @@ pub struct CreateCluster {
 }
 
 /// A one-time token that lets one node join. `Debug` does not print it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenReport {
     /// The token.
     pub token: String,
@@ -33,7 +34,7 @@ impl fmt::Debug for JoinTokenReport {
 }
 
 /// A request that this daemon join a cluster. `Debug` does not print the token.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinCluster {
     /// A token from a node of the cluster.
@@ -55,7 +56,7 @@ impl fmt::Debug for JoinCluster {
 }
 
 /// Whether a node is reachable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// It answers.
@@ -65,7 +66,7 @@ pub enum NodeState {
 }
 
 /// One node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct NodeReport {
     /// Its number, from 1.
     pub id: u32,
@@ -84,14 +85,14 @@ pub struct NodeReport {
 }
 
 /// `plexus node list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Nodes {
     /// All nodes, by id.
     pub nodes: Vec<NodeReport>,
 }
 
 /// The cluster's part of `plexus status`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
     /// The number of nodes.
     pub nodes: u32,

@@ -1,164 +1,146 @@
-//! What the daemon can be asked to do.
+//! The table of operations. Each line yields a [`Control`] method, a route, a [`Client`](crate::Client) method, a
+//! [`ControlCall`], an event-log entry and an OpenAPI operation.
+//!
+//! ```text
+//! /// What it does; this text goes into the OpenAPI document.
+//! method(PLACE argument: Type, ..) -> Reply, VERB "/v1/path/{argument}", Admin | ReadOnly | Public;
+//! ```
+//!
+//! `PLACE` is `path`, `query`, `body` (JSON), or `fields` for a struct whose fields are path and query parameters.
+//! A `query` argument is optional if it is an `Option` or a `bool`. A `GET` must change nothing, and `ReadOnly`
+//! must reveal no secret and no file content. The event log omits fields by name: see `event_details.rs`.
 
-use crate::addresses::{AddAddress, AddressReport, Addresses};
-use crate::cluster::{CreateCluster, JoinCluster, JoinTokenReport, NodeReport, Nodes};
-use crate::mount_tokens::{CreateMountToken, MountTokenReport, MountTokens};
-use crate::report::{
-    ChunkPlaces, CreateFilesystem, CreateS3Key, DeleteFilesystem, Drives, Exports, FilesystemReport,
-    Filesystems, FsckReport, Removal, S3KeyReport, S3Keys, SetExport, Status,
-};
-use crate::shares::{SetShare, ShareReport, Shares};
-use crate::users::{CreateUser, SetPassword, UserReport, Users};
-use serde::{Deserialize, Serialize};
-use std::future::Future;
+use crate::*;
 
-/// Why something was not done.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ErrorKind {
-    /// Nothing behind this yet.
-    NotYet,
-    /// There is no such thing.
-    NotFound,
-    /// The request makes no sense.
-    Invalid,
-    /// It does not fit the present state.
-    Conflict,
-    /// The caller may not.
-    Denied,
-    /// It went wrong.
-    Failed,
-}
-
-/// Why something was not done, and what to do about it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct ControlError {
-    /// For programs.
-    pub kind: ErrorKind,
-    /// For people: one sentence.
-    pub message: String,
-}
-
-impl ControlError {
-    /// An error of a kind with its sentence.
-    #[must_use]
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> ControlError {
-        ControlError { kind, message: message.into() }
-    }
-
-    /// For what this daemon does not do yet.
-    #[must_use]
-    pub fn not_yet(what: &str) -> ControlError {
-        ControlError::new(ErrorKind::NotYet, format!("{what}: not supported in this version"))
-    }
-}
-
-macro_rules! control {
-    ($($(#[$doc:meta])* $method:ident($($argument:ident: $type:ty),*) -> $reply:ty, $what:literal;)*) => {
-        /// The daemon as its administrators see it. What it does not implement is answered with
-        /// [`ErrorKind::NotYet`], never with an invention.
-        pub trait Control: Send + Sync + 'static {
-            $($(#[$doc])*
-            fn $method(&self, $($argument: $type),*)
-                -> impl Future<Output = Result<$reply, ControlError>> + Send {
-                $(let _ = $argument;)*
-                async { Err(ControlError::not_yet($what)) }
-            })*
-        }
-
-        /// A call of a [`Control`] method as data, so that a node can forward it to another node.
-        #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-        #[allow(non_camel_case_types, reason = "each variant has the name of its method")]
-        pub enum ControlCall {
-            $($(#[$doc])*
-            $method {
-                $(#[doc = concat!("The argument `", stringify!($argument), "`.")] $argument: $type,)*
-            },)*
-        }
-
-        impl ControlCall {
-            /// Calls the method on `control` and returns its reply as JSON.
-            ///
-            /// # Errors
-            /// Those of the method.
-            pub async fn run<C: Control>(self, control: &C) -> Result<serde_json::Value, ControlError> {
-                let reply = match self {
-                    $(ControlCall::$method { $($argument),* } => {
-                        serde_json::to_value(Box::pin(control.$method($($argument),*)).await?)
-                    })*
-                };
-                reply.map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot encode a reply: {error}")))
-            }
-        }
-    };
-}
-
-control! {
+crate::declare::operations! {
     /// Health, capacity and what was found and repaired.
-    status() -> Status, "status";
-    /// All drives.
-    drives() -> Drives, "drive list";
-    /// Takes a drive out of service, as if it had failed.
-    drive_fail(id: u32) -> (), "drive fail";
-    /// Puts an empty drive in the place of one that is lost.
-    drive_replace(id: u32) -> (), "drive replace";
-    /// Checks everything while it is in use.
-    fsck() -> FsckReport, "fsck";
+    status() -> Status, GET "/v1/status", ReadOnly;
+    /// Checks metadata and data while they are in use.
+    fsck() -> FsckReport, POST "/v1/fsck", Admin;
     /// Where the chunks of a file are; the path begins with the filesystem's name.
-    placement(path: String) -> ChunkPlaces, "explain placement";
+    placement(query path: String) -> ChunkPlaces, GET "/v1/placement", ReadOnly;
+
+    /// All drives.
+    drives() -> Drives, GET "/v1/drives", ReadOnly;
+    /// Takes a drive out of service, as if it had failed.
+    drive_fail(path id: u32) -> (), POST "/v1/drives/{id}/fail", Admin;
+    /// Puts an empty drive in the place of one that is lost.
+    drive_replace(path id: u32) -> (), POST "/v1/drives/{id}/replace", Admin;
+
     /// All filesystems.
-    filesystems() -> Filesystems, "filesystem list";
-    /// Makes a filesystem.
-    filesystem_create(request: CreateFilesystem) -> FilesystemReport, "filesystem create";
-    /// Removes a filesystem and all that is in it.
-    filesystem_delete(request: DeleteFilesystem) -> Removal, "filesystem delete";
-    /// All exports.
-    exports() -> Exports, "export list";
+    filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly;
+    /// Creates a filesystem.
+    filesystem_create(body request: CreateFilesystem) -> FilesystemReport, POST "/v1/filesystems", Admin;
+    /// Removes a filesystem and all that is in it; its space is freed in the background.
+    filesystem_delete(fields request: DeleteFilesystem) -> Removal, DELETE "/v1/filesystems/{name}", Admin;
+
+    /// All NFS exports.
+    exports() -> Exports, GET "/v1/exports", ReadOnly;
     /// Adds an export, or changes the one of the same path.
-    export_set(export: SetExport) -> (), "export set";
-    /// Takes back what was set of the export of this path.
-    export_remove(path: String) -> (), "export remove";
+    export_set(body export: SetExport) -> (), PUT "/v1/exports", Admin;
+    /// Removes what was set for the export of this path.
+    export_remove(query path: String) -> (), DELETE "/v1/exports", Admin;
+
     /// All S3 access keys, without their secrets.
-    s3_keys() -> S3Keys, "s3 key list";
-    /// Makes an S3 access key.
-    s3_key_create(request: CreateS3Key) -> S3KeyReport, "s3 key create";
-    /// Takes an S3 access key back.
-    s3_key_delete(access_key: String) -> (), "s3 key delete";
+    s3_keys() -> S3Keys, GET "/v1/s3/keys", ReadOnly;
+    /// Creates an S3 access key.
+    s3_key_create(body request: CreateS3Key) -> S3KeyReport, POST "/v1/s3/keys", Admin;
+    /// Deletes an S3 access key.
+    s3_key_delete(path access_key: String) -> (), DELETE "/v1/s3/keys/{access_key}", Admin;
+
     /// All local users.
-    users() -> Users, "user list";
+    users() -> Users, GET "/v1/users", ReadOnly;
     /// Creates a local user.
-    user_create(request: CreateUser) -> UserReport, "user create";
+    user_create(body request: CreateUser) -> UserReport, POST "/v1/users", Admin;
     /// Changes a local user's password.
-    user_set_password(name: String, request: SetPassword) -> (), "user set-password";
+    user_set_password(path name: String, body request: SetPassword) -> (), PUT "/v1/users/{name}/password", Admin;
     /// Deletes a local user.
-    user_delete(name: String) -> (), "user delete";
+    user_delete(path name: String) -> (), DELETE "/v1/users/{name}", Admin;
+
     /// All floating addresses.
-    addresses() -> Addresses, "address list";
+    addresses() -> Addresses, GET "/v1/addresses", ReadOnly;
     /// Adds a floating address.
-    address_add(request: AddAddress) -> AddressReport, "address add";
+    address_add(body request: AddAddress) -> AddressReport, POST "/v1/addresses", Admin;
     /// Removes a floating address, and ends its NFS clients.
-    address_remove(ip: String) -> (), "address remove";
+    address_remove(path ip: String) -> (), DELETE "/v1/addresses/{ip}", Admin;
+
     /// All SMB shares.
-    shares() -> Shares, "share list";
+    shares() -> Shares, GET "/v1/shares", ReadOnly;
     /// Adds an SMB share, or changes the one of the same name.
-    share_set(request: SetShare) -> ShareReport, "share set";
+    share_set(body request: SetShare) -> ShareReport, PUT "/v1/shares", Admin;
     /// Removes an SMB share.
-    share_remove(name: String) -> (), "share remove";
+    share_remove(path name: String) -> (), DELETE "/v1/shares/{name}", Admin;
+
     /// All mount tokens, without their secrets.
-    mount_tokens() -> MountTokens, "mount-token list";
+    mount_tokens() -> MountTokens, GET "/v1/mount-tokens", ReadOnly;
     /// Creates a mount token.
-    mount_token_create(request: CreateMountToken) -> MountTokenReport, "mount-token create";
+    mount_token_create(body request: CreateMountToken) -> MountTokenReport, POST "/v1/mount-tokens", Admin;
     /// Revokes a mount token and ends its mounts.
-    mount_token_revoke(name: String) -> (), "mount-token revoke";
+    mount_token_revoke(path name: String) -> (), DELETE "/v1/mount-tokens/{name}", Admin;
+
     /// Makes this daemon the first node of a new cluster. It restarts after the reply.
-    cluster_create(request: CreateCluster) -> NodeReport, "cluster create";
+    cluster_create(body request: CreateCluster) -> NodeReport, POST "/v1/cluster", Admin;
     /// Issues a one-time join token.
-    cluster_token() -> JoinTokenReport, "cluster token";
+    cluster_token() -> JoinTokenReport, POST "/v1/cluster/tokens", Admin;
     /// Makes this daemon a node of an existing cluster. It restarts after the reply.
-    cluster_join(request: JoinCluster) -> NodeReport, "cluster join";
+    cluster_join(body request: JoinCluster) -> NodeReport, POST "/v1/cluster/join", Admin;
+
     /// All nodes.
-    nodes() -> Nodes, "node list";
+    nodes() -> Nodes, GET "/v1/nodes", ReadOnly;
     /// Permanently removes a node that is down.
-    node_remove(id: u32) -> (), "node remove";
+    node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin;
+
+    /// Whether the first administrator has yet to be created.
+    login_state() -> LoginState, GET "/v1/login", Public;
+    /// Starts a browser session and sets its cookie.
+    login(body request: Login) -> Session, POST "/v1/login", Public;
+    /// Creates the first administrator with the one-time password, and starts a browser session.
+    first_login(body request: FirstLogin) -> Session, POST "/v1/first-login", Public;
+    /// Ends the caller's browser session.
+    logout() -> (), POST "/v1/logout", ReadOnly;
+    /// The caller's name and role.
+    session() -> Session, GET "/v1/session", ReadOnly;
+    /// Changes the password of the administrator who is logged in, and ends that administrator's sessions.
+    session_set_password(body request: ChangePassword) -> (), PUT "/v1/session/password", ReadOnly;
+
+    /// All administrators.
+    administrators() -> Administrators, GET "/v1/administrators", Admin;
+    /// Creates an administrator.
+    administrator_create(body request: CreateAdministrator) -> Administrator, POST "/v1/administrators", Admin;
+    /// Changes an administrator's role or password, and ends a lock-out on this node.
+    administrator_set(path name: String, body request: SetAdministrator) -> (), PUT "/v1/administrators/{name}", Admin;
+    /// Deletes an administrator.
+    administrator_delete(path name: String) -> (), DELETE "/v1/administrators/{name}", Admin;
+    /// All API tokens, without their secrets.
+    api_tokens() -> ApiTokens, GET "/v1/api-tokens", Admin;
+    /// Creates an API token.
+    api_token_create(body request: CreateApiToken) -> ApiToken, POST "/v1/api-tokens", Admin;
+    /// Revokes an API token.
+    api_token_revoke(path name: String) -> (), DELETE "/v1/api-tokens/{name}", Admin;
+
+    /// The newest events of all nodes: `limit` of them, 100 by default and 1000 at most.
+    events(query limit: Option<u32>) -> Events, GET "/v1/events", ReadOnly;
+    /// The active alerts.
+    alerts() -> Alerts, GET "/v1/alerts", ReadOnly;
+    /// The mail servers and webhooks that receive alerts, without their secrets.
+    alert_sinks() -> AlertSinks, GET "/v1/alert-sinks", Admin;
+    /// Adds an alert sink, or replaces the one of the same name.
+    alert_sink_set(body request: SetAlertSink) -> (), PUT "/v1/alert-sinks", Admin;
+    /// Removes an alert sink.
+    alert_sink_remove(path name: String) -> (), DELETE "/v1/alert-sinks/{name}", Admin;
+    /// Sends a test message to an alert sink and returns the server's reply.
+    alert_sink_test(path name: String) -> Delivery, POST "/v1/alert-sinks/{name}/test", Admin;
+    /// The errors and latency of each drive that is open.
+    drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly;
+    /// Throughput, operations and latency of all nodes in the last `seconds`: 300 by default, 3600 at most.
+    performance(query seconds: Option<u32>) -> Performance, GET "/v1/performance", ReadOnly;
+    /// This node's metrics in the Prometheus text format.
+    metrics() -> Download, GET "/metrics", ReadOnly;
+
+    /// The configuration as one document, which holds secrets.
+    backup() -> Backup, GET "/v1/backup", Admin;
+    /// Replaces the configuration with that of a backup.
+    restore(body backup: Backup) -> Restored, POST "/v1/restore", Admin;
+    /// A tar archive of the state and settings, without secrets.
+    support_bundle() -> Download, GET "/v1/support-bundle", Admin;
 }

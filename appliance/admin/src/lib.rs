@@ -1,18 +1,26 @@
 //! The administration interface of the daemon: JSON over HTTP, and a client for it.
 //!
-//! Two doors to the same routes: a Unix socket in the data folder, open to whoever may open the
-//! folder, and a TCP address, open to whoever can read the token in the data folder. What happens
-//! behind them is a [`Control`], which the daemon implements; a method that it leaves out answers
-//! "not yet".
+//! `control.rs` declares each operation once. The same routes are served on a Unix socket in the data directory,
+//! which needs no login, and over HTTP and HTTPS, which need a token or a session. The daemon implements
+//! [`Control`]; an operation that it leaves out answers "not yet".
 
 #![forbid(unsafe_code)]
 
 mod addresses;
-mod bounded;
+mod administrators;
+mod backup;
 mod client;
 mod cluster;
 mod control;
+mod declare;
+mod endpoint;
+mod error;
+mod event_details;
+mod guard;
+mod monitoring;
 mod mount_tokens;
+mod openapi;
+mod operation;
 mod report;
 mod routes;
 mod server;
@@ -21,18 +29,22 @@ mod socket;
 mod token;
 mod users;
 
-pub use addresses::{AddAddress, AddressProblem, AddressReport, AddressState, Addresses};
+pub use addresses::*;
+pub use administrators::*;
+pub use backup::*;
 pub use client::{Client, ClientError};
-pub use cluster::{ClusterStatus, CreateCluster, JoinCluster, JoinTokenReport, NodeReport, NodeState, Nodes};
-pub use control::{Control, ControlCall, ControlError, ErrorKind};
-pub use mount_tokens::{CreateMountToken, MountTokenReport, MountTokens};
-pub use report::{
-    Background, Capacity, ChunkPlace, ChunkPlaces, CreateFilesystem, CreateS3Key, Damage, DataCache,
-    DeleteFilesystem, Drive, DriveFault, DriveState, Drives, ExportReport, ExportSource, Exports,
-    FailuresLeft, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job, Recounted, Removal,
-    S3KeyReport, S3Keys, Scrubbed, SetExport, Status, Webhook,
-};
+pub use cluster::*;
+pub use control::{Control, ControlCall, OPERATIONS};
+pub use declare::{Answer, Parameter};
+pub use endpoint::{Endpoint, Trust, fingerprint};
+pub use error::{ControlError, ErrorKind};
+pub use guard::{Gate, caller, unix_now};
+pub use monitoring::*;
+pub use mount_tokens::*;
+pub use openapi::openapi;
+pub use operation::{Download, Operation};
+pub use report::*;
 pub use server::{AdminDoors, AdminError};
-pub use shares::{SetShare, ShareReport, Shares};
+pub use shares::*;
 pub use socket::socket_path;
-pub use users::{CreateUser, Password, SetPassword, UserReport, Users};
+pub use users::*;

@@ -1,9 +1,10 @@
 //! Requests and reports about mount tokens.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// A mount token to create.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateMountToken {
     /// The name under which it is listed and revoked.
@@ -25,7 +26,7 @@ pub struct CreateMountToken {
 }
 
 /// One mount token.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct MountTokenReport {
     /// Its name.
     pub name: String,
@@ -49,7 +50,7 @@ pub struct MountTokenReport {
 }
 
 /// `plexus mount-token list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct MountTokens {
     /// All tokens, sorted by name.
     pub tokens: Vec<MountTokenReport>,

@@ -3,9 +3,10 @@
 
 use crate::cluster::ClusterStatus;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// Whether anything is wrong.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     /// Nothing is lost and everything has its full protection.
@@ -17,7 +18,7 @@ pub enum Health {
 }
 
 /// How many more failure domains can fail at once without loss: drives on a single node, else nodes or their domains.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct FailuresLeft {
     /// For file contents.
     pub data: u8,
@@ -27,7 +28,7 @@ pub struct FailuresLeft {
 
 /// Bytes on all drives together. `live + garbage + orphan + metadata = used`. What each of them counts to the
 /// byte is in `docs/reference/capacity.md`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Capacity {
     /// What the drives have for chunks, and what logs and maps take beside.
     pub total: u64,
@@ -56,7 +57,7 @@ pub struct Capacity {
 }
 
 /// What a background job has done since the start, in bytes, and what it has to do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     /// Done.
     pub bytes: u64,
@@ -65,7 +66,7 @@ pub struct Job {
 }
 
 /// What counting everything again has found since the start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Recounted {
     /// Passes over everything.
     pub passes: u64,
@@ -78,7 +79,7 @@ pub struct Recounted {
 }
 
 /// What reading everything again has found since the start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Scrubbed {
     /// Bytes of chunks read.
     pub bytes: u64,
@@ -92,7 +93,7 @@ pub struct Scrubbed {
 }
 
 /// What goes on without being asked.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Background {
     /// Chunks of garbage freed.
     pub freed: Job,
@@ -110,7 +111,7 @@ pub struct Background {
 }
 
 /// What was read of drives and is kept in memory, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DataCache {
     /// What it may take.
     pub budget: u64,
@@ -123,7 +124,7 @@ pub struct DataCache {
 }
 
 /// Damage since the data folder was made.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Integrity {
     /// Blocks whose checksum did not fit.
     pub found: u64,
@@ -132,7 +133,7 @@ pub struct Integrity {
 }
 
 /// A damaged metadata replica on a drive, or the reason why a drive is not in use.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DriveFault {
     /// The drive's number.
     pub drive: u32,
@@ -143,7 +144,7 @@ pub struct DriveFault {
 }
 
 /// `plexus status`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// Whether anything is wrong.
     pub health: Health,
@@ -185,10 +186,13 @@ pub struct Status {
     /// The cluster; omitted on a single node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterStatus>,
+    /// The active alerts.
+    #[serde(default)]
+    pub alerts: Vec<crate::Alert>,
 }
 
 /// A target of bucket notifications.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Webhook {
     /// Its name.
     pub name: String,
@@ -203,7 +207,7 @@ pub struct Webhook {
 }
 
 /// What a drive does.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DriveState {
     /// In service.
@@ -217,7 +221,7 @@ pub enum DriveState {
 }
 
 /// One drive.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Drive {
     /// Its number.
     pub id: u32,
@@ -235,14 +239,14 @@ pub struct Drive {
 }
 
 /// `plexus drive list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Drives {
     /// All of them, by number.
     pub drives: Vec<Drive>,
 }
 
 /// One damaged thing.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Damage {
     /// What kind of damage, as a word for programs.
     pub kind: String,
@@ -251,7 +255,7 @@ pub struct Damage {
 }
 
 /// `plexus fsck`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct FsckReport {
     /// Inodes looked at.
     pub inodes: u64,
@@ -267,7 +271,7 @@ pub struct FsckReport {
 }
 
 /// One chunk of a file.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ChunkPlace {
     /// The stripe.
     pub stripe: u64,
@@ -284,14 +288,14 @@ pub struct ChunkPlace {
 }
 
 /// `plexus explain placement`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ChunkPlaces {
     /// Each chunk of each stripe that the file needs; none for a file inside its inode.
     pub chunks: Vec<ChunkPlace>,
 }
 
 /// A filesystem to make.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateFilesystem {
     /// Its name.
@@ -299,7 +303,7 @@ pub struct CreateFilesystem {
 }
 
 /// A filesystem to remove.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteFilesystem {
     /// Its name.
@@ -311,7 +315,7 @@ pub struct DeleteFilesystem {
 }
 
 /// A filesystem that is being removed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Removal {
     /// Its number.
     pub id: u32,
@@ -324,7 +328,7 @@ pub struct Removal {
 }
 
 /// One filesystem.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct FilesystemReport {
     /// Its number.
     pub id: u32,
@@ -337,7 +341,7 @@ pub struct FilesystemReport {
 }
 
 /// `plexus filesystem list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Filesystems {
     /// All of them, by name.
     pub filesystems: Vec<FilesystemReport>,
@@ -345,7 +349,7 @@ pub struct Filesystems {
 
 /// An export to add or to change, in the words of the configuration. What is not said stays as it is, or is what the
 /// configuration has as the default when the export is new.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SetExport {
     /// The path that clients mount.
@@ -365,7 +369,7 @@ pub struct SetExport {
 }
 
 /// An S3 access key to make.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateS3Key {
     /// The account that it is of; made with its first key.
@@ -380,7 +384,7 @@ pub struct CreateS3Key {
 }
 
 /// An S3 access key; its secret is told once, when it is made.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct S3KeyReport {
     /// What requests name it by.
     pub access_key: String,
@@ -400,14 +404,14 @@ pub struct S3KeyReport {
 }
 
 /// All S3 access keys.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct S3Keys {
     /// By account.
     pub keys: Vec<S3KeyReport>,
 }
 
 /// Who has said what an export is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportSource {
     /// The configuration, or nobody: the export that there is without one.
@@ -417,7 +421,7 @@ pub enum ExportSource {
 }
 
 /// One export, in the words of the configuration.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ExportReport {
     /// The path that clients mount.
     pub path: String,
@@ -438,7 +442,7 @@ pub struct ExportReport {
 }
 
 /// `plexus export list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Exports {
     /// All of them, by path.
     pub exports: Vec<ExportReport>,

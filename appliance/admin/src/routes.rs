@@ -1,208 +1,146 @@
-//! The routes, under `/v1`.
+//! The router: one handler for all operations, and the guard around the routes that others add.
 
-use crate::control::{Control, ControlError, ErrorKind};
-use crate::report::{CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
-use axum::extract::{DefaultBodyLimit, Path, Query, State};
-use axum::http::StatusCode;
+use crate::event_details::{details, shortened};
+use crate::guard::{CALLER, Guard, Peer};
+use crate::{Access, Answer, ControlCall, ControlError, Download, ErrorKind, OPERATIONS, Operation, openapi};
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequestParts, Query, RawPathParams, Request, State};
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, SET_COOKIE};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
+use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
-use serve::Export;
+use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Largest body of a request.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Largest backup.
+const BACKUP_BYTES_MAX: usize = 64 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl IntoResponse for ControlError {
-    fn into_response(self) -> Response {
-        let status = match self.kind {
-            ErrorKind::NotYet => StatusCode::NOT_IMPLEMENTED,
-            ErrorKind::NotFound => StatusCode::NOT_FOUND,
-            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
-            ErrorKind::Conflict => StatusCode::CONFLICT,
-            ErrorKind::Denied => StatusCode::FORBIDDEN,
-            ErrorKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+/// Headers of every reply whose handler does not set them.
+const DEFAULT_HEADERS: [(&str, &str); 6] = [
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("cache-control", "no-store"),
+    ("content-security-policy", "default-src 'none'; sandbox"),
+];
+
+/// Runs a call on the daemon's `Control`.
+pub(crate) type Run = Arc<dyn Fn(ControlCall) -> Answer<'static> + Send + Sync>;
+
+pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Router)>, document: Value) -> Router {
+    let document = Arc::new(document);
+    let own = Router::new()
+        .route(openapi::PATH, get(move || std::future::ready(Json(document.clone()))))
+        .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"));
+    let mut router = own.layer(from_fn_with_state((guard.clone(), Access::ReadOnly), guarded));
+    for operation in OPERATIONS {
+        let filter = match operation.verb {
+            "GET" => MethodFilter::GET,
+            "PUT" => MethodFilter::PUT,
+            "PATCH" => MethodFilter::PATCH,
+            "DELETE" => MethodFilter::DELETE,
+            _ => MethodFilter::POST,
         };
-        (status, Json(self)).into_response()
+        let (run, guard) = (run.clone(), guard.clone());
+        let handler = move |request: Request| handle(operation, run.clone(), guard.clone(), request);
+        router = router.route(operation.path, on(filter, handler));
+    }
+    for (access, routes) in added.into_iter().filter(|(_, routes)| routes.has_routes()) {
+        router = router.merge(routes.route_layer(from_fn_with_state((guard.clone(), access), guarded)));
+    }
+    router.layer(map_response(with_default_headers)).with_state(())
+}
+
+async fn with_default_headers(mut response: Response) -> Response {
+    for (name, value) in DEFAULT_HEADERS {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Guards and logs a route that is not in the table of operations.
+async fn guarded(State((guard, access)): State<(Guard, Access)>, request: Request, next: Next) -> Response {
+    let (parts, body) = request.into_parts();
+    let caller = match guard.admit(access, &parts) {
+        Ok(caller) => caller,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let is_change = access == Access::Admin && !matches!(parts.method, Method::GET | Method::HEAD);
+    let (peer, actor) = (Peer::of(&parts), caller.as_ref().map(|it| it.name.clone()).unwrap_or_default());
+    let action = shortened(&format!("{} {}", parts.method, parts.uri.path()));
+    let query = shortened(parts.uri.query().unwrap_or_default());
+    let response = CALLER.scope(caller, next.run(Request::from_parts(parts, body))).await;
+    if is_change {
+        let error = (!response.status().is_success()).then(|| response.status().to_string());
+        guard.record(&actor, peer, &action, query, error).await;
+    }
+    response
+}
+
+async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: Request) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let caller = match guard.admit(operation.access, &parts) {
+        Ok(caller) => caller,
+        Err(refusal) => return refusal.into_response(),
+    };
+    let call = match parse(operation, &mut parts, body).await {
+        Ok(call) => call,
+        Err(error) => return error.into_response(),
+    };
+    let peer = Peer::of(&parts);
+    let result = if operation.is_read() && !matches!(call, ControlCall::backup {}) {
+        CALLER.scope(caller, run(call)).await
+    } else {
+        let (actor, details) = match &call {
+            ControlCall::login { request } => (shortened(&request.name), String::new()),
+            ControlCall::first_login { request } => (shortened(&request.name), String::new()),
+            _ => (caller.as_ref().map(|it| it.name.clone()).unwrap_or_default(), details(&call.arguments())),
+        };
+        // A task of its own, so that the change is finished and logged even if the client disconnects.
+        let change = tokio::spawn(async move {
+            let result = CALLER.scope(caller, run(call)).await;
+            let error = result.as_ref().err().map(|error| shortened(&error.message));
+            guard.record(&actor, peer, operation.name, details, error).await;
+            result
+        });
+        change.await.unwrap_or_else(|error| Err(ControlError::new(ErrorKind::Failed, error.to_string())))
+    };
+    result.map(|reply| respond(operation, peer, reply)).into_response()
+}
+
+async fn parse(operation: &Operation, parts: &mut Parts, body: Body) -> Result<ControlCall, ControlError> {
+    let invalid = |why: String| ControlError::new(ErrorKind::Invalid, format!("invalid request: {why}"));
+    let path = RawPathParams::from_request_parts(parts, &()).await.map_err(|it| invalid(it.body_text()))?;
+    let path: Vec<_> = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let Query(query) =
+        Query::<Vec<(String, String)>>::try_from_uri(&parts.uri).map_err(|it| invalid(it.body_text()))?;
+    let limit = if operation.name == "restore" { BACKUP_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, limit)).await {
+        Ok(Ok(body)) => operation.parse(&path, &query, &body),
+        _ => Err(invalid(format!("the body is incomplete or longer than {limit} bytes"))),
     }
 }
 
-fn reply<T: Serialize>(result: Result<T, ControlError>) -> Response {
-    match result {
-        Ok(value) => Json(value).into_response(),
-        Err(err) => err.into_response(),
+fn respond(operation: &Operation, peer: Peer, mut reply: Value) -> Response {
+    if operation.is_download()
+        && let Ok(Download { file_name, content_type, content }) = serde_json::from_value(reply.take())
+    {
+        let saved = file_name.map(|name| [(CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))]);
+        return (saved, [(CONTENT_TYPE, content_type)], content).into_response();
     }
-}
-
-/// A body, or one sentence on what is wrong with it.
-fn body<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, ControlError> {
-    serde_json::from_slice(bytes)
-        .map_err(|err| ControlError::new(ErrorKind::Invalid, format!("invalid request: {err}")))
-}
-
-/// Whether something is done that others would notice.
-#[derive(Deserialize)]
-struct How {
-    #[serde(default)]
-    force: bool,
-    #[serde(default)]
-    retained: bool,
-}
-
-#[derive(Deserialize)]
-struct OfPath {
-    path: String,
-}
-
-type Shared<C> = State<Arc<C>>;
-
-/// All routes, without any check of who asks.
-pub(crate) fn router<C: Control>(control: Arc<C>) -> Router {
-    Router::new()
-        .route("/v1/status", get(async |State(c): Shared<C>| reply(c.status().await)))
-        .route("/v1/drives", get(async |State(c): Shared<C>| reply(c.drives().await)))
-        .route(
-            "/v1/drives/{id}/fail",
-            post(async |State(c): Shared<C>, Path(id): Path<u32>| reply(c.drive_fail(id).await)),
-        )
-        .route(
-            "/v1/drives/{id}/replace",
-            post(async |State(c): Shared<C>, Path(id): Path<u32>| reply(c.drive_replace(id).await)),
-        )
-        .route("/v1/fsck", post(async |State(c): Shared<C>| reply(c.fsck().await)))
-        .route(
-            "/v1/placement",
-            get(async |State(c): Shared<C>, Query(of): Query<OfPath>| reply(c.placement(of.path).await)),
-        )
-        .route(
-            "/v1/filesystems",
-            get(async |State(c): Shared<C>| reply(c.filesystems().await)).post(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body::<CreateFilesystem>(&bytes) {
-                    Ok(request) => reply(c.filesystem_create(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/filesystems/{name}",
-            delete(async |State(c): Shared<C>, Path(name): Path<String>, Query(how): Query<How>| {
-                reply(
-                    c.filesystem_delete(DeleteFilesystem { name, force: how.force, retained: how.retained })
-                        .await,
-                )
-            }),
-        )
-        .route(
-            "/v1/exports",
-            get(async |State(c): Shared<C>| reply(c.exports().await))
-                .put(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body::<SetExport>(&bytes) {
-                    Ok(export) => reply(
-                        c.export_set(SetExport { path: Export::normal_path(&export.path), ..export }).await,
-                    ),
-                    Err(err) => err.into_response(),
-                })
-                .delete(async |State(c): Shared<C>, Query(of): Query<OfPath>| {
-                    reply(c.export_remove(Export::normal_path(&of.path)).await)
-                }),
-        )
-        .route(
-            "/v1/s3/keys",
-            get(async |State(c): Shared<C>| reply(c.s3_keys().await)).post(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body::<CreateS3Key>(&bytes) {
-                    Ok(request) => reply(c.s3_key_create(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/s3/keys/{access_key}",
-            delete(async |State(c): Shared<C>, Path(key): Path<String>| reply(c.s3_key_delete(key).await)),
-        )
-        .route(
-            "/v1/users",
-            get(async |State(c): Shared<C>| reply(c.users().await)).post(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                    Ok(request) => reply(c.user_create(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/users/{name}",
-            delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.user_delete(name).await)),
-        )
-        .route(
-            "/v1/users/{name}/password",
-            put(async |State(c): Shared<C>, Path(name): Path<String>, bytes: axum::body::Bytes| {
-                match body(&bytes) {
-                    Ok(request) => reply(c.user_set_password(name, request).await),
-                    Err(err) => err.into_response(),
-                }
-            }),
-        )
-        .route(
-            "/v1/addresses",
-            get(async |State(c): Shared<C>| reply(c.addresses().await)).post(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                    Ok(request) => reply(c.address_add(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/addresses/{ip}",
-            delete(async |State(c): Shared<C>, Path(ip): Path<String>| reply(c.address_remove(ip).await)),
-        )
-        .route(
-            "/v1/shares",
-            get(async |State(c): Shared<C>| reply(c.shares().await)).put(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                    Ok(request) => reply(c.share_set(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/shares/{name}",
-            delete(async |State(c): Shared<C>, Path(name): Path<String>| reply(c.share_remove(name).await)),
-        )
-        .route(
-            "/v1/mount-tokens",
-            get(async |State(c): Shared<C>| reply(c.mount_tokens().await)).post(
-                async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                    Ok(request) => reply(c.mount_token_create(request).await),
-                    Err(err) => err.into_response(),
-                },
-            ),
-        )
-        .route(
-            "/v1/mount-tokens/{name}",
-            delete(async |State(c): Shared<C>, Path(name): Path<String>| {
-                reply(c.mount_token_revoke(name).await)
-            }),
-        )
-        .route(
-            "/v1/cluster",
-            post(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                Ok(request) => reply(c.cluster_create(request).await),
-                Err(err) => err.into_response(),
-            }),
-        )
-        .route("/v1/cluster/tokens", post(async |State(c): Shared<C>| reply(c.cluster_token().await)))
-        .route(
-            "/v1/cluster/join",
-            post(async |State(c): Shared<C>, bytes: axum::body::Bytes| match body(&bytes) {
-                Ok(request) => reply(c.cluster_join(request).await),
-                Err(err) => err.into_response(),
-            }),
-        )
-        .route("/v1/nodes", get(async |State(c): Shared<C>| reply(c.nodes().await)))
-        .route(
-            "/v1/nodes/{id}",
-            delete(async |State(c): Shared<C>, Path(id): Path<u32>| reply(c.node_remove(id).await)),
-        )
-        .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"))
-        .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
-        .with_state(control)
+    // The session's secret goes into the cookie only, where scripts cannot read it.
+    let secret = reply.as_object_mut().and_then(|fields| fields.remove("cookie"));
+    let cookie = match operation.name {
+        "login" | "first_login" | "logout" => peer.set_cookie(secret.as_ref().and_then(Value::as_str)),
+        _ => None,
+    };
+    (cookie.map(|cookie| [(SET_COOKIE, cookie)]), Json(reply)).into_response()
 }

@@ -1,28 +1,45 @@
-//! The doors: a Unix socket in the data folder, and a TCP address behind the token.
+//! The listeners: a Unix socket in the data directory, HTTP and HTTPS.
 
-use crate::bounded::Bounded;
-use crate::control::{Control, ControlError, ErrorKind};
-use crate::routes::router;
+use crate::guard::{Gate, Guard, Peer};
+use crate::routes::{Run, router};
 use crate::socket::short_path;
 use crate::token::Token;
-use axum::extract::{Request, State};
-use axum::http::header::AUTHORIZATION;
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
-use std::future::Future;
+use crate::{Access, Control, ControlCall, openapi};
+use axum::Router;
+use axum::serve::Listener;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use serde_json::{Value, json};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
 
-/// Connections that each door holds at once.
+/// Connections that each listener holds at once; further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 128;
-/// How long requests under way have at the end.
+/// How long requests in progress have at the end.
 const DRAIN: Duration = Duration::from_secs(2);
+/// How long a TLS handshake, or the wait for a request's headers, may take.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the acceptor with the current certificate.
+type Acceptor = Arc<dyn Fn() -> TlsAcceptor + Send + Sync>;
+
+/// A connection of any kind.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Why the interface cannot be offered.
 #[derive(Debug, thiserror::Error)]
@@ -40,11 +57,14 @@ pub enum AdminError {
     Folder(#[from] io::Error),
 }
 
-/// Both doors, open but not yet served.
+/// The listeners, open but not yet served.
 pub struct AdminDoors {
     unix: UnixListener,
     tcp: TcpListener,
-    token: Token,
+    tls: Option<(TcpListener, Acceptor)>,
+    guard: Guard,
+    added: Vec<(Access, Router)>,
+    document: Value,
 }
 
 impl AdminDoors {
@@ -64,7 +84,8 @@ impl AdminDoors {
         let tcp = TcpListener::bind(listen)
             .await
             .map_err(|source| AdminError::Listen { address: listen, source })?;
-        Ok(AdminDoors { unix, tcp, token })
+        let guard = Guard { token, gate: None };
+        Ok(AdminDoors { unix, tcp, tls: None, guard, added: Vec::new(), document: openapi() })
     }
 
     /// The TCP address, with the port that was taken.
@@ -75,7 +96,38 @@ impl AdminDoors {
         self.tcp.local_addr()
     }
 
-    /// Serves until `stop` is ready and the requests under way are answered, or have had two
+    /// Also serves HTTPS on `listener`.
+    #[must_use]
+    pub fn with_tls(
+        self,
+        listener: TcpListener,
+        acceptor: impl Fn() -> TlsAcceptor + Send + Sync + 'static,
+    ) -> AdminDoors {
+        AdminDoors { tls: Some((listener, Arc::new(acceptor))), ..self }
+    }
+
+    /// Admits the sessions and API tokens of `gate`, and logs changes there.
+    #[must_use]
+    pub fn with_gate(mut self, gate: Arc<dyn Gate>) -> AdminDoors {
+        self.guard.gate = Some(gate);
+        self
+    }
+
+    /// Adds routes that are not in the table of operations. They must have no fallback.
+    #[must_use]
+    pub fn with_routes(mut self, access: Access, routes: Router) -> AdminDoors {
+        self.added.push((access, routes));
+        self
+    }
+
+    /// Adds the description of such routes to the OpenAPI document.
+    #[must_use]
+    pub fn with_openapi(mut self, document: utoipa::openapi::OpenApi) -> AdminDoors {
+        openapi::merge(&mut self.document, &json!(document));
+        self
+    }
+
+    /// Serves until `stop` is ready and the requests in progress are answered, or have had two
     /// seconds for it: a client that never finishes its request does not keep the daemon.
     ///
     /// # Errors
@@ -85,35 +137,77 @@ impl AdminDoors {
         control: Arc<C>,
         stop: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
-        let routes = router(control);
-        let guarded = routes.clone().layer(from_fn_with_state(self.token, guard));
+        let run: Run = Arc::new(move |call: ControlCall| {
+            let control = control.clone();
+            Box::pin(async move { call.run(&*control).await })
+        });
         let (ended, end) = watch::channel(());
-        let unix = axum::serve(Bounded::new(self.unix, CONNECTIONS_MAX), routes)
-            .with_graceful_shutdown(closed(end.clone()));
-        let tcp =
-            axum::serve(Bounded::new(self.tcp, CONNECTIONS_MAX), guarded).with_graceful_shutdown(closed(end));
-        let stopped = async move {
-            stop.await;
-            drop(ended);
-            tokio::time::sleep(DRAIN).await;
-        };
+        let listeners = self.start(run, &end)?;
+        stop.await;
+        drop(ended);
+        // Dropping the tasks closes the connections that are left.
+        drop(timeout(DRAIN, listeners.join_all()).await);
+        Ok(())
+    }
+
+    fn start(self, run: Run, end: &watch::Receiver<()>) -> io::Result<JoinSet<()>> {
+        let routes = router(run, self.guard, self.added, self.document);
+        let mut listeners = JoinSet::new();
+        listeners.spawn(accept(self.unix, |_| Peer::Socket, None, routes.clone(), end.clone()));
+        let secure = self.tls.map(|(listener, acceptor)| (listener, Some(acceptor)));
+        for (listener, acceptor) in secure.into_iter().chain([(self.tcp, None)]) {
+            let (port, tls) = (listener.local_addr()?.port(), acceptor.is_some());
+            let peer = move |from: SocketAddr| Peer::Network { address: from.ip(), port, tls };
+            listeners.spawn(accept(listener, peer, acceptor, routes.clone(), end.clone()));
+        }
+        Ok(listeners)
+    }
+}
+
+async fn accept<L: Listener>(
+    mut listener: L,
+    peer: impl Fn(L::Addr) -> Peer,
+    acceptor: Option<Acceptor>,
+    routes: Router,
+    mut end: watch::Receiver<()>,
+) {
+    let mut connections = JoinSet::new();
+    loop {
         tokio::select! {
-            (unix, tcp) = async { tokio::join!(unix.into_future(), tcp.into_future()) } => unix.and(tcp),
-            () = stopped => Ok(()),
+            (stream, from) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let acceptor = acceptor.as_ref().map(|current| current());
+                connections.spawn(connection(Box::new(stream), peer(from), acceptor, routes.clone(), end.clone()));
+            }
+            Some(_) = connections.join_next() => {}
+            _ = end.changed() => break,
         }
     }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
 }
 
-/// Ready when the sender is gone.
-async fn closed(mut end: watch::Receiver<()>) {
-    while end.changed().await.is_ok() {}
-}
-
-async fn guard(State(token): State<Token>, request: Request, next: Next) -> Response {
-    let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    if token.opens(header) {
-        return next.run(request).await;
+async fn connection(
+    mut stream: Box<dyn Stream>,
+    peer: Peer,
+    acceptor: Option<TlsAcceptor>,
+    routes: Router,
+    mut end: watch::Receiver<()>,
+) {
+    if let Some(acceptor) = acceptor {
+        let Ok(Ok(secured)) = timeout(IDLE_TIMEOUT, acceptor.accept(stream)).await else { return };
+        stream = Box::new(secured);
     }
-    let message = "this address requires the bearer token from admin.token in the data directory";
-    ControlError::new(ErrorKind::Denied, message).into_response()
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        routes.call(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    let mut served = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        _ = served.as_mut() => return,
+        _ = end.changed() => served.as_mut().graceful_shutdown(),
+    }
+    drop(served.await);
 }

@@ -1,9 +1,10 @@
 //! Requests and reports about SMB shares.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// A share to add or change. An omitted field keeps its value.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetShare {
     /// The name that clients connect to.
@@ -17,7 +18,7 @@ pub struct SetShare {
 }
 
 /// One share.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ShareReport {
     /// The name that clients connect to.
     pub name: String,
@@ -30,7 +31,7 @@ pub struct ShareReport {
 }
 
 /// `plexus share list`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Shares {
     /// All shares, sorted by name.
     pub shares: Vec<ShareReport>,

@@ -39,6 +39,7 @@ impl Control for Small {
             webhooks: Vec::new(),
             uptime_seconds: 1,
             cluster: None,
+            alerts: Vec::new(),
         })
     }
 

@@ -170,6 +170,7 @@ mod tests {
             webhooks: Vec::new(),
             uptime_seconds: 5,
             cluster: None,
+            alerts: Vec::new(),
         }
     }
 

@@ -62,6 +62,7 @@ impl Control for Damaged {
             webhooks: Vec::new(),
             uptime_seconds: 0,
             cluster: None,
+            alerts: Vec::new(),
         })
     }
 

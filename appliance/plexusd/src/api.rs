@@ -3,10 +3,10 @@
 use crate::cluster_mode::Enroller;
 use crate::core::{Core, Shared};
 use crate::core_admin::{CoreAdmin, StorageStatus, failed};
-use crate::heads::{Heads, settings_methods};
+use crate::heads::Heads;
 use admin::{
-    ChunkPlace, ChunkPlaces, Control, ControlError, CreateFilesystem, DeleteFilesystem, DriveState,
-    ErrorKind, FilesystemReport, Filesystems, NodeReport, NodeState, Removal, Status,
+    ChunkPlace, ChunkPlaces, Control, ControlError, DeleteFilesystem, DriveState, ErrorKind, NodeReport,
+    NodeState, Removal, Status,
 };
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
@@ -42,11 +42,6 @@ impl Daemon {
             heads,
             enroller,
         }
-    }
-
-    /// For [`settings_methods`]; a single node's servers always run.
-    async fn heads(&self) -> Result<&Heads<Shared>, ControlError> {
-        Ok(&self.heads)
     }
 
     async fn storage(&self) -> Result<StorageStatus, ControlError> {
@@ -104,6 +99,16 @@ fn not_a_cluster() -> ControlError {
 }
 
 impl Control for Daemon {
+    /// The protocol servers, then the frontend.
+    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
+        Box::pin(async move {
+            match call.try_run(&*self.heads).await {
+                Some(result) => result,
+                None => call.run(&self.core).await,
+            }
+        })
+    }
+
     async fn status(&self) -> Result<Status, ControlError> {
         let status = self.core.status(self.storage()).await?;
         Ok(self.heads.with_addresses(Status { webhooks: self.heads.webhooks(), ..status }))
@@ -145,10 +150,6 @@ impl Control for Daemon {
         detached(async move { drives.replace(id).await }).await
     }
 
-    async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {
-        self.core.fsck().await
-    }
-
     async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
         let file = self.core.find(&path).await.map_err(|e| failed(&path, e))?;
         let stripes = self.core.files.stripes_of(file).await.map_err(|e| failed(&path, e))?;
@@ -174,14 +175,6 @@ impl Control for Daemon {
             }
         }
         Ok(ChunkPlaces { chunks })
-    }
-
-    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
-        self.core.filesystems().await
-    }
-
-    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
-        self.core.filesystem_create(request).await
     }
 
     async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
@@ -247,6 +240,4 @@ impl Control for Daemon {
     async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
         Err(ControlError::new(ErrorKind::NotFound, format!("{ip} is not a floating address")))
     }
-
-    settings_methods!();
 }

@@ -98,6 +98,7 @@ impl CoreAdmin {
             webhooks: Vec::new(),
             uptime_seconds: self.started.elapsed().as_secs(),
             cluster: None,
+            alerts: Vec::new(),
         })
     }
 
@@ -237,6 +238,25 @@ impl CoreAdmin {
         self.shared.gone(fs).await;
         let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
         Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
+    }
+}
+
+/// The operations that need only the frontend. Each calls the inherent method of its name.
+impl admin::Control for CoreAdmin {
+    async fn fsck(&self) -> Result<FsckReport, ControlError> {
+        CoreAdmin::fsck(self).await
+    }
+
+    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
+        CoreAdmin::filesystems(self).await
+    }
+
+    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
+        CoreAdmin::filesystem_create(self, request).await
+    }
+
+    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        CoreAdmin::filesystem_delete(self, request).await
     }
 }
 

@@ -4,7 +4,7 @@ mod floating;
 mod settings;
 
 pub(crate) use floating::AddressServers;
-pub(crate) use settings::{Settings, settings_methods};
+pub(crate) use settings::Settings;
 
 use crate::args::Options;
 use crate::cluster_mode::AddressStore;

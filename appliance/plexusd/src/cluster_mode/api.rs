@@ -2,10 +2,9 @@
 
 use super::forward::{OWNER_TIMEOUT, no_owner, to_owner};
 use super::{Context, control_error};
-use crate::heads::{Heads, settings_methods};
+use crate::heads::Heads;
 use admin::{
-    Control, ControlCall, ControlError, CreateFilesystem, DeleteFilesystem, ErrorKind, FilesystemReport,
-    Filesystems, NodeReport, NodeState, Removal, Status,
+    Control, ControlCall, ControlError, DeleteFilesystem, ErrorKind, NodeReport, NodeState, Removal, Status,
 };
 use client::VfsClient;
 use control::topology::{NodeRecord, Topology};
@@ -69,15 +68,25 @@ impl NodeAdmin {
 }
 
 impl Control for NodeAdmin {
+    /// This node's protocol servers, then the owner.
+    fn otherwise(&self, call: ControlCall) -> admin::Answer<'_> {
+        Box::pin(async move {
+            let heads = self.heads().await?;
+            match call.try_run(&*heads).await {
+                Some(result) => result,
+                None if call.operation().is_read() || matches!(call, ControlCall::fsck {}) => {
+                    self.read(call).await
+                }
+                None => self.change(call).await,
+            }
+        })
+    }
+
     async fn status(&self) -> Result<Status, ControlError> {
         let status: Status = self.read(ControlCall::status {}).await?;
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let status = Status { version, uptime_seconds: self.started.elapsed().as_secs(), ..status };
         Ok(self.heads().await?.with_addresses(status))
-    }
-
-    async fn drives(&self) -> Result<admin::Drives, ControlError> {
-        self.read(ControlCall::drives {}).await
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
@@ -92,20 +101,8 @@ impl Control for NodeAdmin {
         self.change_drive(ControlCall::drive_replace { id }, is_replaced).await
     }
 
-    async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {
-        self.read(ControlCall::fsck {}).await
-    }
-
     async fn placement(&self, _: String) -> Result<admin::ChunkPlaces, ControlError> {
         Err(ControlError::not_yet("explain placement in a cluster"))
-    }
-
-    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
-        self.read(ControlCall::filesystems {}).await
-    }
-
-    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
-        self.change(ControlCall::filesystem_create { request }).await
     }
 
     async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
@@ -181,6 +178,4 @@ impl Control for NodeAdmin {
     async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
         self.context.addresses.remove(&ip).await
     }
-
-    settings_methods!();
 }

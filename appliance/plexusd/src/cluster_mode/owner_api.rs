@@ -2,10 +2,7 @@
 
 use super::{Context, control_error};
 use crate::core_admin::{CoreAdmin, StorageStatus};
-use admin::{
-    ClusterStatus, Control, ControlError, CreateFilesystem, DeleteFilesystem, DriveFault, DriveState,
-    ErrorKind, FilesystemReport, Filesystems, Removal, Status,
-};
+use admin::{ClusterStatus, Control, ControlError, DriveFault, DriveState, ErrorKind, Status};
 use cluster::CellState;
 use control::topology::repair::Observed;
 use control::topology::{drive_number, node_of_drive};
@@ -94,6 +91,10 @@ impl OwnerAdmin {
 }
 
 impl Control for OwnerAdmin {
+    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
+        call.run(&self.core)
+    }
+
     async fn status(&self) -> Result<Status, ControlError> {
         let status = self.core.status(self.storage()).await?;
         let (node, topology) = (&self.context.node, self.context.node.topology());
@@ -158,21 +159,5 @@ impl Control for OwnerAdmin {
             .change(|topology, observed| topology.remove_node(id, observed))
             .await
             .map_err(control_error)
-    }
-
-    async fn fsck(&self) -> Result<admin::FsckReport, ControlError> {
-        self.core.fsck().await
-    }
-
-    async fn filesystems(&self) -> Result<Filesystems, ControlError> {
-        self.core.filesystems().await
-    }
-
-    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
-        self.core.filesystem_create(request).await
-    }
-
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
-        self.core.filesystem_delete(request).await
     }
 }

@@ -10,6 +10,7 @@ use admin::{ControlError, DeleteFilesystem, ErrorKind, Removal};
 use config::Config;
 use control::documents::Documents;
 use env::Random;
+use serve::Export;
 use std::error::Error;
 use std::sync::Arc;
 use vfs::Vfs;
@@ -96,69 +97,57 @@ impl<V: Vfs> Heads<V> {
     }
 }
 
-/// The methods of [`admin::Control`] for the four tables, for a type with an `async fn heads`.
-macro_rules! settings_methods {
-    () => {
-        async fn exports(&self) -> Result<admin::Exports, ControlError> {
-            Ok(admin::Exports { exports: self.heads().await?.exports.list().await })
-        }
+/// The operations that every node answers with its own protocol servers.
+impl<V: Vfs> admin::Control for Heads<V> {
+    async fn exports(&self) -> Result<admin::Exports, ControlError> {
+        Ok(admin::Exports { exports: self.exports.list().await })
+    }
 
-        async fn export_set(&self, export: admin::SetExport) -> Result<(), ControlError> {
-            self.heads().await?.exports.set(export).await
-        }
+    async fn export_set(&self, export: admin::SetExport) -> Result<(), ControlError> {
+        self.exports.set(admin::SetExport { path: Export::normal_path(&export.path), ..export }).await
+    }
 
-        async fn export_remove(&self, path: String) -> Result<(), ControlError> {
-            self.heads().await?.exports.remove(&path).await
-        }
+    async fn export_remove(&self, path: String) -> Result<(), ControlError> {
+        self.exports.remove(&Export::normal_path(&path)).await
+    }
 
-        async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {
-            Ok(admin::S3Keys { keys: self.heads().await?.keys.list().await })
-        }
+    async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {
+        Ok(admin::S3Keys { keys: self.keys.list().await })
+    }
 
-        async fn s3_key_create(
-            &self,
-            request: admin::CreateS3Key,
-        ) -> Result<admin::S3KeyReport, ControlError> {
-            self.heads().await?.keys.create(request).await
-        }
+    async fn s3_key_create(&self, request: admin::CreateS3Key) -> Result<admin::S3KeyReport, ControlError> {
+        self.keys.create(request).await
+    }
 
-        async fn s3_key_delete(&self, access_key: String) -> Result<(), ControlError> {
-            self.heads().await?.keys.delete(&access_key).await
-        }
+    async fn s3_key_delete(&self, access_key: String) -> Result<(), ControlError> {
+        self.keys.delete(&access_key).await
+    }
 
-        async fn users(&self) -> Result<admin::Users, ControlError> {
-            Ok(admin::Users { users: self.heads().await?.users.list() })
-        }
+    async fn users(&self) -> Result<admin::Users, ControlError> {
+        Ok(admin::Users { users: self.users.list() })
+    }
 
-        async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
-            self.heads().await?.users.create(request).await
-        }
+    async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        self.users.create(request).await
+    }
 
-        async fn user_set_password(
-            &self,
-            name: String,
-            request: admin::SetPassword,
-        ) -> Result<(), ControlError> {
-            self.heads().await?.users.set_password(name, &request.password).await
-        }
+    async fn user_set_password(&self, name: String, request: admin::SetPassword) -> Result<(), ControlError> {
+        self.users.set_password(name, &request.password).await
+    }
 
-        async fn user_delete(&self, name: String) -> Result<(), ControlError> {
-            self.heads().await?.users.delete(name).await
-        }
+    async fn user_delete(&self, name: String) -> Result<(), ControlError> {
+        self.users.delete(name).await
+    }
 
-        async fn shares(&self) -> Result<admin::Shares, ControlError> {
-            Ok(admin::Shares { shares: self.heads().await?.shares.list() })
-        }
+    async fn shares(&self) -> Result<admin::Shares, ControlError> {
+        Ok(admin::Shares { shares: self.shares.list() })
+    }
 
-        async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
-            let heads = self.heads().await?;
-            heads.shares.set(&*heads.files, request).await
-        }
+    async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
+        self.shares.set(&*self.files, request).await
+    }
 
-        async fn share_remove(&self, name: String) -> Result<(), ControlError> {
-            self.heads().await?.shares.remove(&name).await
-        }
-    };
+    async fn share_remove(&self, name: String) -> Result<(), ControlError> {
+        self.shares.remove(&name).await
+    }
 }
-
-pub(crate) use settings_methods;

@@ -1,0 +1,164 @@
+//! Requests and reports about administrators, their sessions and API tokens.
+
+use crate::Password;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The least role that an operation needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    /// No login.
+    Public,
+    /// Any role.
+    ReadOnly,
+    /// The admin role.
+    Admin,
+}
+
+/// What an administrator or API token may do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// See state and settings, but no file contents, secrets or backups.
+    ReadOnly,
+    /// Everything.
+    Admin,
+}
+
+/// What the login page needs to know.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LoginState {
+    /// Whether there is no administrator yet.
+    pub first_login: bool,
+}
+
+/// An administrator's credentials.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Login {
+    /// The administrator's name.
+    pub name: String,
+    /// The password.
+    pub password: Password,
+}
+
+/// The first administrator.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FirstLogin {
+    /// The content of the file `first-password` in the data directory.
+    pub first_password: Password,
+    /// The new administrator's name.
+    pub name: String,
+    /// The new administrator's password, of 8 to 256 characters.
+    pub password: Password,
+}
+
+/// The caller of an operation.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Session {
+    /// The administrator's name; `token:NAME` for an API token.
+    pub name: String,
+    /// The role.
+    pub role: Role,
+    /// When the session or token expires, in seconds since 1970.
+    pub expires: Option<i64>,
+    /// The secret of a browser session. The server sends it only as a cookie.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub cookie: Option<String>,
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").field("name", &self.name).field("role", &self.role).finish_non_exhaustive()
+    }
+}
+
+/// A change of the caller's own password.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangePassword {
+    /// The current password.
+    pub old_password: Password,
+    /// The new one, of 8 to 256 characters.
+    pub password: Password,
+}
+
+/// An administrator to create.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateAdministrator {
+    /// 1 to 64 letters, digits, ".", "_", "-" or "@".
+    pub name: String,
+    /// The role.
+    pub role: Role,
+    /// 8 to 256 characters; only a hash is stored.
+    pub password: Password,
+}
+
+/// A change of an administrator. An omitted field keeps its value.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetAdministrator {
+    /// The role.
+    pub role: Option<Role>,
+    /// The password; a new one ends the administrator's sessions.
+    pub password: Option<Password>,
+}
+
+/// One administrator.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Administrator {
+    /// The name.
+    pub name: String,
+    /// The role.
+    pub role: Role,
+    /// When it was created, in seconds since 1970.
+    pub created: i64,
+    /// Whether this node refuses its logins after too many wrong passwords.
+    pub locked: bool,
+}
+
+/// `plexus admin list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Administrators {
+    /// All administrators, sorted by name.
+    pub administrators: Vec<Administrator>,
+}
+
+/// An API token to create.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateApiToken {
+    /// The name under which it is listed, logged and revoked.
+    pub name: String,
+    /// The role.
+    pub role: Role,
+    /// The number of days until it expires; it does not if omitted.
+    pub days: Option<u16>,
+}
+
+/// One API token.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ApiToken {
+    /// Its name.
+    pub name: String,
+    /// The role.
+    pub role: Role,
+    /// When it was created, in seconds since 1970.
+    pub created: i64,
+    /// When it expires, in seconds since 1970.
+    pub expires: Option<i64>,
+    /// The token itself; only in the reply to its creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<Password>,
+}
+
+/// `plexus admin token list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ApiTokens {
+    /// All tokens, sorted by name.
+    pub tokens: Vec<ApiToken>,
+}
