@@ -21,6 +21,8 @@ mod monitoring;
 mod mount_tokens;
 mod openapi;
 mod operation;
+#[cfg(test)]
+mod reference_tests;
 mod report;
 mod routes;
 mod server;

@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod admin;
 mod cluster;
 mod export_option;
 mod exports;
@@ -95,6 +96,12 @@ pub struct Config {
     pub s3_webhooks: Vec<Webhook>,
     /// Where the administration interface listens.
     pub admin_listen: SocketAddr,
+    /// Where it listens for HTTPS.
+    pub admin_tls_listen: Option<SocketAddr>,
+    /// Its certificate; `None` is a self-signed one.
+    pub admin_tls_certificate: Option<PathBuf>,
+    /// That certificate's key.
+    pub admin_tls_key: Option<PathBuf>,
     /// The cluster port's address where `cluster create` or `join` names none; `None`: the machine's routed
     /// address with [`CLUSTER_PORT`].
     pub cluster_listen: Option<SocketAddr>,

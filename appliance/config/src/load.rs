@@ -157,6 +157,10 @@ impl Config {
             let problem = "`s3.tls_certificate` and `s3.tls_key` must be given together";
             return conflict(&["s3.tls_certificate", "s3.tls_key"], problem.to_owned());
         }
+        if self.admin_tls_certificate.is_some() != self.admin_tls_key.is_some() {
+            let problem = "`admin.tls_certificate` and `admin.tls_key` must be given together";
+            return conflict(&["admin.tls_certificate", "admin.tls_key"], problem.to_owned());
+        }
         if self.s3_listen.or(self.s3_tls_listen).is_some() && !is_signable_region(&self.s3_region) {
             let problem = format!(
                 "`s3.region` is {:?}, but clients can sign only for lower-case letters, digits and \"-\"",
@@ -171,6 +175,7 @@ impl Config {
             ("s3.tls_listen", self.s3_tls_listen),
             ("nfs.listen", Some(self.nfs_listen)),
             ("admin.listen", Some(self.admin_listen)),
+            ("admin.tls_listen", self.admin_tls_listen),
             ("cluster.listen", self.cluster_listen),
         ];
         for (at, &(key, address)) in listeners.iter().enumerate() {

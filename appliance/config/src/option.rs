@@ -103,6 +103,9 @@ impl Default for Config {
             s3_lifecycle_day: Duration::from_secs(DAY_SECONDS),
             s3_webhooks: Vec::new(),
             admin_listen: listen(8420),
+            admin_tls_listen: None,
+            admin_tls_certificate: None,
+            admin_tls_key: None,
             cluster_listen: None,
             cluster_replace_after: Duration::from_secs(600),
             upgrade_automatic: true,
@@ -424,6 +427,9 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         },
         show: |config| format!("\"{}\"", config.admin_listen),
     },
+    crate::admin::TLS_LISTEN,
+    crate::admin::TLS_CERTIFICATE,
+    crate::admin::TLS_KEY,
     crate::cluster::LISTEN,
     crate::cluster::REPLACE_AFTER,
     crate::upgrade::AUTOMATIC,
@@ -540,13 +546,13 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
 ];
 
 /// A path, or what the cluster has of its own.
-fn read_file_or_own(value: &Value) -> Option<Option<PathBuf>> {
+pub(crate) fn read_file_or_own(value: &Value) -> Option<Option<PathBuf>> {
     match value.text()? {
         "own" => Some(None),
         _ => value.local_path().map(Some),
     }
 }
 
-fn show_file_or_own(file: Option<&PathBuf>) -> String {
+pub(crate) fn show_file_or_own(file: Option<&PathBuf>) -> String {
     quoted(&file.map_or("own".into(), |path| path.to_string_lossy()))
 }

@@ -15,6 +15,8 @@ pub(crate) struct Arguments {
     /// Print JSON for programs
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) remote: crate::remote::Remote,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -71,6 +73,32 @@ pub(crate) enum Command {
         /// Also show raw capacity, the cache and background jobs
         #[arg(long, short)]
         verbose: bool,
+    },
+    /// Show throughput, operations and latency of each protocol, refreshed every two seconds
+    Top {
+        /// Print once and exit, as when the output is not a terminal
+        #[arg(long)]
+        once: bool,
+    },
+    /// List alerts, and set where they are sent
+    #[command(subcommand)]
+    Alert(crate::alert::AlertCommand),
+    /// Show the event log: changes, logins and alerts of all nodes
+    Events {
+        /// The number of newest events, up to 1000
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        limit: u32,
+    },
+    /// Manage administrators and API tokens
+    #[command(subcommand)]
+    Admin(crate::administrators::AdminCommand),
+    /// Save or restore the configuration
+    #[command(subcommand)]
+    Backup(crate::backup::BackupCommand),
+    /// Write a tar archive of state and settings, without secrets
+    SupportBundle {
+        /// The file to create
+        file: PathBuf,
     },
     /// Print a completion script for a shell
     Completions {

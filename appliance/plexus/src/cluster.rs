@@ -104,6 +104,7 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
 
 /// Waits until the daemon, which restarts after a create or join, answers as the cluster node `id`.
 pub(crate) async fn restarted(client: &Client, id: u32) -> io::Result<NodeReport> {
+    let _progress = crate::progress::spinner("waiting for the daemon to restart");
     let poll = async {
         loop {
             let nodes = client.nodes().await.map(|list| list.nodes).unwrap_or_default();

@@ -3,13 +3,11 @@
 use crate::printable::printable;
 use crate::run::Failure;
 use admin::{Client, Removal};
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::time::Duration;
 
 /// Time between two looks.
 const PERIOD: Duration = Duration::from_millis(200);
-/// Characters of a bar.
-const WIDTH: usize = 30;
 
 /// Whether who is asked says yes.
 pub(crate) fn confirmed(name: &str) -> io::Result<bool> {
@@ -25,7 +23,7 @@ pub(crate) fn confirmed(name: &str) -> io::Result<bool> {
 
 /// Waits until nothing is left of it; people see how far it is.
 pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure> {
-    let seen = io::stderr().is_terminal();
+    let progress = crate::progress::bar("removing", 100);
     let mut most = begun.clone();
     loop {
         let status = client.status().await?;
@@ -34,13 +32,8 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
             most.inodes = most.inodes.max(left.inodes);
             most.left = most.left.max(left.left);
         }
-        if seen {
-            eprint!("\r{}", bar(&most, left));
-        }
+        progress.set_position(percent(&most, left));
         if left.is_none() {
-            if seen {
-                eprintln!();
-            }
             return Ok(());
         }
         tokio::time::sleep(PERIOD).await;
@@ -48,13 +41,10 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
 }
 
 /// How much of `most` is gone.
-fn bar(most: &Removal, left: Option<&Removal>) -> String {
+fn percent(most: &Removal, left: Option<&Removal>) -> u64 {
     let part = |left: u64, most: u64| if most == 0 { 0.0 } else { left as f64 / most as f64 };
     let left = left.map_or(0.0, |now| (part(now.inodes, most.inodes) + part(now.left, most.left)) / 2.0);
-    let done = 1.0 - left.clamp(0.0, 1.0);
-    // Between 0 and WIDTH.
-    let full = (done * WIDTH as f64) as usize;
-    format!("[{}{}] {:3.0} %", "#".repeat(full), "-".repeat(WIDTH - full), done * 100.0)
+    ((1.0 - left.clamp(0.0, 1.0)) * 100.0) as u64
 }
 
 #[cfg(test)]
@@ -65,10 +55,8 @@ mod tests {
     fn a_bar_fills_and_never_overflows() {
         let of = |inodes, left| Removal { id: 1, name: "f".to_owned(), inodes, left };
         let most = of(10, 100);
-        assert_eq!(bar(&most, Some(&most)), format!("[{}]   0 %", "-".repeat(30)));
-        assert_eq!(bar(&most, Some(&of(0, 100))), format!("[{}{}]  50 %", "#".repeat(15), "-".repeat(15)));
-        assert_eq!(bar(&most, None), format!("[{}] 100 %", "#".repeat(30)));
-        assert!(bar(&most, Some(&of(1000, 1000))).contains("  0 %"));
-        assert!(bar(&of(0, 0), Some(&of(0, 0))).contains("100 %"));
+        let steps = [Some(most.clone()), Some(of(0, 100)), None, Some(of(1000, 1000))];
+        assert_eq!(steps.map(|left| percent(&most, left.as_ref())), [0, 50, 100, 0]);
+        assert_eq!(percent(&of(0, 0), Some(&of(0, 0))), 100);
     }
 }

@@ -1,33 +1,27 @@
-//! A check of everything, during which people see how far it is.
+//! `plexus fsck`, with its progress.
 
 use admin::{Client, ClientError, FsckReport};
-use std::io::{self, IsTerminal};
+use indicatif::ProgressBar;
 use std::time::Duration;
 
-/// Time between two looks.
-const PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Has everything checked, and waits for the report.
+/// Runs the check and waits for the report.
 pub(crate) async fn run(client: &Client) -> Result<FsckReport, ClientError> {
-    if !io::stderr().is_terminal() {
-        return client.fsck().await;
-    }
-    let report = tokio::select! {
+    let progress = crate::progress::spinner("checking");
+    tokio::select! {
         report = client.fsck() => report,
-        never = show(client) => match never {},
-    };
-    // Whatever was shown goes.
-    eprint!("\r\x1b[K");
-    report
+        never = show(client, &progress), if !progress.is_hidden() => match never {},
+    }
 }
 
-async fn show(client: &Client) -> std::convert::Infallible {
+async fn show(client: &Client, progress: &ProgressBar) -> std::convert::Infallible {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if let Ok(status) = client.status().await
             && let Some(read) = status.checking
         {
-            eprint!("\r{read} records read");
+            progress.set_message(format!("checking: {read} records read"));
         }
     }
 }

@@ -3,22 +3,29 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod administrators;
+mod alert;
 mod arguments;
+mod backup;
 mod called_by_mount;
 mod cluster;
 mod delete;
 mod demo;
+mod events;
 mod fsck;
 mod mount;
 mod mount_options;
 mod mount_token;
 mod printable;
+mod progress;
 mod reachability;
 mod reference;
+mod remote;
 mod run;
 mod share;
 mod status;
 mod text;
+mod top;
 mod user;
 
 use clap::Parser;

@@ -7,7 +7,7 @@ use crate::arguments::{
 use crate::mount_options::Options;
 use crate::printable::printable;
 use crate::{cluster, delete, demo, fsck, mount, mount_token, reference, share, status, text, user};
-use admin::{Client, ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
+use admin::{ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
 use serde::Serialize;
@@ -49,12 +49,18 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
 
 async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
     let data = arguments.data();
-    let client = Client::new(&data);
+    let client = arguments.remote.client(&data, &arguments.command)?;
     let out = Output { json: arguments.json };
     match arguments.command {
         Command::Status { verbose } => {
             out.say(&client.status().await?, |report| status::text(report, verbose))?
         }
+        Command::Top { once } => crate::top::run(once || arguments.json, &client, &out).await?,
+        Command::Alert(command) => return crate::alert::run(command, &client, &out).await,
+        Command::Events { limit } => crate::events::run(limit, &client, &out).await?,
+        Command::Admin(command) => crate::administrators::run(command, &client, &out).await?,
+        Command::Backup(command) => crate::backup::run(command, &client, &out).await?,
+        Command::SupportBundle { file } => crate::backup::support_bundle(&file, &client, &out).await?,
         Command::Completions { shell } => reference::completions(shell)?,
         Command::Man { directory } => reference::man_pages(&directory)?,
         Command::Cluster(command) => cluster::run(command, &client, &out).await?,

@@ -17,10 +17,17 @@ impl Lines {
     }
 }
 
+fn count(number: u64, one: &str, several: &str) -> String {
+    format!("{number} {}", if number == 1 { one } else { several })
+}
+
 pub(crate) fn text(status: &Status, verbose: bool) -> String {
     let mut lines = Lines::default();
     health(&mut lines, status);
     space(&mut lines, &status.capacity);
+    for alert in &status.alerts {
+        lines.add("alert", format!("{}: {}", word(&alert.severity), alert.message));
+    }
     for (protocol, address) in [("nfs", &status.nfs), ("smb", &status.smb), ("s3", &status.s3)] {
         lines.add(protocol, address.as_deref().unwrap_or("not served"));
     }
@@ -44,15 +51,19 @@ fn health(lines: &mut Lines, status: &Status) {
                 if nodes_down == 1 { "a node is".to_owned() } else { format!("{nodes_down} nodes are") };
             lines.add("reason", format!("{down} down; see `plexus node list`"))
         }
+        (Health::Degraded, _) if status.drive_faults.iter().any(|it| it.reason.starts_with("the voter")) => {
+            lines.add("reason", "a voter has failed; see the drive below")
+        }
         (Health::Degraded, _) => {
             lines.add("reason", "a drive is missing, failed or being rebuilt; see `plexus drive list`")
         }
         (Health::Lost, 0) => {
             lines.add("reason", "too many drives are missing or failed; see `plexus drive list`")
         }
-        (Health::Lost, lost) => {
-            lines.add("reason", format!("{lost} stripes are damaged beyond repair; run `plexus fsck`"))
-        }
+        (Health::Lost, lost) => lines.add(
+            "reason",
+            format!("{} damaged beyond repair; run `plexus fsck`", count(lost, "stripe is", "stripes are")),
+        ),
     }
     for fault in &status.drive_faults {
         let outcome = if fault.repaired { " (repaired)" } else { "" };
@@ -66,9 +77,10 @@ fn health(lines: &mut Lines, status: &Status) {
     }
     let left = status.failures_left;
     let unit = if status.cluster.is_some() { "node (or failure domain)" } else { "drive" };
+    let failures = if left.data == 1 { "failure" } else { "failures" };
     lines.add(
         "survives",
-        format!("{} more {unit} failures for data, {} for metadata", left.data, left.metadata),
+        format!("{} more {unit} {failures} for data, {} for metadata", left.data, left.metadata),
     );
     let integrity = status.integrity;
     if integrity.found > 0 {
@@ -143,7 +155,8 @@ fn counters(lines: &mut Lines, status: &Status) {
         lines.add(label, format!("{}, {} left", bytes(job.bytes), maybe_bytes(job.left)));
     }
     let (audit, scrubbed) = (background.recounted, background.scrubbed);
-    lines.add("audited", format!("{} passes, {} usage counters differed", audit.passes, audit.differences));
+    let differences = count(audit.differences, "usage counter", "usage counters");
+    lines.add("audited", format!("{}, {differences} differed", count(audit.passes, "pass", "passes")));
     lines.add("scrubbed", format!("{}, {} left", bytes(scrubbed.bytes), bytes(scrubbed.left)));
 }
 
@@ -198,7 +211,7 @@ mod tests {
             "health     degraded\n\
              reason     a node is down; see `plexus node list`\n\
              cluster    5 of 6 nodes up, protection 4+2, owner node 2\n\
-             survives   1 more node (or failure domain) failures for data, 1 for metadata\n"
+             survives   1 more node (or failure domain) failure for data, 1 for metadata\n"
         ));
     }
 

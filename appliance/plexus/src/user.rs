@@ -67,7 +67,7 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
 }
 
 /// The first line, without its line ending.
-fn read_password(input: impl BufRead) -> io::Result<Password> {
+pub(crate) fn read_password(input: impl BufRead) -> io::Result<Password> {
     let line = input.take(LINE_BYTES_MAX).lines().next().transpose();
     let line = line.map_err(|error| io::Error::other(format!("cannot read the password: {error}")))?;
     Ok(Password(line.unwrap_or_default()))

@@ -140,6 +140,13 @@ impl Control for Daemon {
         Ok(admin::Drives { drives: current.bays.iter().map(report).collect() })
     }
 
+    async fn drive_health(&self) -> Result<admin::DrivesHealth, ControlError> {
+        let current = self.drives.current();
+        let open =
+            |bay: &Bay| Some((u32::from(bay.number), bay.drive, bay.open.as_ref().ok()?.chunks.stat()));
+        Ok(crate::management::drive_health(self.drives.store(), current.bays.iter().filter_map(open)))
+    }
+
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
         let drives = self.drives.clone();
         detached(async move { drives.fail(id).await }).await

@@ -79,6 +79,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     crate::shape::warn_of_node_differences(&node, &config, &options);
     write_endpoint(&config, &node)?;
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
+    let management = crate::management::Management::open(&config, Some(node.clone())).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone())?);
     let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
@@ -93,7 +94,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
     let control = Arc::new(NodeAdmin::new(context.clone()));
-    let admin = tokio::spawn(doors.serve(control, async move { admin_stopped.fired().await }));
+    let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
     let owner = tokio::spawn(owner::run(context.clone(), stopped));
     let mut background = JoinSet::new();
     background.spawn(keep_endpoint(context.clone()));

@@ -61,11 +61,12 @@ impl CoreAdmin {
         &self,
         storage: impl Future<Output = Result<StorageStatus, ControlError>>,
     ) -> Result<Status, ControlError> {
-        let background = self.background().await?;
+        let mut background = self.background().await?;
         // The metadata first, then the drives: chunks are written before, and freed before, it says so.
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
         let storage = storage.await?;
         let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
+        background.scrubbed.lost = background.scrubbed.lost.max(self.checker.lost(damage > 0));
         let health = match (damage, metadata) {
             _ if background.scrubbed.lost > 0 => Health::Lost,
             (0, Some(left)) if left >= parity => Health::Healthy,

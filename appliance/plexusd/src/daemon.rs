@@ -69,6 +69,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let clock = Arc::new(SystemClock::new());
     let identity = ServerIdentity { cluster, node: None, addresses: None, clock, random: random.clone() };
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
+    let management = crate::management::Management::open(&config, None).await?;
     data_dir.mark_complete()?;
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();
@@ -77,7 +78,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let enroller = Arc::new(Enroller::new(&config, cluster, core.files.clone(), shared.clone()));
     let control = Arc::new(Daemon::new(&core, heads.clone(), enroller.clone(), random.clone()));
     let mut admin_stopped = stopped.clone();
-    let admin = tokio::spawn(doors.serve(control, async move { admin_stopped.fired().await }));
+    let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
 
     let options_of_mounts = ServeOptions { instance: random.next(), client_lease: config.nfs_lease };
     let mounts = serve_mounts(&config.data, &transport, shared.clone(), options_of_mounts, stopped).await?;

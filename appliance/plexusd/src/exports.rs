@@ -123,6 +123,12 @@ impl Lists {
     }
 }
 
+/// Checks that the daemon could start with this stored text beside its configured exports.
+pub(crate) fn check_with(configured: &[Export], text: &str) -> Result<(), String> {
+    let lists = Lists { configured: configured.to_vec(), set: (FORMAT.decode)(FILE, text)? };
+    lists.table().map(drop).map_err(|error| error.to_string())
+}
+
 impl Loaded {
     /// What was set in the data folder, over what the configuration says.
     pub(crate) fn read(folder: &Path, configured: Vec<Export>) -> Result<Loaded, ExportsError> {

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use telemetry::alerts;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use types::{DriveId, ShardId};
@@ -75,12 +76,39 @@ pub(crate) struct Checker {
     one: Mutex<()>,
     /// Records that the check under way has read.
     read: Arc<AtomicU64>,
+    /// The stripes that the last check found lost, and whether it could list all drives.
+    lost: parking_lot::Mutex<(u64, bool)>,
 }
 
 impl Checker {
     /// Of everything that is open.
     pub(crate) fn new(parts: Arc<dyn Subject>) -> Checker {
-        Checker { parts, one: Mutex::new(()), read: Arc::default() }
+        Checker { parts, one: Mutex::new(()), read: Arc::default(), lost: parking_lot::Mutex::default() }
+    }
+
+    /// The stripes that the last check found lost. A check that missed drives counts only while `is_degraded`,
+    /// since the drives may have brought the chunks back.
+    pub(crate) fn lost(&self, is_degraded: bool) -> u64 {
+        let mut lost = self.lost.lock();
+        if !lost.1 && !is_degraded {
+            lost.0 = 0;
+        }
+        lost.0
+    }
+
+    fn remember(&self, damage: &[fsck::Damage], saw_all_drives: bool) {
+        let count = |kind| damage.iter().filter(|damage| damage.kind == kind).count();
+        *self.lost.lock() = (count(fsck::Kind::Lost) as u64, saw_all_drives);
+        // The health covers these two kinds.
+        match damage.len() - count(fsck::Kind::Lost) - count(fsck::Kind::Degraded) {
+            0 => alerts::clear("damage_found", "fsck"),
+            other => {
+                let message = format!(
+                    "the last `plexus fsck` found damage (inconsistencies: {other}); run it for details"
+                );
+                alerts::raise("damage_found", "fsck", alerts::Severity::Critical, message);
+            }
+        }
     }
 
     /// Records that the check under way has read, if there is one.
@@ -94,12 +122,12 @@ impl Checker {
         let _one = self.one.lock().await;
         self.read.store(0, Ordering::Relaxed);
         let (parts, read) = (self.parts.clone(), self.read.clone());
-        let (mut checked, shards) = blocking(move || {
-            let chunks = listing(&*parts);
+        let (mut checked, shards, saw_all_drives) = blocking(move || {
+            let (chunks, saw_all_drives) = listing(&*parts);
             let shards = snapshot(&*parts, &read)?;
             let mut checked = fsck::check(&shards, chunks)?;
             checked.look_at_shards(&shards)?;
-            Ok((checked, shards))
+            Ok((checked, shards, saw_all_drives))
         })
         .await?;
         for _ in 0..LOOKS {
@@ -117,6 +145,7 @@ impl Checker {
         }
         let Report { inodes, entries, chunks, removing, damage } =
             blocking(move || checked.finish(&shards)).await?;
+        self.remember(&damage, saw_all_drives);
         let damage = damage
             .into_iter()
             .map(|d| admin::Damage { kind: d.kind.word().to_owned(), what: d.what })
@@ -165,16 +194,21 @@ fn has(parts: &dyn Subject, drive: DriveId, key: ChunkKey) -> bool {
     listed.is_some_and(|listed| listed.first().is_some_and(|first| first.key == key))
 }
 
-/// The chunks of all drives; one that cannot be listed counts as away.
-fn listing(parts: &dyn Subject) -> Chunks {
+/// The chunks of all drives; one that cannot be listed counts as away. Also returns whether none is away.
+fn listing(parts: &dyn Subject) -> (Chunks, bool) {
+    let mut away: Vec<DriveId> =
+        parts.map().groups.iter().flat_map(|it| &it.cells).map(|it| it.drive).collect();
     let mut chunks = Chunks::new(parts.map());
     for (drive, peer) in parts.peers() {
         match list(drive, &*peer, &mut chunks) {
-            Ok(()) => chunks.listed(drive),
+            Ok(()) => {
+                away.retain(|other| *other != drive);
+                chunks.listed(drive);
+            }
             Err(error) => tracing::warn!(drive = drive.0, %error, "chunks not listed"),
         }
     }
-    chunks
+    (chunks, away.is_empty())
 }
 
 fn list(id: DriveId, drive: &dyn ChunkPeer, chunks: &mut Chunks) -> Result<(), DriveError> {

@@ -18,6 +18,7 @@ mod drive_failure_tests;
 mod exports;
 mod fsck;
 mod heads;
+mod management;
 mod memory;
 mod rebuild;
 mod s3_certificate;

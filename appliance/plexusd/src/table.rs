@@ -3,6 +3,8 @@
 //! A single node keeps the table in a file of its data directory. A cluster keeps the same text in a
 //! replicated document of the same name, which any node changes by compare-and-set.
 
+pub(crate) mod registry;
+
 use admin::{ControlError, ErrorKind};
 use bytes::Bytes;
 use control::documents::{DocumentError, Documents};
@@ -76,7 +78,9 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
 
     fn new(storage: Storage, format: Format<R>, rows: Vec<R>) -> Arc<Table<R>> {
         let state = Mutex::new(State { version: 0, unreadable: None, rows, publish: None });
-        Arc::new(Table { format, storage, state, changing: Arc::default() })
+        let table = Arc::new(Table { format, storage, state, changing: Arc::default() });
+        registry::add(table.format.name, Arc::<Table<R>>::downgrade(&table));
+        table
     }
 
     /// Passes all rows to `publish`, now and after each change. `publish` must not call this table.

@@ -126,6 +126,12 @@ fn set_validity(params: &mut CertificateParams, now: i64, seconds: i64) -> Resul
     Ok(())
 }
 
+/// When a certificate in DER expires, in Unix seconds.
+#[must_use]
+pub fn expiry(certificate: &[u8]) -> Option<i64> {
+    validity(certificate).ok().map(|(_, until)| until)
+}
+
 /// `notBefore` and `notAfter` of an X.509 v3 certificate (RFC 5280, 4.1), in Unix seconds.
 fn validity(certificate: &[u8]) -> ASN1Result<(i64, i64)> {
     yasna::parse_der(certificate, |reader| {

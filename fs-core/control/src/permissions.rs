@@ -18,7 +18,7 @@ const STICKY: u32 = 0o1000;
 
 /// The private files of the data directory. Those with secrets were always created so, but a copy or a restore
 /// may have widened their modes.
-const DATA_FILES: [&str; 14] = [
+const DATA_FILES: &[&str] = &[
     "lock",
     "cluster",
     "cluster-map",
@@ -29,6 +29,14 @@ const DATA_FILES: [&str; 14] = [
     "delegated",
     "delegated.directories",
     "admin.token",
+    "admin-certificate-key.pem",
+    "administrators",
+    "api-tokens",
+    "alert-sinks",
+    "first-password",
+    "sessions",
+    "events",
+    "events-access",
     "s3-keys",
     "s3-certificate-key.pem",
     "users",

@@ -31,6 +31,8 @@ pub(crate) struct Health {
 struct State {
     /// Smoothed latency of reads and its deviation, as TCP does it (RFC 6298).
     mean: Option<(f64, f64)>,
+    /// Smoothed latency of reads and writes, for monitoring. A slow read is abandoned, but a slow write counts.
+    latency: Option<f64>,
     suspect_until: Option<Instant>,
     /// Reads may go on.
     write_suspect_until: Option<Instant>,
@@ -51,6 +53,9 @@ impl Health {
         state.suspect_until = None;
         if kind == Kind::Write {
             state.write_suspect_until = None;
+        }
+        if kind != Kind::Other {
+            state.latency = Some(state.latency.map_or(took, |mean| mean + (took - mean) / 32.0));
         }
         if kind != Kind::Read {
             return;
@@ -96,6 +101,11 @@ impl Health {
                 Duration::from_secs_f64(mean + 8.0 * deviation).clamp(HEDGE_MIN, HEDGE_MAX)
             }
         }
+    }
+
+    /// The moving average of reads and writes.
+    pub(crate) fn latency(&self) -> Option<Duration> {
+        self.state.lock().latency.map(Duration::from_secs_f64)
     }
 
     /// Requests that wait for an answer.

@@ -158,6 +158,12 @@ impl StripeStore {
         self.inner.view().map.clone()
     }
 
+    /// The moving average of a drive's reads and writes; `None` before the first.
+    #[must_use]
+    pub fn drive_latency(&self, drive: DriveId) -> Option<std::time::Duration> {
+        self.inner.view().drives.get(&drive)?.health.latency()
+    }
+
     /// Bytes of the longest stripe: D MiB.
     #[must_use]
     pub fn stripe_bytes_max(&self) -> u32 {

@@ -422,6 +422,7 @@ impl<V: Vfs> Compound<'_, V> {
     }
 
     async fn run_op(&mut self, args: Args) -> Result<Reply, Status> {
-        ops::run(self, args).await
+        let _timer = crate::metered::timer(args.op());
+        ops::run(self, args).await.inspect(crate::metered::count_bytes)
     }
 }

@@ -17,6 +17,7 @@ mod exports;
 mod groups;
 mod handle;
 mod line;
+mod metered;
 mod ops;
 mod outlet;
 mod refusals;

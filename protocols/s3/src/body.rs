@@ -124,6 +124,7 @@ pub(crate) async fn receive<V: Vfs>(
     };
     if let Some(mut body) = body {
         while let Some(data) = next_chunk(&mut body, expected.patience).await? {
+            telemetry::S3.wrote(data.len());
             summing.update(&data);
             intake.take(data).await?;
         }

@@ -111,6 +111,7 @@ impl Step {
         offset: u64,
     ) -> Result<Bytes, FsError> {
         let data = files.read_open(opened, offset, self.bytes).await?.data;
+        telemetry::S3.read(data.len());
         Ok(match self.room {
             Some(room) => Bytes::from_owner(Taken { data, _room: room }),
             None => data,

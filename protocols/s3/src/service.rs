@@ -9,9 +9,13 @@ use vfs::Vfs;
 
 macro_rules! serve {
     ($($method:ident($input:ident) -> $output:ident = $module:ident::$function:ident;)*) => {
+        #[allow(non_camel_case_types, reason = "each variant has the name of its method")]
+        enum Number { $($method,)* }
+
         #[async_trait::async_trait]
         impl<V: Vfs> S3 for Head<V> {
             $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                let _timer = telemetry::S3.time(Number::$method as usize, &stringify!($method));
                 let is_cluster_change = self.is_clustered() && !request.method.is_safe();
                 let result = $module::$function(self, request).await;
                 if is_cluster_change { result.map_err(of_change_in_cluster) } else { result }

@@ -91,7 +91,9 @@ impl Certificates {
         Ok(())
     }
 
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+    /// Accepts connections with the current certificate.
+    #[must_use]
+    pub fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(self.0.read().clone())
     }
 }

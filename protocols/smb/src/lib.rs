@@ -15,6 +15,7 @@ mod config;
 mod connection;
 mod credits;
 mod crypto;
+mod metered;
 mod names;
 mod open;
 mod ops;

@@ -44,6 +44,7 @@ pub(crate) struct Scope<'a, V> {
 }
 
 pub(crate) async fn run<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: Request) -> SmbResult<Reply> {
+    let _timer = crate::metered::timer(head.command);
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match Box::pin(on_connection(scope, head, &request)).await {

@@ -155,7 +155,7 @@ impl Enroller {
                 Some(Err(ControlError::new(ErrorKind::Failed, format!("cannot read {name}: {error}"))))
             }
         };
-        Settings::NAMES.into_iter().filter_map(read).collect()
+        Settings::NAMES.into_iter().chain(crate::management::TABLES).filter_map(read).collect()
     }
 
     /// Without an address, this node takes the configured one, or the one from which it reaches `peer`.

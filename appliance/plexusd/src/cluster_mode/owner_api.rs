@@ -65,6 +65,14 @@ impl OwnerAdmin {
             faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
+        for (node, report) in reports.iter().filter(|(_, report)| report.failed_voter.is_some()) {
+            let voters = topology.layout.iter().flat_map(|layout| &layout.voters);
+            for voter in voters.filter(|voter| Some(voter.id) == report.failed_voter) {
+                let reason =
+                    format!("the voter of node {node} has failed, so its metadata replica is out of service");
+                faults.push(DriveFault { drive: drive_number(voter.drive), reason, repaired: false });
+            }
+        }
         // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
         let certain = Observed { unchecked: BTreeSet::new(), ..observed.clone() }.worst_damage(&map);
         let damage = observed.worst_damage(&map).min(map.scheme.parity().max(certain));
@@ -136,6 +144,14 @@ impl Control for OwnerAdmin {
             }
         }
         Ok(admin::Drives { drives })
+    }
+
+    async fn drive_health(&self) -> Result<admin::DrivesHealth, ControlError> {
+        let reports = self.context.node.reports();
+        let drives = reports.values().flat_map(|report| &report.drives);
+        let open =
+            drives.filter_map(|drive| Some((drive_number(drive.id), drive.id, drive.stat.clone().ok()?)));
+        Ok(crate::management::drive_health(self.ownership.store(), open))
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {

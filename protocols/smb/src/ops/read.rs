@@ -18,5 +18,6 @@ pub(super) async fn read<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Read
         return Err(Status::END_OF_FILE);
     }
     open.state.lock().position = offset + data.len() as u64;
+    telemetry::SMB.read(data.len());
     Ok(Reply::ok(reply::read(&data)))
 }

@@ -30,5 +30,6 @@ pub(super) async fn write<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Wri
     let mut state = open.state.lock();
     state.verifier.get_or_insert(written.verifier);
     state.position = offset + length as u64;
+    telemetry::SMB.wrote(request.data.len());
     Ok(Reply::ok(reply::write(length)))
 }

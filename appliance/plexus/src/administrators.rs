@@ -1,0 +1,142 @@
+//! `plexus admin`: administrators and API tokens.
+
+use crate::events::date;
+use crate::run::{Failure, Output};
+use crate::text::{table, word};
+use crate::user::read_password;
+use admin::{Administrator, ApiToken, Client, CreateAdministrator, CreateApiToken, Role, SetAdministrator};
+use clap::{Subcommand, ValueEnum};
+use std::io;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum AdminCommand {
+    /// Create an administrator, who logs in to the console
+    Create {
+        /// Letters, digits, ".", "_", "-" and "@"; case is ignored at login
+        name: String,
+        /// What the administrator may do
+        #[arg(long, default_value = "admin")]
+        role: RoleName,
+        /// Read the password, of at least 8 characters, from the first line of standard input
+        #[arg(long, required = true)]
+        password_stdin: bool,
+    },
+    /// List the administrators
+    List,
+    /// Change an administrator's role or password, and end a lock-out on this node
+    Set {
+        /// The administrator
+        name: String,
+        /// The new role
+        #[arg(long)]
+        role: Option<RoleName>,
+        /// Read a new password from the first line of standard input
+        #[arg(long)]
+        password_stdin: bool,
+    },
+    /// Delete an administrator
+    Delete {
+        /// The administrator
+        name: String,
+    },
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(TokenCommand),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Create an API token and print it; it is shown only once
+    Create {
+        /// The name under which it is listed and logged
+        name: String,
+        /// What its holder may do
+        #[arg(long)]
+        role: RoleName,
+        /// Let it expire after this many days
+        #[arg(long, value_name = "N")]
+        days: Option<u16>,
+    },
+    /// List the API tokens
+    List,
+    /// Revoke an API token
+    Revoke {
+        /// Its name
+        name: String,
+    },
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub(crate) enum RoleName {
+    Admin,
+    #[value(alias = "read_only")]
+    ReadOnly,
+}
+
+impl From<RoleName> for Role {
+    fn from(name: RoleName) -> Role {
+        match name {
+            RoleName::Admin => Role::Admin,
+            RoleName::ReadOnly => Role::ReadOnly,
+        }
+    }
+}
+
+pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        AdminCommand::Create { name, role, password_stdin: _ } => {
+            let request =
+                CreateAdministrator { name, role: role.into(), password: read_password(io::stdin().lock())? };
+            out.say(&client.administrator_create(&request).await?, |it| {
+                format!("created administrator {}\n", it.name)
+            })?;
+        }
+        AdminCommand::List => out.say(&client.administrators().await?, |all| {
+            let row = |it: &Administrator| {
+                [
+                    it.name.clone(),
+                    word(&it.role),
+                    date(it.created),
+                    if it.locked { "yes" } else { "no" }.to_owned(),
+                ]
+            };
+            table(
+                ["NAME", "ROLE", "CREATED", "LOCKED"],
+                &all.administrators.iter().map(row).collect::<Vec<_>>(),
+            )
+        })?,
+        AdminCommand::Set { name, role, password_stdin } => {
+            let password = password_stdin.then(|| read_password(io::stdin().lock())).transpose()?;
+            client
+                .administrator_set(&name, &SetAdministrator { role: role.map(Role::from), password })
+                .await?;
+            out.done(&format!("changed administrator {name}"))?;
+        }
+        AdminCommand::Delete { name } => {
+            client.administrator_delete(&name).await?;
+            out.done(&format!("deleted administrator {name}"))?;
+        }
+        AdminCommand::Token(TokenCommand::Create { name, role, days }) => {
+            let created = client.api_token_create(&CreateApiToken { name, role: role.into(), days }).await?;
+            out.say(&created, |it| {
+                it.token.as_ref().map(|token| format!("{}\n", token.0)).unwrap_or_default()
+            })?;
+        }
+        AdminCommand::Token(TokenCommand::List) => out.say(&client.api_tokens().await?, |all| {
+            let row = |it: &ApiToken| {
+                [
+                    it.name.clone(),
+                    word(&it.role),
+                    date(it.created),
+                    it.expires.map_or("never".to_owned(), date),
+                ]
+            };
+            table(["NAME", "ROLE", "CREATED", "EXPIRES"], &all.tokens.iter().map(row).collect::<Vec<_>>())
+        })?,
+        AdminCommand::Token(TokenCommand::Revoke { name }) => {
+            client.api_token_revoke(&name).await?;
+            out.done(&format!("revoked API token {name}"))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! The tables of administrators and API tokens. Format: docs/formats/administration.md.
+
+use super::passwords::{hash, random_text, sha256};
+use super::{check_name, conflict, invalid, not_found};
+use crate::table::Table;
+use admin::{
+    Administrator, ApiToken, ControlError, CreateAdministrator, CreateApiToken, Password, Role, Session,
+    SetAdministrator, unix_now,
+};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+pub(super) const ADMINISTRATORS: &str = "administrators";
+pub(super) const TOKENS: &str = "api-tokens";
+/// Of each table, so that it fits into a cluster's document.
+const ROWS_MAX: usize = 500;
+const DAY_SECONDS: i64 = 86_400;
+
+/// An administrator as stored.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Account {
+    pub(super) name: String,
+    pub(super) role: Role,
+    created: i64,
+    pub(super) password_hash: String,
+}
+
+impl Account {
+    pub(super) fn report(&self) -> Administrator {
+        Administrator { name: self.name.clone(), role: self.role, created: self.created, locked: false }
+    }
+}
+
+/// An API token as stored.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Token {
+    name: String,
+    role: Role,
+    created: i64,
+    expires: Option<i64>,
+    sha256: String,
+}
+
+impl Token {
+    fn report(self) -> ApiToken {
+        ApiToken {
+            name: self.name,
+            role: self.role,
+            created: self.created,
+            expires: self.expires,
+            token: None,
+        }
+    }
+}
+
+pub(super) struct Accounts {
+    administrators: Arc<Table<Account>>,
+    tokens: Arc<Table<Token>>,
+}
+
+impl Accounts {
+    pub(super) fn new(administrators: Arc<Table<Account>>, tokens: Arc<Table<Token>>) -> Accounts {
+        Accounts { administrators, tokens }
+    }
+
+    pub(super) fn has_admin(&self) -> bool {
+        has_admin(&self.administrators.rows())
+    }
+
+    /// Case is ignored.
+    pub(super) fn find(&self, name: &str) -> Option<Account> {
+        self.administrators.rows().into_iter().find(|row| row.name.eq_ignore_ascii_case(name))
+    }
+
+    pub(super) fn list(&self) -> Vec<Administrator> {
+        self.administrators.rows().iter().map(Account::report).collect()
+    }
+
+    /// With `is_first`, this fails if an administrator has the admin role.
+    pub(super) async fn create(
+        &self,
+        request: CreateAdministrator,
+        is_first: bool,
+    ) -> Result<Account, ControlError> {
+        let CreateAdministrator { name, role, password } = request;
+        check_name(&name)?;
+        let account = Account { name, role, created: unix_now(), password_hash: hash(password).await? };
+        let add = move |rows: &mut Vec<Account>| {
+            if is_first && has_admin(rows) {
+                return Err(first_login_is_over());
+            }
+            if position(rows, &account.name).is_ok() {
+                return Err(conflict(format!("administrator {} already exists", account.name)));
+            }
+            if rows.len() >= ROWS_MAX {
+                return Err(conflict(format!("the limit of {ROWS_MAX} administrators is reached")));
+            }
+            rows.push(account.clone());
+            rows.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(account.clone())
+        };
+        self.administrators.update(add).await
+    }
+
+    pub(super) async fn set(&self, name: String, request: SetAdministrator) -> Result<(), ControlError> {
+        let password_hash = match request.password {
+            Some(password) => Some(hash(password).await?),
+            None => None,
+        };
+        let role = request.role;
+        self.change(name, move |rows, at| {
+            rows[at].role = role.unwrap_or(rows[at].role);
+            password_hash.iter().for_each(|hash| rows[at].password_hash.clone_from(hash));
+        })
+        .await
+    }
+
+    pub(super) async fn delete(&self, name: String) -> Result<(), ControlError> {
+        self.change(name, |rows, at| drop(rows.remove(at))).await
+    }
+
+    /// Applies `change` to the position of `name`, unless that would leave no admin.
+    async fn change(
+        &self,
+        name: String,
+        change: impl Fn(&mut Vec<Account>, usize) + Send + 'static,
+    ) -> Result<(), ControlError> {
+        let checked = move |rows: &mut Vec<Account>| {
+            let (had_admin, at) = (has_admin(rows), position(rows, &name)?);
+            change(rows, at);
+            if had_admin && !has_admin(rows) {
+                return Err(conflict(format!(
+                    "{name} is the last administrator with the admin role; create another first"
+                )));
+            }
+            Ok(())
+        };
+        self.administrators.update(checked).await
+    }
+
+    pub(super) fn tokens(&self) -> Vec<ApiToken> {
+        self.tokens.rows().into_iter().map(Token::report).collect()
+    }
+
+    pub(super) fn token_holder(&self, secret: &str, now: i64) -> Option<Session> {
+        let digest = sha256(secret);
+        let Token { name, role, expires, .. } =
+            self.tokens.rows().into_iter().find(|row| row.sha256 == digest)?;
+        let holder = Session { name: format!("token:{name}"), role, expires, cookie: None };
+        expires.is_none_or(|expires| now < expires).then_some(holder)
+    }
+
+    pub(super) async fn create_token(&self, request: CreateApiToken) -> Result<ApiToken, ControlError> {
+        let CreateApiToken { name, role, days } = request;
+        check_name(&name)?;
+        if days == Some(0) {
+            return Err(invalid("a token lasts at least one day"));
+        }
+        let (secret, created) = (format!("plexus_{}", random_text(52)), unix_now());
+        let expires = days.map(|days| created + i64::from(days) * DAY_SECONDS);
+        let token = Token { name, role, created, expires, sha256: sha256(&secret) };
+        let report = ApiToken { token: Some(Password(secret)), ..token.clone().report() };
+        let add = move |rows: &mut Vec<Token>| {
+            if rows.iter().any(|row| row.name == token.name) {
+                return Err(conflict(format!("API token {} already exists", token.name)));
+            }
+            if rows.len() >= ROWS_MAX {
+                return Err(conflict(format!("the limit of {ROWS_MAX} API tokens is reached")));
+            }
+            rows.push(token.clone());
+            rows.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(())
+        };
+        self.tokens.update(add).await.map(|()| report)
+    }
+
+    pub(super) async fn revoke_token(&self, name: String) -> Result<(), ControlError> {
+        let remove = move |rows: &mut Vec<Token>| {
+            let at =
+                rows.iter().position(|row| row.name == name).ok_or_else(|| not_found("API token", &name))?;
+            rows.remove(at);
+            Ok(())
+        };
+        self.tokens.update(remove).await
+    }
+}
+
+pub(super) fn first_login_is_over() -> ControlError {
+    conflict("the first administrator exists; log in with a name and password")
+}
+
+pub(super) fn has_admin(rows: &[Account]) -> bool {
+    rows.iter().any(|row| row.role == Role::Admin)
+}
+
+fn position(rows: &[Account], name: &str) -> Result<usize, ControlError> {
+    rows.iter()
+        .position(|row| row.name.eq_ignore_ascii_case(name))
+        .ok_or_else(|| not_found("administrator", name))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::table_file::open;
+    use std::path::Path;
+
+    pub(in crate::management) fn accounts(data: &Path) -> Accounts {
+        Accounts::new(
+            open(data, ADMINISTRATORS, Vec::new()).unwrap(),
+            open(data, TOKENS, Vec::new()).unwrap(),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_token_works_until_it_expires_or_is_revoked() {
+        let data = tempfile::tempdir().unwrap();
+        let accounts = accounts(data.path());
+        let request = CreateApiToken { name: "ci".into(), role: Role::ReadOnly, days: Some(1) };
+        let ApiToken { token, created, .. } = accounts.create_token(request).await.unwrap();
+        let secret = token.unwrap().0;
+        assert!(!std::fs::read_to_string(data.path().join(TOKENS)).unwrap().contains(&secret));
+        assert_eq!(accounts.token_holder(&secret, created + DAY_SECONDS - 1).unwrap().name, "token:ci");
+        assert!(accounts.token_holder(&secret, created + DAY_SECONDS).is_none());
+        accounts.revoke_token("ci".into()).await.unwrap();
+        assert!(accounts.token_holder(&secret, created).is_none());
+    }
+
+    #[test]
+    fn the_rows_of_version_1_are_frozen() {
+        let account = r#"{"name":"ada","role":"admin","created":7,"password_hash":"$argon2id$"}"#;
+        assert_eq!(
+            serde_json::to_string(&serde_json::from_str::<Account>(account).unwrap()).unwrap(),
+            account
+        );
+        let token = r#"{"name":"ci","role":"read_only","created":7,"expires":9,"sha256":"ab"}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Token>(token).unwrap()).unwrap(), token);
+    }
+}

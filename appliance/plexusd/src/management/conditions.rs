@@ -1,0 +1,227 @@
+//! The rules that turn what the monitor observes into alerts. They do no I/O and read no clock.
+
+use admin::{Alert, Drive, DriveHealth, DriveState, Health, Severity, Status};
+use std::time::Duration;
+
+const DAY_SECONDS: i64 = 86_400;
+/// Available space in percent of the usable space, below which there is a warning, and a critical alert.
+const FULL_PERCENT: [u64; 2] = [10, 3];
+/// The alert lasts until this much more is available, so that it does not flap.
+const FULL_HYSTERESIS_PERCENT: u64 = 1;
+/// A drive is slow above this mean latency, if that is also [`SLOW_FACTOR`] times the median of the others.
+const SLOW_MS: f64 = 500.0;
+const SLOW_FACTOR: f64 = 5.0;
+/// A drive fails with any I/O error, or with this many damaged chunks.
+const DAMAGED_CHUNKS_MAX: u64 = 10;
+/// Days before a certificate's expiry for a warning, and for a critical alert.
+const EXPIRY_DAYS: [i64; 2] = [21, 3];
+const SKEW_US_MAX: u64 = 400_000;
+/// Longer than a fail-over or a restart.
+const OUTAGE_MIN: Duration = Duration::from_secs(10);
+
+pub(super) fn alert(kind: &str, subject: &str, is_critical: bool, message: impl Into<String>) -> Alert {
+    let severity = if is_critical { Severity::Critical } else { Severity::Warning };
+    Alert { kind: kind.to_owned(), subject: subject.to_owned(), severity, message: message.into(), since: 0 }
+}
+
+/// The rules for the storage, with what they remember between checks.
+#[derive(Default)]
+pub(super) struct StorageRules {
+    damage_found: u64,
+    damage_until: i64,
+    is_full: bool,
+}
+
+impl StorageRules {
+    pub(super) fn check(&mut self, status: &Status, now: i64) -> Vec<Alert> {
+        [protection(status), self.space(status), self.damage(status, now)].into_iter().flatten().collect()
+    }
+
+    fn space(&mut self, status: &Status) -> Option<Alert> {
+        let capacity = status.capacity;
+        if capacity.metadata_left == Some(0) {
+            let message =
+                "metadata space is exhausted and writes are refused; free space on the drives' file systems";
+            return Some(alert("nearly_full", "storage", true, message));
+        }
+        let (usable, available) = capacity.usable.zip(capacity.available)?;
+        let is_below = |percent: u64| available < usable / 100 * percent;
+        self.is_full = is_below(FULL_PERCENT[0] + if self.is_full { FULL_HYSTERESIS_PERCENT } else { 0 });
+        let percent = available as f64 * 100.0 / usable.max(1) as f64;
+        let message =
+            format!("only {percent:.1} % of the usable space is available; delete files or add drives");
+        self.is_full.then(|| alert("nearly_full", "storage", is_below(FULL_PERCENT[1]), message))
+    }
+
+    fn damage(&mut self, status: &Status, now: i64) -> Option<Alert> {
+        let admin::Integrity { found, repaired } = status.integrity;
+        if found > self.damage_found {
+            self.damage_until = now + DAY_SECONDS;
+        }
+        self.damage_found = found;
+        let message = format!(
+            "damaged blocks: {found} found, {repaired} repaired; check the drives and run `plexus fsck`"
+        );
+        (found > 0 && now < self.damage_until).then(|| alert("damage_found", "storage", false, message))
+    }
+}
+
+fn protection(status: &Status) -> Option<Alert> {
+    let left = status.failures_left.data.min(status.failures_left.metadata);
+    match status.health {
+        Health::Healthy => None,
+        Health::Degraded => {
+            let message = format!("protection is reduced; further failures that are survived: {left}");
+            Some(alert("degraded", "storage", left == 0, message))
+        }
+        Health::Lost => Some(alert(
+            "data_lost",
+            "storage",
+            true,
+            "some data cannot be read; see `plexus status` and `plexus fsck`",
+        )),
+    }
+}
+
+/// The drives of a node that is down are left to `node_down`.
+pub(super) fn drives(drives: &[Drive], health: &[DriveHealth], is_up: impl Fn(u32) -> bool) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    for drive in drives.iter().filter(|drive| drive.node.is_none_or(&is_up)) {
+        let subject = format!("drive {}", drive.id);
+        let place =
+            drive.node.map_or_else(|| drive.path.clone(), |node| format!("{} on node {node}", drive.path));
+        let mut raise = |kind, what: String| {
+            alerts.push(alert(kind, &subject, false, format!("{subject} ({place}) {what}")))
+        };
+        if matches!(drive.state, DriveState::Failed | DriveState::Missing) {
+            let state = if drive.state == DriveState::Failed { "has failed" } else { "is missing" };
+            raise("drive_down", format!("{state}; see `plexus drive replace`"));
+            continue;
+        }
+        let Some(own) = health.iter().find(|health| health.id == drive.id) else { continue };
+        let DriveHealth { errors, damaged_chunks, latency_ms, .. } = *own;
+        if errors > 0 || damaged_chunks >= DAMAGED_CHUNKS_MAX {
+            raise(
+                "drive_failing",
+                format!("is failing (I/O errors: {errors}, damaged chunks: {damaged_chunks}); replace it"),
+            );
+        }
+        let mut others: Vec<f64> =
+            health.iter().filter(|it| it.id != drive.id).filter_map(|it| it.latency_ms).collect();
+        others.sort_by(f64::total_cmp);
+        let usual = others.get(others.len() / 2).copied().unwrap_or(SLOW_MS);
+        if let Some(latency) = latency_ms.filter(|latency| *latency > SLOW_MS.max(usual * SLOW_FACTOR)) {
+            raise("drive_slow", format!("takes {latency:.0} ms per request; check the disk and its link"));
+        }
+    }
+    alerts
+}
+
+pub(super) fn node(id: u32, silence: Duration) -> Option<Alert> {
+    let message = format!("node {id} does not answer; start it, or see `plexus node remove`");
+    (silence >= OUTAGE_MIN).then(|| alert("node_down", &format!("node {id}"), false, message))
+}
+
+pub(super) fn owner(absence: Duration) -> Option<Alert> {
+    let message = "the cluster has no owner and serves no files; a majority of its voters must be up";
+    (absence >= OUTAGE_MIN).then(|| alert("no_owner", "cluster", true, message))
+}
+
+/// `failure` says for how long, and why, the status has not been available.
+pub(super) fn status(failure: Option<(Duration, &str)>) -> Option<Alert> {
+    let (_, why) = failure.filter(|(duration, _)| *duration >= OUTAGE_MIN * 3)?;
+    Some(alert("not_responding", "storage", true, format!("the state of the storage cannot be read: {why}")))
+}
+
+pub(super) fn clock(id: u32, ahead_us: i64) -> Option<Alert> {
+    let message =
+        format!("the clock of node {id} is {:+.1} s from the cluster's; check NTP", ahead_us as f64 / 1e6);
+    (ahead_us.unsigned_abs() > SKEW_US_MAX)
+        .then(|| alert("clock_skew", &format!("node {id}"), false, message))
+}
+
+pub(super) fn certificate(subject: &str, expiry: i64, now: i64) -> Option<Alert> {
+    let days = (expiry - now).div_euclid(DAY_SECONDS);
+    let message = match days {
+        ..0 => format!("the {subject} has expired; renew it"),
+        _ => format!("the {subject} expires in {} h; renew it", (expiry - now) / 3600),
+    };
+    (days < EXPIRY_DAYS[0]).then(|| alert("certificate_expiring", subject, days < EXPIRY_DAYS[1], message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn kinds(alerts: impl IntoIterator<Item = Alert>) -> String {
+        let mark = |alert: Alert| alert.kind + if alert.severity == Severity::Critical { "!" } else { "" };
+        alerts.into_iter().map(mark).collect::<Vec<_>>().join(" ")
+    }
+
+    fn healthy() -> Status {
+        let capacity = admin::Capacity { usable: Some(1000), available: Some(500), ..Default::default() };
+        serde_json::from_value(json!({
+            "health": "healthy", "failures_left": { "data": 1, "metadata": 1 }, "capacity": capacity,
+            "integrity": admin::Integrity::default(), "background": admin::Background::default(),
+            "version": "", "uptime_seconds": 0,
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn storage_alerts_are_raised_and_cleared() {
+        let (mut rules, mut status) = (StorageRules::default(), healthy());
+        let mut step = |now, change: &dyn Fn(&mut Status)| {
+            change(&mut status);
+            kinds(rules.check(&status, now))
+        };
+        assert_eq!(step(0, &|it| it.health = Health::Degraded), "degraded");
+        assert_eq!(step(0, &|it| it.failures_left.data = 0), "degraded!");
+        assert_eq!(step(0, &|it| it.health = Health::Lost), "data_lost!");
+        assert_eq!(step(0, &|it| it.health = Health::Healthy), "");
+        for (available, expected) in
+            [(105, ""), (99, "nearly_full"), (29, "nearly_full!"), (105, "nearly_full"), (110, "")]
+        {
+            assert_eq!(step(0, &|it| it.capacity.available = Some(available)), expected, "{available}");
+        }
+        assert_eq!(step(0, &|it| it.capacity.metadata_left = Some(0)), "nearly_full!");
+        assert_eq!(step(0, &|it| it.capacity.metadata_left = Some(1)), "");
+        assert_eq!(step(5, &|it| it.integrity.found = 1), "damage_found");
+        assert_eq!(step(DAY_SECONDS, &|it| it.integrity.repaired = 1), "damage_found");
+        assert_eq!(step(DAY_SECONDS + 5, &|_| ()), "");
+    }
+
+    #[test]
+    fn drive_alerts_are_raised_and_cleared() {
+        let check = |state: &str, errors: u64, damaged_chunks: u64, latencies: [f64; 2], is_up: bool| {
+            let drive = json!({ "id": 0, "path": "d", "state": state, "size": 1, "used": 0, "node": 1 });
+            let health = [0, 1].map(|id| DriveHealth {
+                id,
+                errors,
+                damaged_chunks,
+                latency_ms: Some(latencies[id as usize]),
+            });
+            kinds(drives(&[serde_json::from_value(drive).unwrap()], &health, |_| is_up))
+        };
+        assert_eq!(check("failed", 1, 0, [1.0, 1.0], true), "drive_down");
+        assert_eq!(check("missing", 0, 0, [1.0, 1.0], true), "drive_down");
+        assert_eq!(check("missing", 0, 0, [1.0, 1.0], false), "");
+        assert_eq!(check("serving", 1, 0, [1.0, 1.0], true), "drive_failing");
+        assert_eq!(check("serving", 0, 10, [1.0, 1.0], true), "drive_failing");
+        assert_eq!(check("serving", 0, 0, [900.0, 10.0], true), "drive_slow");
+        assert_eq!(check("serving", 0, 0, [900.0, 800.0], true), "", "all drives are busy");
+        assert_eq!(check("filling", 0, 9, [400.0, 1.0], true), "");
+    }
+
+    #[test]
+    fn node_alerts_are_raised_and_cleared() {
+        let (long, short) = (Duration::from_secs(60), Duration::from_secs(4));
+        assert_eq!([long, short].map(|it| kinds(node(2, it))), ["node_down", ""]);
+        assert_eq!([long, short].map(|it| kinds(owner(it))), ["no_owner!", ""]);
+        assert_eq!([long, short].map(|it| kinds(status(Some((it, "timeout"))))), ["not_responding!", ""]);
+        assert_eq!([-600_000, 600_000, 30].map(|it| kinds(clock(2, it))), ["clock_skew", "clock_skew", ""]);
+        let expiring = [-1, 20, 21].map(|days| kinds(certificate("certificate", days * DAY_SECONDS, 0)));
+        assert_eq!(expiring, ["certificate_expiring!", "certificate_expiring", ""]);
+    }
+}

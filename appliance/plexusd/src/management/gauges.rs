@@ -1,0 +1,172 @@
+//! The metrics that are read at each scrape. Reference: docs/reference/metrics.md.
+
+use super::Front;
+use admin::{Control, Drive, DriveHealth, DriveState, DrivesHealth, Health, Severity, Status};
+use data::StripeStore;
+use drive::DriveStat;
+use node::cluster_node::ClusterNode;
+use std::time::Duration;
+use telemetry::Scrape;
+use types::DriveId;
+
+/// Below Prometheus's default timeout, so that a node without an owner still reports its own figures.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The report on open drives, each given with its number.
+pub(crate) fn drive_health(
+    store: &StripeStore,
+    drives: impl Iterator<Item = (u32, DriveId, DriveStat)>,
+) -> DrivesHealth {
+    let report = |(number, id, stat): (u32, DriveId, DriveStat)| DriveHealth {
+        id: number,
+        errors: stat.errors,
+        damaged_chunks: stat.corrupt,
+        latency_ms: store.drive_latency(id).map(|latency| latency.as_secs_f64() * 1e3),
+    };
+    DrivesHealth { drives: drives.map(report).collect() }
+}
+
+pub(super) async fn render(Front { state, daemon }: &Front) -> String {
+    let read = async {
+        tokio::try_join!(daemon.status(), daemon.drives(), daemon.drive_health(), daemon.filesystems())
+    };
+    let storage = tokio::time::timeout(STORAGE_TIMEOUT, read).await.ok().and_then(Result::ok);
+    telemetry::render_metrics(|scrape| {
+        scrape.add("plexus_build_info", "The release.", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        scrape.add(
+            "plexus_storage_up",
+            "Whether the state of the storage could be read.",
+            &[],
+            storage.is_some().into(),
+        );
+        for alert in state.alerts.list() {
+            let severity = if alert.severity == Severity::Critical { "critical" } else { "warning" };
+            let labels =
+                [("kind", alert.kind.as_str()), ("subject", alert.subject.as_str()), ("severity", severity)];
+            scrape.add("plexus_alert", "An active alert.", &labels, 1.0);
+        }
+        if let Some(node) = state.node() {
+            of_node(scrape, node);
+        }
+        let Some((status, drives, health, filesystems)) = &storage else { return };
+        of_status(scrape, status);
+        for drive in &drives.drives {
+            of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
+        }
+        for filesystem in &filesystems.filesystems {
+            let labels = [("filesystem", filesystem.name.as_str())];
+            for (name, help, value) in [
+                ("plexus_filesystem_used_bytes", "File data, before protection.", filesystem.used),
+                ("plexus_filesystem_inodes", "Files and directories.", filesystem.inodes),
+            ] {
+                value.into_iter().for_each(|value| scrape.add(name, help, &labels, value as f64));
+            }
+        }
+    })
+}
+
+fn of_status(scrape: &Scrape, status: &Status) {
+    let Status { capacity, background, integrity, failures_left, data_cache, .. } = status;
+    for (state, health) in
+        [("healthy", Health::Healthy), ("degraded", Health::Degraded), ("lost", Health::Lost)]
+    {
+        scrape.add(
+            "plexus_health",
+            "1 for the current health.",
+            &[("state", state)],
+            (status.health == health).into(),
+        );
+    }
+    for (of, left) in [("data", failures_left.data), ("metadata", failures_left.metadata)] {
+        scrape.add(
+            "plexus_failures_survivable",
+            "Failure domains that may still fail.",
+            &[("of", of)],
+            left.into(),
+        );
+    }
+    let scrubbed_since = background.scrubbed.since.and_then(|since| u64::try_from(since).ok());
+    for (name, help, value) in [
+        ("plexus_uptime_seconds", "Time since the daemon started.", Some(status.uptime_seconds)),
+        ("plexus_capacity_raw_bytes", "Size of all drives.", Some(capacity.total)),
+        ("plexus_capacity_raw_used_bytes", "Used space of all drives, with parity.", Some(capacity.used)),
+        ("plexus_capacity_usable_bytes", "Space for file data, net of parity.", capacity.usable),
+        ("plexus_capacity_available_bytes", "Usable space that is free.", capacity.available),
+        ("plexus_capacity_garbage_bytes", "Space that is about to be freed.", capacity.garbage),
+        (
+            "plexus_metadata_available_bytes",
+            "Space for metadata on the fullest drive.",
+            capacity.metadata_left,
+        ),
+        ("plexus_rebuild_remaining_bytes", "Chunks still to rebuild.", background.rebuilt.left),
+        ("plexus_rebuild_bytes_total", "Chunks rebuilt.", Some(background.rebuilt.bytes)),
+        ("plexus_scrub_bytes_total", "Chunks verified by the scrubber.", Some(background.scrubbed.bytes)),
+        (
+            "plexus_scrub_complete_timestamp_seconds",
+            "All older data has been verified since.",
+            scrubbed_since,
+        ),
+        ("plexus_stripes_lost", "Stripes with too few chunks.", Some(background.scrubbed.lost)),
+        ("plexus_damage_found_total", "Damaged chunks and metadata replicas found.", Some(integrity.found)),
+        (
+            "plexus_damage_repaired_total",
+            "Damaged chunks and metadata replicas repaired.",
+            Some(integrity.repaired),
+        ),
+        ("plexus_cache_hit_bytes_total", "File data read from the cache.", Some(data_cache.found)),
+        ("plexus_cache_miss_bytes_total", "File data read from drives.", Some(data_cache.missed)),
+    ] {
+        value.into_iter().for_each(|value| scrape.add(name, help, &[], value as f64));
+    }
+}
+
+fn of_drive(scrape: &Scrape, drive: &Drive, health: Option<&DriveHealth>) {
+    let (id, node) = (drive.id.to_string(), drive.node.unwrap_or(1).to_string());
+    let is_up = !matches!(drive.state, DriveState::Failed | DriveState::Missing);
+    for (name, help, value) in [
+        ("plexus_drive_up", "Whether the drive is in service.", Some(f64::from(is_up))),
+        ("plexus_drive_size_bytes", "Size of the drive.", Some(drive.size as f64)),
+        ("plexus_drive_used_bytes", "Used space of the drive.", Some(drive.used as f64)),
+        ("plexus_drive_errors_total", "I/O errors.", health.map(|it| it.errors as f64)),
+        (
+            "plexus_drive_damaged_chunks_total",
+            "Chunks found damaged.",
+            health.map(|it| it.damaged_chunks as f64),
+        ),
+        (
+            "plexus_drive_latency_seconds",
+            "Moving average of reads and writes.",
+            health.and_then(|it| Some(it.latency_ms? / 1e3)),
+        ),
+    ] {
+        value.into_iter().for_each(|value| scrape.add(name, help, &[("drive", &id), ("node", &node)], value));
+    }
+}
+
+fn of_node(scrape: &Scrape, node: &ClusterNode) {
+    let (topology, reports, owner) = (node.topology(), node.reports(), node.owner());
+    let (mut voters, mut working) = (0, 0);
+    for id in topology.members().map(|member| member.id) {
+        let is_up = reports.contains_key(&id);
+        scrape.add(
+            "plexus_node_up",
+            "Whether the node answers this one.",
+            &[("node", &id.to_string())],
+            is_up.into(),
+        );
+        if topology.voter_of(id).is_some() {
+            voters += 1;
+            working += u64::from(reports.get(&id).is_some_and(|report| report.failed_voter.is_none()));
+        }
+    }
+    let epoch = reports.values().map(|report| report.owner_epoch).max().unwrap_or(0);
+    for (name, help, value) in [
+        ("plexus_raft_voters", "Voters of the metadata shards.", voters),
+        ("plexus_raft_voters_up", "Voters that answer this node and work.", working),
+        ("plexus_raft_has_leader", "Whether this node sees an owner.", owner.is_some().into()),
+        ("plexus_raft_is_leader", "Whether this node is the owner.", (owner == Some(node.id())).into()),
+        ("plexus_raft_leader_epoch", "Grows with each change of owner; 0 without one.", epoch),
+    ] {
+        scrape.add(name, help, &[], value as f64);
+    }
+}

@@ -1,0 +1,232 @@
+//! Checks for alerts, and logs and sends their changes.
+//!
+//! One node of a cluster reports: the owner, or without one the lowest node that is up. The others copy its
+//! findings, so whichever reports next knows what has been sent.
+
+use super::certificate::expiry_of;
+use super::conditions::{self, StorageRules};
+use super::peers::Question;
+use super::sinks::Change;
+use super::{Front, State};
+use admin::{Alert, Control, ErrorKind, Event, Health};
+use env::Clock;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+const PERIOD: Duration = Duration::from_secs(5);
+/// The shortest pause between two checks.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The alerts by their origin. Those of an origin that cannot be checked stay as they were.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Findings {
+    storage: Vec<Alert>,
+    availability: Vec<Alert>,
+    /// By node; 0 on a single node.
+    local: BTreeMap<u32, Vec<Alert>>,
+}
+
+impl Findings {
+    /// Critical ones first, and each kind and subject once.
+    fn list(&self) -> Vec<Alert> {
+        let all = self.storage.iter().chain(&self.availability).chain(self.local.values().flatten());
+        let unique: BTreeMap<_, _> = all.map(|alert| ((&alert.kind, &alert.subject), alert)).collect();
+        let mut alerts: Vec<Alert> = unique.into_values().cloned().collect();
+        alerts.sort_by_key(|alert| std::cmp::Reverse(alert.severity));
+        alerts
+    }
+
+    /// Sets each alert's `since`, and returns the changes from `before`. An alert that has become more urgent is
+    /// raised again.
+    fn compare(&mut self, before: &[Alert], now: i64) -> Vec<Change> {
+        let find = |all: &[Alert], alert: &Alert| {
+            all.iter().find(|it| it.kind == alert.kind && it.subject == alert.subject).cloned()
+        };
+        for alert in
+            self.storage.iter_mut().chain(&mut self.availability).chain(self.local.values_mut().flatten())
+        {
+            alert.since = find(before, alert).map_or(now, |old| old.since);
+        }
+        let after = self.list();
+        let raised =
+            after.iter().filter(|alert| find(before, alert).is_none_or(|old| old.severity < alert.severity));
+        let cleared = before.iter().filter(|alert| find(&after, alert).is_none());
+        let change = |state| move |alert: &Alert| Change { state, alert: alert.clone() };
+        raised.map(change("raised")).chain(cleared.map(change("cleared"))).collect()
+    }
+}
+
+/// The result of the last check.
+#[derive(Default)]
+pub(super) struct Active {
+    findings: Mutex<Findings>,
+    health: Mutex<Option<Health>>,
+    wanted: Notify,
+}
+
+impl Active {
+    pub(super) fn list(&self) -> Vec<Alert> {
+        self.findings.lock().list()
+    }
+
+    pub(super) fn findings(&self) -> Findings {
+        self.findings.lock().clone()
+    }
+
+    pub(super) fn check_soon(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Checks soon if a caller has seen the health change.
+    pub(super) fn observe(&self, health: Health) {
+        if self.health.lock().replace(health).is_some_and(|old| old != health) {
+            self.check_soon();
+        }
+    }
+}
+
+/// The alerts that only this node can see.
+pub(super) fn local_alerts(state: &State) -> Vec<Alert> {
+    let raised = telemetry::alerts::raised().into_iter().map(|it| {
+        conditions::alert(
+            it.kind,
+            &it.subject,
+            it.severity == telemetry::alerts::Severity::Critical,
+            it.message,
+        )
+    });
+    let mut alerts: Vec<Alert> = raised.collect();
+    let (config, node) = (&state.config, state.node());
+    let s3_file = config.s3_tls_listen.and(config.s3_tls_certificate.as_ref());
+    let expiries = [
+        ("administration", state.certificate.as_ref().and_then(|certificate| certificate.expiry())),
+        ("S3", s3_file.and_then(|path| expiry_of(&std::fs::read(path).ok()?))),
+        ("cluster", node.and_then(|node| control::authority::expiry(&node.credentials().certificate))),
+    ];
+    let of_node = node.map(|node| format!(" of node {}", node.id())).unwrap_or_default();
+    for (name, expiry) in expiries {
+        let subject = format!("{name} certificate{of_node}");
+        alerts.extend(expiry.and_then(|expiry| conditions::certificate(&subject, expiry, state.now())));
+    }
+    if let Some(node) = node {
+        let (cluster, own) = (node.clock().now(), env::SystemClock::new().now());
+        let nanoseconds = i64::from(own.nanoseconds) - i64::from(cluster.nanoseconds);
+        alerts.extend(conditions::clock(
+            node.id(),
+            (own.seconds - cluster.seconds) * 1_000_000 + nanoseconds / 1000,
+        ));
+    }
+    alerts
+}
+
+struct Monitor {
+    front: Front,
+    rules: StorageRules,
+    last_owner: Instant,
+    last_status: Instant,
+}
+
+/// Checks until the task is aborted.
+pub(super) async fn run(front: Front) {
+    let (state, now) = (front.state.clone(), Instant::now());
+    let mut monitor = Monitor { front, rules: StorageRules::default(), last_owner: now, last_status: now };
+    loop {
+        sleep(PAUSE_MIN).await;
+        state.logins.keep_first_password();
+        state.certificate.iter().for_each(|certificate| certificate.reload());
+        monitor.check().await;
+        drop(timeout(PERIOD - PAUSE_MIN, state.alerts.wanted.notified()).await);
+    }
+}
+
+impl Monitor {
+    async fn check(&mut self) {
+        let state = self.front.state.clone();
+        let mut findings = state.alerts.findings();
+        let before = findings.list();
+        let (mut own_id, mut has_owner) = (0, true);
+        findings.availability.clear();
+        if let Some(peers) = &state.peers {
+            let (node, topology, owner) = (&peers.node, peers.node.topology(), peers.node.owner());
+            (own_id, has_owner) = (node.id(), owner.is_some());
+            if has_owner || topology.layout.is_none() {
+                self.last_owner = Instant::now();
+            }
+            let members: Vec<u32> = topology.members().map(|member| member.id).collect();
+            let reporter = owner.or_else(|| members.iter().copied().filter(|id| node.is_up(*id)).min());
+            if let Some(reporter) = reporter.filter(|id| *id != own_id) {
+                self.last_status = Instant::now();
+                if let Some(copy) = peers.ask(reporter, Question::Alerts).await {
+                    *state.alerts.findings.lock() = copy;
+                }
+                return;
+            }
+            let down = members.iter().filter(|id| !node.is_up(**id));
+            findings.availability.extend(down.filter_map(|id| conditions::node(*id, node.silence_of(*id))));
+            findings.availability.extend(conditions::owner(self.last_owner.elapsed()));
+            findings.local.retain(|id, _| members.contains(id));
+            findings.local.extend(peers.ask_all::<(u32, Vec<Alert>)>(Question::LocalAlerts).await.0);
+        }
+        findings.local.insert(own_id, local_alerts(&state));
+        let failure = if has_owner { self.check_storage(&mut findings).await.err() } else { None };
+        if failure.is_none() {
+            self.last_status = Instant::now();
+        }
+        findings
+            .availability
+            .extend(conditions::status(failure.as_deref().map(|why| (self.last_status.elapsed(), why))));
+        let changes = findings.compare(&before, state.now());
+        *state.alerts.findings.lock() = findings;
+        state.sinks.enqueue(&changes);
+        for Change { state: change, alert } in changes {
+            tracing::info!(kind = alert.kind, "alert {change}: {}", alert.message);
+            let (actor, source, action) =
+                ("(plexus)".to_owned(), "daemon".to_owned(), format!("alert_{change}"));
+            let details = format!("{}: {}", alert.kind, alert.message);
+            state.log(Event { time: 0, node: None, actor, source, action, details, error: None }).await;
+        }
+    }
+
+    async fn check_storage(&mut self, findings: &mut Findings) -> Result<(), String> {
+        let Front { state, daemon } = &self.front;
+        let read = async { tokio::try_join!(daemon.status(), daemon.drives(), daemon.drive_health()) };
+        let (status, drives, health) = match timeout(STATUS_TIMEOUT, read).await {
+            Ok(Ok(all)) => all,
+            // The daemon has no storage yet.
+            Ok(Err(error)) if error.kind == ErrorKind::NotYet => return Ok(()),
+            Ok(Err(error)) => return Err(error.message),
+            Err(_) => return Err("the request timed out".to_owned()),
+        };
+        let is_up = |id| state.node().is_none_or(|node| node.is_up(id));
+        findings.storage = self.rules.check(&status, state.now());
+        findings.storage.extend(conditions::drives(&drives.drives, &health.drives, is_up));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alert_is_sent_when_it_begins_gets_worse_and_ends() {
+        let mut before = Vec::new();
+        let mut step = |now, is_critical: Option<bool>| {
+            let storage =
+                is_critical.map(|it| conditions::alert("degraded", "storage", it, format!("at {now}")));
+            let mut findings = Findings { storage: storage.into_iter().collect(), ..Findings::default() };
+            let changes = findings.compare(&before, now);
+            before = findings.list();
+            changes.iter().map(|change| (change.state, change.alert.since)).collect::<Vec<_>>()
+        };
+        assert_eq!(step(1, Some(false)), [("raised", 1)]);
+        assert_eq!(step(2, Some(false)), []);
+        assert_eq!(step(3, Some(true)), [("raised", 1)]);
+        assert_eq!(step(4, None), [("cleared", 1)]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Asks the other nodes of a cluster for their events, alerts and load.
+
+use super::{State, event_log, monitor};
+use bytes::Bytes;
+use fabric::{Access, Handler, Limits, Link, Peer, Query, Registration};
+use node::cluster_node::ClusterNode;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+const SERVICE: &str = "management/1";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The reply to each is JSON.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Question {
+    Events {
+        limit: usize,
+    },
+    /// The alerts of the cluster, as the node last determined them.
+    Alerts,
+    /// The alerts that only the node itself can see, with its id.
+    LocalAlerts,
+    Performance {
+        seconds: u32,
+    },
+}
+
+impl Query for Question {}
+
+type Reply = Option<String>;
+
+fn limits() -> Limits {
+    Limits { meta_bytes: 16 << 20, payload_bytes: 0, ..Limits::default() }
+}
+
+pub(super) struct Peers {
+    pub(super) node: Arc<ClusterNode>,
+    links: Mutex<BTreeMap<u32, Arc<Link<Question, Reply>>>>,
+}
+
+impl Peers {
+    pub(super) fn new(node: Arc<ClusterNode>) -> Peers {
+        Peers { node, links: Mutex::default() }
+    }
+
+    pub(super) fn serve(&self, state: Arc<State>) -> Registration {
+        self.node.port().register(SERVICE, Access::Nodes, state, limits())
+    }
+
+    /// `None` if the node is down, slow or of an older release.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, id: u32, question: Question) -> Option<T> {
+        serde_json::from_str(&call(self.link(id), question).await?).ok()
+    }
+
+    /// The answers of the other nodes, and the nodes that gave none.
+    pub(super) async fn ask_all<T: DeserializeOwned>(&self, question: Question) -> (Vec<T>, Vec<u32>) {
+        let mut calls = JoinSet::new();
+        for id in self.node.topology().members().map(|member| member.id).filter(|id| *id != self.node.id()) {
+            let link = self.link(id);
+            calls.spawn(async move { (id, call(link, question).await) });
+        }
+        let replies = calls.join_all().await;
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        for (id, reply) in replies {
+            match reply.and_then(|text| serde_json::from_str(&text).ok()) {
+                Some(answer) => answers.push(answer),
+                None => silent.push(id),
+            }
+        }
+        silent.sort_unstable();
+        (answers, silent)
+    }
+
+    fn link(&self, id: u32) -> Option<Arc<Link<Question, Reply>>> {
+        let address = self.node.address_of(id).filter(|_| self.node.is_up(id))?;
+        let new = || Arc::new(Link::new(address, SERVICE.to_owned(), limits()));
+        Some(self.links.lock().entry(id).or_insert_with(new).clone())
+    }
+}
+
+async fn call(link: Option<Arc<Link<Question, Reply>>>, question: Question) -> Reply {
+    let link = link?;
+    tokio::time::timeout(TIMEOUT, link.call(question, Bytes::new(), None)).await.ok()?.ok()?.0
+}
+
+impl Handler<Question, Reply> for State {
+    async fn handle(&self, _: &Peer, question: Question, _: Bytes) -> (Reply, Bytes) {
+        let reply = match question {
+            Question::Events { limit } => {
+                let events = self.events.newest(limit.min(event_log::LIMIT_MAX as usize)).await;
+                events.ok().and_then(|events| serde_json::to_string(&events).ok())
+            }
+            Question::Alerts => serde_json::to_string(&self.alerts.findings()).ok(),
+            Question::LocalAlerts => {
+                let id = self.node().map_or(0, |node| node.id());
+                serde_json::to_string(&(id, monitor::local_alerts(self))).ok()
+            }
+            Question::Performance { seconds } => serde_json::to_string(&self.history.recent(seconds)).ok(),
+        };
+        (reply, Bytes::new())
+    }
+}

@@ -1,0 +1,320 @@
+//! Sends alerts by mail and to webhooks.
+//!
+//! Each sink has an outbox in memory. All that waits in it goes out as one message, which is repeated until the
+//! server accepts it.
+
+use super::{check_name, conflict, host_name, invalid, not_found};
+use crate::table::Table;
+use admin::{
+    Alert, AlertSink, ControlError, Delivery, Endpoint, MailSecurity, MailSink, SetAlertSink, Severity,
+    Trust, WebhookSink,
+};
+use lettre::message::header::ContentType;
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use telemetry::alerts;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// Its rows are `SetAlertSink`. Format: docs/formats/administration.md.
+pub(super) const TABLE: &str = "alert-sinks";
+const SINKS_MAX: usize = 32;
+const SINK_BYTES_MAX: usize = 4096;
+/// Older changes are dropped.
+const OUTBOX_MAX: usize = 200;
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+const REPLY_BYTES_MAX: usize = 1 << 20;
+const REPLY_CHARACTERS_SHOWN: usize = 300;
+
+/// An alert that began or ended.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Change {
+    /// `raised`, `cleared` or `test`.
+    pub(super) state: &'static str,
+    #[serde(flatten)]
+    pub(super) alert: Alert,
+}
+
+#[derive(Default)]
+struct Outbox {
+    changes: Vec<Change>,
+    /// The alerts that were queued as raised, whose end is sent even if they have become less urgent.
+    raised: Vec<(String, String)>,
+    retry_at: Option<Instant>,
+}
+
+pub(super) struct Sinks {
+    table: Arc<Table<SetAlertSink>>,
+    outboxes: Mutex<BTreeMap<String, Outbox>>,
+    wake: Notify,
+}
+
+impl Sinks {
+    pub(super) fn new(table: Arc<Table<SetAlertSink>>) -> Sinks {
+        Sinks { table, outboxes: Mutex::default(), wake: Notify::new() }
+    }
+
+    pub(super) fn list(&self) -> Vec<AlertSink> {
+        let report = |SetAlertSink { name, min_severity, mail, webhook }| {
+            let (kind, target) = match (mail, webhook) {
+                (Some(mail), _) => ("mail", format!("{} through {}", mail.to.join(", "), mail.server)),
+                // The path of a chat service's URL is its secret.
+                (None, webhook) => {
+                    let target =
+                        webhook.and_then(|it| it.url.split(['/', '?', '#']).nth(2).map(str::to_owned));
+                    ("webhook", target.unwrap_or_default())
+                }
+            };
+            AlertSink { name, kind: kind.to_owned(), target, min_severity }
+        };
+        self.table.rows().into_iter().map(report).collect()
+    }
+
+    pub(super) async fn set(&self, sink: SetAlertSink) -> Result<(), ControlError> {
+        check(&sink)?;
+        let name = sink.name.clone();
+        let store = move |rows: &mut Vec<SetAlertSink>| {
+            rows.retain(|row| row.name != sink.name);
+            if rows.len() >= SINKS_MAX {
+                return Err(conflict(format!("the limit of {SINKS_MAX} alert sinks is reached")));
+            }
+            rows.push(sink.clone());
+            rows.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(())
+        };
+        self.table.update(store).await?;
+        self.outboxes.lock().entry(name).or_default().retry_at = None;
+        self.wake.notify_one();
+        Ok(())
+    }
+
+    pub(super) async fn remove(&self, name: String) -> Result<(), ControlError> {
+        let remove = move |rows: &mut Vec<SetAlertSink>| {
+            let at =
+                rows.iter().position(|row| row.name == name).ok_or_else(|| not_found("alert sink", &name))?;
+            rows.remove(at);
+            Ok(())
+        };
+        self.table.update(remove).await?;
+        self.wake.notify_one();
+        Ok(())
+    }
+
+    pub(super) async fn test(&self, name: &str) -> Result<Delivery, ControlError> {
+        let sink = self.table.rows().into_iter().find(|row| row.name == name);
+        let sink = sink.ok_or_else(|| not_found("alert sink", name))?;
+        let alert = super::conditions::alert("test", name, false, "this is a test message; nothing is wrong");
+        let sent =
+            send(&sink, &[Change { state: "test", alert: Alert { since: admin::unix_now(), ..alert } }])
+                .await;
+        Ok(Delivery { delivered: sent.is_ok(), reply: sent.unwrap_or_else(|why| why) })
+    }
+
+    pub(super) fn enqueue(&self, changes: &[Change]) {
+        if changes.is_empty() {
+            return;
+        }
+        for sink in self.table.rows() {
+            let mut outboxes = self.outboxes.lock();
+            let outbox = outboxes.entry(sink.name).or_default();
+            for change in changes {
+                let key = (change.alert.kind.clone(), change.alert.subject.clone());
+                if change.alert.severity >= sink.min_severity || outbox.raised.contains(&key) {
+                    outbox.raised.retain(|other| *other != key);
+                    outbox.raised.extend((change.state == "raised").then_some(key));
+                    outbox.changes.push(change.clone());
+                }
+            }
+            let excess = outbox.changes.len().saturating_sub(OUTBOX_MAX);
+            outbox.changes.drain(..excess);
+        }
+        self.wake.notify_one();
+    }
+
+    /// Empties the outboxes until the task is aborted.
+    pub(super) async fn deliver(&self) {
+        loop {
+            drop(timeout(RETRY_PAUSE / 4, self.wake.notified()).await);
+            let mut sending = JoinSet::new();
+            for (sink, changes) in self.take_due() {
+                sending.spawn(async move { (send(&sink, &changes).await, sink.name, changes) });
+            }
+            for (sent, name, changes) in sending.join_all().await {
+                let Err(why) = sent else {
+                    alerts::clear("sink_failing", &name);
+                    continue;
+                };
+                // The reply stays out of the alert, which the read-only role sees: it may repeat the URL.
+                tracing::warn!(sink = name, why, "cannot send alerts");
+                let message = format!("alerts cannot be sent to {name}; see `plexus alert sink test {name}`");
+                alerts::raise("sink_failing", &name, alerts::Severity::Warning, message);
+                let mut outboxes = self.outboxes.lock();
+                let outbox = outboxes.entry(name).or_default();
+                outbox.changes.splice(..0, changes);
+                outbox.retry_at = Some(Instant::now() + RETRY_PAUSE);
+            }
+        }
+    }
+
+    fn take_due(&self) -> Vec<(SetAlertSink, Vec<Change>)> {
+        let (sinks, mut outboxes) = (self.table.rows(), self.outboxes.lock());
+        outboxes.retain(|name, _| {
+            let exists = sinks.iter().any(|sink| sink.name == *name);
+            if !exists {
+                alerts::clear("sink_failing", name);
+            }
+            exists
+        });
+        let take = |sink: SetAlertSink| {
+            let outbox = outboxes.get_mut(&sink.name)?;
+            let is_due = !outbox.changes.is_empty() && outbox.retry_at.is_none_or(|at| at <= Instant::now());
+            is_due.then(|| (sink, std::mem::take(&mut outbox.changes)))
+        };
+        sinks.into_iter().filter_map(take).collect()
+    }
+}
+
+fn check(sink: &SetAlertSink) -> Result<(), ControlError> {
+    check_name(&sink.name)?;
+    if serde_json::to_string(sink).is_ok_and(|text| text.len() > SINK_BYTES_MAX) {
+        return Err(invalid(format!("the settings of an alert sink have at most {SINK_BYTES_MAX} bytes")));
+    }
+    match (&sink.mail, &sink.webhook) {
+        (Some(mail), None) => {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
+            let has_port = mail.server.contains(':') && mail.server.parse::<std::net::Ipv6Addr>().is_err();
+            if mail.server.is_empty()
+                || !mail.server.chars().all(is_allowed)
+                || has_port
+                || mail.port == Some(0)
+            {
+                return Err(invalid(
+                    "the mail server is a host name or an address; its port, from 1, is given apart",
+                ));
+            }
+            if mail.user.is_some() != mail.password.is_some() {
+                return Err(invalid("a mail login needs both a user and a password"));
+            }
+            if mail.user.is_some() && mail.security == MailSecurity::None {
+                return Err(invalid("a mail password is sent only over TLS or STARTTLS"));
+            }
+            message(mail, "", String::new()).map(drop).map_err(invalid)
+        }
+        (None, Some(WebhookSink { url, token })) => {
+            if token.as_ref().is_some_and(|token| !token.0.bytes().all(|byte| byte.is_ascii_graphic())) {
+                return Err(invalid("a webhook's token has only printable ASCII characters"));
+            }
+            Endpoint::new(url, Trust::System).map(drop).map_err(invalid)
+        }
+        _ => Err(invalid("an alert sink has either mail or webhook settings")),
+    }
+}
+
+fn line(Change { state, alert }: &Change) -> String {
+    let label = match (*state, alert.severity) {
+        ("raised", Severity::Critical) => "CRITICAL",
+        ("raised", Severity::Warning) => "WARNING",
+        ("cleared", _) => "CLEARED",
+        _ => "TEST",
+    };
+    format!("{label}: {}", alert.message.replace(char::is_control, " "))
+}
+
+/// Returns the server's reply, as an error if it did not accept the message.
+async fn send(sink: &SetAlertSink, changes: &[Change]) -> Result<String, String> {
+    let (host, lines) = (host_name(), changes.iter().map(line).collect::<Vec<_>>());
+    let sending = async {
+        match (&sink.mail, &sink.webhook) {
+            (Some(mail), _) => {
+                let more =
+                    if lines.len() > 1 { format!(" (and {} more)", lines.len() - 1) } else { String::new() };
+                let subject = format!("[Plexus {host}] {}{more}", lines.first().map_or("", String::as_str));
+                send_mail(mail, message(mail, &subject, lines.join("\n") + "\n")?).await
+            }
+            (None, Some(WebhookSink { url, token })) => {
+                let text = format!("Plexus on {host}\n{}", lines.join("\n"));
+                let body = serde_json::json!({ "host": host, "text": text, "alerts": changes }).to_string();
+                let (endpoint, token) =
+                    (Endpoint::new(url, Trust::System)?, token.as_ref().map(|it| it.0.as_str()));
+                let (status, reply) = endpoint.post(token, body.into_bytes(), REPLY_BYTES_MAX).await?;
+                let reply = format!("{status} {}", String::from_utf8_lossy(&reply));
+                if status.is_success() { Ok(reply) } else { Err(reply) }
+            }
+            (None, None) => Err("the sink has no settings".to_owned()),
+        }
+    };
+    let shortened = |text: String| text.trim().chars().take(REPLY_CHARACTERS_SHOWN).collect::<String>();
+    let late = |_| Err(format!("no reply within {} s", SEND_TIMEOUT.as_secs()));
+    timeout(SEND_TIMEOUT, sending).await.unwrap_or_else(late).map(shortened).map_err(shortened)
+}
+
+fn message(mail: &MailSink, subject: &str, body: String) -> Result<Message, String> {
+    let mailbox = |text: &String| {
+        let parsed = text
+            .parse::<lettre::Address>()
+            .ok()
+            .filter(|_| text.is_ascii() && !text.contains(char::is_control));
+        parsed
+            .map(|address| lettre::message::Mailbox::new(None, address))
+            .ok_or_else(|| format!("{text:?} is not a mail address"))
+    };
+    let mut message =
+        Message::builder().from(mailbox(&mail.from)?).subject(subject).header(ContentType::TEXT_PLAIN);
+    for recipient in &mail.to {
+        message = message.to(mailbox(recipient)?);
+    }
+    message.message_id(None).body(body).map_err(|error| format!("cannot compose a mail: {error}"))
+}
+
+async fn send_mail(mail: &MailSink, message: Message) -> Result<String, String> {
+    type Smtp = AsyncSmtpTransport<Tokio1Executor>;
+    let builder = match mail.security {
+        MailSecurity::Starttls => Smtp::starttls_relay(&mail.server),
+        MailSecurity::Tls => Smtp::relay(&mail.server),
+        MailSecurity::None => Ok(Smtp::builder_dangerous(&mail.server)),
+    };
+    let mut builder = builder.map_err(|error| error.to_string())?;
+    if let Some(port) = mail.port {
+        builder = builder.port(port);
+    }
+    if let (Some(user), Some(password)) = (&mail.user, &mail.password) {
+        builder = builder.credentials(Credentials::new(user.clone(), password.0.clone()));
+    }
+    let transport: Smtp = builder.build();
+    let reply = transport.send(message).await.map_err(|error| error.to_string())?;
+    Ok(format!("{} {}", reply.code(), reply.message().collect::<Vec<_>>().join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROW: &str = r#"{"name":"ops","min_severity":"critical","mail":{"server":"::1","port":25,"security":"tls","user":"u","password":"p","from":"a@b.test","to":["c@d.test"]},"webhook":{"url":"http://[::1]/","token":"t"}}"#;
+
+    #[test]
+    fn the_row_of_version_1_is_frozen() {
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<SetAlertSink>(ROW).unwrap()).unwrap(), ROW);
+    }
+
+    #[test]
+    fn bad_settings_are_refused() {
+        let both: SetAlertSink = serde_json::from_str(ROW).unwrap();
+        let with = |change: fn(&mut MailSink)| {
+            let mut sink = SetAlertSink { webhook: None, ..both.clone() };
+            sink.mail.iter_mut().for_each(change);
+            check(&sink)
+        };
+        assert!(check(&both).is_err() && with(|_| ()).is_ok());
+        assert!(with(|mail| mail.to = vec!["c@d.test\r\nBcc: e@f.test".into()]).is_err());
+        assert!(with(|mail| mail.to.clear()).is_err());
+        assert!(with(|mail| mail.security = MailSecurity::None).is_err());
+        assert!(with(|mail| mail.server = "localhost:25".into()).is_err());
+    }
+}
