@@ -1,0 +1,184 @@
+"""Daemons on loopback, an HTTP client, and servers that receive alerts.
+
+PLEXUS_PROGRAMS is a directory with plexusd and plexus. tests/e2e/tests/administration.rs runs these tests.
+"""
+
+import contextlib
+import http.client
+import http.server
+import json
+import os
+import random
+import socket
+import socketserver
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+from dataclasses import dataclass
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+
+PROGRAMS = Path(os.environ["PLEXUS_PROGRAMS"])
+REPOSITORY = Path(__file__).resolve().parents[2]
+PASSWORD = "correct horse battery"
+TIMEOUT_SECONDS = 120
+PORTS = random.sample(range(13000, 32000), 2000)
+
+
+def free_port():
+    """A port below the range that the kernel gives to outgoing connections, never the same twice."""
+    while True:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", PORTS.pop()))
+            return probe.getsockname()[1]
+
+
+def wait_for(what, found):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(ConnectionError):
+            if value := found():
+                return value
+        time.sleep(0.2)
+    raise AssertionError(f"timed out waiting for {what}")
+
+
+@dataclass
+class Reply:
+    status: int
+    headers: http.client.HTTPMessage
+    body: bytes
+
+    def json(self):
+        assert self.status == 200, self.body
+        return json.loads(self.body)
+
+    def session(self):
+        """The headers of further requests in the browser session that this reply began."""
+        self.json()
+        return {"Cookie": self.headers["Set-Cookie"].split(";")[0], "X-Plexus-Request": "1"}
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+class Daemon:
+    def __init__(self, directory, options):
+        self.directory, self.data = directory, directory / "data"
+        self.ports = {key: free_port() for key in ["admin.", "admin.tls_", "nfs.", "smb.", "s3.", "cluster."]}
+        lines = [f'{key}listen = "127.0.0.1:{port}"' for key, port in self.ports.items()]
+        lines += ['drive_size = "128M"', 'memory.cache = "16M"', 'memory.data = "16M"', 'memory.dirty = "32M"']
+        directory.mkdir()
+        (directory / "plexus.toml").write_text("\n".join([*lines, options, ""]))
+
+    def start(self):
+        command = [PROGRAMS / "plexusd", "--data", self.data, "--config", self.directory / "plexus.toml"]
+        with (self.directory / "log").open("a") as log:
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+        def answers():
+            assert self.process.poll() is None, (self.directory / "log").read_text()
+            return self.request("GET", "/v1/login", headers={})
+
+        wait_for("the daemon", answers)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def root(self):
+        return bearer((self.data / "admin.token").read_text())
+
+    def request(self, verb, path, body=None, headers=None):
+        """With the token from admin.token, unless there are headers."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.ports["admin."], timeout=TIMEOUT_SECONDS)
+        with contextlib.closing(connection):
+            body = None if body is None else json.dumps(body).encode()
+            connection.request(verb, path, body, self.root() if headers is None else headers)
+            reply = connection.getresponse()
+            return Reply(reply.status, reply.headers, reply.read())
+
+    def get(self, path):
+        return self.request("GET", path).json()
+
+    def login(self, name, password=PASSWORD):
+        return self.request("POST", "/v1/login", {"name": name, "password": password}, {})
+
+    def plexus(self, *arguments, stdin=PASSWORD, status=0):
+        """Returns the standard output, or the standard error of an expected failure."""
+        command = [PROGRAMS / "plexus", "--data", self.data, *map(str, arguments)]
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        assert done.returncode == status, (arguments, done.stdout, done.stderr)
+        return done.stdout + done.stderr if status else done.stdout
+
+    def token(self, name, role):
+        return self.plexus("admin", "token", "create", name, "--role", role).strip()
+
+    def alerts(self):
+        return {alert["kind"] for alert in self.get("/v1/alerts")["alerts"]}
+
+    def s3(self, key):
+        return boto3.client(
+            "s3",
+            endpoint_url=f"http://127.0.0.1:{self.ports['s3.']}",
+            aws_access_key_id=key["access_key"],
+            aws_secret_access_key=key["secret_key"],
+            region_name="us-east-1",
+            config=Config(s3={"addressing_style": "path"}, proxies={}),
+        )
+
+    def s3_key(self):
+        return self.request("POST", "/v1/s3/keys", {"name": "main", "user": str(os.geteuid())}).json()
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def daemon(self, options="", name="node"):
+        daemon = Daemon(self.scratch / name, options)
+        self.addCleanup(daemon.kill)
+        daemon.start()
+        return daemon
+
+    def serve(self, handler):
+        """Returns the port, and the list to which the handler appends what it receives."""
+        server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler)
+        server.received = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        return server.server_address[1], server.received
+
+
+class Webhook(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        is_known = self.path.startswith("/hook")
+        if is_known:
+            self.server.received.extend((it["state"], it["kind"], self.headers["Authorization"]) for it in body["alerts"])
+        self.send_response(200 if is_known else 404)
+        self.end_headers()
+        self.wfile.write(b"thanks" if is_known else b"no such channel")
+
+    def log_message(self, *_):
+        pass
+
+
+class Smtp(socketserver.StreamRequestHandler):
+    """Enough of RFC 5321 to take a message. It knows no recipient called nobody."""
+
+    def handle(self):
+        self.wfile.write(b"220 ready\r\n")
+        for line in self.rfile:
+            if line.startswith(b"DATA"):
+                self.wfile.write(b"354 go on\r\n")
+                self.server.received.append(b"".join(iter(self.rfile.readline, b".\r\n")).decode())
+                self.wfile.write(b"250 queued as 42\r\n")
+            else:
+                self.wfile.write(b"550 no such user\r\n" if b"<nobody@" in line else b"250 ok\r\n")

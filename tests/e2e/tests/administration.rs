@@ -1,0 +1,34 @@
+//! Runs the tests in `tests/administration`, which use Python's clients, smbclient, libnfs and promtool.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use e2e::{isolate, program, repository};
+use std::process::Command;
+
+fn run(tests: &str, environment: &[(&str, &str)]) {
+    let home = tempfile::tempdir().unwrap();
+    let mut command = Command::new("python3");
+    command
+        .current_dir(repository().join("tests/administration"))
+        .args(["-B", "-m", "unittest", "-v", tests]);
+    command.env("PLEXUS_PROGRAMS", program("plexusd").unwrap().parent().unwrap());
+    command.envs(environment.iter().copied());
+    assert!(isolate(&mut command, home.path()).status().unwrap().success());
+}
+
+#[test]
+fn access() {
+    run("test_access.Access", &[]);
+}
+
+#[test]
+fn monitoring() {
+    run("test_monitoring.Monitoring", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn schemathesis() {
+    let modules = repository().join("target/peers/schemathesis");
+    run("test_access.Generated", &[("SCHEMATHESIS", "100"), ("PYTHONPATH", modules.to_str().unwrap())]);
+}
