@@ -19,6 +19,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Prints every option with its value, default, unit and meaning.
     Config,
+    /// Prints the OpenAPI document of the HTTP API.
+    Openapi,
 }
 
 /// Options that override the configuration file.

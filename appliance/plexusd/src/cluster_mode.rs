@@ -91,6 +91,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         random,
         heads: watch::Sender::new(None),
     });
+    let heads = context.heads.subscribe();
+    let doors = crate::console::add(doors, move || heads.borrow().as_ref().map(|it| it.files.clone()));
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
     let control = Arc::new(NodeAdmin::new(context.clone()));

@@ -77,6 +77,8 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
 
     let enroller = Arc::new(Enroller::new(&config, cluster, core.files.clone(), shared.clone()));
     let control = Arc::new(Daemon::new(&core, heads.clone(), enroller.clone(), random.clone()));
+    let of_console = shared.clone();
+    let doors = crate::console::add(doors, move || Some(of_console.clone()));
     let mut admin_stopped = stopped.clone();
     let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
 

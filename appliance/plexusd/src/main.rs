@@ -9,6 +9,7 @@ mod api;
 mod args;
 mod capacity;
 mod cluster_mode;
+mod console;
 mod core;
 mod core_admin;
 mod daemon;
@@ -16,6 +17,7 @@ mod descriptors;
 #[cfg(test)]
 mod drive_failure_tests;
 mod exports;
+mod file_store;
 mod fsck;
 mod heads;
 mod management;
@@ -46,6 +48,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(Command::Openapi) = arguments.command {
+        println!("{:#}", admin::complete_openapi());
+        return ExitCode::SUCCESS;
+    }
     let config = match Config::load(arguments.options.config.as_deref(), &arguments.options.overrides()) {
         Ok(config) => config,
         Err(error) => {

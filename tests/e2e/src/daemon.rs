@@ -217,6 +217,12 @@ impl Daemon {
         self.s3
     }
 
+    /// Where it serves the API and the console.
+    #[must_use]
+    pub fn admin(&self) -> SocketAddr {
+        self.admin
+    }
+
     /// A new S3 access key of an account.
     ///
     /// # Errors

@@ -72,7 +72,8 @@ pub const PLACES: &[Place] = &[
     only("fuse", 5, &["types", "access", "env", "telemetry", "vfs", "serve", "identity"]),
     place("config", 6, &[]),
     place("admin", 6, &["config"]),
-    place("plexusd", 6, &["config", "admin"]),
+    place("web-console", 6, &[]),
+    place("plexusd", 6, &["config", "admin", "web-console"]),
     place("plexus", 6, &["config", "admin"]),
 ];
 

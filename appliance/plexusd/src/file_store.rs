@@ -1,0 +1,185 @@
+//! The file routes over the VFS interface, with the rights of root.
+//!
+//! Paths are resolved one name at a time, and symbolic links are never followed.
+
+mod path;
+mod transfer;
+
+use admin::{
+    ControlError, CopyFile, DeleteFile, ErrorKind, FileAt, FileEntry, FileListing, FileStore, FileType,
+    ListFiles, RenameFile, SetPermissions, UploadFile,
+};
+use path::{FilePath, decode, encode};
+use std::sync::Arc;
+use transfer::{FileDownload, FileUpload};
+use types::{Attr, Cred, FileId, FileKind, FsError, Mode, Name, SetAttr};
+use vfs::{Ctx, FsResult, List, Mkdir, RemoveIf, Rename, RenameHow, SetAttrOf, Vfs};
+
+const PAGE_ENTRIES: u32 = 200;
+const PAGE_ENTRIES_MAX: u32 = 1000;
+const DIRECTORY_MODE: Mode = Mode(0o755);
+const MODE_BITS: u16 = 0o7777;
+
+/// The filesystems of this daemon.
+pub(crate) struct VfsFileStore<V> {
+    vfs: Box<dyn Fn() -> Option<Arc<V>> + Send + Sync>,
+}
+
+impl<V: Vfs> VfsFileStore<V> {
+    /// `vfs` returns `None` until the cluster has had an owner.
+    pub(crate) fn new(vfs: impl Fn() -> Option<Arc<V>> + Send + Sync + 'static) -> VfsFileStore<V> {
+        VfsFileStore { vfs: Box::new(vfs) }
+    }
+
+    fn vfs(&self) -> Result<Arc<V>, ControlError> {
+        let forming = "the cluster serves no files yet; see `plexus node list`";
+        (self.vfs)().ok_or_else(|| ControlError::new(ErrorKind::Conflict, forming))
+    }
+}
+
+fn root() -> Ctx {
+    Ctx::new(Cred::root())
+}
+
+fn invalid(message: impl Into<String>) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, message)
+}
+
+fn entry(name: String, attr: &Attr) -> FileEntry {
+    let kind = match attr.kind {
+        FileKind::File => FileType::File,
+        FileKind::Directory => FileType::Directory,
+        FileKind::Symlink => FileType::Symlink,
+        _ => FileType::Special,
+    };
+    let &Attr { size, mode: Mode(mode), uid, gid, .. } = attr;
+    FileEntry { name, kind, size, mode, uid, gid, modified: attr.mtime.seconds }
+}
+
+/// A new file belongs to the owner and group of its directory, who could otherwise not change it.
+fn owned_like(attr: &Attr) -> SetAttr {
+    SetAttr { uid: Some(attr.uid), gid: Some(attr.gid), ..SetAttr::default() }
+}
+
+impl<V: Vfs> FileStore for VfsFileStore<V> {
+    type FileReader = FileDownload<V>;
+    type FileWriter = FileUpload<V>;
+
+    async fn list(&self, request: ListFiles) -> Result<FileListing, ControlError> {
+        let (vfs, path) = (self.vfs()?, FilePath::parse(&request.path)?);
+        let limit = request.limit.unwrap_or(PAGE_ENTRIES);
+        if !(1..=PAGE_ENTRIES_MAX).contains(&limit) {
+            return Err(invalid(format!("limit must be between 1 and {PAGE_ENTRIES_MAX}")));
+        }
+        let from = decode(request.after.as_deref().unwrap_or_default())?;
+        if from.len() > types::limits::NAME_BYTES_MAX + 1 {
+            return Err(invalid("`after` is longer than a name"));
+        }
+        let dir = path.find(&*vfs).await?;
+        if dir.kind != FileKind::Directory {
+            return Err(path.error(FsError::NotDirectory));
+        }
+        let list = List { dir: dir.file, past: !from.is_empty(), from: from.into(), limit, value: None };
+        let page = vfs.list(&root(), list).await.map_err(|error| path.error(error))?;
+        let entries: Vec<_> = page.entries.iter().map(|it| entry(encode(&it.name), &it.attr)).collect();
+        // A directory sorts as if its name ended in a slash.
+        let cursor = |last: &FileEntry| match last.kind {
+            FileType::Directory => format!("{}/", last.name),
+            _ => last.name.clone(),
+        };
+        let next = entries.last().filter(|_| !page.end).map(cursor);
+        Ok(FileListing { directory: entry(path.name(), &dir), entries, next })
+    }
+
+    async fn download(&self, request: FileAt) -> Result<FileDownload<V>, ControlError> {
+        FileDownload::open(self.vfs()?, FilePath::parse(&request.path)?).await
+    }
+
+    async fn upload(&self, request: UploadFile) -> Result<FileUpload<V>, ControlError> {
+        FileUpload::begin(self.vfs()?, FilePath::parse(&request.path)?, request.replace == Some(true)).await
+    }
+
+    async fn copy(&self, request: CopyFile) -> Result<FileEntry, ControlError> {
+        let source = FileDownload::open(self.vfs()?, FilePath::parse(&request.path)?).await?;
+        let to = FilePath::parse(&request.to)?;
+        FileUpload::begin(self.vfs()?, to, request.replace == Some(true)).await?.copy(source).await
+    }
+
+    async fn mkdir(&self, request: FileAt) -> Result<FileEntry, ControlError> {
+        let (vfs, path) = (self.vfs()?, FilePath::parse(&request.path)?);
+        let (dir, name) = path.parent(&*vfs).await?;
+        let mkdir = Mkdir { dir: dir.file, name, mode: DIRECTORY_MODE, set: owned_like(&dir) };
+        let made = vfs.mkdir(&root(), mkdir).await.map_err(|error| path.error(error))?;
+        Ok(entry(path.name(), &made.attr))
+    }
+
+    async fn rename(&self, request: RenameFile) -> Result<(), ControlError> {
+        let (vfs, from, to) = (self.vfs()?, FilePath::parse(&request.path)?, FilePath::parse(&request.to)?);
+        let (from_dir, from_name) = from.parent(&*vfs).await?;
+        let (to_dir, to_name) = to.parent(&*vfs).await?;
+        let how = RenameHow::NoReplace;
+        let rename = Rename { from_dir: from_dir.file, from_name, to_dir: to_dir.file, to_name, how };
+        match vfs.rename(&root(), rename).await {
+            Ok(_) => Ok(()),
+            Err(FsError::Exists) => Err(to.error(FsError::Exists)),
+            Err(error) => Err(from.error(error)),
+        }
+    }
+
+    async fn delete(&self, request: DeleteFile) -> Result<(), ControlError> {
+        let (vfs, path) = (self.vfs()?, FilePath::parse(&request.path)?);
+        let (dir, name) = path.parent(&*vfs).await?;
+        let attr = path.lookup(&*vfs, &dir, &name).await?;
+        if attr.kind == FileKind::Directory && request.recursive == Some(true) {
+            empty_directory(&*vfs, attr.file).await.map_err(|error| path.error(error))?;
+        }
+        let remove = RemoveIf { dir: dir.file, name, file: attr.file };
+        vfs.remove_if(&root(), remove).await.map(drop).map_err(|error| path.error(error))
+    }
+
+    async fn set_permissions(&self, request: SetPermissions) -> Result<FileEntry, ControlError> {
+        let (vfs, path) = (self.vfs()?, FilePath::parse(&request.path)?);
+        let SetPermissions { mode, uid, gid, .. } = request;
+        if mode.is_some_and(|mode| mode > MODE_BITS) {
+            return Err(invalid("mode must be at most 4095 (octal 7777)"));
+        }
+        if uid == Some(u32::MAX) || gid == Some(u32::MAX) {
+            return Err(invalid("4294967295 is not a user or group id"));
+        }
+        let attr = path.find(&*vfs).await?;
+        if attr.kind == FileKind::Symlink && mode.is_some() {
+            return Err(path.error(FsError::IsSymlink));
+        }
+        let set = SetAttr { mode: mode.map(Mode), uid, gid, ..SetAttr::default() };
+        let change = SetAttrOf { file: attr.file, open: None, set, if_ctime: None };
+        let changed = vfs.setattr(&root(), change).await.map_err(|error| path.error(error))?;
+        Ok(entry(path.name(), &changed.attr))
+    }
+}
+
+/// Deletes everything below `top`, depth first, and stops at the first error.
+async fn empty_directory<V: Vfs>(vfs: &V, top: FileId) -> FsResult<()> {
+    let ctx = root();
+    let remove = async |dir, name, file| match vfs.remove_if(&ctx, RemoveIf { dir, name, file }).await {
+        Ok(_) | Err(FsError::NotFound) => Ok(()),
+        Err(error) => Err(error),
+    };
+    // The directories that have been entered, each with its parent and name.
+    let mut entered: Vec<(FileId, Name, FileId)> = Vec::new();
+    loop {
+        let dir = entered.last().map_or(top, |(_, _, dir)| *dir);
+        let list = List { dir, from: bytes::Bytes::new(), past: false, limit: PAGE_ENTRIES, value: None };
+        let page = vfs.list(&ctx, list).await?;
+        if page.entries.is_empty() {
+            let Some((parent, name, dir)) = entered.pop() else { return Ok(()) };
+            remove(parent, name, dir).await?;
+        }
+        for found in page.entries {
+            if found.attr.kind == FileKind::Directory {
+                entered.push((dir, found.name, found.attr.file));
+                break;
+            }
+            remove(dir, found.name, found.attr.file).await?;
+        }
+    }
+}
