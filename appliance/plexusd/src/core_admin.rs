@@ -233,6 +233,11 @@ impl CoreAdmin {
                     "objects in {name} are retained or on hold: use --retained to remove them anyway"
                 ));
             }
+            Err(RemoveError::LockedSnapshot) => {
+                return conflict(format!(
+                    "{name} has a locked snapshot, and cannot be deleted before its date"
+                ));
+            }
             Err(RemoveError::Fs(error)) => return Err(failed(&name, error)),
         }
         // Ends the cache leases on it.

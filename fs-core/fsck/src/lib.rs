@@ -24,6 +24,7 @@ mod paths;
 mod records;
 mod removal;
 mod shards;
+mod snapshots;
 mod split;
 mod stripes;
 mod transactions;

@@ -25,6 +25,14 @@ records! {
 
 impl Record for Account {
     const VERSION: u8 = 2;
+
+    /// Version 3 appends the bytes that snapshots hold.
+    fn of_version(version: u8, fields: &[u8]) -> Result<Account, Unreadable> {
+        if version != 3 {
+            return Err(unknown(version));
+        }
+        all_of::<(Account, u64)>(fields).map(|(account, held)| Account { held, ..account })
+    }
 }
 
 impl Record for Counters {
@@ -139,6 +147,8 @@ pub(crate) struct Account {
     pub(crate) garbage: u64,
     pub(crate) garbage_stored: u64,
     pub(crate) reserved: u64,
+    #[serde(skip)]
+    pub(crate) held: u64,
 }
 
 /// A stripe was never committed and never will be.

@@ -69,6 +69,7 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
     };
     walk.find_filesystems()?;
     walk.find_removals()?;
+    walk.find_snapshots()?;
     let mut outcome = Ok(());
     view.scan(&[], &[0xff; 64], &mut |key, value| {
         outcome = walk.record(key, value);
@@ -125,6 +126,9 @@ impl Walk<'_> {
     }
 
     fn record(&mut self, raw: &[u8], value: &[u8]) -> Result<(), MapError> {
+        if self.of_snapshots(raw, value)? {
+            return Ok(());
+        }
         let Some(key) = Key::parse(raw) else {
             self.unreadable(raw, "its key is none of this version");
             return Ok(());
@@ -228,7 +232,7 @@ impl Walk<'_> {
         }
     }
 
-    fn begin_part(&mut self, slot: Slot, fs: FsId) {
+    pub(crate) fn begin_part(&mut self, slot: Slot, fs: FsId) {
         self.finish_part();
         if slot != self.part.slot {
             self.granted = 0;

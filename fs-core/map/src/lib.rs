@@ -75,6 +75,12 @@ pub trait Machine: Send + Sync + 'static {
     /// takes the command for one that it cannot run now, or not alone.
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError>;
 
+    /// Whether a write of `key` counts against the limit on the keys of one command. The machine must bound the
+    /// other writes by a small multiple of that limit.
+    fn is_counted(&self, _key: &[u8]) -> bool {
+        true
+    }
+
     /// The lowest cluster version at which `command` may be logged.
     ///
     /// # Errors

@@ -186,7 +186,8 @@ impl Host {
 
     /// Whether the map can take `writes`, and all are of this shard.
     fn check_writes(&self, writes: &WriteSet) -> Result<(), Refused> {
-        if writes.len() > COMMAND_KEYS_MAX {
+        let counted = || writes.iter().filter(|(key, _)| self.machine.is_counted(key)).count();
+        if writes.len() > COMMAND_KEYS_MAX && counted() > COMMAND_KEYS_MAX {
             return Err(Refused::TooManyKeys);
         }
         writes.iter().try_for_each(|(key, _)| self.check_key(key))

@@ -111,6 +111,8 @@ pub enum Action {
         /// Which.
         id: FsId,
     },
+    /// Takes, deletes or restores a snapshot.
+    Snapshot(crate::snapshots::SnapshotAction),
     /// Makes an inode and its first name.
     Create(Create),
     /// Gives an inode another name.
@@ -404,6 +406,7 @@ impl Action {
             | Action::CloneRange { .. } => Claim::New,
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,
+            Action::Snapshot(action) if action.is_new() => Claim::New,
             Action::Put(_) => Claim::New,
             Action::SetSystem { value, .. } if value.is_some() => Claim::New,
             Action::SetXattr { value, .. } if value.is_some() => Claim::New,

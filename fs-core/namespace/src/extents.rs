@@ -138,7 +138,7 @@ impl Reader<'_> {
 }
 
 impl Work<'_> {
-    fn put_run(&mut self, ino: InodeId, run: &Run) {
+    pub(crate) fn put_run(&mut self, ino: InodeId, run: &Run) {
         let file = self.file(ino);
         self.put(&keys::extent(file, run.offset), &run.extent);
         match &run.extent.source {
@@ -159,7 +159,7 @@ impl Work<'_> {
         }
     }
 
-    fn take_run(&mut self, ino: InodeId, run: &Run) {
+    pub(crate) fn take_run(&mut self, ino: InodeId, run: &Run) {
         let file = self.file(ino);
         self.map.delete(&keys::extent(file, run.offset));
         match &run.extent.source {

@@ -233,6 +233,7 @@ pub(crate) struct Work<'a> {
     /// See [`crate::Command::keeps_parents`].
     pub(crate) keeps_parents: bool,
     pub(crate) accounts: Accounts,
+    pub(crate) preserver: &'a crate::snapshots::Preserver,
 }
 
 impl Work<'_> {

@@ -20,6 +20,7 @@ mod outcome;
 mod permissions;
 pub mod queries;
 pub mod records;
+pub mod snapshots;
 mod split;
 mod stored;
 mod version;

@@ -11,6 +11,7 @@ use crate::keys;
 use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
 use crate::records::{Record, Replay};
+use crate::snapshots::{self, Preserver, Preserving};
 use crate::split::Place;
 use crate::stored::{self, encode_outcome, with_accounts};
 use bytes::Bytes;
@@ -69,6 +70,7 @@ impl Command {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
             }
             Action::EmptySlot { slot, .. } => *slot,
+            Action::Snapshot(action) => action.home(),
             Action::MakeFilesystem { .. }
             | Action::RemoveFilesystem { .. }
             | Action::ForgetFilesystem { .. }
@@ -92,6 +94,7 @@ impl Command {
             Action::Link { ino, .. } => away(*ino),
             Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
+            Action::Snapshot(action) => action.crosses(),
             Action::SplitDirectory { .. } => true,
             Action::Put(put) => {
                 let source = match put.source {
@@ -144,6 +147,10 @@ impl Machine for Namespace {
         crate::NEWEST_VERSION
     }
 
+    fn is_counted(&self, key: &[u8]) -> bool {
+        !snapshots::keys::is_of_copy(key)
+    }
+
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
         let command = stored::decode_command(command).map_err(MapError::Broken)?;
         let replay =
@@ -165,9 +172,11 @@ impl Machine for Namespace {
         {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
-        let mut work =
-            Work { map: &mut overlay, fs, now, cred, keeps_parents, accounts: Accounts::default() };
-        let outcome = match run(&mut work, action, places) {
+        let preserver = &Preserver::new(fs, home);
+        let mut preserving = Preserving { map: &mut overlay, preserver };
+        let mut work = Work { map: &mut preserving, fs, now, cred, keeps_parents, accounts: Accounts::default(), preserver };
+        let result = run(&mut work, action, places);
+        let outcome = match preserver.finish(&mut work, result) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),
             Err(Stop::Map(error)) => return Err(error),
@@ -292,6 +301,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::RemoveFilesystem { id, retained } => removal::remove(work, id, retained),
         Action::EmptySlot { slot, from, inodes } => removal::empty(work, slot, &from, inodes),
         Action::ForgetFilesystem { id } => removal::forget(work, id),
+        Action::Snapshot(action) => snapshots::run(work, action),
         Action::Create(args) => create::create(work, places[0], args),
         Action::Link { ino, dir, name } => link::link(work, places[0], ino, dir, name),
         Action::Remove { dir, name, directory, seen, keep } => {

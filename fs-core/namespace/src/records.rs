@@ -88,6 +88,9 @@ pub struct Account {
     pub garbage_stored: u64,
     /// Bytes of files that are reserved and were never written.
     pub reserved: u64,
+    /// Bytes of the extents in pieces that only snapshots have. Live extents may overlap the same bytes.
+    #[serde(skip)]
+    pub held: u64,
 }
 
 impl Account {
@@ -103,6 +106,7 @@ impl Account {
             garbage: with(self.garbage, other.garbage),
             garbage_stored: with(self.garbage_stored, other.garbage_stored),
             reserved: with(self.reserved, other.reserved),
+            held: with(self.held, other.held),
         }
     }
 
@@ -499,6 +503,18 @@ impl Record for Removal {}
 impl Record for Renames {}
 impl Record for Account {
     const VERSION: u8 = 2;
+
+    /// Version 3 appends `held`, and is written only if that is not 0.
+    fn encode(&self) -> Bytes {
+        if self.held == 0 { encode_as(Self::VERSION, self) } else { encode_as(3, &(self, self.held)) }
+    }
+
+    fn decode(value: &[u8]) -> Result<Account, MapError> {
+        if value.first() != Some(&3) {
+            return decode_as(Self::VERSION, value);
+        }
+        decode_as(3, value).map(|(account, held): (Account, u64)| Account { held, ..account })
+    }
 }
 impl Record for Buried {}
 impl Record for Scrub {}

@@ -34,6 +34,7 @@ mod removals;
 mod routing;
 mod sessions;
 pub mod sim;
+mod snapshots;
 mod token_mounts;
 mod usage;
 mod version;
@@ -54,6 +55,7 @@ pub use removals::{FilesystemRemoval, RemoveError};
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
+pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
 pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};
 
 use env::{Clock, Random, Workers};
@@ -147,6 +149,7 @@ struct Inner<S, D> {
     folded_names: NameLocks,
     locks: LockTable,
     removals: Arc<Removals>,
+    snapshots: Arc<snapshots::Snapshots>,
     stripe_ids: StripeIds,
     read_cache: ReadCache,
     /// Approximate memory used by dirty data in all files.
@@ -229,6 +232,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             folded_names: NameLocks::default(),
             locks: LockTable::default(),
             removals,
+            snapshots: Arc::default(),
             stripe_ids: StripeIds::default(),
             read_cache,
             dirty_bytes: AtomicU64::new(0),
@@ -253,6 +257,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let frontend = Frontend(Arc::new(inner));
         // Load the usage counters now, so that inline and preallocated bytes count from the first write.
         frontend.with_ledger(|_| ()).await?;
+        frontend.load_snapshots().await?;
         maintenance::start(&frontend, receiver, ended).await?;
         Ok(frontend)
     }

@@ -82,6 +82,7 @@ async fn upkeep<S: Shards, D: Stripes>(
     tokio::spawn(compaction::run(weak.clone(), users, options.clean_period));
     tokio::spawn(usage_audit::run(weak.clone()));
     tokio::spawn(filesystem_removal::run(weak.clone()));
+    tokio::spawn(crate::snapshots::run(weak.clone()));
     tokio::spawn(scrub::run(weak, options.scrub_period));
     // Nothing is ever sent.
     let _ = ended.await;

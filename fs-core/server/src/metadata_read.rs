@@ -171,7 +171,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ) -> Result<Glance<T>, Stop> {
         if !eyes.recorded {
             let hiding = self.0.removals.hide(&eyes.views);
-            let found = query(&hiding);
+            let found = self.0.snapshots.query(&hiding, &query);
             if hiding.is_undecided() {
                 return Err(Stop::Away);
             }
@@ -187,7 +187,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let passing = RelaxedViews::new(&eyes.views, eyes.past.as_ref());
         let recorder = Recorder::new(&passing);
         let hiding = self.0.removals.hide(&recorder);
-        let found = query(&hiding);
+        let found = self.0.snapshots.query(&hiding, &query);
         eyes.missing_past = passing.has_missed();
         if hiding.is_undecided() {
             return Err(Stop::Away);
@@ -232,7 +232,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ) -> Result<T, Stop> {
         let look = |map: &dyn OrderedMap| {
             let hiding = self.0.removals.hide(map);
-            let found = query(&hiding);
+            let found = self.0.snapshots.query(&hiding, &query);
             if hiding.is_undecided() { Ok(None) } else { found.map(Some) }
         };
         fetching(&self.0.shards.view(locking), look).await?.ok_or(Stop::Away)

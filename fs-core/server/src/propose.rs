@@ -56,6 +56,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         appends: Vec<Append>,
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
+        crate::snapshots::writable(fs)?;
         if !gives_back(&action) {
             self.0.removals.present(fs).await?;
         }
@@ -205,6 +206,9 @@ fn course(command: &Command) -> Course {
 
 /// Whether an action is also allowed on a filesystem that is being removed.
 fn gives_back(action: &Action) -> bool {
+    if let Action::Snapshot(action) = action {
+        return action.restores();
+    }
     matches!(action, Action::EmptySlot { .. } | Action::ForgetStripes { .. } | Action::ForgetReplays { .. })
 }
 

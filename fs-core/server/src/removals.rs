@@ -43,7 +43,7 @@ pub(crate) struct Removals {
     /// The length of `table`, so that readers need not lock it while it is empty.
     count: AtomicUsize,
     /// Held by the task that removes a filesystem.
-    removing: AsyncMutex<()>,
+    pub(crate) removing: AsyncMutex<()>,
     /// Signalled when there is a removed filesystem to reclaim.
     pub(crate) more: Notify,
 }
@@ -72,6 +72,9 @@ pub enum RemoveError {
     /// Some of its objects are under retention.
     #[error("objects in it are retained")]
     Retained,
+    /// It has a snapshot that is locked.
+    #[error("it has a locked snapshot")]
+    LockedSnapshot,
     /// Any other error.
     #[error(transparent)]
     Fs(#[from] FsError),
@@ -88,7 +91,7 @@ impl Removals {
         Ok(this)
     }
 
-    fn set(&self, fs: FsId, going: Option<RemovalProgress>) {
+    pub(crate) fn set(&self, fs: FsId, going: Option<RemovalProgress>) {
         let mut table = self.table.lock();
         match going {
             Some(going) => table.insert(fs, going),
@@ -227,10 +230,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             removals.set(fs, None);
             return Err(match error {
                 FsError::NotPermitted => RemoveError::Retained,
+                FsError::ReadOnly => RemoveError::LockedSnapshot,
                 error => RemoveError::Fs(error),
             });
         }
         removals.set(fs, Some(RemovalProgress::Gone));
+        self.0.snapshots.forget(fs);
         // Its dirty data can no longer be read.
         self.0.nodes.of(fs).iter().for_each(|node: &Held| self.discard(node));
         removals.more.notify_one();

@@ -16,6 +16,7 @@ mod range;
 mod request;
 mod retention;
 mod sid;
+mod snapshot;
 mod time;
 
 pub use acl::{Ace, Acl, AclChange, Who, right};
@@ -31,4 +32,5 @@ pub use range::ByteRange;
 pub use request::RequestId;
 pub use retention::{Guard, Retention};
 pub use sid::Sid;
+pub use snapshot::SNAPSHOTS_NAME;
 pub use time::Time;

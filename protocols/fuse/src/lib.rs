@@ -25,6 +25,7 @@ mod options;
 mod owners;
 mod pages;
 mod rights;
+mod snapshot_nodes;
 mod status;
 mod translate;
 mod trusted;

@@ -18,10 +18,13 @@ pub(crate) struct Numbers {
 impl Numbers {
     pub(crate) fn file(self, ino: INodeNo) -> FileId {
         let ino = if ino == INodeNo::ROOT { self.root.ino } else { InodeId(ino.0) };
-        FileId { fs: self.root.fs, ino }
+        crate::snapshot_nodes::file(ino.0).unwrap_or(FileId { fs: self.root.fs, ino })
     }
 
     pub(crate) fn ino(self, file: FileId) -> INodeNo {
+        if file.fs != self.root.fs {
+            return INodeNo(crate::snapshot_nodes::node(file));
+        }
         if file.ino == self.root.ino { INodeNo::ROOT } else { INodeNo(file.ino.0) }
     }
 

@@ -173,14 +173,14 @@ pub(crate) fn of_file(
     lease: Duration,
 ) -> Attributes {
     let is_root = file.root.dir == attr.file;
-    let mounted_on = if is_root { file.export.mounted_on() } else { attr.file.ino.0 };
+    let mounted_on = if is_root { file.export.mounted_on() } else { attr.file.number() };
     Attributes {
         file_type: Some(file_type(attr.kind)),
         change: Some(attr.change),
         size: Some(attr.size),
         fsid: Some(fsid(file)),
         filehandle: Some(Opaque(file.sibling(attr.file).handle().encode())),
-        fileid: Some(attr.file.ino.0),
+        fileid: Some(attr.file.number()),
         mode: Some(u32::from(attr.mode.0)),
         numlinks: Some(attr.links),
         owner: Some(decimal(attr.uid)),
@@ -239,7 +239,7 @@ pub(crate) fn of_pseudo(id: PseudoId, look: PseudoLook, minor: u32, lease: Durat
 
 /// Every export is a filesystem of its own to clients, so that they mount each by itself.
 fn fsid(file: &FileRef) -> Fsid {
-    Fsid { major: u64::from(file.file.fs.0) + 1, minor: u64::from(file.export.id) }
+    Fsid { major: u64::from(file.root.dir.fs.0) + 1, minor: u64::from(file.export.id) }
 }
 
 pub(crate) fn file_type(kind: FileKind) -> FileType {

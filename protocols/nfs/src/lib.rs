@@ -24,6 +24,7 @@ mod refusals;
 mod seen;
 mod server;
 mod session;
+mod snapshots;
 mod state;
 mod status;
 mod subtree;

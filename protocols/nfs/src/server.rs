@@ -54,6 +54,7 @@ pub(crate) struct Shared<V> {
     pub(crate) clients: Clients,
     pub(crate) seen: Seen,
     pub(crate) subtrees: Subtrees,
+    pub(crate) origins: crate::snapshots::Origins,
     pub(crate) refusals: RefusalLog,
     pub(crate) requests: Arc<Semaphore>,
     /// Cleared by [`Server::stop_replying`].
@@ -98,6 +99,7 @@ impl<V: Vfs> Server<V> {
             clients,
             seen: Seen::default(),
             subtrees: Subtrees::default(),
+            origins: crate::snapshots::Origins::default(),
             refusals: RefusalLog::default(),
             requests: Arc::new(Semaphore::new(config.requests)),
             is_replying: AtomicBool::new(true),

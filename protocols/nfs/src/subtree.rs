@@ -86,7 +86,7 @@ impl Subtrees {
     pub(crate) async fn check<V: Vfs>(&self, vfs: &V, root: FileId, file: FileId) -> FsResult<()> {
         let ctx = Ctx::new(Cred::root());
         let (mut checked, mut walked, mut at) = (Instant::now(), Vec::new(), file);
-        while at != root {
+        while !at.is_version_of(root) {
             match self.0.get(&(root, at)) {
                 Some(Position::NotDirectory) => return Ok(()),
                 Some(Position::Inside(earlier)) if earlier.elapsed() < TTL => {

@@ -35,6 +35,8 @@ impl<V: Vfs> Files<V> {
     /// What a name names, if it does.
     pub(crate) async fn find(&self, dir: FileId, name: &Name) -> S3Result<Option<Attr>> {
         match self.vfs.lookup(&self.ctx, Lookup { dir, name: name.clone() }).await {
+            // `.snapshots` is no key: it would bypass the bucket's rules for deleted objects and for prefixes.
+            Ok(reply) if reply.attr.file.fs != dir.fs => Ok(None),
             Ok(reply) => Ok(Some(reply.attr)),
             Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => Ok(None),
             Err(error) => Err(from_fs(error)),
@@ -50,8 +52,8 @@ impl<V: Vfs> Files<V> {
     pub(crate) async fn sub(&self, dir: FileId, name: &Name, mode: Mode) -> FsResult<(Attr, bool)> {
         loop {
             match self.vfs.lookup(&self.ctx, Lookup { dir, name: name.clone() }).await {
-                Ok(reply) => return Ok((reply.attr, false)),
-                Err(FsError::NotFound) => {}
+                Ok(reply) if reply.attr.file.fs == dir.fs => return Ok((reply.attr, false)),
+                Ok(_) | Err(FsError::NotFound) => {}
                 Err(error) => return Err(error),
             }
             match self.mkdir(dir, name, mode, SetAttr::default()).await {

@@ -6,6 +6,8 @@ use namespace::records::{
     Account, Body, Client, Counters, Ended, Entry, EntryName, Extent, Filesystem, Inode, Intent, Piece,
     Record, Reserved, Scrub, Source, Stripe, SystemValue, Unfolded, Xattr,
 };
+use namespace::snapshots::keys::{self as snapshot_keys, kind as snapshot_kind};
+use namespace::snapshots::records::Preserved;
 use namespace::whole_of;
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::INLINE_FILE_BYTES_MAX;
@@ -31,6 +33,9 @@ pub struct Audit {
     intents: BTreeMap<FileId, Intent>,
     filesystems: BTreeSet<FsId>,
     going: Going,
+    /// The extents that snapshots preserve, and the number of all records of snapshots.
+    preserved: Vec<(FileId, Extent)>,
+    of_snapshots: usize,
     findings: Vec<String>,
 }
 
@@ -123,6 +128,7 @@ impl Audit {
             ("garbage", self.garbage.len()),
             ("attributes", xattrs),
             ("orphans", self.orphans.len()),
+            ("records of snapshots", self.of_snapshots),
             ("intents", self.intents.len()),
         ];
         all.into_iter().filter(|(_, number)| *number > 0).collect()
@@ -145,6 +151,8 @@ impl Audit {
             kind::COUNTERS => drop(self.counters.insert((fs, slot), Counters::decode(value).ok()?)),
             kind::FILESYSTEM => drop(self.filesystems.insert(Filesystem::decode(value).ok()?.id)),
             kind::RENAMES | kind::FILESYSTEM_NAME | kind::REMOVAL | kind::REPLAY => {}
+            snapshot_kind::NUMBERS => {}
+            snapshot_kind::COPY..=snapshot_kind::SCHEDULE => self.take_of_snapshots(key, is, value)?,
             kind::CLIENT => drop(Client::decode(value).ok()?),
             kind::SCRUB => drop(Scrub::decode(value).ok()?),
             kind::ENDED => drop(Ended::decode(value).ok()?),
@@ -194,6 +202,17 @@ impl Audit {
         Some(())
     }
 
+    fn take_of_snapshots(&mut self, key: &[u8], is: u8, value: &[u8]) -> Option<()> {
+        self.of_snapshots += 1;
+        if is == snapshot_kind::COPY
+            && let Preserved { held: 1.., value: Some(extent) } = Preserved::decode(value).ok()?
+        {
+            let file = keys::parse_inode(&snapshot_keys::parse_copy(key)?.0)?;
+            self.preserved.push((file, Extent::decode(&extent).ok()?));
+        }
+        Some(())
+    }
+
     fn take_going(
         &mut self,
         fs: FsId,
@@ -213,6 +232,7 @@ impl Audit {
                 account.unfolded += 1;
                 account.unfolded_bytes += u64::from(Unfolded::decode(value).ok()?.bytes);
             }
+            snapshot_kind::COPY => account.held += Preserved::decode(value).ok()?.held,
             kind::RESERVED => account.reserved += Reserved::decode(value).ok()?.bytes,
             kind::STRIPE => {
                 let record = Stripe::decode(value).ok()?;
@@ -369,6 +389,14 @@ impl Audit {
             }
         }
         self.extents = extents;
+        for (file, extent) in self.preserved.clone() {
+            if let Source::Piece { stripe, piece, .. } = extent.source {
+                *references.entry((file.fs, stripe, piece)).or_default() += 1;
+                let is_there =
+                    self.pieces.get(&(file.fs, stripe)).is_some_and(|all| all.contains_key(&piece));
+                self.check(is_there, || format!("a snapshot of {file} needs {stripe:?}, which was freed"));
+            }
+        }
         let pieces = std::mem::take(&mut self.pieces);
         for ((fs, stripe), all) in &pieces {
             for (at, piece) in all {
@@ -437,6 +465,9 @@ impl Audit {
         let mut counted: BTreeMap<(FsId, Slot), Account> = BTreeMap::new();
         for (file, inode) in &self.inodes {
             counted.entry((file.fs, file.ino.slot())).or_default().used += inode.used;
+        }
+        for (file, extent) in &self.preserved {
+            counted.entry((file.fs, file.ino.slot())).or_default().held += extent.length;
         }
         let (mut unfolded, mut reserved) = (BTreeMap::new(), BTreeMap::new());
         for (file, runs) in &self.extents {

@@ -124,6 +124,7 @@ pub struct MemoryShards {
     held: Held,
     /// Whether executors have them behind a fabric, whose delays this decides.
     far: Option<u64>,
+    machine: Arc<dyn map::Machine>,
 }
 
 /// How long a message to a shard that is far away takes at most.
@@ -138,12 +139,24 @@ impl MemoryShards {
     /// # Errors
     /// For a number of shards that cannot be.
     pub fn new(count: u16, weather: &Weather) -> Result<MemoryShards, MetadataError> {
+        MemoryShards::running(Arc::new(Namespace), count, weather)
+    }
+
+    /// Like [`Self::new`], with a machine that has a planted bug.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn running(
+        machine: Arc<dyn map::Machine>,
+        count: u16,
+        weather: &Weather,
+    ) -> Result<MemoryShards, MetadataError> {
         let slots = SlotTable::even(count).map_err(|error| MetadataError::Config(error.to_string()))?;
         let slots = Arc::new(slots);
-        let shard = |id| Ok((id, MemoryShard::new(id, slots.clone(), Arc::new(Namespace))?));
+        let shard = |id| Ok((id, MemoryShard::new(id, slots.clone(), machine.clone())?));
         let members = slots.shards().into_iter().map(shard).collect::<Result<_, MetadataError>>()?;
         let far = None;
-        Ok(MemoryShards { slots, members, weather: weather.clone(), held: Held::default(), far })
+        Ok(MemoryShards { slots, members, weather: weather.clone(), held: Held::default(), far, machine })
     }
 
     /// The same, behind a fabric in memory with delays by this seed.
@@ -177,7 +190,7 @@ impl MemoryShards {
         let config = ShardSetConfig {
             slots: self.slots.clone(),
             members: self.members.iter().map(member).collect(),
-            machine: Arc::new(Namespace),
+            machine: self.machine.clone(),
             executor: 1,
             epoch,
             clock,
@@ -191,12 +204,12 @@ impl MemoryShards {
     /// When recovery fails, or leaves anything of a transaction.
     pub async fn recovered(&self) -> Result<Shards<MemoryMap>, MetadataError> {
         let copy = |(id, shard): (&ShardId, &MemoryShard)| {
-            let copy = MemoryShard::over(*id, self.slots.clone(), Arc::new(Namespace), shard.stored())?;
+            let copy = MemoryShard::over(*id, self.slots.clone(), self.machine.clone(), shard.stored())?;
             Ok((*id, copy))
         };
         let members = self.members.iter().map(copy).collect::<Result<BTreeMap<_, _>, MetadataError>>()?;
         let (weather, held) = (Weather::default(), Held::default());
-        let copies = MemoryShards { members, weather, held, slots: self.slots.clone(), far: None };
+        let copies = MemoryShards { members, weather, held, far: None, ..self.clone() };
         let random = SeededRandom::new(0);
         drop(copies.open(&Life::default(), u32::MAX, Arc::new(SimClock::new()), &random).await?);
         for shard in copies.members.values() {

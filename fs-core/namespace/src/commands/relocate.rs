@@ -45,6 +45,7 @@ pub(crate) fn relocate(
     let mut bytes = 0;
     for (it, runs) in chosen {
         let source = work.add_piece(stripe, &mut owner, it.at, it.length, new.is_some())?;
+        work.prepare_move(it.ino, &runs)?;
         replace(work, &mut inode, it, &runs, source)?;
         bytes += u64::from(it.length);
     }

@@ -8,6 +8,8 @@ use crate::inodes::{Step, Work, has_any};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
 use crate::records::{Counters, Filesystem, Inode, Record, Removal, Reserved, Stripe, Unfolded};
+use crate::snapshots::keys::kind::COPY;
+use crate::snapshots::records::Preserved;
 use bytes::Bytes;
 use map::MapError;
 use types::{FsError, FsId, InodeId, Slot, StripeId};
@@ -27,6 +29,7 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     let key = keys::filesystem(id);
     let filesystem: Filesystem = work.read().record(&key)?.ok_or(FsError::NotFound)?;
     work.fs = id;
+    crate::snapshots::allow_removal(work)?;
     // The root is on the way to all that is retained.
     if !retained && work.read().inode(InodeId::ROOT)?.guard().stands(work.now) {
         return Err(FsError::NotPermitted.into());
@@ -89,7 +92,8 @@ fn gather(work: &Work<'_>, from: &[u8], to: &[u8], found: &mut Vec<(Vec<u8>, Byt
         return Ok(());
     }
     work.map.scan(from, to, &mut |key, value| {
-        let needed = matches!(kind_of(key), kind::INODE | kind::UNFOLDED | kind::RESERVED | kind::STRIPE);
+        let needed =
+            matches!(kind_of(key), kind::INODE | kind::UNFOLDED | kind::RESERVED | kind::STRIPE | COPY);
         found.push((key.to_vec(), if needed { Bytes::copy_from_slice(value) } else { Bytes::new() }));
         found.len() < RECORDS
     })?;
@@ -119,6 +123,7 @@ fn remove_record(work: &mut Work<'_>, slot: Slot, key: &[u8], value: &Bytes) -> 
             let lost = work.lose(slot);
             lost.reserved = lost.reserved.saturating_add(Reserved::decode(value)?.bytes);
         }
+        COPY => work.lose(slot).held += Preserved::decode(value)?.held,
         kind::STRIPE => {
             let id =
                 keys::parse_inode(key).ok_or_else(|| MapError::Broken("a stripe without number".into()))?;

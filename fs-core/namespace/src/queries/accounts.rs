@@ -3,6 +3,8 @@
 use super::Answer;
 use crate::keys::{self, kind};
 use crate::records::{Account, Counters, Inode, Record, Reserved, Stripe, Unfolded};
+use crate::snapshots::keys::kind::COPY;
+use crate::snapshots::records::Preserved;
 use map::{MapError, OrderedMap};
 use types::{FsId, Slot, StripeId};
 
@@ -144,7 +146,7 @@ pub struct Recount {
 }
 
 /// Kinds of records that are counted, in the order of their keys.
-const COUNTED: [u8; 5] = [kind::INODE, kind::UNFOLDED, kind::RESERVED, kind::STRIPE, kind::GARBAGE];
+const COUNTED: [u8; 6] = [kind::INODE, kind::UNFOLDED, kind::RESERVED, kind::STRIPE, kind::GARBAGE, COPY];
 
 impl Recount {
     /// From the beginning of `slot`.
@@ -217,6 +219,7 @@ impl Recount {
                 let bytes = Reserved::decode(value)?.bytes;
                 self.counted.reserved = self.counted.reserved.saturating_add(bytes);
             }
+            COPY => self.counted.held += Preserved::decode(value)?.held,
             kind::STRIPE => self.counted.add_live(&Stripe::decode(value)?),
             _ => self.counted.add_garbage(&Stripe::decode(value)?),
         }

@@ -108,6 +108,7 @@ fn records_on_drives_are_frozen() {
         garbage: 7,
         garbage_stored: 8,
         reserved: 9,
+        held: 0,
     };
     frozen(&account, b"\x02\xac\x02\x01\x02\x03\x04\x05\x06\x07\x08\x09");
 }

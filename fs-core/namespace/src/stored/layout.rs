@@ -81,6 +81,8 @@ macro_rules! enums {
     )*};
 }
 
+mod snapshots;
+
 numbers!(Slot(u16), InodeId(u64), FsId(u32), GroupId(u16), StripeId(u64), Mode(u16));
 
 structs! {
@@ -166,6 +168,7 @@ enums! {
         1 => RemoveFilesystem { id: FsId, retained: bool },
         2 => EmptySlot { slot: Slot, from: Bytes, inodes: bool },
         3 => ForgetFilesystem { id: FsId },
+        96 => Snapshot(value: crate::snapshots::SnapshotAction),
         4 => Create(value: Create),
         5 => Link { ino: InodeId, dir: InodeId, name: Name },
         6 => Remove { dir: InodeId, name: Name, directory: bool, seen: InodeId, keep: bool },

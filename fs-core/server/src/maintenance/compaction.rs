@@ -98,7 +98,7 @@ type Leaving = BTreeMap<StripeId, Counted>;
 /// files hold, whichever is more.
 fn dead(account: &Account) -> u64 {
     let in_files = account.used.saturating_sub(account.unfolded_bytes).saturating_sub(account.reserved);
-    account.data.saturating_sub(account.live.min(in_files))
+    account.data.saturating_sub(account.live.min(in_files.saturating_add(account.held)))
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {

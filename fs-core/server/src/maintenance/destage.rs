@@ -178,7 +178,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// Leaves the drives to foreground I/O for as long as this step used them, or longer under heavy writes.
-    pub(super) async fn rest(&self, took: Duration) {
+    pub(crate) async fn rest(&self, took: Duration) {
         let busy = self.0.dirty_bytes.load(Ordering::Relaxed) > self.0.options.dirty_bytes_max / 2;
         match took * if busy { 4 } else { 1 } {
             Duration::ZERO => tokio::task::yield_now().await,

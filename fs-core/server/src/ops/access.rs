@@ -10,6 +10,7 @@ pub(crate) async fn access<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: Access,
 ) -> Result<AccessReply, FsError> {
+    let request = crate::snapshots::without_changes(request);
     fe.steady(|| async {
         let inode = fe.seen_inode(request.file).await?;
         let granted = inode::access(&ctx.cred, &inode, request.mask);

@@ -19,6 +19,7 @@ pub(crate) async fn allocate<S: Shards, D: Stripes>(
     request: Allocate,
 ) -> Result<(), FsError> {
     let Allocate { file, open, range, how } = request;
+    crate::snapshots::writable(file.fs)?;
     may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
     if range.is_empty() {
         return Err(FsError::Invalid);

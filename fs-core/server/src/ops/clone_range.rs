@@ -14,6 +14,7 @@ pub(crate) async fn clone_range<S: Shards, D: Stripes>(
     request: CloneRange,
 ) -> Result<(), FsError> {
     let CloneRange { from, from_open, from_offset, to, to_open, to_offset, length } = request;
+    crate::snapshots::check_clone(from.fs, to.fs)?;
     if from.fs != to.fs {
         return Err(FsError::CrossFilesystem);
     }

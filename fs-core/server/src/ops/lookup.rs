@@ -11,6 +11,9 @@ pub(crate) async fn lookup<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: Lookup,
 ) -> Result<LookupReply, FsError> {
+    if let Some((_, attr)) = fe.lookup_snapshots(ctx, request.dir, &request.name, false).await? {
+        return Ok(LookupReply::untrusted(attr));
+    }
     fe.steady(|| async {
         let look = |map: &dyn OrderedMap| directory::lookup(map, &ctx.cred, request.dir, &request.name);
         let (ino, inode) = fe.look_far(look).await?;
@@ -33,6 +36,9 @@ pub(crate) async fn lookup_parent<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: LookupParent,
 ) -> Result<LookupReply, FsError> {
+    if let Some(attr) = fe.parent_of_snapshots(ctx, request.dir).await? {
+        return Ok(LookupReply::untrusted(attr));
+    }
     let look = || fe.look_far(|map| directory::parent(map, &ctx.cred, request.dir));
     let (ino, inode) = fe.unlocked(look).await?;
     Ok(LookupReply::untrusted(inode::attr_of(FileId { ino, ..request.dir }, &inode)))

@@ -11,6 +11,9 @@ pub(crate) async fn lookup_folded<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: LookupFolded,
 ) -> Result<LookupFoldedReply, FsError> {
+    if let Some((name, attr)) = fe.lookup_snapshots(ctx, request.dir, &request.name, true).await? {
+        return Ok(LookupFoldedReply { name, attr });
+    }
     fe.steady(|| async {
         let query =
             |map: &dyn OrderedMap| directory::lookup_folded(map, &ctx.cred, request.dir, &request.name);

@@ -25,6 +25,7 @@ pub(crate) async fn open<S: Shards, D: Stripes>(
     if matches!(request.target, OpenTarget::File(_)) && request.create.is_some() {
         return Err(FsError::Invalid);
     }
+    fe.check_snapshot_open(ctx, &request).await?;
     let mut ctx = ctx.clone();
     if !ctx.again {
         let deny = share(request.deny);
@@ -186,6 +187,7 @@ pub(crate) async fn reopen<S: Shards, D: Stripes>(
     request: Reopen,
 ) -> Result<(), FsError> {
     let opened = fe.0.opens.find(request.open)?;
+    crate::snapshots::writable_if(opened.file.fs, request.access.write)?;
     let OpenAccess { read, write } = request.access;
     let more = OpenAccess { read: read && !opened.access.read, write: write && !opened.access.write };
     if more.read || more.write {

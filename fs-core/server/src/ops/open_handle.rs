@@ -21,6 +21,7 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: OpenHandle,
 ) -> Result<OpenHandleReply, FsError> {
+    crate::snapshots::check_handle(&request)?;
     let OpenHandle { handle, target } = request;
     let (file, open) = match target {
         HandleTarget::Existing { file, entry, for_execution } => {

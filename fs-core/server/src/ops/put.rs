@@ -19,6 +19,7 @@ pub(crate) async fn put<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: Put,
 ) -> Result<PutReply, FsError> {
+    crate::snapshots::writable(request.dir.fs)?;
     if request.keep.as_ref().is_some_and(|(keep, _)| keep.fs != request.dir.fs) {
         return Err(FsError::CrossFilesystem);
     }

@@ -14,6 +14,9 @@ pub(crate) async fn readdir<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: ReadDir,
 ) -> Result<ReadDirReply, FsError> {
+    if request.dir.fs.listed().is_some() {
+        return Box::pin(fe.readdir_snapshots(ctx, request)).await;
+    }
     let limit = (request.limit as usize).clamp(1, READDIR_ENTRIES_MAX);
     let mut after = request.after;
     loop {

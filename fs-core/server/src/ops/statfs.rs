@@ -36,7 +36,7 @@ pub(crate) async fn statfs<S: Shards, D: Stripes>(
     request: StatFs,
 ) -> Result<StatFsReply, FsError> {
     let Space { total, free, available } = fe.space();
-    let files = fe.usage_of(request.fs).await?.inodes;
+    let files = fe.usage_of(fe.0.snapshots.live_of(request.fs)?).await?.inodes;
     let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
     Ok(StatFsReply { total, free, available, files, files_free })
 }

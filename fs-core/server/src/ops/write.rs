@@ -25,6 +25,7 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
     request: Write,
 ) -> Result<WriteReply, FsError> {
     let file = request.file;
+    crate::snapshots::writable(file.fs)?;
     if request.data.len() > IO_BYTES_MAX {
         may_use(fe, ctx, file, request.open, WRITE).await?;
         return Err(FsError::Invalid);

@@ -5,6 +5,7 @@ mod extended_leases;
 mod head_sessions;
 mod operations;
 mod overwrites;
+mod snapshots;
 mod subscribers;
 
 use crate::notify::Listeners;
@@ -308,6 +309,9 @@ impl<V: Vfs> Coherent<V> {
     /// receives an attribute invalidation during its own request discards the reply and keeps its old
     /// attributes, and two clients that create names would wait for each other.
     fn may_be_trusted(&self, client: ClientId, what: Leased) -> bool {
+        if snapshots::changes_unannounced(what) {
+            return false;
+        }
         match what {
             Leased::Attributes(file) => !self.contested.has(file),
             Leased::Names(_) => true,

@@ -356,6 +356,11 @@ impl DelegationTable {
         Ok(id)
     }
 
+    /// The files of a filesystem that are delegated.
+    pub(crate) fn files_in(&self, fs: FsId) -> Vec<FileId> {
+        self.table.lock().all().iter().map(|held| held.file).filter(|file| file.fs == fs).collect()
+    }
+
     /// Recalls all delegations in a filesystem, and waits at most `TAKEN_WITHIN` for their return.
     pub(crate) async fn take_back(&self, client: ClientId, fs: FsId) {
         let all = self.table.lock().all();

@@ -166,6 +166,11 @@ impl Unsynced {
         table.files.iter().filter(|(_, of)| of.written.contains_key(&client)).map(|(file, _)| *file).collect()
     }
 
+    /// The files of a filesystem in which any client has unsynced writes.
+    pub(crate) fn files_in(&self, fs: types::FsId) -> Vec<FileId> {
+        self.0.lock().files.keys().copied().filter(|file| file.fs == fs).collect()
+    }
+
     /// Returns a sequence number that precedes all later writes.
     pub(crate) fn turn(&self) -> WriteSeq {
         let mut table = self.0.lock();

@@ -83,12 +83,22 @@ impl Sealer {
     }
 
     pub(super) fn seal_file(&self, file: &mut FileId) {
-        self.seal(Kind::Inode, &mut file.ino.0);
+        self.of_filesystem(file.fs).seal(Kind::Inode, &mut file.ino.0);
     }
 
     /// `None` for a file of another filesystem.
     pub(super) fn unseal_file(&self, FileId { fs, ino: InodeId(mut ino) }: FileId) -> Option<FileId> {
-        self.unseal(Kind::Inode, &mut ino);
-        (fs == self.fs).then_some(FileId { fs, ino: InodeId(ino) })
+        self.of_filesystem(fs).unseal(Kind::Inode, &mut ino);
+        (fs == self.fs || !fs.is_live()).then_some(FileId { fs, ino: InodeId(ino) })
+    }
+
+    /// Each snapshot has a permutation of its own: in another one, a file may be outside the token's directory.
+    fn of_filesystem(&self, fs: FsId) -> Sealer {
+        let mut of_token = self.of_token;
+        if !fs.is_live() {
+            let key = derive(&self.of_token.key(), &[b"snapshot", &fs.0.to_le_bytes()]);
+            of_token = sip::SipHasher24::new_with_key(&key.to_le_bytes());
+        }
+        Sealer { of_token, ..*self }
     }
 }

@@ -20,11 +20,11 @@ impl Subtrees {
 
     /// Fails with [`FsError::Stale`] unless `dir` is `root` or below it. Both are of one filesystem.
     pub(super) async fn check(&self, vfs: &impl Vfs, root: FileId, dir: FileId) -> FsResult<()> {
-        if root.ino == InodeId::ROOT {
+        if root.ino == InodeId::ROOT && root.fs.is_live() {
             return Ok(());
         }
         let (mut checked, mut walked, mut at) = (Instant::now(), Vec::new(), dir);
-        while at != root {
+        while !at.is_version_of(root) {
             if let Some(earlier) = self.0.get(&(root, at)).filter(|earlier| earlier.elapsed() < TTL) {
                 checked = checked.min(earlier);
                 break;

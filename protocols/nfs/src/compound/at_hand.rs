@@ -110,7 +110,8 @@ impl<V: Vfs> Compound<'_, V> {
                     },
                 };
                 // A handle of an export must not lead out of it.
-                if root.dir.fs != file.fs || root.sign(file) != signature {
+                let belongs = self.shared.origins.belongs(self.vfs(), file.fs, root.dir.fs);
+                if root.sign(file) != signature || !belongs.await.or_status()? {
                     return Err(Status::Stale);
                 }
                 let admitted = self.admit(export, root, file)?;

@@ -9,7 +9,7 @@ use vfs::{CloneRange, GetAttr, Vfs};
 pub(super) async fn clone<V: Vfs>(c: &mut Compound<'_, V>, args: CloneArgs) -> Result<(), Status> {
     let from = c.saved_file()?;
     let to = c.writable()?;
-    if from.file.fs != to.file.fs {
+    if from.root.dir.fs != to.root.dir.fs {
         return Err(Status::XDev);
     }
     let from_open = match args.src_stateid {

@@ -46,7 +46,7 @@ pub(super) async fn copy<V: Vfs>(c: &mut Compound<'_, V>, args: CopyArgs) -> Res
 fn ends<V: Vfs>(c: &Compound<'_, V>, args: &CopyArgs) -> Result<Ends, Status> {
     let from = c.saved_file()?;
     let to = c.writable()?;
-    if from.file.fs != to.file.fs {
+    if from.root.dir.fs != to.root.dir.fs {
         return Err(Status::XDev);
     }
     let from_open = match args.src_stateid {

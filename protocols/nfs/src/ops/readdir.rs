@@ -88,7 +88,7 @@ async fn list<V: Vfs>(
                 Some(attr) => attrs::of_file(&file, attr, statfs.as_ref(), c.minor, lease),
                 None => nfs_wire::Attributes {
                     file_type: Some(attrs::file_type(entry.kind)),
-                    fileid: Some(entry.file.ino.0),
+                    fileid: Some(entry.file.number()),
                     rdattr_error: Some(Status::Ok),
                     filehandle: Some(Opaque(file.handle().encode())),
                     ..nfs_wire::Attributes::default()

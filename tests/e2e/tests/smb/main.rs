@@ -13,5 +13,6 @@ mod listen;
 mod nfs_client;
 mod smbclient;
 mod smbprotocol;
+mod snapshots;
 mod torture;
 mod two_servers;

@@ -26,6 +26,7 @@ mod replays;
 mod restart;
 mod rig;
 mod scrub;
+mod snapshots;
 mod split;
 mod stopped;
 mod together;

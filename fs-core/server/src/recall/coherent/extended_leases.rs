@@ -65,6 +65,10 @@ impl<V: Vfs> Coherent<V> {
         request: Delegate,
         is_in_use: impl FnOnce() -> bool,
     ) -> Result<DelegationId, NotDelegated> {
+        // Deleting a snapshot recalls nothing.
+        if !request.file.fs.is_live() {
+            return Err(NotDelegated::NotSupported);
+        }
         let given = self.delegating.delegate(ctx, request, is_in_use).await?;
         let what = Leased::Attributes(request.file);
         if request.kind.is_alone() && self.leases.lock().lasts_for_others(self.now(), ctx.client, what) {

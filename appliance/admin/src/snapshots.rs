@@ -1,0 +1,136 @@
+//! Requests and reports about snapshots. Times are seconds since 1970.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A snapshot to take.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateSnapshot {
+    /// 1 to 64 letters, digits, `-`, `_` or `.`.
+    pub name: String,
+    /// Nobody can delete the snapshot or its filesystem before this time.
+    pub locked_until: Option<i64>,
+}
+
+/// A later end for a snapshot's lock.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LockSnapshot {
+    /// Nobody can delete the snapshot or its filesystem before this time.
+    pub locked_until: i64,
+}
+
+/// How to restore a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreSnapshot {
+    /// Restore although files are open.
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// One snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotReport {
+    /// Its name.
+    pub name: String,
+    /// Its number, which is never reused.
+    pub id: u32,
+    /// When it was taken.
+    pub created: i64,
+    /// The end of its lock, which may be past.
+    pub locked_until: Option<i64>,
+    /// The schedule that took it.
+    pub schedule: Option<String>,
+}
+
+/// When to take snapshots, and how many to keep.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetSnapshotSchedule {
+    /// The period, at least 60.
+    pub every_seconds: u64,
+    /// How many of its snapshots are kept.
+    pub keep: u32,
+    /// How long each of its snapshots is locked.
+    #[serde(default)]
+    pub lock_seconds: u64,
+}
+
+/// One schedule.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotSchedule {
+    /// Its name, with which the names of its snapshots begin.
+    pub name: String,
+    /// The period.
+    pub every_seconds: u64,
+    /// How many of its snapshots are kept.
+    pub keep: u32,
+    /// How long each of its snapshots is locked.
+    pub lock_seconds: u64,
+}
+
+/// `plexus snapshot list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotList {
+    /// Oldest first.
+    pub snapshots: Vec<SnapshotReport>,
+    /// Sorted by name.
+    pub schedules: Vec<SnapshotSchedule>,
+    /// Deleted snapshots whose space is still being freed.
+    pub deleting: u64,
+    /// The snapshot that is being restored.
+    pub restoring: Option<String>,
+    /// At most this much file data, before protection, is stored only for snapshots.
+    pub preserved_bytes: u64,
+}
+
+/// How a path differs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DiffChange {
+    /// It is new.
+    Added,
+    /// It is gone.
+    Removed,
+    /// Its content or attributes differ, or it is another file of the same kind.
+    Modified,
+}
+
+/// What a path names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DiffKind {
+    /// A regular file.
+    File,
+    /// A directory.
+    Directory,
+    /// A symbolic link.
+    Symlink,
+    /// A FIFO, socket or device.
+    Special,
+}
+
+/// A path that differs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DiffEntry {
+    /// From the root of the filesystem.
+    pub path: String,
+    /// The exact bytes of a path that is not UTF-8, in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path_hex: Option<String>,
+    /// How it differs.
+    pub change: DiffChange,
+    /// What it names.
+    pub kind: DiffKind,
+}
+
+/// `plexus snapshot diff`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotDiff {
+    /// Sorted by path.
+    pub changes: Vec<DiffEntry>,
+    /// More changes follow: ask again, with `skip` set to the number received so far.
+    pub more: bool,
+}

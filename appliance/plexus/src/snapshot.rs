@@ -1,0 +1,237 @@
+//! `plexus snapshot`: read-only images of a filesystem, and their schedules.
+
+use crate::printable::printable;
+use crate::run::{Failure, Output};
+use crate::text::table;
+use admin::{
+    Client, CreateSnapshot, DiffChange, DiffKind, LockSnapshot, RestoreSnapshot, SetSnapshotSchedule,
+    SnapshotDiff, SnapshotList, SnapshotReport, SnapshotSchedule,
+};
+use clap::Subcommand;
+use std::fmt::Write as _;
+use std::io::{self, BufRead, IsTerminal};
+use time::macros::format_description;
+use time::{Date, OffsetDateTime};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SnapshotCommand {
+    /// Take a snapshot; clients read it as .snapshots/NAME in every directory
+    Create {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The snapshot's name
+        name: String,
+        /// Let nobody delete it or its filesystem for a time (30d) or before a date (2030-01-31, UTC)
+        #[arg(long, value_name = "UNTIL", value_parser = deadline)]
+        lock: Option<i64>,
+    },
+    /// List the snapshots and schedules of a filesystem
+    List {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+    },
+    /// Delete a snapshot; its space is freed in the background
+    Delete {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The snapshot
+        name: String,
+    },
+    /// Lock a snapshot or extend its lock; this cannot be undone
+    Lock {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The snapshot
+        name: String,
+        /// A time from now (30d) or a date (2030-01-31, UTC)
+        #[arg(value_parser = deadline)]
+        until: i64,
+    },
+    /// List the paths that were added (+), removed (-) or modified (M) since a snapshot
+    Diff {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The older snapshot
+        from: String,
+        /// The newer snapshot [default: the live filesystem]
+        to: Option<String>,
+    },
+    /// Make the filesystem equal to a snapshot; all snapshots stay
+    Restore {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The snapshot
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+        /// Restore although files are open
+        #[arg(long)]
+        force: bool,
+    },
+    /// Manage schedules
+    #[command(subcommand)]
+    Schedule(ScheduleCommand),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ScheduleCommand {
+    /// Add a schedule, or replace the one of the same name
+    Set {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The schedule's name; its snapshots are named NAME-YYYYMMDD-HHMMSS, in UTC
+        name: String,
+        /// The period, such as 15m, 1h or 1d
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        every: u64,
+        /// How many of its snapshots to keep
+        #[arg(long, value_name = "N")]
+        keep: u32,
+        /// Lock each snapshot for this long
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        lock: Option<u64>,
+    },
+    /// Remove a schedule; its snapshots stay
+    Remove {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The schedule
+        name: String,
+    },
+}
+
+fn duration(text: &str) -> Result<u64, String> {
+    config::duration_seconds(text).ok_or_else(|| "expected a duration such as 15m, 12h or 30d".to_owned())
+}
+
+/// Seconds since 1970.
+fn deadline(text: &str) -> Result<i64, String> {
+    if let Some(seconds) = config::duration_seconds(text) {
+        return Ok(OffsetDateTime::now_utc().unix_timestamp().saturating_add_unsigned(seconds));
+    }
+    let date = Date::parse(text, format_description!("[year]-[month]-[day]"));
+    let date = date.map_err(|_| "expected a duration such as 30d, or a date such as 2030-01-31")?;
+    Ok(date.midnight().assume_utc().unix_timestamp())
+}
+
+fn utc(seconds: i64) -> String {
+    let format = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
+    let text = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(format).ok());
+    text.unwrap_or_else(|| seconds.to_string())
+}
+
+/// In the largest unit that divides it.
+fn period(seconds: u64) -> String {
+    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (factor, unit) = units.find(|(factor, _)| seconds.is_multiple_of(*factor)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / factor)
+}
+
+pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    let line = |verb: &'static str| {
+        move |it: &SnapshotReport| {
+            let lock = it.locked_until.map(|until| format!(", locked until {}", utc(until)));
+            printable(&format!("{verb} snapshot {}{}", it.name, lock.unwrap_or_default())) + "\n"
+        }
+    };
+    match command {
+        SnapshotCommand::Create { filesystem, name, lock } => {
+            let request = CreateSnapshot { name, locked_until: lock };
+            out.say(&client.snapshot_create(&filesystem, &request).await?, line("created"))?;
+        }
+        SnapshotCommand::List { filesystem } => out.say(&client.snapshots(&filesystem).await?, list)?,
+        SnapshotCommand::Delete { filesystem, name } => {
+            out.say(&client.snapshot_delete(&filesystem, &name).await?, line("deleted"))?;
+        }
+        SnapshotCommand::Lock { filesystem, name, until } => {
+            let request = LockSnapshot { locked_until: until };
+            out.say(&client.snapshot_lock(&filesystem, &name, &request).await?, line("kept"))?;
+        }
+        SnapshotCommand::Diff { filesystem, from, to } => {
+            let mut all = SnapshotDiff { changes: Vec::new(), more: true };
+            while all.more {
+                let skip = u32::try_from(all.changes.len()).ok();
+                let page = client.snapshot_diff(&filesystem, &from, to.as_deref(), skip).await?;
+                all.changes.extend(page.changes);
+                all.more = page.more;
+            }
+            out.say(&all, diff)?;
+        }
+        SnapshotCommand::Restore { filesystem, name, yes, force } => {
+            if !yes && !confirmed(&filesystem, &name)? {
+                return Err(Failure::NotConfirmed(filesystem));
+            }
+            let restored = client.snapshot_restore(&filesystem, &name, &RestoreSnapshot { force }).await?;
+            out.say(&restored, line("restored"))?;
+        }
+        SnapshotCommand::Schedule(ScheduleCommand::Set { filesystem, name, every, keep, lock }) => {
+            let request = SetSnapshotSchedule { every_seconds: every, keep, lock_seconds: lock.unwrap_or(0) };
+            out.say(&client.snapshot_schedule_set(&filesystem, &name, &request).await?, schedule)?;
+        }
+        SnapshotCommand::Schedule(ScheduleCommand::Remove { filesystem, name }) => {
+            let removed = client.snapshot_schedule_remove(&filesystem, &name).await?;
+            out.say(&removed, |it| format!("removed schedule {}\n", printable(&it.name)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Asks on the terminal for the filesystem's name.
+fn confirmed(filesystem: &str, snapshot: &str) -> io::Result<bool> {
+    if !io::stdin().is_terminal() {
+        return Err(io::Error::other("a restore discards all changes that are in no snapshot: confirm with --yes"));
+    }
+    let (name, snapshot) = (printable(filesystem), printable(snapshot));
+    eprint!("This undoes all changes to {name} since snapshot {snapshot}. Type the filesystem's name to go on: ");
+    let mut answer = String::new();
+    io::stdin().lock().read_line(&mut answer)?;
+    Ok(answer.trim() == filesystem)
+}
+
+fn schedule(it: &SnapshotSchedule) -> String {
+    let lock = if it.lock_seconds > 0 { format!(", each locked for {}", period(it.lock_seconds)) } else { String::new() };
+    format!("schedule {}: every {}, keeps {}{lock}\n", printable(&it.name), period(it.every_seconds), it.keep)
+}
+
+fn list(list: &SnapshotList) -> String {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let row = |it: &SnapshotReport| {
+        [it.name.clone(), utc(it.created), or_dash(it.locked_until.map(utc)), or_dash(it.schedule.clone())]
+    };
+    let rows: Vec<_> = list.snapshots.iter().map(row).collect();
+    let mut text = table(["NAME", "CREATED", "LOCKED UNTIL", "SCHEDULE"], &rows);
+    text.extend(list.schedules.iter().map(schedule));
+    if list.preserved_bytes > 0 {
+        let _ = writeln!(text, "up to {} are stored only for snapshots", crate::text::bytes(list.preserved_bytes));
+    }
+    if list.deleting > 0 {
+        let _ = writeln!(text, "deleted snapshots whose space is being freed: {}", list.deleting);
+    }
+    if let Some(name) = &list.restoring {
+        let _ = writeln!(text, "snapshot {} is being restored", printable(name));
+    }
+    text
+}
+
+fn diff(diff: &SnapshotDiff) -> String {
+    let mut text = String::new();
+    for entry in &diff.changes {
+        let sign = match entry.change {
+            DiffChange::Added => '+',
+            DiffChange::Removed => '-',
+            DiffChange::Modified => 'M',
+        };
+        let slash = if entry.kind == DiffKind::Directory && entry.path != "/" { "/" } else { "" };
+        let _ = writeln!(text, "{sign} {}{slash}", printable(&entry.path));
+    }
+    text
+}

@@ -1,0 +1,226 @@
+//! The administration of snapshots, on a single node or on a cluster's owner.
+
+use crate::core::{Files, Shared};
+use crate::core_admin::failed;
+use admin::{
+    Control, ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot,
+    RestoreSnapshot, SetSnapshotSchedule, SnapshotDiff, SnapshotList, SnapshotReport, SnapshotSchedule,
+};
+use env::{Clock, SystemClock};
+use server::{ChangeKind, PathChange, RestoreError, SnapshotInfo};
+use std::sync::Arc;
+use types::{FileKind, FsError, FsId};
+
+const NAME_RULE: &str = "letters, digits, \"-\", \"_\" or \".\", begins with a letter or digit, and does not end in \".\"";
+/// A scheduled snapshot's name adds 16 characters.
+const SCHEDULE_NAME_BYTES_MAX: usize = 48;
+const PERIOD_SECONDS_MIN: u64 = 60;
+const KEEP_MAX: u32 = 4000;
+/// A lock cannot be undone, so a time in the wrong unit is refused.
+const LOCK_SECONDS_MAX: u64 = 100 * 365 * 86_400;
+/// Approximate bytes in one reply to a diff. JSON may need six times as many.
+const DIFF_BYTES: usize = 2 << 20;
+
+pub(crate) struct SnapshotAdmin {
+    files: Arc<Files>,
+    shared: Arc<Shared>,
+}
+
+fn invalid(why: impl Into<String>) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, why.into())
+}
+
+fn conflict(why: impl Into<String>) -> ControlError {
+    ControlError::new(ErrorKind::Conflict, why.into())
+}
+
+/// The errors that all operations on a snapshot share.
+fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
+    match error {
+        FsError::NotFound => ControlError::new(ErrorKind::NotFound, format!("{fs} has no snapshot {snapshot}")),
+        FsError::NotSupported => conflict("snapshots need cluster version 2: run `plexus upgrade finish`"),
+        FsError::Busy | FsError::Delay => conflict(format!("{fs} is busy or being restored: try again")),
+        error => failed(&format!("snapshot {snapshot} of {fs}"), error),
+    }
+}
+
+fn check_lock(until: i64) -> Result<(), ControlError> {
+    let ahead = until.saturating_sub(SystemClock::new().now().seconds);
+    if ahead > 0 && ahead.unsigned_abs() <= LOCK_SECONDS_MAX {
+        return Ok(());
+    }
+    Err(invalid("a lock must end in the future, and within 100 years"))
+}
+
+fn report(info: SnapshotInfo) -> SnapshotReport {
+    let SnapshotInfo { id, name, created, locked_until, schedule } = info;
+    let id = id.snapshot_number().unwrap_or_default();
+    SnapshotReport { name, id, created: created.seconds, locked_until, schedule }
+}
+
+fn schedule_report((name, rule): (String, server::SnapshotSchedule)) -> SnapshotSchedule {
+    let server::SnapshotSchedule { every_seconds, keep, lock_seconds } = rule;
+    SnapshotSchedule { name, every_seconds, keep, lock_seconds }
+}
+
+fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
+    let hex = || path.iter().map(|byte| format!("{byte:02x}")).collect();
+    DiffEntry {
+        path: String::from_utf8_lossy(&path).into_owned(),
+        path_hex: std::str::from_utf8(&path).is_err().then(hex),
+        change: match change {
+            ChangeKind::Added => DiffChange::Added,
+            ChangeKind::Removed => DiffChange::Removed,
+            ChangeKind::Modified => DiffChange::Modified,
+        },
+        kind: match kind {
+            FileKind::File => DiffKind::File,
+            FileKind::Directory => DiffKind::Directory,
+            FileKind::Symlink => DiffKind::Symlink,
+            _ => DiffKind::Special,
+        },
+    }
+}
+
+impl SnapshotAdmin {
+    /// Also starts following the schedules, until the server is dropped.
+    pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> SnapshotAdmin {
+        tokio::spawn(Shared::run_snapshot_schedules(Arc::downgrade(shared)));
+        SnapshotAdmin { files: files.clone(), shared: shared.clone() }
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        let known = self.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
+        let found = known.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs);
+        found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}")))
+    }
+}
+
+impl Control for SnapshotAdmin {
+    async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let preserved_bytes = self.files.preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
+        let list = self.files.snapshots(fs);
+        Ok(SnapshotList {
+            snapshots: list.snapshots.into_iter().map(report).collect(),
+            schedules: list.schedules.into_iter().map(schedule_report).collect(),
+            deleting: list.deleting as u64,
+            restoring: list.restoring,
+            preserved_bytes,
+        })
+    }
+
+    async fn snapshot_create(&self, name: String, request: CreateSnapshot) -> Result<SnapshotReport, ControlError> {
+        let (fs, snapshot) = (self.filesystem(&name).await?, &request.name);
+        request.locked_until.map_or(Ok(()), check_lock)?;
+        let created = self.shared.create_snapshot(fs, snapshot, request.locked_until).await;
+        created.map(report).map_err(|error| match error {
+            FsError::Invalid => invalid(format!("a snapshot name has 1 to 64 {NAME_RULE}")),
+            FsError::Exists => conflict(format!("{name} already has a snapshot {snapshot}")),
+            FsError::QuotaExceeded => conflict(format!("{name} has too many snapshots: delete some")),
+            error => refused(&name, snapshot, error),
+        })
+    }
+
+    async fn snapshot_delete(&self, name: String, snapshot: String) -> Result<SnapshotReport, ControlError> {
+        let deleted = self.shared.delete_snapshot(self.filesystem(&name).await?, &snapshot).await;
+        deleted.map(report).map_err(|error| match error {
+            FsError::NotPermitted => {
+                conflict(format!("snapshot {snapshot} is locked: `plexus snapshot list {name}` shows until when"))
+            }
+            error => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_lock(
+        &self,
+        name: String,
+        snapshot: String,
+        request: LockSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
+        check_lock(request.locked_until)?;
+        let locked = self.files.lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until).await;
+        locked.map(report).map_err(|error| match error {
+            FsError::NotPermitted => conflict(format!("the lock of snapshot {snapshot} cannot be shortened")),
+            error => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_restore(
+        &self,
+        name: String,
+        snapshot: String,
+        request: RestoreSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
+        let restored = self.shared.restore_snapshot(self.filesystem(&name).await?, &snapshot, request.force).await;
+        restored.map(report).map_err(|error| match error {
+            RestoreError::Open(_) => conflict(format!("files of {name} are open: close them first, or use --force")),
+            RestoreError::Retained => {
+                conflict(format!("the restore would remove or change an object in {name} that is retained or on hold"))
+            }
+            RestoreError::Fs(error) => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_diff(
+        &self,
+        name: String,
+        snapshot: String,
+        to: Option<String>,
+        skip: Option<u32>,
+    ) -> Result<SnapshotDiff, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let exists = |wanted: &String| self.files.snapshots(fs).snapshots.iter().any(|it| it.name == *wanted);
+        let all = self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
+            FsError::Invalid => invalid("the older snapshot must be named first"),
+            FsError::FileTooLarge => conflict("more than a million paths differ: compare the trees instead"),
+            error => refused(&name, to.as_ref().filter(|to| !exists(to)).unwrap_or(&snapshot), error),
+        })?;
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        for change in all.into_iter().skip(skip.unwrap_or(0) as usize) {
+            if bytes >= DIFF_BYTES {
+                return Ok(SnapshotDiff { changes, more: true });
+            }
+            bytes += change.path.len() + 16;
+            changes.push(diff_entry(change));
+        }
+        Ok(SnapshotDiff { changes, more: false })
+    }
+
+    async fn snapshot_schedule_set(
+        &self,
+        name: String,
+        schedule: String,
+        request: SetSnapshotSchedule,
+    ) -> Result<SnapshotSchedule, ControlError> {
+        let SetSnapshotSchedule { every_seconds, keep, lock_seconds } = request;
+        if every_seconds < PERIOD_SECONDS_MIN || !(1..=KEEP_MAX).contains(&keep) || lock_seconds > LOCK_SECONDS_MAX {
+            return Err(invalid(format!(
+                "a schedule needs a period of at least a minute, keeps 1 to {KEEP_MAX} snapshots, and locks for at most 100 years"
+            )));
+        }
+        let bad_name = || invalid(format!("a schedule name has 1 to {SCHEDULE_NAME_BYTES_MAX} {NAME_RULE}"));
+        if schedule.len() > SCHEDULE_NAME_BYTES_MAX {
+            return Err(bad_name());
+        }
+        let rule = server::SnapshotSchedule { every_seconds, keep, lock_seconds };
+        match self.files.set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule)).await {
+            Ok(()) => Ok(schedule_report((schedule, rule))),
+            Err(FsError::Invalid) => Err(bad_name()),
+            Err(FsError::QuotaExceeded) => Err(conflict(format!("{name} has too many schedules: remove one"))),
+            Err(error) => Err(refused(&name, &schedule, error)),
+        }
+    }
+
+    async fn snapshot_schedule_remove(&self, name: String, schedule: String) -> Result<SnapshotSchedule, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("{name} has no schedule {schedule}"));
+        let found = self.files.snapshots(fs).schedules.into_iter().find(|(other, _)| *other == schedule);
+        let found = found.ok_or_else(missing)?;
+        match self.files.set_snapshot_schedule(fs, &schedule, None).await {
+            Ok(()) => Ok(schedule_report(found)),
+            Err(FsError::NotFound) => Err(missing()),
+            Err(error) => Err(refused(&name, &schedule, error)),
+        }
+    }
+}

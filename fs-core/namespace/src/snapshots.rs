@@ -1,0 +1,157 @@
+//! Snapshots: live keys stay as they are, and a key's first change after a snapshot copies its old value aside.
+//!
+//! A *copy* carries the number of the filesystem's newest snapshot at the time of the change. A key's value in
+//! snapshot `n` is its copy with the lowest number from `n` on or, if there is none, its live value. A copy of
+//! an extent holds a reference on its piece, so no stripe that a snapshot needs becomes garbage.
+//!
+//! - `preserve`: the map wrapper under every command, which makes the copies.
+//! - [`SnapshotView`]: the map wrapper under queries, which shows a snapshot as a filesystem of its own.
+//! - `catalog`: creating, locking and deleting snapshots, and schedules.
+//! - `sweep`: drops or renumbers the copies of a deleted snapshot.
+//! - `restore`: gives live keys their values from a snapshot.
+//!
+//! The reasons are in `docs/internals/snapshots.md`, the bytes in `docs/formats/snapshots.md`.
+
+mod catalog;
+pub mod keys;
+mod preserve;
+pub mod queries;
+pub mod records;
+mod restore;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use catalog::{SCHEDULES_MAX, SNAPSHOTS_MAX, is_name};
+pub use view::{Origin, SnapshotView};
+
+pub(crate) use catalog::allow_removal;
+pub(crate) use preserve::{Preserver, Preserving};
+
+use crate::inodes::{Step, Work};
+use crate::outcome::Reply;
+use bytes::Bytes;
+use records::Schedule;
+use serde::{Deserialize, Serialize};
+use types::Slot;
+
+/// A command about the snapshots of the command's filesystem.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum SnapshotAction {
+    /// Takes a snapshot. The reply is [`Reply::Filesystem`] with its ID.
+    Create {
+        /// Its name.
+        name: String,
+        /// It cannot be deleted before this time, in seconds since 1970; 0: it is not locked.
+        locked_until: i64,
+        /// The schedule that takes it.
+        schedule: Option<String>,
+    },
+    /// Extends a snapshot's lock.
+    Lock {
+        /// The snapshot.
+        number: u32,
+        /// Seconds since 1970.
+        until: i64,
+    },
+    /// Makes a snapshot unreachable and frees its name. Its copies stay until they are swept.
+    Delete {
+        /// The snapshot.
+        number: u32,
+    },
+    /// Drops or renumbers some copies of a deleted snapshot. The reply is [`Reply::Emptied`].
+    Sweep {
+        /// The slot.
+        slot: Slot,
+        /// The deleted snapshot.
+        number: u32,
+        /// The newest snapshot before it that existed after the deletion; 0 if there was none.
+        older: u32,
+        /// The position from the previous step's reply; empty at first.
+        from: Bytes,
+    },
+    /// Removes the record of a deleted snapshot that has no copies left.
+    Forget {
+        /// The snapshot.
+        number: u32,
+    },
+    /// Sets or removes a schedule.
+    Schedule {
+        /// Its name.
+        name: String,
+        /// `None` removes it.
+        schedule: Option<Schedule>,
+    },
+    /// Begins a restore: all other changes to files are refused from now on.
+    Freeze {
+        /// The snapshot.
+        number: u32,
+    },
+    /// Decides the restore: it now has to be completed.
+    Decide {
+        /// The snapshot.
+        number: u32,
+    },
+    /// Restores some keys. The reply is [`Reply::Emptied`].
+    Restore {
+        /// The slot.
+        slot: Slot,
+        /// The snapshot.
+        number: u32,
+        /// The position from the previous step's reply; empty at first.
+        from: Bytes,
+    },
+    /// Ends a restore that is complete, or abandons one that was not decided.
+    Thaw {
+        /// The snapshot.
+        number: u32,
+        /// Whether the proposer has completed the restore.
+        complete: bool,
+    },
+}
+
+impl SnapshotAction {
+    pub(crate) fn home(&self) -> Slot {
+        match self {
+            SnapshotAction::Sweep { slot, .. } | SnapshotAction::Restore { slot, .. } => *slot,
+            _ => Slot(0),
+        }
+    }
+
+    /// Whether it usually changes the state records of all shards.
+    pub(crate) fn crosses(&self) -> bool {
+        use SnapshotAction::{Create, Decide, Freeze, Thaw};
+        matches!(self, Create { .. } | Freeze { .. } | Decide { .. } | Thaw { .. })
+    }
+
+    /// Whether it adds something, so that it is refused while metadata space is low.
+    pub(crate) fn is_new(&self) -> bool {
+        use SnapshotAction::{Create, Freeze, Schedule};
+        matches!(self, Create { .. } | Freeze { .. } | Schedule { schedule: Some(_), .. })
+    }
+
+    /// Whether it is a step of a restore.
+    #[must_use]
+    pub fn restores(&self) -> bool {
+        use SnapshotAction::{Decide, Freeze, Restore, Thaw};
+        matches!(self, Freeze { .. } | Decide { .. } | Restore { .. } | Thaw { .. })
+    }
+}
+
+pub(crate) fn run(work: &mut Work<'_>, action: SnapshotAction) -> Step<Reply> {
+    match action {
+        SnapshotAction::Create { name, locked_until, schedule } => {
+            catalog::create(work, name, locked_until, schedule)
+        }
+        SnapshotAction::Lock { number, until } => catalog::lock(work, number, until),
+        SnapshotAction::Delete { number } => catalog::delete(work, number),
+        SnapshotAction::Sweep { slot, number, older, from } => sweep::sweep(work, slot, number, older, &from),
+        SnapshotAction::Forget { number } => catalog::forget(work, number),
+        SnapshotAction::Schedule { name, schedule } => catalog::schedule(work, &name, schedule),
+        SnapshotAction::Freeze { number } => catalog::freeze(work, number),
+        SnapshotAction::Decide { number } => catalog::decide(work, number),
+        SnapshotAction::Restore { slot, number, from } => restore::restore(work, slot, number, &from),
+        SnapshotAction::Thaw { number, complete } => catalog::thaw(work, number, complete),
+    }
+}

@@ -1,0 +1,87 @@
+//! The records of snapshots (`docs/formats/snapshots.md`).
+
+use crate::records::Record;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use types::Time;
+
+/// The counter of snapshot numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Numbers {
+    /// The last number given out.
+    pub last: u32,
+}
+
+/// A snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// Its name, unique among the filesystem's snapshots that are not deleted.
+    pub name: String,
+    /// When it was taken.
+    pub created: Time,
+    /// It cannot be deleted before this time, in seconds since 1970; 0: it is not locked.
+    pub locked_until: i64,
+    /// The schedule that took it.
+    pub schedule: Option<String>,
+    /// It is unreachable, and its copies are being swept.
+    pub deleted: bool,
+}
+
+impl Snapshot {
+    /// Whether it is locked at `now`.
+    #[must_use]
+    pub fn is_locked(&self, now: Time) -> bool {
+        self.locked_until > 0 && self.locked_until > now.seconds
+    }
+}
+
+/// What commands need to know of their filesystem's snapshots. Absent if there are none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// The newest snapshot that is not deleted; 0 if there is none.
+    pub newest: u32,
+    /// The newest snapshot that has a record. No copy has a higher number.
+    pub last: u32,
+    /// The restore in progress.
+    pub restore: Option<Restore>,
+}
+
+/// A restore in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// The snapshot.
+    pub number: u32,
+    /// Keys may have been restored, so it has to be completed.
+    pub decided: bool,
+}
+
+/// The earlier value of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preserved {
+    /// The length, if the value is an extent in a piece; otherwise 0.
+    pub held: u64,
+    /// `None` if the key did not exist.
+    pub value: Option<Bytes>,
+}
+
+/// An entry of the index of copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changed;
+
+/// When to take snapshots, and how many to keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// One snapshot is taken in each period of this length, counted from 1970.
+    pub every_seconds: u64,
+    /// How many of its snapshots are kept. Locked ones are kept in addition.
+    pub keep: u32,
+    /// How long each of its snapshots is locked.
+    pub lock_seconds: u64,
+}
+
+impl Record for Numbers {}
+impl Record for Snapshot {}
+impl Record for State {}
+impl Record for Preserved {}
+impl Record for Changed {}
+impl Record for Schedule {}

@@ -1,0 +1,26 @@
+//! The layout of the commands about snapshots.
+
+use crate::snapshots::SnapshotAction;
+use crate::snapshots::records::Schedule;
+use crate::stored::{Decoded, Stored};
+use bytes::Bytes;
+use types::Slot;
+
+structs! {
+    Schedule { every_seconds: u64, keep: u32, lock_seconds: u64 }
+}
+
+enums! {
+    SnapshotAction {
+        0 => Create { name: String, locked_until: i64, schedule: Option<String> },
+        1 => Lock { number: u32, until: i64 },
+        2 => Delete { number: u32 },
+        3 => Sweep { slot: Slot, number: u32, older: u32, from: Bytes },
+        4 => Forget { number: u32 },
+        5 => Schedule { name: String, schedule: Option<Schedule> },
+        6 => Freeze { number: u32 },
+        7 => Decide { number: u32 },
+        8 => Restore { slot: Slot, number: u32, from: Bytes },
+        9 => Thaw { number: u32, complete: bool },
+    }
+}

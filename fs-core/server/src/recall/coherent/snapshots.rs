@@ -1,0 +1,125 @@
+//! Snapshots and clients' caches: buffered writes are fetched before a snapshot, and caches are invalidated
+//! after a deletion or a restore.
+
+use super::{ALL, Coherent, NOBODY};
+use crate::propose::whole;
+use crate::{Frontend, PathChange, RestoreError, Shards, SnapshotInfo, Stripes};
+use futures_util::future::try_join_all;
+use locking::Need;
+use rpc::effects::Overwrite;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use types::{Cred, FsError, FsId, Leased, Name, SNAPSHOTS_NAME};
+use vfs::Ctx;
+
+/// How often schedules are checked.
+const SCHEDULE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Whether taking a snapshot changes this. That invalidates nothing, so no lease is granted on it.
+pub(super) fn changes_unannounced(what: Leased) -> bool {
+    let is_missing = |dir| Name::new(SNAPSHOTS_NAME).is_ok_and(|name| what == Leased::missing(dir, &name));
+    what.file().fs.listed().is_some() || matches!(what, Leased::Missing(dir, _) if is_missing(dir))
+}
+
+fn nobody() -> Ctx {
+    Ctx { client: NOBODY, ..Ctx::new(Cred::root()) }
+}
+
+impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
+    /// Has all clients send the writes that they have buffered under a delegation.
+    async fn fetch_buffered(&self, fs: FsId) -> Result<(), FsError> {
+        let ctx = nobody();
+        self.all_are_back(&ctx).await?;
+        let files = self.delegating.files_in(fs);
+        let flushes: Vec<_> = files.into_iter().map(|file| self.delegating.look(&ctx, file)).collect();
+        try_join_all(flushes).await.map(drop)
+    }
+
+    /// Like [`Frontend::create_snapshot`], including what clients have buffered under a delegation.
+    ///
+    /// # Errors
+    /// Those of [`Frontend::create_snapshot`].
+    pub async fn create_snapshot(
+        &self,
+        fs: FsId,
+        name: &str,
+        locked_until: Option<i64>,
+    ) -> Result<SnapshotInfo, FsError> {
+        self.fetch_buffered(fs).await?;
+        self.inner.create_snapshot(fs, name, locked_until, None).await
+    }
+
+    /// Like [`Frontend::delete_snapshot`], and ends the cache leases in it.
+    ///
+    /// # Errors
+    /// Those of [`Frontend::delete_snapshot`].
+    pub async fn delete_snapshot(&self, fs: FsId, name: &str) -> Result<SnapshotInfo, FsError> {
+        let deleted = self.inner.delete_snapshot(fs, name).await?;
+        self.gone(deleted.id).await;
+        Ok(deleted)
+    }
+
+    /// Like [`Frontend::diff_snapshots`], including what clients have buffered under a delegation.
+    ///
+    /// # Errors
+    /// Those of [`Frontend::diff_snapshots`].
+    pub async fn diff_snapshots(
+        &self,
+        fs: FsId,
+        from: &str,
+        to: Option<&str>,
+    ) -> Result<Vec<PathChange>, FsError> {
+        if to.is_none() {
+            self.fetch_buffered(fs).await?;
+        }
+        self.inner.diff_snapshots(fs, from, to).await
+    }
+
+    /// Like [`Frontend::restore_snapshot`], and invalidates the clients' caches.
+    ///
+    /// # Errors
+    /// Those of [`Frontend::restore_snapshot`].
+    pub async fn restore_snapshot(
+        self: &Arc<Self>,
+        fs: FsId,
+        name: &str,
+        force: bool,
+    ) -> Result<SnapshotInfo, RestoreError> {
+        let (this, name) = (self.clone(), name.to_owned());
+        whole(async move {
+            this.recall_everything(fs).await?;
+            let restored = this.inner.restore_snapshot(fs, &name, force).await;
+            // Clients may have cached more between the recall and the restore.
+            let recalled = this.recall_everything(fs).await;
+            Ok(restored.and_then(|info| Ok(recalled.map(|()| info)?)))
+        })
+        .await?
+    }
+
+    /// Ends all delegations and leases in a filesystem, and has the clients drop the writes that they would
+    /// replay after a restart.
+    async fn recall_everything(&self, fs: FsId) -> Result<(), FsError> {
+        let ctx = nobody();
+        self.all_are_back(&ctx).await?;
+        self.take_back(fs).await;
+        self.gone(fs).await;
+        for file in self.unsynced.files_in(fs) {
+            self.replace(&ctx, &[(file, Need::Change)], Overwrite::Of(ALL)).await?;
+        }
+        Ok(())
+    }
+
+    /// Follows the snapshot schedules until the server is dropped.
+    pub async fn run_snapshot_schedules(weak: Weak<Self>) {
+        loop {
+            tokio::time::sleep(SCHEDULE_PERIOD).await;
+            let Some(this) = weak.upgrade() else { return };
+            if this.closed.load(std::sync::atomic::Ordering::Acquire) {
+                return;
+            }
+            for deleted in this.inner.follow_schedules(|fs| this.fetch_buffered(fs)).await {
+                this.gone(deleted).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Snapshots in the frontend. The metadata side is `namespace::snapshots`.
+//!
+//! This file has the in-memory copy of each filesystem's catalog, through which reads find their snapshot.
+//!
+//! - `manage`: creating, locking, deleting and listing.
+//! - `directory`: the `.snapshots` directories, and the refusal of changes.
+//! - `sweep`: the background task that frees deleted snapshots.
+//! - `schedule`: which snapshots are due, and which have expired.
+//! - `restore`, `diff`.
+
+mod diff;
+mod directory;
+mod manage;
+mod restore;
+mod schedule;
+mod sweep;
+
+pub use diff::{ChangeKind, PathChange};
+pub use manage::{SnapshotInfo, SnapshotList};
+pub use namespace::snapshots::records::Schedule as SnapshotSchedule;
+pub use restore::RestoreError;
+
+pub(crate) use directory::{check_clone, check_handle, without_changes, writable, writable_if};
+pub(crate) use sweep::run;
+
+use crate::removals::RemovalProgress;
+use crate::{Frontend, Shards, Stripes};
+use map::{MapError, OrderedMap};
+use namespace::queries::{Answer, QueryError};
+use namespace::snapshots::queries::{Catalog, catalog};
+use namespace::snapshots::{Origin, SnapshotView};
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use types::{FsError, FsId, Time};
+
+/// The catalogs as last read. Bounded by the number of filesystems.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    table: RwLock<Table>,
+    /// Held while a catalog is read and entered, so that an older one never replaces a newer one.
+    loading: AsyncMutex<()>,
+    /// Signalled when the background task has work.
+    more: Notify,
+}
+
+#[derive(Default)]
+struct Table {
+    /// The filesystems that have or had snapshots or schedules.
+    filesystems: BTreeMap<FsId, Known>,
+    /// The filesystem of each existing snapshot, by number.
+    origins: HashMap<u32, FsId>,
+}
+
+#[derive(Default)]
+struct Known {
+    catalog: Arc<Catalog>,
+    changed: Time,
+    /// A restore hides the filesystem's live files.
+    hidden: bool,
+    /// Why a schedule last failed, until all succeed.
+    schedule_error: Option<FsError>,
+}
+
+impl Snapshots {
+    /// Runs `query` on `map`, with the snapshots added to it.
+    pub(crate) fn query<T>(
+        &self,
+        map: &dyn OrderedMap,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Answer<T> {
+        let origin = |fs| self.origin(fs);
+        let view = SnapshotView::new(map, &origin);
+        match query(&view) {
+            missing @ Err(QueryError::Map(MapError::Absent)) => missing,
+            _ if view.is_stale() => Err(FsError::Stale.into()),
+            found => found,
+        }
+    }
+
+    fn origin(&self, fs: FsId) -> Option<Origin> {
+        let table = self.table.read();
+        let live = fs.listed().or_else(|| table.origins.get(&fs.snapshot_number()?).copied())?;
+        // A `.snapshots` directory that a client is in stays valid without snapshots.
+        let changed = table.filesystems.get(&live).map(|known| known.changed).unwrap_or_default();
+        Some(Origin { fs: live, changed })
+    }
+
+    /// The live filesystem that `fs` is, or belongs to.
+    pub(crate) fn live_of(&self, fs: FsId) -> Result<FsId, FsError> {
+        if fs.is_live() { Ok(fs) } else { self.origin(fs).map(|origin| origin.fs).ok_or(FsError::Stale) }
+    }
+
+    fn catalog(&self, fs: FsId) -> Arc<Catalog> {
+        self.table.read().filesystems.get(&fs).map(|known| known.catalog.clone()).unwrap_or_default()
+    }
+
+    fn filesystems(&self) -> Vec<FsId> {
+        self.table.read().filesystems.keys().copied().collect()
+    }
+
+    /// Edits a filesystem's entry. From now on the background task watches the filesystem.
+    fn edit<T>(&self, fs: FsId, edit: impl FnOnce(&mut Known) -> T) -> T {
+        edit(self.table.write().filesystems.entry(fs).or_default())
+    }
+
+    fn enter(&self, fs: FsId, catalog: Arc<Catalog>, now: Time) {
+        let Table { filesystems, origins } = &mut *self.table.write();
+        let known = filesystems.entry(fs).or_default();
+        if known.catalog != catalog {
+            for (number, _) in known.catalog.existing() {
+                origins.remove(&number);
+            }
+            origins.extend(catalog.existing().map(|(number, _)| (number, fs)));
+            (known.catalog, known.changed) = (catalog, known.changed.max(now));
+        }
+    }
+
+    /// The filesystem has been removed.
+    pub(crate) fn forget(&self, fs: FsId) {
+        let mut table = self.table.write();
+        table.filesystems.remove(&fs);
+        table.origins.retain(|_, origin| *origin != fs);
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Reads all catalogs at the start, and hides the filesystems whose restore was interrupted.
+    pub(crate) async fn load_snapshots(&self) -> Result<(), FsError> {
+        for (_, fs) in self.filesystems().await? {
+            let found = self.unlocked(|| self.look_behind(|map| Ok(catalog(map, fs)?))).await?;
+            if found.state.restore.is_some() {
+                self.hide_for_restore(fs);
+            }
+            if found != Catalog::default() {
+                self.0.snapshots.enter(fs, Arc::new(found), self.0.clock.now());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a filesystem's catalog again, and makes reads use it.
+    async fn reload_catalog(&self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
+        let _one = self.0.snapshots.loading.lock().await;
+        let look = |map: &dyn OrderedMap| {
+            let exists = map.get(&namespace::keys::filesystem(fs))?.is_some();
+            Ok(exists.then_some(catalog(map, fs)?))
+        };
+        let found = self.unlocked(|| self.look_behind(look)).await?.map(Arc::new);
+        if let Some(found) = &found {
+            self.0.snapshots.enter(fs, found.clone(), self.0.clock.now());
+        }
+        match found {
+            Some(found) if self.0.removals.of(fs) != Some(RemovalProgress::Gone) => Ok(found),
+            _ => {
+                self.0.snapshots.forget(fs);
+                Err(FsError::Stale)
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The `.snapshots` directories, and the refusal of changes below them.
+//!
+//! For a directory `(fs, ino)`, `.snapshots` is `(fs.listing(), ino)`, and its entries are `(snapshot, ino)`.
+//! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
+
+use crate::{Frontend, Shards, Stripes};
+use map::OrderedMap;
+use namespace::queries::{directory, inode};
+use std::time::Duration;
+use types::limits::READDIR_ENTRIES_MAX;
+use types::{AccessMask, Attr, Cookie, FileId, FileKind, FsError, FsId, InodeId, Name, SNAPSHOTS_NAME};
+use vfs::{Access, Ctx, DirEntry, HandleTarget, Open, OpenHandle, OpenTarget, ReadDir, ReadDirReply};
+
+/// Refuses a change in a snapshot or a `.snapshots` directory.
+pub(crate) fn writable(fs: FsId) -> Result<(), FsError> {
+    writable_if(fs, true)
+}
+
+/// Like [`writable`], if the request `changes` anything.
+pub(crate) fn writable_if(fs: FsId, changes: bool) -> Result<(), FsError> {
+    if changes && !fs.is_live() { Err(FsError::ReadOnly) } else { Ok(()) }
+}
+
+/// Ranges cannot be cloned from a snapshot. [`FsError::NotSupported`] makes the heads copy the bytes.
+pub(crate) fn check_clone(from: FsId, to: FsId) -> Result<(), FsError> {
+    writable(to)?;
+    if from.is_live() { Ok(()) } else { Err(FsError::NotSupported) }
+}
+
+/// Refuses a handle that could change a snapshot.
+pub(crate) fn check_handle(request: &OpenHandle) -> Result<(), FsError> {
+    let access = request.handle.mode.access;
+    match &request.target {
+        HandleTarget::Existing { file, .. } => writable_if(file.fs, access.write || access.delete),
+        _ => Ok(()),
+    }
+}
+
+/// Nobody has the right to write in a snapshot.
+pub(crate) fn without_changes(mut request: Access) -> Access {
+    if !request.file.fs.is_live() {
+        request.mask = request.mask.intersection(AccessMask::READ.union(AccessMask::EXECUTE));
+    }
+    request
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Looks up `.snapshots` in a live directory, or a snapshot in `.snapshots`, and returns the name as it is
+    /// spelled. `None` for all other lookups, and where a file has the name `.snapshots`.
+    pub(crate) async fn lookup_snapshots(
+        &self,
+        ctx: &Ctx,
+        dir: FileId,
+        name: &Name,
+        fold: bool,
+    ) -> Result<Option<(Name, Attr)>, FsError> {
+        let matches = |other: &str| match fold {
+            true => name.as_bytes().eq_ignore_ascii_case(other.as_bytes()),
+            false => name.as_bytes() == other.as_bytes(),
+        };
+        if let Some(live) = dir.fs.listed() {
+            Box::pin(self.may_use_directory(ctx, dir, AccessMask::EXECUTE)).await?;
+            let catalog = self.0.snapshots.catalog(live);
+            let found = catalog.existing().find(|(_, snapshot)| matches(&snapshot.name));
+            let (number, snapshot) = found.ok_or(FsError::NotFound)?;
+            let attr = Box::pin(self.in_snapshot(number, dir.ino)).await?.ok_or(FsError::NotFound)?;
+            return Ok(Some((name_of(&snapshot.name)?, attr)));
+        }
+        if !matches(SNAPSHOTS_NAME) || self.0.snapshots.catalog(dir.fs).state.newest == 0 {
+            return Ok(None);
+        }
+        let stored = |map: &dyn OrderedMap| match fold {
+            true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
+            false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
+        };
+        match Box::pin(self.unlocked(|| self.look_far(stored))).await {
+            Err(FsError::NotFound) => {}
+            other => return other.map(|()| None),
+        }
+        let attr = Box::pin(self.attr(FileId { fs: dir.fs.listing(), ..dir })).await?;
+        Ok(Some((name_of(SNAPSHOTS_NAME)?, attr)))
+    }
+
+    /// The parent of `.snapshots`, or of a snapshot's root. `None` for other directories.
+    pub(crate) async fn parent_of_snapshots(&self, ctx: &Ctx, dir: FileId) -> Result<Option<Attr>, FsError> {
+        let fs = match dir.fs.listed() {
+            Some(live) => live,
+            None if !dir.fs.is_live() && dir.ino == InodeId::ROOT => {
+                self.0.snapshots.live_of(dir.fs)?.listing()
+            }
+            None => return Ok(None),
+        };
+        Box::pin(self.may_use_directory(ctx, dir, AccessMask::EXECUTE)).await?;
+        Box::pin(self.attr(FileId { fs, ..dir })).await.map(Some)
+    }
+
+    /// Lists the snapshots in which a directory existed.
+    pub(crate) async fn readdir_snapshots(
+        &self,
+        ctx: &Ctx,
+        request: ReadDir,
+    ) -> Result<ReadDirReply, FsError> {
+        let ReadDir { dir, after, limit, attrs } = request;
+        self.may_use_directory(ctx, dir, AccessMask::READ).await?;
+        let catalog = self.0.snapshots.catalog(self.0.snapshots.live_of(dir.fs)?);
+        let mut later: Vec<_> = catalog
+            .existing()
+            .map(|(number, snapshot)| (Cookie::of_snapshot(snapshot.created, number), number, &snapshot.name))
+            .filter(|(cookie, ..)| *cookie > after)
+            .collect();
+        later.sort_unstable();
+        let mut entries = Vec::new();
+        for (cookie, number, name) in later {
+            if entries.len() == (limit as usize).clamp(1, READDIR_ENTRIES_MAX) {
+                return Ok(ReadDirReply { entries, end: false });
+            }
+            if let Some(attr) = self.in_snapshot(number, dir.ino).await? {
+                let (name, file, kind, trust) = (name_of(name)?, attr.file, attr.kind, Duration::ZERO);
+                entries.push(DirEntry { cookie, name, file, kind, attr: attrs.then_some(attr), trust });
+            }
+        }
+        Ok(ReadDirReply { entries, end: true })
+    }
+
+    /// Refuses to open a file of a snapshot for writing, and `.snapshots` or its entries as files.
+    pub(crate) async fn check_snapshot_open(&self, ctx: &Ctx, request: &Open) -> Result<(), FsError> {
+        let (OpenTarget::File(file) | OpenTarget::Entry { dir: file, .. }) = &request.target;
+        writable_if(file.fs, request.access.write || request.truncate || request.create.is_some())?;
+        if let (OpenTarget::Entry { dir, name }, None) = (&request.target, &request.create)
+            && self.lookup_snapshots(ctx, *dir, name, false).await?.is_some()
+        {
+            return Err(FsError::IsDirectory);
+        }
+        Ok(())
+    }
+
+    async fn may_use_directory(&self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
+        let granted = crate::ops::access(self, ctx, Access { file: dir, mask }).await?.granted;
+        if granted.contains(mask) { Ok(()) } else { Err(FsError::AccessDenied) }
+    }
+
+    /// The attributes of a directory in a snapshot, if it existed then.
+    async fn in_snapshot(&self, number: u32, ino: InodeId) -> Result<Option<Attr>, FsError> {
+        let file = FileId { fs: FsId::snapshot(number), ino };
+        match self.inode(file).await {
+            Ok(found) => Ok((found.kind == FileKind::Directory).then(|| inode::attr_of(file, &found))),
+            Err(FsError::Stale) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn name_of(text: &str) -> Result<Name, FsError> {
+    Name::new(text.as_bytes().to_vec()).map_err(|_| FsError::Io)
+}

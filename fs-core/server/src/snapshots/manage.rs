@@ -1,0 +1,176 @@
+//! Creating, locking, deleting and listing snapshots.
+
+use super::SnapshotSchedule;
+use crate::propose::{unexpected, whole};
+use crate::writeback::flush::graver;
+use crate::{Frontend, Shards, Stripes, maintenance};
+use futures_util::StreamExt;
+use namespace::queries::accounts;
+use namespace::snapshots::SnapshotAction;
+use namespace::snapshots::records::Snapshot;
+use namespace::{Action, Reply};
+use types::{Cred, FsError, FsId, Slot, Time};
+
+/// Slots whose usage counters are read in one step.
+const SLOTS: usize = 64;
+
+/// A snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotInfo {
+    /// The ID of the read-only filesystem that it is.
+    pub id: FsId,
+    /// Its name.
+    pub name: String,
+    /// When it was taken.
+    pub created: Time,
+    /// It cannot be deleted before this time, in seconds since 1970.
+    pub locked_until: Option<i64>,
+    /// The schedule that took it.
+    pub schedule: Option<String>,
+}
+
+/// The snapshots of a filesystem.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotList {
+    /// Oldest first.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// By name.
+    pub schedules: Vec<(String, SnapshotSchedule)>,
+    /// Deleted snapshots whose space has not all been freed.
+    pub deleting: usize,
+    /// The snapshot that is being restored.
+    pub restoring: Option<String>,
+    /// Why a schedule fails, if one does.
+    pub schedule_error: Option<FsError>,
+}
+
+impl SnapshotInfo {
+    pub(super) fn of((number, record): (u32, &Snapshot)) -> SnapshotInfo {
+        let Snapshot { name, created, locked_until, schedule, .. } = record.clone();
+        let locked_until = (locked_until > 0).then_some(locked_until);
+        SnapshotInfo { id: FsId::snapshot(number), name, created, locked_until, schedule }
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Proposes a change of the catalog, and reads the catalog again whatever the outcome.
+    pub(super) async fn change_catalog(&self, fs: FsId, action: SnapshotAction) -> Result<Reply, FsError> {
+        let this = self.clone();
+        whole(async move {
+            this.0.snapshots.edit(fs, |_| ());
+            let reply = this.propose_as(Cred::root(), fs, Action::Snapshot(action)).await;
+            let reloaded = this.reload_catalog(fs).await;
+            this.0.snapshots.more.notify_one();
+            reply.and_then(|reply| reloaded.map(|_| reply).map_err(|_| FsError::Uncertain))
+        })
+        .await
+    }
+
+    /// Writes back the dirty data of one filesystem.
+    pub(super) async fn flush_filesystem(&self, fs: FsId) -> Result<(), FsError> {
+        let mut dirty = self.0.nodes.chosen(|state| !state.is_clean());
+        dirty.retain(|node| node.file.fs == fs);
+        let flushes: Vec<_> =
+            self.parties(dirty).into_iter().map(|party| self.flush_together(party)).collect();
+        let mut flushes = futures_util::stream::iter(flushes).buffer_unordered(maintenance::CONCURRENT_FILES);
+        let mut result = Ok(());
+        while let Some(flushed) = flushes.next().await {
+            result = graver(result, flushed);
+        }
+        result
+    }
+
+    /// Takes a snapshot with everything that this frontend has acknowledged. For what clients have buffered,
+    /// see [`crate::Coherent::create_snapshot`].
+    ///
+    /// # Errors
+    /// [`FsError::Invalid`] for a bad name, [`FsError::Exists`], [`FsError::QuotaExceeded`] if there are too
+    /// many, [`FsError::NotSupported`] before cluster version 2, and any error of write-back or the shards.
+    pub async fn create_snapshot(
+        &self,
+        fs: FsId,
+        name: &str,
+        locked_until: Option<i64>,
+        schedule: Option<&str>,
+    ) -> Result<SnapshotInfo, FsError> {
+        self.flush_filesystem(fs).await?;
+        let (locked_until, schedule) = (locked_until.unwrap_or(0), schedule.map(str::to_owned));
+        let action = SnapshotAction::Create { name: name.to_owned(), locked_until, schedule };
+        match self.change_catalog(fs, action).await? {
+            Reply::Filesystem(_) => self.snapshot(fs, name).map(|(_, info)| info),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
+    /// A snapshot and its number, by name.
+    pub(super) fn snapshot(&self, fs: FsId, name: &str) -> Result<(u32, SnapshotInfo), FsError> {
+        let catalog = self.0.snapshots.catalog(fs);
+        let found = catalog.named(name.as_bytes()).ok_or(FsError::NotFound)?;
+        Ok((found.0, SnapshotInfo::of(found)))
+    }
+
+    /// Extends a snapshot's lock to `until`, in seconds since 1970.
+    ///
+    /// # Errors
+    /// [`FsError::NotFound`]; [`FsError::NotPermitted`] if it is locked for longer.
+    pub async fn lock_snapshot(&self, fs: FsId, name: &str, until: i64) -> Result<SnapshotInfo, FsError> {
+        let (number, info) = self.snapshot(fs, name)?;
+        self.change_catalog(fs, SnapshotAction::Lock { number, until }).await?;
+        Ok(SnapshotInfo { locked_until: Some(until), ..info })
+    }
+
+    /// Deletes a snapshot. Its files are stale on return, and its space is freed in the background.
+    ///
+    /// # Errors
+    /// [`FsError::NotFound`]; [`FsError::NotPermitted`] while it is locked.
+    pub async fn delete_snapshot(&self, fs: FsId, name: &str) -> Result<SnapshotInfo, FsError> {
+        let (number, info) = self.snapshot(fs, name)?;
+        self.change_catalog(fs, SnapshotAction::Delete { number }).await?;
+        Ok(info)
+    }
+
+    /// Sets or removes a schedule. The snapshots of a removed schedule stay.
+    ///
+    /// # Errors
+    /// [`FsError::Invalid`], [`FsError::NotFound`]; [`FsError::QuotaExceeded`] if there are too many.
+    pub async fn set_snapshot_schedule(
+        &self,
+        fs: FsId,
+        name: &str,
+        schedule: Option<SnapshotSchedule>,
+    ) -> Result<(), FsError> {
+        self.change_catalog(fs, SnapshotAction::Schedule { name: name.to_owned(), schedule }).await.map(drop)
+    }
+
+    /// The snapshots of a filesystem, from memory.
+    #[must_use]
+    pub fn snapshots(&self, fs: FsId) -> SnapshotList {
+        let catalog = self.0.snapshots.catalog(fs);
+        let restored = catalog.state.restore.map(|restore| restore.number);
+        let restored = catalog.existing().find(|(number, _)| Some(*number) == restored);
+        let table = self.0.snapshots.table.read();
+        SnapshotList {
+            snapshots: catalog.existing().map(SnapshotInfo::of).collect(),
+            schedules: catalog.schedules.clone(),
+            deleting: catalog.snapshots.iter().filter(|(_, snapshot)| snapshot.deleted).count(),
+            restoring: restored.map(|(_, snapshot)| snapshot.name.clone()),
+            schedule_error: table.filesystems.get(&fs).and_then(|known| known.schedule_error),
+        }
+    }
+
+    /// Bytes of file data in stripes that snapshots hold and live files have replaced. An upper bound: an extent
+    /// counts in full even if only a part of it was replaced.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn preserved_bytes(&self, fs: FsId) -> Result<u64, FsError> {
+        let (mut from, mut held) = (Some(Slot(0)), 0u64);
+        while let Some(slot) = from {
+            let (found, next) = self.past(|map| accounts::of_filesystems(map, slot, SLOTS)).await?;
+            let own = found.iter().filter(|(other, ..)| *other == fs);
+            held = own.fold(held, |sum, (.., account)| sum.saturating_add(account.held));
+            from = next;
+        }
+        Ok(held)
+    }
+}

@@ -1,0 +1,148 @@
+//! Restoring a filesystem to a snapshot.
+//!
+//! The filesystem is hidden from clients and frozen in the shards, checked for objects under retention, and
+//! then the restore is decided. A crash before the decision abandons it, and after the decision the next run
+//! completes it. Clients get [`FsError::Delay`] meanwhile, and never see a state in between.
+
+use super::SnapshotInfo;
+use crate::propose::whole;
+use crate::removals::RemovalProgress;
+use crate::{Frontend, Shards, Stripes};
+use bytes::Bytes;
+use map::OrderedMap;
+use namespace::keys::{self, kind};
+use namespace::records::{Inode, Record};
+use namespace::snapshots::SnapshotAction;
+use namespace::snapshots::queries::changed_keys;
+use namespace::snapshots::records::Restore;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use types::{FsError, FsId};
+
+/// Changed keys checked in one step.
+const KEYS: usize = 256;
+/// How long the filesystem stays frozen at least, so that commands prepared before are refused.
+const SETTLE: Duration = Duration::from_secs(1);
+
+/// Why a snapshot was not restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// Some files are open.
+    #[error("{0} files are open")]
+    Open(usize),
+    /// An object under retention or legal hold has changed since the snapshot, or is not in it.
+    #[error("it would remove or change an object under retention")]
+    Retained,
+    /// Any other error. If the restore was decided, it is completed in the background.
+    #[error(transparent)]
+    Fs(#[from] FsError),
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Makes the live files equal to a snapshot. All snapshots stay, including newer ones. For clients' caches,
+    /// see [`crate::Coherent::restore_snapshot`].
+    ///
+    /// # Errors
+    /// [`RestoreError::Open`] unless `force`; [`RestoreError::Retained`]; any error from the shards.
+    pub async fn restore_snapshot(
+        &self,
+        fs: FsId,
+        name: &str,
+        force: bool,
+    ) -> Result<SnapshotInfo, RestoreError> {
+        let (number, info) = self.snapshot(fs, name)?;
+        let this = self.clone();
+        let restoring = whole(async move {
+            let _alone = this.0.removals.removing.lock().await;
+            if this.0.removals.of(fs).is_some() {
+                return Err(FsError::Busy);
+            }
+            this.hide_for_restore(fs);
+            let decided = this.decide_restore(fs, number, force).await;
+            let settled = this.settle_restore(fs).await;
+            this.0.snapshots.more.notify_one();
+            Ok(decided.and(settled.map_err(RestoreError::Fs)))
+        });
+        restoring.await?.map(|()| info)
+    }
+
+    /// Makes all operations on the live files wait, as they do while the removal of a filesystem is undecided.
+    pub(super) fn hide_for_restore(&self, fs: FsId) {
+        self.0.snapshots.edit(fs, |known| known.hidden = true);
+        self.0.removals.set(fs, Some(RemovalProgress::Deciding));
+    }
+
+    async fn decide_restore(&self, fs: FsId, number: u32, force: bool) -> Result<(), RestoreError> {
+        let open = self.0.opens.count_of(fs);
+        if open > 0 && !force {
+            return Err(RestoreError::Open(open));
+        }
+        self.change_catalog(fs, SnapshotAction::Freeze { number }).await?;
+        tokio::time::sleep(SETTLE).await;
+        if self.has_retained_changes(fs, number).await? {
+            return Err(RestoreError::Retained);
+        }
+        self.change_catalog(fs, SnapshotAction::Decide { number }).await?;
+        Ok(())
+    }
+
+    /// Whether a file under retention has changed since the snapshot. Renaming it or retaining it is a change,
+    /// and the directories above it cannot be moved.
+    async fn has_retained_changes(&self, fs: FsId, number: u32) -> Result<bool, FsError> {
+        let now = self.0.clock.now();
+        for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
+            let mut position = Some(Bytes::new());
+            while let Some(from) = position {
+                let step = |map: &dyn OrderedMap| {
+                    let found = changed_keys(map, (fs, slot), number..u32::MAX, &from, KEYS)?;
+                    let mut is_retained = false;
+                    for changed in
+                        found.iter().filter(|it| keys::parse_kind(&it.key) == Some((fs, kind::INODE)))
+                    {
+                        let live = map.get(&changed.key)?.map(|value| Inode::decode(&value)).transpose()?;
+                        is_retained |= live.is_some_and(|live| live.retention().holds(now));
+                    }
+                    Ok((is_retained, found.get(KEYS - 1).map(|last| last.next())))
+                };
+                let (is_retained, next) = self.unlocked(|| self.look_behind(step)).await?;
+                if is_retained {
+                    return Ok(true);
+                }
+                position = next;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Completes a decided restore or abandons an undecided one, then shows the filesystem again. The caller
+    /// holds the lock of removals, so no restore is being decided.
+    pub(super) async fn settle_restore(&self, fs: FsId) -> Result<(), FsError> {
+        if let Some(Restore { number, decided }) = self.reload_catalog(fs).await?.state.restore {
+            self.hide_for_restore(fs);
+            if decided {
+                self.drop_cached_files(fs).await;
+                for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
+                    self.in_steps(fs, false, |from| SnapshotAction::Restore { slot, number, from }).await?;
+                }
+                tracing::info!(fs = fs.0, number, "snapshot restored");
+            }
+            self.change_catalog(fs, SnapshotAction::Thaw { number, complete: decided }).await?;
+        }
+        if self.0.snapshots.edit(fs, |known| std::mem::take(&mut known.hidden)) {
+            self.0.removals.set(fs, None);
+            // The snapshot may have had orphans and unfinished truncations.
+            self.0.missed.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Discards dirty data, which the restore replaces, and forgets which inodes have lost their names.
+    async fn drop_cached_files(&self, fs: FsId) {
+        for node in self.0.nodes.of(fs) {
+            // A write-back in progress fails while the filesystem is frozen, and must not outlast that.
+            let _one = node.flushing.lock().await;
+            self.discard(&node);
+            node.state.lock().orphan = false;
+        }
+    }
+}

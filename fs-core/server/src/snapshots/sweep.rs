@@ -1,0 +1,129 @@
+//! The background task of snapshots: sweeps deleted ones, and completes interrupted restores.
+//!
+//! It keeps no state. After a restart it begins again and finds only what is left.
+
+use crate::metadata_read::read;
+use crate::propose::unexpected;
+use crate::{Frontend, Inner, Shards, Stripes};
+use bytes::Bytes;
+use map::OrderedMap;
+use namespace::queries::accounts;
+use namespace::snapshots::SnapshotAction;
+use namespace::snapshots::queries::changed_keys;
+use namespace::{Action, Reply};
+use std::ops::Range;
+use std::sync::Weak;
+use std::time::Duration;
+use types::{Cred, FsError, FsId, Slot};
+
+/// The interval after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+/// The interval otherwise. It finds commands that took effect after their outcome was reported as unknown.
+const IDLE: Duration = Duration::from_secs(60);
+
+pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+    while let Some(inner) = weak.upgrade() {
+        let (snapshots, this, mut wait) = (inner.snapshots.clone(), Frontend(inner), IDLE);
+        for fs in snapshots.filesystems() {
+            match this.maintain_snapshots(fs).await {
+                Ok(true) => wait = Duration::ZERO,
+                Ok(false) | Err(FsError::Stale) => {}
+                Err(error) => {
+                    tracing::warn!(fs = fs.0, %error, "background work on snapshots failed; will retry");
+                    wait = wait.min(RETRY);
+                }
+            }
+        }
+        drop(this);
+        let _ = tokio::time::timeout(wait, snapshots.more.notified()).await;
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Does one piece of work for a filesystem. Returns whether there was any.
+    async fn maintain_snapshots(&self, fs: FsId) -> Result<bool, FsError> {
+        // From here on, reads refuse the snapshots that this catalog has as deleted.
+        let catalog = self.reload_catalog(fs).await?;
+        if catalog.state.restore.is_some() || self.0.snapshots.edit(fs, |known| known.hidden) {
+            let _alone = self.0.removals.removing.lock().await;
+            return self.settle_restore(fs).await.map(|()| true);
+        }
+        // The newest first: a snapshot that may still receive copies from a sweep is not forgotten.
+        let Some((number, _)) = catalog.snapshots.iter().rfind(|(_, snapshot)| snapshot.deleted) else {
+            return Ok(false);
+        };
+        let number = *number;
+        let older = catalog.existing().map(|(other, _)| other).rfind(|other| *other < number).unwrap_or(0);
+        let slots = self.slots_with_copies(fs, number..number + 1).await?;
+        if slots.is_empty() {
+            self.change_catalog(fs, SnapshotAction::Forget { number }).await?;
+            tracing::info!(fs = fs.0, number, "deleted snapshot fully reclaimed");
+        }
+        for slot in slots {
+            self.in_steps(fs, true, |from| SnapshotAction::Sweep { slot, number, older, from }).await?;
+        }
+        Ok(true)
+    }
+
+    /// Repeats a command until its reply has no position to go on from. With `rests`, leaves time for clients.
+    pub(super) async fn in_steps(
+        &self,
+        fs: FsId,
+        rests: bool,
+        step: impl Fn(Bytes) -> SnapshotAction,
+    ) -> Result<(), FsError> {
+        let mut position = Some(Bytes::new());
+        while let Some(from) = position {
+            let begin = self.0.clock.monotonic();
+            position = match self.propose_as(Cred::root(), fs, Action::Snapshot(step(from))).await? {
+                Reply::Emptied { next } => next,
+                reply => return Err(unexpected(&reply)),
+            };
+            if rests {
+                self.rest(self.0.clock.monotonic().saturating_sub(begin)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The slots that have a copy with one of `numbers`, counting all commands that were decided before the call.
+    pub(super) async fn slots_with_copies(
+        &self,
+        fs: FsId,
+        numbers: Range<u32>,
+    ) -> Result<Vec<Slot>, FsError> {
+        let has_any = |map: &dyn OrderedMap, slot| {
+            Ok(!changed_keys(map, (fs, slot), numbers.clone(), &[], 1)?.is_empty())
+        };
+        // The view omits what a transaction has not written yet.
+        let held = self.0.shards.held().await.map_err(|error| {
+            tracing::warn!(%error, "a shard cannot be read");
+            FsError::Delay
+        })?;
+        let mut slots = Vec::new();
+        for slot in held {
+            let found = self.unlocked(|| self.look_behind(|map| has_any(map, slot))).await?;
+            slots.extend(found.then_some(slot));
+        }
+        let view = self.view_of_all().await?;
+        for slot in self.used_slots(&view).await? {
+            slots.extend(read(&view, |map| has_any(map, slot)).await?.then_some(slot));
+            tokio::task::consume_budget().await;
+        }
+        slots.sort_unstable();
+        slots.dedup();
+        Ok(slots)
+    }
+
+    /// The slots that have any record.
+    pub(super) async fn used_slots(&self, view: &S::View) -> Result<Vec<Slot>, FsError> {
+        let (mut slots, mut from) = (Vec::new(), Some(Slot(0)));
+        while let Some(at) = from {
+            let Some(slot) = read(view, |map| accounts::used_slot(map, at)).await? else { break };
+            slots.push(slot);
+            from = slot.0.checked_add(1).map(Slot);
+            tokio::task::consume_budget().await;
+        }
+        Ok(slots)
+    }
+}

@@ -1,0 +1,204 @@
+//! Snapshots through FUSE, the kernel's NFS client and the command line, with kills in between.
+
+use crate::fixture::{Fixture, text};
+use crate::nfs_client::{Client, getattr, lookup};
+use admin::{DiffChange, DiffKind, SnapshotDiff, SnapshotList};
+use e2e::{Cluster, ClusterOptions, Guest, Mount};
+use nfs_wire::{Args, FileHandle, Reply, Status, attr};
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const SCRIPT: &str = include_str!("snapshots.sh");
+
+fn script(step: &str, at: &Path) {
+    let output = Command::new("bash").args(["-c", SCRIPT, "snapshots.sh", step]).arg(at).output().unwrap();
+    assert!(output.status.success(), "{step}: {}", text(&output));
+}
+
+/// The output of `plexus`, which must succeed.
+pub(crate) fn plexus(fixture: &Fixture, line: &str) -> String {
+    let output = fixture.daemon.plexus(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    assert!(output.status.success(), "{line}: {}\n{}", text(&output), fixture.daemon.log());
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The message of `plexus`, which must fail.
+fn refusal(fixture: &Fixture, line: &str) -> String {
+    let output = fixture.daemon.plexus(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    assert!(!output.status.success(), "{line}: {}", text(&output));
+    text(&output)
+}
+
+fn list(fixture: &Fixture) -> SnapshotList {
+    serde_json::from_str(&plexus(fixture, "snapshot list default --json")).unwrap()
+}
+
+fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let end = Instant::now() + Duration::from_secs(120);
+    while !holds() {
+        assert!(Instant::now() < end, "not in time: {what}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+pub(crate) fn mounted(fixture: &Fixture) -> (Mount, PathBuf) {
+    let at = fixture.scratch.path().join("mount");
+    fs::create_dir_all(&at).unwrap();
+    (Mount::new(&fixture.daemon, &at).unwrap(), at)
+}
+
+/// A tree with the snapshot "one" before its changes and "two" after them.
+fn with_snapshots(fixture: &Fixture) -> (Mount, PathBuf) {
+    let (mount, at) = mounted(fixture);
+    script("make", &at);
+    plexus(fixture, "snapshot create default one");
+    script("change", &at);
+    plexus(fixture, "snapshot create default two");
+    (mount, at)
+}
+
+#[test]
+fn snapshots_are_readable_through_fuse_survive_kills_and_give_their_space_back() {
+    let mut fixture = Fixture::start("");
+    let (_mount, at) = with_snapshots(&fixture);
+    script("check", &at);
+    fixture.daemon.kill().unwrap();
+    fixture.daemon.revive().unwrap();
+    script("check", &at);
+
+    // The mount buffers these writes, and the file stays open.
+    let mut log = fs::File::create(at.join("log")).unwrap();
+    (0..200).for_each(|_| log.write_all(b"line\n").unwrap());
+    plexus(&fixture, "snapshot create default three");
+    log.write_all(b"later\n").unwrap();
+    assert_eq!(fs::read_to_string(at.join(".snapshots/three/log")).unwrap(), "line\n".repeat(200));
+    drop(log);
+
+    fs::remove_dir_all(at.join("tree")).unwrap();
+    fs::remove_file(at.join("log")).unwrap();
+    plexus(&fixture, "fsck");
+    assert!(list(&fixture).preserved_bytes > 2_000_000);
+    for name in ["two", "three", "one"] {
+        assert!(fs::read(at.join(".snapshots/one/tree/a/large")).unwrap().ends_with(b"400000\n"));
+        plexus(&fixture, &format!("snapshot delete default {name}"));
+        assert!(!at.join(".snapshots").join(name).exists());
+        fixture.daemon.kill().unwrap();
+        fixture.daemon.revive().unwrap();
+    }
+    eventually("no chunk is left", || {
+        let report: admin::FsckReport = serde_json::from_str(&plexus(&fixture, "fsck --json")).unwrap();
+        report.chunks == 0 && list(&fixture).deleting == 0
+    });
+}
+
+#[test]
+fn snapshots_are_readable_through_the_kernels_nfs_client() {
+    let fixture = Fixture::start("");
+    let _mount = with_snapshots(&fixture);
+    plexus(&fixture, "export set /default --filesystem default --squash none");
+    let done = Guest::uml().run(SCRIPT, &["nfs", &fixture.daemon.nfs().port().to_string(), "4.2"]).unwrap();
+    assert_eq!(done.status, 0, "{}\n{}", done.output, fixture.daemon.log());
+}
+
+#[test]
+fn a_diff_equals_rsyncs_and_a_restore_undoes_it() {
+    let fixture = Fixture::start("");
+    let (_mount, at) = with_snapshots(&fixture);
+    let diff: SnapshotDiff =
+        serde_json::from_str(&plexus(&fixture, "snapshot diff default one two --json")).unwrap();
+    let ours =
+        diff.changes.iter().filter(|it| it.kind != DiffKind::Directory || it.change != DiffChange::Modified);
+    let ours: BTreeSet<&str> = ours.map(|it| it.path.trim_start_matches('/')).collect();
+    let mut rsync = Command::new("rsync");
+    rsync.args(["-ac", "--omit-dir-times", "--delete", "--dry-run", "--out-format=%i %n", "two/", "one/"]);
+    let theirs = fixture.succeed(rsync.current_dir(at.join(".snapshots")));
+    assert_eq!(ours, theirs.lines().map(|line| line[12..].trim_end_matches('/')).collect());
+    assert_eq!(plexus(&fixture, "snapshot diff default two"), "");
+
+    let open = fs::File::open(at.join("tree/b/first")).unwrap();
+    assert!(refusal(&fixture, "snapshot restore default one --yes").contains("--force"));
+    drop(open);
+    assert!(at.join("tree/b/moved").exists());
+    plexus(&fixture, "snapshot restore default one --yes --force");
+    assert!(!at.join("tree/b/moved").exists());
+    fixture.succeed(Command::new("diff").args(["-r", "tree", ".snapshots/one/tree"]).current_dir(&at));
+    plexus(&fixture, "snapshot restore default two --yes --force");
+    script("check", &at);
+    plexus(&fixture, "fsck");
+}
+
+#[test]
+fn locks_schedules_and_bad_input() {
+    let fixture = Fixture::start("");
+    plexus(&fixture, "filesystem create home");
+    plexus(&fixture, "snapshot create home kept --lock 1d");
+    assert!(refusal(&fixture, "snapshot delete home kept").contains("locked"));
+    assert!(refusal(&fixture, "snapshot lock home kept 1h").contains("shortened"));
+    assert!(refusal(&fixture, "filesystem delete home --yes --force --retained").contains("locked snapshot"));
+    assert!(refusal(&fixture, "snapshot create home ..").contains("snapshot name"));
+    assert!(refusal(&fixture, "snapshot create home KEPT").contains("already"));
+    assert!(refusal(&fixture, "snapshot create nowhere a").contains("no filesystem"));
+    assert!(refusal(&fixture, "snapshot diff home kept other").contains("no snapshot other"));
+    assert!(refusal(&fixture, "snapshot schedule set home fast --every 1s --keep 1").contains("minute"));
+    plexus(&fixture, "snapshot schedule set default hourly --every 1h --keep 2");
+    eventually("the schedule runs", || {
+        list(&fixture).snapshots.iter().any(|it| it.name.starts_with("hourly-"))
+    });
+    plexus(&fixture, "snapshot schedule remove default hourly");
+    assert_eq!(list(&fixture).schedules, []);
+}
+
+async fn handle(client: &mut Client, path: &str) -> Result<FileHandle, Status> {
+    let mut ops = vec![Args::Putrootfh(())];
+    ops.extend(path.split('/').map(lookup));
+    ops.push(Args::Getfh(()));
+    let Reply::Getfh(found) = client.run(ops).await.pop().unwrap()? else { panic!("not a handle") };
+    Ok(found.object)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_reaches_only_the_snapshots_of_its_own_subtree() {
+    let fixture = Fixture::start("");
+    let (_mount, at) = mounted(&fixture);
+    for dir in ["team/sub", "private/moved/secret"] {
+        fs::create_dir_all(at.join(dir)).unwrap();
+    }
+    plexus(&fixture, "snapshot create default one");
+    fs::rename(at.join("private/moved"), at.join("team/moved")).unwrap();
+    plexus(&fixture, "filesystem create other");
+    plexus(&fixture, "snapshot create other one");
+    plexus(&fixture, "export set /team --filesystem default/team");
+    plexus(&fixture, "export set /other --filesystem other");
+    let mut client = Client::new(fixture.daemon.nfs(), "a").await;
+    let inside = handle(&mut client, "team/.snapshots/one/sub").await.unwrap();
+    client.on(&inside, getattr(&[attr::CHANGE])).await.unwrap();
+    assert_eq!(handle(&mut client, "team/moved/.snapshots/one/secret").await, Err(Status::Stale));
+    let top = handle(&mut client, "team/.snapshots/one").await.unwrap();
+    assert_eq!(client.on(&top, Args::Lookupp(())).await.map(drop), Err(Status::Stale));
+    // A handle of one filesystem's snapshot, under the export of another.
+    let own = handle(&mut client, "default/.snapshots/one").await.unwrap().0;
+    let other = handle(&mut client, "other/.snapshots/one").await.unwrap().0;
+    let relabelled = xdr::Opaque([&own[..8], &other[8..]].concat().into());
+    assert_eq!(client.on(&relabelled, getattr(&[attr::CHANGE])).await.map(drop), Err(Status::Stale));
+}
+
+#[test]
+fn a_cluster_keeps_its_snapshots_when_the_owner_dies() {
+    let scratch = tempfile::TempDir::new().unwrap();
+    let mut cluster = Cluster::start(scratch.path(), &ClusterOptions::default()).unwrap();
+    let owner = cluster.owner().unwrap();
+    let (other, at) = ((owner + 1) % 3, scratch.path().join("mount"));
+    fs::create_dir(&at).unwrap();
+    let _mount = cluster.mount(other, &at).unwrap();
+    script("make", &at);
+    cluster.plexus(other, &["snapshot", "create", "default", "one"]).unwrap();
+    script("change", &at);
+    cluster.kill(owner).unwrap();
+    cluster.wait_for("a new owner", || cluster.plexus(other, &["snapshot", "list", "default"]).ok()).unwrap();
+    cluster.plexus(other, &["snapshot", "create", "default", "two"]).unwrap();
+    script("check", &at);
+}
