@@ -34,6 +34,30 @@ crate::declare::operations! {
     /// Removes a filesystem and all that is in it; its space is freed in the background.
     filesystem_delete(fields request: DeleteFilesystem) -> Removal, DELETE "/v1/filesystems/{name}", Admin;
 
+    /// The snapshots and snapshot schedules of a filesystem.
+    snapshots(path name: String) -> SnapshotList, GET "/v1/filesystems/{name}/snapshots", ReadOnly;
+    /// Takes a snapshot.
+    snapshot_create(path name: String, body request: CreateSnapshot) -> SnapshotReport,
+        POST "/v1/filesystems/{name}/snapshots", Admin;
+    /// Deletes a snapshot that is not locked; its space is freed in the background.
+    snapshot_delete(path name: String, path snapshot: String) -> SnapshotReport,
+        DELETE "/v1/filesystems/{name}/snapshots/{snapshot}", Admin;
+    /// Locks a snapshot, or extends its lock.
+    snapshot_lock(path name: String, path snapshot: String, body request: LockSnapshot) -> SnapshotReport,
+        PUT "/v1/filesystems/{name}/snapshots/{snapshot}/lock", Admin;
+    /// Makes the filesystem equal to a snapshot, and replies when that is done.
+    snapshot_restore(path name: String, path snapshot: String, body request: RestoreSnapshot) -> SnapshotReport,
+        POST "/v1/filesystems/{name}/snapshots/{snapshot}/restore", Admin;
+    /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
+    snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
+        -> SnapshotDiff, GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin;
+    /// Adds a snapshot schedule, or replaces the one of the same name.
+    snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)
+        -> SnapshotSchedule, PUT "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
+    /// Removes a snapshot schedule; its snapshots stay.
+    snapshot_schedule_remove(path name: String, path schedule: String) -> SnapshotSchedule,
+        DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
+
     /// All NFS exports.
     exports() -> Exports, GET "/v1/exports", ReadOnly;
     /// Adds an export, or changes the one of the same path.

@@ -34,6 +34,7 @@ pub use home::expand_home;
 pub use load::{ConfigError, Overrides, given_options};
 pub use option::{OPTIONS, OptionSpec, Reload};
 pub use protection::Protection;
+pub use quantity::seconds as duration_seconds;
 pub use reference::{describe, reference_page};
 pub use size::Size;
 pub use smb::SmbListen;

@@ -42,7 +42,8 @@ fn split_while(text: &str, takes: impl Fn(char) -> bool) -> (&str, &str) {
 }
 
 /// The whole seconds of a duration such as `90s`, `1.5 h` or `1h30m`. Every number needs a unit.
-pub(crate) fn seconds(mut text: &str) -> Option<u64> {
+#[must_use]
+pub fn seconds(mut text: &str) -> Option<u64> {
     let mut total: u64 = 0;
     loop {
         let (quantity, rest) = Quantity::split(text)?;

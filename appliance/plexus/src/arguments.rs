@@ -132,6 +132,9 @@ pub(crate) enum Command {
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),
+    /// Take, compare and restore snapshots
+    #[command(subcommand)]
+    Snapshot(crate::snapshot::SnapshotCommand),
     /// Check metadata and data online; exits 0 when clean, 1 on damage
     Fsck,
     /// Show diagnostic details

@@ -23,6 +23,7 @@ mod reference;
 mod remote;
 mod run;
 mod share;
+mod snapshot;
 mod status;
 mod text;
 mod top;

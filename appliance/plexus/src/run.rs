@@ -75,6 +75,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             client.drive_replace(id).await?;
             out.done(&format!("drive {id} is replaced and being rebuilt"))?;
         }
+        Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
         Command::Fsck => {
             let report = fsck::run(&client).await?;
             out.say(&report, text::fsck)?;

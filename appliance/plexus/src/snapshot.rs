@@ -188,17 +188,25 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
 /// Asks on the terminal for the filesystem's name.
 fn confirmed(filesystem: &str, snapshot: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() {
-        return Err(io::Error::other("a restore discards all changes that are in no snapshot: confirm with --yes"));
+        return Err(io::Error::other(
+            "a restore discards all changes that are in no snapshot: confirm with --yes",
+        ));
     }
     let (name, snapshot) = (printable(filesystem), printable(snapshot));
-    eprint!("This undoes all changes to {name} since snapshot {snapshot}. Type the filesystem's name to go on: ");
+    eprint!(
+        "This undoes all changes to {name} since snapshot {snapshot}. Type the filesystem's name to go on: "
+    );
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
     Ok(answer.trim() == filesystem)
 }
 
 fn schedule(it: &SnapshotSchedule) -> String {
-    let lock = if it.lock_seconds > 0 { format!(", each locked for {}", period(it.lock_seconds)) } else { String::new() };
+    let lock = if it.lock_seconds > 0 {
+        format!(", each locked for {}", period(it.lock_seconds))
+    } else {
+        String::new()
+    };
     format!("schedule {}: every {}, keeps {}{lock}\n", printable(&it.name), period(it.every_seconds), it.keep)
 }
 
@@ -211,7 +219,11 @@ fn list(list: &SnapshotList) -> String {
     let mut text = table(["NAME", "CREATED", "LOCKED UNTIL", "SCHEDULE"], &rows);
     text.extend(list.schedules.iter().map(schedule));
     if list.preserved_bytes > 0 {
-        let _ = writeln!(text, "up to {} are stored only for snapshots", crate::text::bytes(list.preserved_bytes));
+        let _ = writeln!(
+            text,
+            "up to {} are stored only for snapshots",
+            crate::text::bytes(list.preserved_bytes)
+        );
     }
     if list.deleting > 0 {
         let _ = writeln!(text, "deleted snapshots whose space is being freed: {}", list.deleting);

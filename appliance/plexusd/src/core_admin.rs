@@ -24,6 +24,7 @@ pub(crate) struct CoreAdmin {
     shared: Arc<Shared>,
     rebuilt: Arc<rebuild::Progress>,
     checker: Checker,
+    snapshots: crate::snapshot_admin::SnapshotAdmin,
     random: Arc<dyn Random>,
     started: Instant,
 }
@@ -53,7 +54,16 @@ impl CoreAdmin {
         rebuilt: Arc<rebuild::Progress>,
         random: Arc<dyn Random>,
     ) -> CoreAdmin {
-        CoreAdmin { files, shared, rebuilt, checker: Checker::new(storage), random, started: Instant::now() }
+        let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
+        CoreAdmin {
+            files,
+            shared,
+            snapshots,
+            rebuilt,
+            checker: Checker::new(storage),
+            random,
+            started: Instant::now(),
+        }
     }
 
     /// The status, without the protocol servers' and the cluster's part.
@@ -249,6 +259,10 @@ impl CoreAdmin {
 
 /// The operations that need only the frontend. Each calls the inherent method of its name.
 impl admin::Control for CoreAdmin {
+    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
+        call.run(&self.snapshots)
+    }
+
     async fn fsck(&self) -> Result<FsckReport, ControlError> {
         CoreAdmin::fsck(self).await
     }

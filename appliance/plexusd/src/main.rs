@@ -28,6 +28,7 @@ mod s3_keys;
 mod shape;
 mod shares;
 mod smb;
+mod snapshot_admin;
 mod table;
 mod table_file;
 mod users;

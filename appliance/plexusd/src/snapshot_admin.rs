@@ -11,7 +11,8 @@ use server::{ChangeKind, PathChange, RestoreError, SnapshotInfo};
 use std::sync::Arc;
 use types::{FileKind, FsError, FsId};
 
-const NAME_RULE: &str = "letters, digits, \"-\", \"_\" or \".\", begins with a letter or digit, and does not end in \".\"";
+const NAME_RULE: &str =
+    "letters, digits, \"-\", \"_\" or \".\", begins with a letter or digit, and does not end in \".\"";
 /// A scheduled snapshot's name adds 16 characters.
 const SCHEDULE_NAME_BYTES_MAX: usize = 48;
 const PERIOD_SECONDS_MIN: u64 = 60;
@@ -37,7 +38,9 @@ fn conflict(why: impl Into<String>) -> ControlError {
 /// The errors that all operations on a snapshot share.
 fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
     match error {
-        FsError::NotFound => ControlError::new(ErrorKind::NotFound, format!("{fs} has no snapshot {snapshot}")),
+        FsError::NotFound => {
+            ControlError::new(ErrorKind::NotFound, format!("{fs} has no snapshot {snapshot}"))
+        }
         FsError::NotSupported => conflict("snapshots need cluster version 2: run `plexus upgrade finish`"),
         FsError::Busy | FsError::Delay => conflict(format!("{fs} is busy or being restored: try again")),
         error => failed(&format!("snapshot {snapshot} of {fs}"), error),
@@ -110,7 +113,11 @@ impl Control for SnapshotAdmin {
         })
     }
 
-    async fn snapshot_create(&self, name: String, request: CreateSnapshot) -> Result<SnapshotReport, ControlError> {
+    async fn snapshot_create(
+        &self,
+        name: String,
+        request: CreateSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
         let (fs, snapshot) = (self.filesystem(&name).await?, &request.name);
         request.locked_until.map_or(Ok(()), check_lock)?;
         let created = self.shared.create_snapshot(fs, snapshot, request.locked_until).await;
@@ -125,9 +132,9 @@ impl Control for SnapshotAdmin {
     async fn snapshot_delete(&self, name: String, snapshot: String) -> Result<SnapshotReport, ControlError> {
         let deleted = self.shared.delete_snapshot(self.filesystem(&name).await?, &snapshot).await;
         deleted.map(report).map_err(|error| match error {
-            FsError::NotPermitted => {
-                conflict(format!("snapshot {snapshot} is locked: `plexus snapshot list {name}` shows until when"))
-            }
+            FsError::NotPermitted => conflict(format!(
+                "snapshot {snapshot} is locked: `plexus snapshot list {name}` shows until when"
+            )),
             error => refused(&name, &snapshot, error),
         })
     }
@@ -139,7 +146,8 @@ impl Control for SnapshotAdmin {
         request: LockSnapshot,
     ) -> Result<SnapshotReport, ControlError> {
         check_lock(request.locked_until)?;
-        let locked = self.files.lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until).await;
+        let locked =
+            self.files.lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until).await;
         locked.map(report).map_err(|error| match error {
             FsError::NotPermitted => conflict(format!("the lock of snapshot {snapshot} cannot be shortened")),
             error => refused(&name, &snapshot, error),
@@ -152,12 +160,15 @@ impl Control for SnapshotAdmin {
         snapshot: String,
         request: RestoreSnapshot,
     ) -> Result<SnapshotReport, ControlError> {
-        let restored = self.shared.restore_snapshot(self.filesystem(&name).await?, &snapshot, request.force).await;
+        let restored =
+            self.shared.restore_snapshot(self.filesystem(&name).await?, &snapshot, request.force).await;
         restored.map(report).map_err(|error| match error {
-            RestoreError::Open(_) => conflict(format!("files of {name} are open: close them first, or use --force")),
-            RestoreError::Retained => {
-                conflict(format!("the restore would remove or change an object in {name} that is retained or on hold"))
+            RestoreError::Open(_) => {
+                conflict(format!("files of {name} are open: close them first, or use --force"))
             }
+            RestoreError::Retained => conflict(format!(
+                "the restore would remove or change an object in {name} that is retained or on hold"
+            )),
             RestoreError::Fs(error) => refused(&name, &snapshot, error),
         })
     }
@@ -171,11 +182,14 @@ impl Control for SnapshotAdmin {
     ) -> Result<SnapshotDiff, ControlError> {
         let fs = self.filesystem(&name).await?;
         let exists = |wanted: &String| self.files.snapshots(fs).snapshots.iter().any(|it| it.name == *wanted);
-        let all = self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
-            FsError::Invalid => invalid("the older snapshot must be named first"),
-            FsError::FileTooLarge => conflict("more than a million paths differ: compare the trees instead"),
-            error => refused(&name, to.as_ref().filter(|to| !exists(to)).unwrap_or(&snapshot), error),
-        })?;
+        let all =
+            self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
+                FsError::Invalid => invalid("the older snapshot must be named first"),
+                FsError::FileTooLarge => {
+                    conflict("more than a million paths differ: compare the trees instead")
+                }
+                error => refused(&name, to.as_ref().filter(|to| !exists(to)).unwrap_or(&snapshot), error),
+            })?;
         let (mut changes, mut bytes) = (Vec::new(), 0);
         for change in all.into_iter().skip(skip.unwrap_or(0) as usize) {
             if bytes >= DIFF_BYTES {
@@ -194,7 +208,10 @@ impl Control for SnapshotAdmin {
         request: SetSnapshotSchedule,
     ) -> Result<SnapshotSchedule, ControlError> {
         let SetSnapshotSchedule { every_seconds, keep, lock_seconds } = request;
-        if every_seconds < PERIOD_SECONDS_MIN || !(1..=KEEP_MAX).contains(&keep) || lock_seconds > LOCK_SECONDS_MAX {
+        if every_seconds < PERIOD_SECONDS_MIN
+            || !(1..=KEEP_MAX).contains(&keep)
+            || lock_seconds > LOCK_SECONDS_MAX
+        {
             return Err(invalid(format!(
                 "a schedule needs a period of at least a minute, keeps 1 to {KEEP_MAX} snapshots, and locks for at most 100 years"
             )));
@@ -207,12 +224,18 @@ impl Control for SnapshotAdmin {
         match self.files.set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule)).await {
             Ok(()) => Ok(schedule_report((schedule, rule))),
             Err(FsError::Invalid) => Err(bad_name()),
-            Err(FsError::QuotaExceeded) => Err(conflict(format!("{name} has too many schedules: remove one"))),
+            Err(FsError::QuotaExceeded) => {
+                Err(conflict(format!("{name} has too many schedules: remove one")))
+            }
             Err(error) => Err(refused(&name, &schedule, error)),
         }
     }
 
-    async fn snapshot_schedule_remove(&self, name: String, schedule: String) -> Result<SnapshotSchedule, ControlError> {
+    async fn snapshot_schedule_remove(
+        &self,
+        name: String,
+        schedule: String,
+    ) -> Result<SnapshotSchedule, ControlError> {
         let fs = self.filesystem(&name).await?;
         let missing = || ControlError::new(ErrorKind::NotFound, format!("{name} has no schedule {schedule}"));
         let found = self.files.snapshots(fs).schedules.into_iter().find(|(other, _)| *other == schedule);

@@ -174,7 +174,15 @@ impl Machine for Namespace {
         }
         let preserver = &Preserver::new(fs, home);
         let mut preserving = Preserving { map: &mut overlay, preserver };
-        let mut work = Work { map: &mut preserving, fs, now, cred, keeps_parents, accounts: Accounts::default(), preserver };
+        let mut work = Work {
+            map: &mut preserving,
+            fs,
+            now,
+            cred,
+            keeps_parents,
+            accounts: Accounts::default(),
+            preserver,
+        };
         let result = run(&mut work, action, places);
         let outcome = match preserver.finish(&mut work, result) {
             Ok(reply) => Ok(reply),

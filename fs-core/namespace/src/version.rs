@@ -14,6 +14,7 @@ impl Action {
     #[must_use]
     pub fn required_version(&self) -> u32 {
         match self {
+            Action::Snapshot(_) => VERSION_2,
             _ => VERSION_1,
         }
     }

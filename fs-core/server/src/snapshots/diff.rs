@@ -2,7 +2,8 @@
 //!
 //! The index of copies names the entries and inodes that changed. A changed entry is compared in full, with all
 //! that is below it, if its directory has the same path on both sides; otherwise a changed entry further up covers
-//! it. An inode does not record its names, so those of a modified file are searched for, first in its own slot.
+//! it. A modified file with one name is searched for in its primary parent. An inode does not record other names,
+//! so these are searched for slot by slot, first in its own.
 
 use crate::metadata_read::read;
 use crate::{Frontend, Shards, Stripes};
@@ -60,8 +61,8 @@ struct Diff<'a, S: Shards, D: Stripes> {
     old: FsId,
     new: FsId,
     slots: Vec<Slot>,
-    /// Modified inodes that exist on both sides, as they are on the newer: kind and links.
-    modified: BTreeMap<InodeId, (FileKind, u32)>,
+    /// Modified inodes that exist on both sides, as they are on the newer: kind, links and primary parent.
+    modified: BTreeMap<InodeId, (FileKind, u32, Option<InodeId>)>,
     /// The paths of directories; `None` if it is not the same on both sides. The root's is empty.
     paths: HashMap<InodeId, Option<Vec<u8>>>,
     /// The names of the subdirectories of the directories listed so far, on the newer side.
@@ -177,7 +178,7 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
             if let Some((old, new)) = old.zip(new)
                 && (differs || compared(&old) != compared(&new))
             {
-                self.modified.insert(ino, (new.kind, new.links));
+                self.modified.insert(ino, (new.kind, new.links, new.parent()));
             }
         }
         for (dir, name) in entries {
@@ -289,12 +290,21 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
 
     /// Reports the modified inodes under the paths that they have on both sides.
     async fn report_modified(&mut self) -> Result<(), FsError> {
-        let mut unnamed = HashMap::new();
-        for (ino, (kind, links)) in std::mem::take(&mut self.modified) {
+        let (mut unnamed, mut parents) = (HashMap::new(), BTreeSet::new());
+        for (ino, (kind, links, parent)) in std::mem::take(&mut self.modified) {
             if kind != FileKind::Directory {
                 unnamed.extend((links > 0).then_some((ino, links)));
+                parents.extend(parent.filter(|_| links == 1));
             } else if let Some(path) = self.path(ino).await? {
                 self.report(&path, ChangeKind::Modified, kind)?;
+            }
+        }
+        for dir in parents {
+            for (name, ino, kind) in self.entries(self.new, Some((dir, FileKind::Directory))).await? {
+                if unnamed.get(&ino) == Some(&1) {
+                    unnamed.remove(&ino);
+                    self.report_name(dir, &name, (ino, kind)).await?;
+                }
             }
         }
         let own: BTreeSet<Slot> = unnamed.keys().map(|ino| ino.slot()).collect();
@@ -309,14 +319,25 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
                 for (dir, entry, _) in page {
                     let Some(links) = unnamed.remove(&entry.ino) else { continue };
                     unnamed.extend((links > 1).then_some((entry.ino, links - 1)));
-                    if let Some(path) = self.path(dir).await?
-                        && self.target(self.old, dir, &entry.name).await? == Some((entry.ino, entry.kind))
-                    {
-                        self.report(&joined(&path, &entry.name), ChangeKind::Modified, entry.kind)?;
-                    }
+                    self.report_name(dir, &entry.name, (entry.ino, entry.kind)).await?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Reports a name of a modified file, if it has the same path on both sides.
+    async fn report_name(
+        &mut self,
+        dir: InodeId,
+        name: &Name,
+        file: (InodeId, FileKind),
+    ) -> Result<(), FsError> {
+        match self.path(dir).await? {
+            Some(path) if self.target(self.old, dir, name).await? == Some(file) => {
+                self.report(&joined(&path, name), ChangeKind::Modified, file.1)
+            }
+            _ => Ok(()),
+        }
     }
 }
