@@ -12,4 +12,5 @@ mod reconnect;
 mod requests;
 mod token_limits;
 mod token_mounts;
+mod token_snapshots;
 mod tokens;
