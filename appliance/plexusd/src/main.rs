@@ -26,6 +26,7 @@ mod rebuild;
 mod s3_certificate;
 mod s3_keys;
 mod shape;
+mod share_options;
 mod shares;
 mod smb;
 mod snapshot_admin;

@@ -1,7 +1,8 @@
 //! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
 
 use crate::core::DEFAULT_FILESYSTEM;
-use crate::table::{Table, TableError};
+use crate::share_options::StoredOptions;
+use crate::table::{Format, Table, TableError};
 use crate::table_file;
 use admin::{ControlError, ErrorKind, SetShare, ShareReport};
 use control::documents::Documents;
@@ -27,18 +28,39 @@ struct Row {
     filesystem: String,
     path: String,
     read_only: bool,
+    /// Only in version 2 of the table.
+    #[serde(default, skip_serializing_if = "StoredOptions::is_default")]
+    options: StoredOptions,
 }
 
 impl Row {
     /// The share that exists until it is removed.
     fn initial() -> Row {
         let name = DEFAULT_FILESYSTEM.to_owned();
-        Row { filesystem: name.clone(), name, path: "/".into(), read_only: false }
+        Row {
+            filesystem: name.clone(),
+            name,
+            path: "/".into(),
+            read_only: false,
+            options: StoredOptions::default(),
+        }
     }
 
-    fn share(&self) -> Share {
-        let Row { name, filesystem, path, read_only } = self.clone();
-        Share { name, filesystem, path, read_only }
+    fn share(&self) -> Option<Share> {
+        let Row { name, filesystem, path, read_only, options } = self.clone();
+        Some(Share { name, filesystem, path, read_only, options: options.in_force()? })
+    }
+}
+
+/// The table stays at version 1, which earlier releases read, until a share has options.
+fn format() -> Format<Row> {
+    Format {
+        encode: |name, rows| {
+            let version = if rows.iter().all(|row| row.options.is_default()) { 1 } else { 2 };
+            table_file::encode_as(name, version, rows)
+        },
+        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        ..table_file::format(NAME)
     }
 }
 
@@ -51,18 +73,18 @@ pub(crate) struct ShareStore {
 
 impl ShareStore {
     pub(crate) fn open(data: &Path) -> Result<ShareStore, TableError> {
-        table_file::open(data, NAME, vec![Row::initial()]).map(ShareStore::new)
+        table_file::open_as(data, format(), vec![Row::initial()]).map(ShareStore::new)
     }
 
     /// The shares of a cluster.
     pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<ShareStore, TableError> {
-        Table::replicated(documents, table_file::format(NAME), vec![Row::initial()]).map(ShareStore::new)
+        Table::replicated(documents, format(), vec![Row::initial()]).map(ShareStore::new)
     }
 
     fn new(rows: Arc<Table<Row>>) -> ShareStore {
         let table = Arc::new(Shares::default());
         let published = table.clone();
-        rows.publish_to(move |rows| published.replace(rows.iter().map(Row::share)));
+        rows.publish_to(move |rows| published.replace(rows.iter().filter_map(Row::share)));
         ShareStore { rows, table }
     }
 
@@ -98,9 +120,10 @@ impl ShareStore {
         files: &impl Vfs,
         request: SetShare,
     ) -> Result<Option<ShareReport>, ControlError> {
-        let SetShare { name, filesystem, path, read_only } = request;
-        let before = find(&self.rows.rows(), &name).cloned();
+        let before = find(&self.rows.rows(), &request.name).cloned();
         let old = before.as_ref();
+        let options = old.map(|old| old.options.clone()).unwrap_or_default().changed_by(&request)?;
+        let SetShare { name, filesystem, path, read_only, .. } = request;
         let Some(filesystem) = filesystem.or(old.map(|old| old.filesystem.clone())) else {
             return Err(invalid(format!("share {name} does not exist yet: give --filesystem")));
         };
@@ -110,6 +133,7 @@ impl ShareStore {
             path: resolve(files, &filesystem, path).await?.0,
             filesystem,
             read_only: read_only.unwrap_or(old.is_some_and(|old| old.read_only)),
+            options,
         };
         let store = move |rows: &mut Vec<Row>| {
             if find(rows, &row.name) != before.as_ref() {
@@ -121,7 +145,7 @@ impl ShareStore {
                 return Err(ControlError::new(ErrorKind::Conflict, message));
             }
             rows.push(row.clone());
-            Ok(Some(row.share().into()))
+            row.share().map(|share| Some(share.into())).ok_or_else(|| invalid("invalid clients".into()))
         };
         self.rows.update(store).await
     }
@@ -250,8 +274,32 @@ mod tests {
             "\n"
         );
         std::fs::write(data.path().join("shares"), file).unwrap();
-        let docs =
-            Share { name: "Docs".into(), filesystem: "f".into(), path: "/a/b".into(), read_only: true };
+        let docs = Share {
+            name: "Docs".into(),
+            filesystem: "f".into(),
+            path: "/a/b".into(),
+            read_only: true,
+            options: serve::ShareOptions::default(),
+        };
         assert_eq!(ShareStore::open(data.path()).unwrap().table.list(), [docs]);
+    }
+
+    #[test]
+    fn version_2_is_frozen_and_written_only_for_options() {
+        let request = SetShare { users: Some(vec!["ann".into()]), guest: Some(true), ..SetShare::default() };
+        let rows =
+            [Row { options: StoredOptions::default().changed_by(&request).unwrap(), ..Row::initial() }];
+        let text = (format().encode)(NAME, &rows).unwrap();
+        let (header, body) = text.split_once('\n').unwrap();
+        assert!(header.starts_with("plexus-shares 2 "));
+        let frozen = concat!(
+            r#"[{"name":"default","filesystem":"default","path":"/","read_only":false,"options":{"users":["ann"],"#,
+            r#""groups":[],"clients":[],"hidden":false,"require_encryption":false,"access_based_enumeration":false,"#,
+            r#""guest":true,"time_machine":false,"continuously_available":false}}]"#,
+            "\n"
+        );
+        assert_eq!(body, frozen);
+        assert!((format().decode)(NAME, &text).unwrap() == rows);
+        assert!((format().encode)(NAME, &[Row::initial()]).unwrap().starts_with("plexus-shares 1 "));
     }
 }

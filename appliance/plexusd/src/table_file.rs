@@ -26,22 +26,35 @@ pub(crate) fn open<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 
     name: &'static str,
     initial: Vec<R>,
 ) -> Result<Arc<Table<R>>, TableError> {
-    let path = data.join(name);
+    open_as(data, format(name), initial)
+}
+
+/// As [`open`], for a table with versions of its own.
+pub(crate) fn open_as<R: Clone + PartialEq + Send + 'static>(
+    data: &Path,
+    format: Format<R>,
+    initial: Vec<R>,
+) -> Result<Arc<Table<R>>, TableError> {
+    let path = data.join(format.name);
     let mut text = String::new();
     let rows = match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
-        Ok(_) => decode(name, &text),
+        Ok(_) => (format.decode)(format.name, &text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(initial),
         Err(error) => Err(error.to_string()),
     };
     let rows = rows.map_err(|reason| TableError { place: path.display().to_string(), reason })?;
-    Ok(Table::in_file(data, format(name), rows))
+    Ok(Table::in_file(data, format, rows))
 }
 
 fn encode<R: Serialize>(name: &str, rows: &[R]) -> Result<String, ControlError> {
+    encode_as(name, VERSION, rows)
+}
+
+pub(crate) fn encode_as<R: Serialize>(name: &str, version: u32, rows: &[R]) -> Result<String, ControlError> {
     let failed =
         |why: String| ControlError::new(ErrorKind::Failed, format!("cannot write the {name}: {why}"));
     let body = serde_json::to_string(rows).map_err(|error| failed(error.to_string()))? + "\n";
-    let text = format!("plexus-{name} {VERSION} {}\n{body}", crc(&body));
+    let text = format!("plexus-{name} {version} {}\n{body}", crc(&body));
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(failed("the table would exceed 64 MiB".to_owned()));
     }
@@ -53,6 +66,15 @@ fn crc(body: &str) -> String {
 }
 
 fn decode<R: DeserializeOwned>(name: &str, text: &str) -> Result<Vec<R>, String> {
+    decode_up_to(name, VERSION, text)
+}
+
+/// Reads versions 1 to `newest`, whose rows differ only in optional fields.
+pub(crate) fn decode_up_to<R: DeserializeOwned>(
+    name: &str,
+    newest: u32,
+    text: &str,
+) -> Result<Vec<R>, String> {
     let damaged = |what: &str| {
         format!("the file is damaged ({what}); restore it, or remove it and create the {name} again")
     };
@@ -60,9 +82,11 @@ fn decode<R: DeserializeOwned>(name: &str, text: &str) -> Result<Vec<R>, String>
     let fields = header.strip_prefix(&format!("plexus-{name} ")).and_then(|rest| rest.split_once(' '));
     let (version, sum) = fields.ok_or_else(|| damaged("no header"))?;
     match version.parse::<u32>() {
-        Ok(VERSION) if sum == crc(body) => serde_json::from_str(body).map_err(|_| damaged("invalid rows")),
-        Ok(VERSION) => Err(damaged("checksum mismatch")),
-        Ok(other) => Err(format!("it has format version {other}; this release reads version {VERSION}")),
+        Ok(other) if !(1..=newest).contains(&other) => {
+            Err(format!("it has format version {other}; this release reads version {newest}"))
+        }
+        Ok(_) if sum == crc(body) => serde_json::from_str(body).map_err(|_| damaged("invalid rows")),
+        Ok(_) => Err(damaged("checksum mismatch")),
         Err(_) => Err(damaged("no version")),
     }
 }

@@ -12,6 +12,7 @@
 mod handles;
 mod operations;
 mod recover;
+mod watch;
 mod write_order;
 
 use crate::channels::Channels;

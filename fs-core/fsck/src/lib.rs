@@ -26,6 +26,7 @@ mod removal;
 mod shards;
 mod snapshots;
 mod split;
+mod streams;
 mod stripes;
 mod transactions;
 mod walk;

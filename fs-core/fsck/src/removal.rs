@@ -74,6 +74,7 @@ impl Walk<'_> {
             keys::EXTENT => drop(self.read::<Extent>(raw, value)),
             keys::PIECE => drop(self.read::<Piece>(raw, value)),
             keys::XATTR => drop(self.read::<Xattr>(raw, value)),
+            keys::STREAM => drop(self.read::<crate::streams::Stream>(raw, value)),
             keys::ORPHAN => drop(self.read::<Orphan>(raw, value)),
             keys::INTENT => drop(self.read::<Intent>(raw, value)),
             _ => return false,

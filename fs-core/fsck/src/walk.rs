@@ -193,6 +193,7 @@ impl Walk<'_> {
             keys::BURIED => self.buried(raw, key, value),
             keys::XATTR => self.xattr(raw, key, value),
             keys::SYSTEM => self.system(raw, key, value),
+            keys::STREAM => self.stream(raw, key, value),
             keys::ORPHAN => self.orphan(raw, key, value),
             keys::INTENT => self.intent(raw, key, value),
             keys::REPLAY => self.replay(raw, key, value),

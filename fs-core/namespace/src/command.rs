@@ -177,6 +177,35 @@ pub enum Action {
         /// `Some(true)`: it must be there; `Some(false)`: it must not.
         must_exist: Option<bool>,
     },
+    /// Creates an empty named stream.
+    CreateStream {
+        /// The file or directory.
+        ino: InodeId,
+        /// The stream's name.
+        name: Name,
+    },
+    /// Removes a named stream. The proposer has checked the caller's right.
+    RemoveStream {
+        /// The file or directory.
+        ino: InodeId,
+        /// The stream's name as it is stored.
+        name: Name,
+        /// The hidden file that the name must lead to.
+        seen: InodeId,
+        /// Keep the hidden file as an orphan.
+        keep: bool,
+    },
+    /// Gives a named stream a name that is free. The proposer has checked the caller's right.
+    RenameStream {
+        /// The file or directory.
+        ino: InodeId,
+        /// The stream's name as it is stored.
+        from: Name,
+        /// Its new name.
+        to: Name,
+        /// The hidden file that `from` must lead to.
+        seen: InodeId,
+    },
     /// Makes a file without a name, an orphan, in the slot of a directory and as if in it.
     Stage {
         /// The directory.
@@ -401,6 +430,7 @@ impl Action {
             | Action::Create(_)
             | Action::Link { .. }
             | Action::Stage { .. }
+            | Action::CreateStream { .. }
             | Action::MakeSystem
             | Action::SplitDirectory { .. }
             | Action::CloneRange { .. } => Claim::New,
@@ -417,6 +447,7 @@ impl Action {
             | Action::Retain { .. }
             | Action::Guard { .. }
             | Action::Relocate { .. }
+            | Action::RenameStream { .. }
             | Action::NoteScrub { .. }
             | Action::Bury { .. }
             | Action::Unbury { .. } => Claim::Other,

@@ -16,6 +16,7 @@ pub(crate) mod retention;
 pub(crate) mod setattr;
 pub(crate) mod space;
 pub(crate) mod stage;
+pub(crate) mod stream;
 pub(crate) mod stripes;
 pub(crate) mod system;
 pub(crate) mod xattr;

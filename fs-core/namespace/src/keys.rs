@@ -47,6 +47,8 @@ pub mod kind {
     pub const XATTR: u8 = 0x50;
     /// A system attribute.
     pub const SYSTEM: u8 = 0x51;
+    /// A named stream.
+    pub const STREAM: u8 = 0x56;
     /// An inode without a name that may be open.
     pub const ORPHAN: u8 = 0x60;
     /// Work left to be done in steps.
@@ -325,6 +327,18 @@ pub fn system_name(key: &[u8]) -> Option<Name> {
 #[must_use]
 pub fn systems(file: FileId) -> (Vec<u8>, Vec<u8>) {
     (Key::of(file, kind::SYSTEM).0, Key::of(file, kind::SYSTEM).bytes(&[0xff; 256]).0)
+}
+
+/// A named stream; [`system_name`] reads its name.
+#[must_use]
+pub fn stream(file: FileId, name: &Name) -> Vec<u8> {
+    Key::of(file, kind::STREAM).bytes(name.as_bytes()).bytes(&[0]).end()
+}
+
+/// The keys of all named streams of `file`.
+#[must_use]
+pub fn streams(file: FileId) -> (Vec<u8>, Vec<u8>) {
+    (Key::of(file, kind::STREAM).0, Key::of(file, kind::STREAM).bytes(&[0xff; 256]).0)
 }
 
 /// The keys of the entries of `dir` by name, from `from` on.

@@ -4,7 +4,7 @@ use crate::accounts::Accounts;
 use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command, Create, Put};
 use crate::commands::{
     client, clone_range, commit, create, drain, filesystem, link, put, relocate, removal, remove, rename,
-    retention, setattr, space, stage, stripes, system, xattr,
+    retention, setattr, space, stage, stream, stripes, system, xattr,
 };
 use crate::inodes::{Step, Stop, Work};
 use crate::keys;
@@ -57,6 +57,9 @@ impl Command {
             | Action::Retain { ino, .. }
             | Action::Guard { ino, .. }
             | Action::Stage { near: ino, .. }
+            | Action::CreateStream { ino, .. }
+            | Action::RemoveStream { ino, .. }
+            | Action::RenameStream { ino, .. }
             | Action::Commit { ino, .. }
             | Action::Space { ino, .. }
             | Action::GrantStripes { near: ino, .. }
@@ -325,6 +328,9 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         }
         Action::SetXattr { ino, name, value, must_exist } => xattr::set(work, ino, &name, value, must_exist),
         Action::Stage { near, mode } => stage::stage(work, near, mode),
+        Action::CreateStream { ino, name } => stream::create(work, ino, &name),
+        Action::RemoveStream { ino, name, seen, keep } => stream::remove(work, ino, &name, seen, keep),
+        Action::RenameStream { ino, from, to, seen } => stream::rename(work, ino, &from, &to, seen),
         Action::Put(args) => put::put(work, places, args),
         Action::SplitDirectory { dir } => work.split(dir),
         Action::MakeSystem => system::make(work),

@@ -10,6 +10,7 @@ pub mod removal;
 pub mod reserved;
 pub mod route;
 pub mod sparse;
+pub mod stream;
 pub mod system;
 pub mod unfolded;
 pub mod xattr;

@@ -15,6 +15,9 @@ impl Action {
     pub fn required_version(&self) -> u32 {
         match self {
             Action::Snapshot(_) => VERSION_2,
+            Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {
+                VERSION_2
+            }
             _ => VERSION_1,
         }
     }

@@ -103,6 +103,7 @@ touch! {
     SetXattr { file } => [Target::File(*file)];
     RemoveXattr { file } => [Target::File(*file)];
     SetSystem { file } => [Target::File(*file)];
+    CreateStream { file } => [Target::File(*file)];
     Retain { file } => [Target::File(*file)];
     SetGuard { dir } => [Target::Directory(*dir)];
     Put { dir, name } => [
@@ -169,6 +170,7 @@ pub fn is_read_only(request: &Request) -> bool {
             | Request::Commit(_)
             | Request::GetXattr(_)
             | Request::ListXattr(_)
+            | Request::ListStreams(_)
             | Request::System(_)
             | Request::GetSystem(_)
             | Request::TestLock(_)

@@ -15,6 +15,7 @@
 //! - `recall`: cache coherence: leases, delegations and their recall before a conflicting operation.
 //! - `writeback`: dirty data, its space reservations and its write-back to stripes.
 //! - `notify`: callbacks to mounts: their subscriptions and pending notifications.
+//! - `watch`: change notification for heads.
 //! - `maintenance`: background work such as garbage collection, destaging, compaction and scrubbing.
 
 #![forbid(unsafe_code)]
@@ -38,6 +39,7 @@ mod snapshots;
 mod token_mounts;
 mod usage;
 mod version;
+mod watch;
 mod writeback;
 
 pub use data_plane::{AskRoom, DataPlane, stripe_place};
@@ -148,6 +150,7 @@ struct Inner<S, D> {
     /// The names, regardless of case, that requests on handles are using.
     folded_names: NameLocks,
     locks: LockTable,
+    watches: watch::Watches,
     removals: Arc<Removals>,
     snapshots: Arc<snapshots::Snapshots>,
     stripe_ids: StripeIds,
@@ -231,6 +234,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             making: PendingCreates::default(),
             folded_names: NameLocks::default(),
             locks: LockTable::default(),
+            watches: watch::Watches::default(),
             removals,
             snapshots: Arc::default(),
             stripe_ids: StripeIds::default(),
@@ -413,6 +417,9 @@ implement! {
     may_end_early getxattr(GetXattr) -> vfs::GetXattrReply;
     whole setxattr(SetXattr) -> vfs::SetXattrReply;
     may_end_early listxattr(ListXattr) -> vfs::ListXattrReply;
+    whole create_stream(CreateStream) -> vfs::NamedStream;
+    may_end_early list_streams(ListStreams) -> Vec<vfs::NamedStream>;
+    may_end_early use_watcher(UseWatcher) -> Vec<vfs::WatchEvent>;
     whole removexattr(RemoveXattr) -> vfs::SetXattrReply;
     unremembered_whole stage(Stage) -> vfs::OpenReply;
     whole put(Put) -> vfs::PutReply;

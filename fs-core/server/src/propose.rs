@@ -96,6 +96,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             error => {
                 tracing::error!(%error, "shard did not reply; outcome unknown");
                 self.0.ledger.mark_all();
+                self.0.watches.overflow(command.fs);
                 // The command may have left an orphan, or an intent to drain.
                 self.0.missed.store(true, Ordering::Relaxed);
                 FsError::Uncertain
@@ -106,6 +107,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             FsError::Io
         })?;
         self.0.ledger.mark(&accounts);
+        if let Ok(reply) = &outcome
+            && self.0.watches.are_active()
+        {
+            Box::pin(self.announce(command, reply)).await;
+        }
         Ok(outcome)
     }
 

@@ -163,6 +163,9 @@ macro_rules! contract {
                         | Request::System(_)
                         | Request::GetSystem(_)
                         | Request::SetSystem(_)
+                        | Request::CreateStream(_)
+                        | Request::ListStreams(_)
+                        | Request::UseWatcher(_)
                         | Request::OpenHandle(_)
                         | Request::UseHandle(_)
                         | Request::NameHandle(_)
@@ -295,4 +298,10 @@ contract! {
     name_handle(NameHandle) -> HandleState;
     /// Checks that a name is not delete-pending.
     check_name(CheckName) -> ();
+    /// Creates a named stream.
+    create_stream(CreateStream) -> NamedStream;
+    /// Lists named streams.
+    list_streams(ListStreams) -> Vec<NamedStream>;
+    /// Watches directories for changes.
+    use_watcher(UseWatcher) -> Vec<WatchEvent>;
 }

@@ -32,9 +32,11 @@ mod seek;
 mod setattr;
 mod stage;
 mod statfs;
+mod stream;
 mod symlink;
 mod system;
 mod unlink;
+mod watch;
 mod write;
 mod xattr;
 
@@ -73,9 +75,11 @@ pub use seek::{Seek, SeekReply, SeekWhat};
 pub use setattr::SetAttrOf;
 pub use stage::Stage;
 pub use statfs::{StatFs, StatFsReply};
+pub use stream::{CreateStream, ListStreams, NamedStream};
 pub use symlink::Symlink;
 pub use system::{GetSystem, GetSystemReply, SetSystem, System, SystemReply, SystemValue};
 pub use unlink::{RemoveReply, Unlink};
+pub use watch::{EntryChange, UseWatcher, WatchChange, WatchEvent, WatchOp, change_filter};
 pub use write::{Durability, Verifier, Write, WriteOffset, WriteReply};
 pub use xattr::{
     GetXattr, GetXattrReply, ListXattr, ListXattrReply, RemoveXattr, SetXattr, SetXattrHow, SetXattrReply,

@@ -12,5 +12,5 @@ mod sock_diag;
 pub use export::{Anonymous, ClientPorts, ClientRule, Export, ExportAccess, Refusal, Squash};
 pub use listener::{Limits, run};
 pub use peer::{Origin, Peer};
-pub use share::{Share, Shares};
+pub use share::{Share, ShareOptions, Shares};
 pub use shutdown::{Shutdown, Trigger, shutdown};

@@ -1,5 +1,6 @@
 //! SMB shares: names for directories of filesystems.
 
+use crate::ClientRule;
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
@@ -14,6 +15,31 @@ pub struct Share {
     pub path: String,
     /// Whether all changes are refused.
     pub read_only: bool,
+    /// All else that an administrator can set.
+    pub options: ShareOptions,
+}
+
+/// The options of a share. By default every user may connect from anywhere, and all switches are off.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ShareOptions {
+    /// The users that may connect; with no users and no groups, every user may.
+    pub users: Vec<String>,
+    /// The groups whose members may connect, by name or id.
+    pub groups: Vec<String>,
+    /// The addresses and networks that clients may connect from; with none, any.
+    pub clients: Vec<ClientRule>,
+    /// Whether the share is left out of the list that clients browse.
+    pub hidden: bool,
+    /// Whether requests must be encrypted.
+    pub require_encryption: bool,
+    /// Whether listings leave out what the user may not read.
+    pub access_based_enumeration: bool,
+    /// Whether the user `guest` may connect, with an empty password.
+    pub guest: bool,
+    /// Whether macOS may use the share for Time Machine backups.
+    pub time_machine: bool,
+    /// Whether clients get persistent handles, which survive the loss of their server.
+    pub continuously_available: bool,
 }
 
 /// The current shares, shared with the SMB server and updated in place.
@@ -41,6 +67,16 @@ impl Shares {
     #[must_use]
     pub fn list(&self) -> Vec<Share> {
         self.by_upper_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Whether any share admits the guest.
+    #[must_use]
+    pub fn admit_guests(&self) -> bool {
+        self.by_upper_name
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .any(|share| share.options.guest)
     }
 
     /// Replaces all shares in one step.

@@ -10,6 +10,7 @@ const BOTH: u8 = 3;
 const NAMES: u8 = 12;
 const ID_BOTH: u8 = 37;
 const ID_FULL: u8 = 38;
+const ID_EXTENDED: u8 = 60;
 
 /// The output buffer of one QUERY_DIRECTORY.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub struct Listing {
 
 impl Listing {
     pub fn new(class: u8, output_max: usize) -> SmbResult<Listing> {
-        if !matches!(class, DIRECTORY | FULL | BOTH | NAMES | ID_BOTH | ID_FULL) {
+        if !matches!(class, DIRECTORY | FULL | BOTH | NAMES | ID_BOTH | ID_FULL | ID_EXTENDED) {
             return Err(Status::INVALID_INFO_CLASS);
         }
         Ok(Listing { class, output_max, bytes: Vec::new(), last: 0 })
@@ -31,18 +32,36 @@ impl Listing {
 
     /// Adds an entry, or returns false if it does not fit.
     pub fn push(&mut self, name: &str, file: &FileInfo) -> bool {
+        self.push_with(name, file, None)
+    }
+
+    /// Whether the class has a place for Apple's attributes.
+    pub fn takes_apple_attributes(&self) -> bool {
+        self.class == ID_BOTH
+    }
+
+    /// As [`Listing::push`], for a client that may have asked for Apple's attributes.
+    pub fn push_with(
+        &mut self,
+        name: &str,
+        file: &FileInfo,
+        apple: Option<&crate::apple::Attributes>,
+    ) -> bool {
         let name = utf16(name);
         let mut entry = Writer::new().u32(0).u32(0);
         if self.class != NAMES {
             entry = file.times(entry).u64(file.end_of_file).u64(file.allocation).u32(file.attributes);
         }
         entry = entry.size32(name.len());
-        // The size of extended attributes and the short name are zero.
-        entry = match self.class {
-            FULL => entry.zeros(4),
-            BOTH => entry.zeros(30),
-            ID_BOTH => entry.zeros(32).u64(file.id),
-            ID_FULL => entry.zeros(8).u64(file.id),
+        // The size of extended attributes is zero, or the tag of a reparse point. The short name is empty.
+        let tag = file.reparse_tag();
+        entry = match (self.class, apple) {
+            (FULL, _) => entry.u32(tag),
+            (BOTH, _) => entry.u32(tag).zeros(26),
+            (ID_BOTH, Some(apple)) => apple.encode(entry, tag).u64(file.id),
+            (ID_BOTH, None) => entry.u32(tag).zeros(28).u64(file.id),
+            (ID_FULL, _) => entry.u32(tag).zeros(4).u64(file.id),
+            (ID_EXTENDED, _) => entry.u32(0).u32(tag).u64(file.id).u64(0),
             _ => entry,
         };
         let start = self.bytes.len().next_multiple_of(8);

@@ -1,6 +1,7 @@
 //! File information classes for QUERY_INFO (MS-FSCC 2.4).
 
-use crate::fields::{Writer, utf16};
+use crate::chain::Chain;
+use crate::fields::Writer;
 use crate::flags::{access, attribute};
 use crate::{FileTime, SmbResult, Status};
 
@@ -28,6 +29,11 @@ impl FileInfo {
         self.times(out).u64(self.allocation).u64(self.end_of_file).u32(self.attributes)
     }
 
+    /// The only reparse points are symbolic links.
+    pub(crate) fn reparse_tag(&self) -> u32 {
+        if self.attributes & attribute::REPARSE_POINT == 0 { 0 } else { crate::symlink::TAG }
+    }
+
     fn is_directory(&self) -> bool {
         self.attributes & attribute::DIRECTORY != 0
     }
@@ -41,6 +47,7 @@ pub struct OpenInfo<'a> {
     pub mode: u32,
     pub delete_pending: bool,
     pub volume: u64,
+    pub ea_size: u32,
     /// From the root of the share, without a leading backslash.
     pub path: &'a str,
 }
@@ -76,19 +83,19 @@ impl Output {
 const BASIC: u8 = 4;
 const STANDARD: u8 = 5;
 const INTERNAL: u8 = 6;
-const EA: u8 = 7;
+pub const EA: u8 = 7;
 const ACCESS: u8 = 8;
 const POSITION: u8 = 14;
-const FULL_EA: u8 = 15;
+pub const FULL_EA: u8 = 15;
 const MODE: u8 = 16;
 const ALIGNMENT: u8 = 17;
 const ALL: u8 = 18;
 const ALTERNATE_NAME: u8 = 21;
-const STREAM: u8 = 22;
+pub const STREAM: u8 = 22;
 const COMPRESSION: u8 = 28;
 const NETWORK_OPEN: u8 = 34;
 const ATTRIBUTE_TAG: u8 = 35;
-const NORMALIZED_NAME: u8 = 48;
+pub const NORMALIZED_NAME: u8 = 48;
 const ID: u8 = 59;
 
 /// Encodes a class, if the open's access allows it (MS-FSA 2.1.5.12).
@@ -109,7 +116,8 @@ pub fn encode(class: u8, file: &FileInfo, open: &OpenInfo<'_>) -> SmbResult<Outp
         BASIC => Output::fixed(basic(out)),
         STANDARD => Output::fixed(standard(out)),
         INTERNAL => Output::fixed(out.u64(file.id)),
-        EA | ALIGNMENT => Output::fixed(out.u32(0)),
+        EA => Output::fixed(out.u32(open.ea_size)),
+        ALIGNMENT => Output::fixed(out.u32(0)),
         ACCESS => Output::fixed(out.u32(open.access)),
         POSITION => Output::fixed(out.u64(open.position)),
         MODE => Output::fixed(out.u32(open.mode)),
@@ -117,19 +125,30 @@ pub fn encode(class: u8, file: &FileInfo, open: &OpenInfo<'_>) -> SmbResult<Outp
             let out = standard(basic(out)).u64(file.id).u32(0).u32(open.access).u64(open.position);
             Output::variable(104, out.u32(open.mode).u32(0).counted_text(&format!("\\{}", open.path)))
         }
-        STREAM if file.is_directory() => Output::variable(32, out),
-        STREAM => {
-            let name = utf16("::$DATA");
-            let out = out.u32(0).size32(name.len()).u64(file.end_of_file).u64(file.allocation);
-            Output::variable(32, out.bytes(&name))
-        }
         COMPRESSION => Output::fixed(out.u64(file.end_of_file).zeros(8)),
         NETWORK_OPEN => Output::fixed(file.summary(out).u32(0)),
-        ATTRIBUTE_TAG => Output::fixed(out.u32(file.attributes).u32(0)),
+        ATTRIBUTE_TAG => Output::fixed(out.u32(file.attributes).u32(file.reparse_tag())),
         NORMALIZED_NAME => Output::variable(8, out.counted_text(open.path)),
         ID => Output::fixed(out.u64(open.volume).u64(file.id).u64(0)),
         FULL_EA => return Err(Status::NO_EAS_ON_FILE),
-        ALTERNATE_NAME => return Err(Status::NOT_SUPPORTED),
+        ALTERNATE_NAME => {
+            // No short names are made, but a name may be one already.
+            let name = open.path.rsplit('\\').next().filter(|name| is_short(name));
+            Output::variable(8, out.counted_text(name.ok_or(Status::NOT_SUPPORTED)?))
+        }
         _ => return Err(Status::INVALID_INFO_CLASS),
     })
+}
+
+/// FileStreamInformation.
+pub fn streams(list: &Chain) -> Output {
+    Output::variable(32, Writer::new().bytes(list.bytes()))
+}
+
+/// Whether a name has the 8.3 form.
+fn is_short(name: &str) -> bool {
+    let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
+    let is_plain =
+        |part: &str| part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-~".contains(&byte));
+    (1..=8).contains(&stem.len()) && extension.len() <= 3 && is_plain(stem) && is_plain(extension)
 }

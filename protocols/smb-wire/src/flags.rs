@@ -88,6 +88,7 @@ pub mod option {
     pub const DELETE_ON_CLOSE: u32 = 0x1000;
     pub const OPEN_BY_FILE_ID: u32 = 0x2000;
     pub const RESERVE_OPFILTER: u32 = 0x10_0000;
+    pub const OPEN_REPARSE_POINT: u32 = 0x20_0000;
     pub const RESERVED: u32 = 0xFF00_0000;
     pub const MODE: u32 = 0x103E;
 }
@@ -100,6 +101,8 @@ pub mod attribute {
     pub const ARCHIVE: u32 = 0x20;
     pub const NORMAL: u32 = 0x80;
     pub const TEMPORARY: u32 = 0x100;
+    pub const SPARSE: u32 = 0x200;
+    pub const REPARSE_POINT: u32 = 0x400;
 }
 
 /// Lock element flags (MS-SMB2 2.2.26.1).

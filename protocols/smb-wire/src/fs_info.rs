@@ -8,7 +8,7 @@ use types::limits::{BLOCK_BYTES, NAME_BYTES_MAX};
 const VOLUME: u8 = 1;
 const SIZE: u8 = 3;
 const DEVICE: u8 = 4;
-const ATTRIBUTE: u8 = 5;
+pub const ATTRIBUTE: u8 = 5;
 const CONTROL: u8 = 6;
 const FULL_SIZE: u8 = 7;
 const OBJECT_ID: u8 = 8;
@@ -17,10 +17,21 @@ const SECTOR_SIZE: u8 = 11;
 const SECTOR_BYTES: usize = 512;
 const DEVICE_DISK: u32 = 0x7;
 const DEVICE_IS_MOUNTED: u32 = 0x20;
+const CASE_SENSITIVE_SEARCH: u32 = 0x1;
 const CASE_PRESERVED_NAMES: u32 = 0x2;
 const UNICODE_ON_DISK: u32 = 0x4;
+const SUPPORTS_SPARSE_FILES: u32 = 0x40;
+const SUPPORTS_REPARSE_POINTS: u32 = 0x80;
+const NAMED_STREAMS: u32 = 0x4_0000;
 const READ_ONLY_VOLUME: u32 = 0x8_0000;
 const SUPPORTS_HARD_LINKS: u32 = 0x40_0000;
+const SUPPORTS_EXTENDED_ATTRIBUTES: u32 = 0x80_0000;
+const SUPPORTS_BLOCK_REFCOUNTING: u32 = 0x800_0000;
+/// The features of every cluster version.
+const FEATURES: u32 = CASE_SENSITIVE_SEARCH
+    | SUPPORTS_REPARSE_POINTS
+    | SUPPORTS_EXTENDED_ATTRIBUTES
+    | SUPPORTS_BLOCK_REFCOUNTING;
 const SECTORS_ALIGNED: u32 = 0x3;
 
 /// A share as a volume; sizes are in bytes.
@@ -29,6 +40,9 @@ pub struct Volume<'a> {
     pub label: &'a str,
     pub serial: u32,
     pub read_only: bool,
+    pub object_id: [u8; 16],
+    /// Whether there are named streams and the sparse attribute.
+    pub has_streams: bool,
     pub total: u64,
     pub free: u64,
     pub available: u64,
@@ -52,7 +66,10 @@ pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
         DEVICE => Output::fixed(out.u32(DEVICE_DISK).u32(DEVICE_IS_MOUNTED)),
         ATTRIBUTE => {
             let read_only = if volume.read_only { READ_ONLY_VOLUME } else { 0 };
-            let out = out.u32(CASE_PRESERVED_NAMES | UNICODE_ON_DISK | SUPPORTS_HARD_LINKS | read_only);
+            let features =
+                FEATURES | if volume.has_streams { NAMED_STREAMS | SUPPORTS_SPARSE_FILES } else { 0 };
+            let out =
+                out.u32(CASE_PRESERVED_NAMES | UNICODE_ON_DISK | SUPPORTS_HARD_LINKS | features | read_only);
             // Applications take any other name for FAT, with its limits; the flags state the features.
             Output::variable(16, out.size32(NAME_BYTES_MAX).counted_text("NTFS"))
         }
@@ -60,7 +77,9 @@ pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
             let out = out.size32(SECTOR_BYTES).size32(BLOCK_BYTES).size32(BLOCK_BYTES).size32(BLOCK_BYTES);
             Output::fixed(out.u32(SECTORS_ALIGNED).zeros(8))
         }
-        CONTROL | OBJECT_ID => return Err(Status::INVALID_PARAMETER),
+        OBJECT_ID => Output::fixed(out.bytes(&volume.object_id).zeros(48)),
+        // No default quota, and none is tracked.
+        CONTROL => Output::fixed(out.zeros(24).u64(u64::MAX).u64(u64::MAX).zeros(8)),
         _ => return Err(Status::INVALID_INFO_CLASS),
     })
 }

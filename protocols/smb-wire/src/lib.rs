@@ -6,17 +6,21 @@
 #![forbid(unsafe_code)]
 #![expect(missing_docs, reason = "fields and constants have the names that MS-SMB2 and MS-FSCC give them")]
 
+pub mod apple;
+pub mod chain;
 pub mod directory;
 mod fields;
 pub mod file_info;
 pub mod flags;
 pub mod fs_info;
+pub mod fsctl;
 pub mod header;
 pub mod negotiate;
 pub mod reply;
 pub mod request;
 pub mod set_info;
 mod status;
+pub mod symlink;
 mod time;
 
 pub use header::Header;

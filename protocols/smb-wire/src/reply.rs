@@ -26,8 +26,8 @@ pub enum ShareType {
     Pipe = 2,
 }
 
-pub fn tree_connect(share_type: ShareType, maximal_access: u32) -> Vec<u8> {
-    Writer::new().u16(16).u8(share_type as u8).u8(0).u32(0).u32(0).u32(maximal_access).0
+pub fn tree_connect(share_type: ShareType, flags: u32, capabilities: u32, maximal_access: u32) -> Vec<u8> {
+    Writer::new().u16(16).u8(share_type as u8).u8(0).u32(flags).u32(capabilities).u32(maximal_access).0
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +40,7 @@ pub enum CreateAction {
 
 #[derive(Clone, Copy, Debug)]
 pub enum CreateContext {
+    Apple { query: crate::apple::Query, full_sync: bool },
     MaximalAccess(u32),
     OnDiskId { file: u64, volume: u64 },
 }
@@ -54,6 +55,7 @@ pub fn create(
     let mut list = Writer::default();
     for (index, context) in contexts.iter().enumerate() {
         let (name, data) = match *context {
+            CreateContext::Apple { query, full_sync } => (b"AAPL", query.reply(full_sync)),
             CreateContext::MaximalAccess(mask) => (b"MxAc", Writer::new().u32(0).u32(mask).0),
             CreateContext::OnDiskId { file, volume } => {
                 (b"QFid", Writer::new().u64(file).u64(volume).zeros(16).0)

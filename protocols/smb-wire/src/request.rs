@@ -49,7 +49,7 @@ pub enum HandleRequest {
     Write(Write),
     Lock(Vec<LockElement>),
     QueryDirectory(QueryDirectory),
-    ChangeNotify,
+    ChangeNotify(ChangeNotify),
     QueryInfo(QueryInfo),
     SetInfo(SetInfo),
 }
@@ -96,9 +96,10 @@ pub struct Create {
 }
 
 /// The create contexts (MS-SMB2 2.2.13.2) that a request has, of those that a server may not ignore.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct CreateContexts {
-    pub extended_attributes: bool,
+    pub extended_attributes: Vec<crate::chain::Ea>,
+    pub apple: Option<crate::apple::Query>,
     pub maximal_access: bool,
     pub on_disk_id: bool,
     pub timewarp: bool,
@@ -144,10 +145,20 @@ pub struct QueryDirectory {
 }
 
 #[derive(Clone, Copy, Debug)]
+pub struct ChangeNotify {
+    pub recursive: bool,
+    pub filter: u32,
+    pub output_max: usize,
+}
+
+#[derive(Clone, Debug)]
 pub struct QueryInfo {
     pub info_type: u8,
     pub class: u8,
     pub output_max: usize,
+    pub additional: u32,
+    pub flags: u32,
+    pub input: Bytes,
 }
 
 #[derive(Clone, Debug)]
@@ -206,6 +217,7 @@ impl Request {
             Request::OnHandle(_, HandleRequest::Read(read)) => read.length as usize,
             Request::OnHandle(_, HandleRequest::Write(write)) => write.data.len(),
             Request::OnHandle(_, HandleRequest::QueryDirectory(query)) => query.output_max,
+            Request::OnHandle(_, HandleRequest::ChangeNotify(notify)) => notify.output_max,
             Request::OnHandle(_, HandleRequest::SetInfo(set)) => set.input.len(),
             _ => 0,
         }
@@ -254,9 +266,23 @@ fn on_handle(code: u16, message: &Bytes, body: Fields<'_>) -> SmbResult<(usize, 
             };
             (8, HandleRequest::QueryDirectory(query))
         }
-        command::CHANGE_NOTIFY => (8, HandleRequest::ChangeNotify),
+        command::CHANGE_NOTIFY => {
+            let notify = ChangeNotify {
+                recursive: body.u16(2)? & 1 != 0,
+                filter: body.u32(24)?,
+                output_max: body.size32(4)?,
+            };
+            (8, HandleRequest::ChangeNotify(notify))
+        }
         command::QUERY_INFO => {
-            let query = QueryInfo { info_type: body.u8(2)?, class: body.u8(3)?, output_max: body.size32(4)? };
+            let query = QueryInfo {
+                info_type: body.u8(2)?,
+                class: body.u8(3)?,
+                output_max: body.size32(4)?,
+                additional: body.u32(16)?,
+                flags: body.u32(20)?,
+                input: buffer(message, body.size16(8)?, body.size32(12)?)?,
+            };
             (24, HandleRequest::QueryInfo(query))
         }
         command::SET_INFO => {
@@ -298,7 +324,8 @@ fn create_contexts(mut rest: &[u8]) -> SmbResult<CreateContexts> {
         let context = Fields(if next == 0 { rest } else { Fields(rest).slice(0, next)? });
         let data = context.slice(context.size16(10)?, context.size32(12)?)?;
         match context.slice(context.size16(4)?, context.size16(6)?)? {
-            b"ExtA" => contexts.extended_attributes = !data.is_empty(),
+            b"ExtA" => contexts.extended_attributes = crate::chain::decode_eas(data)?,
+            b"AAPL" => contexts.apple = crate::apple::Query::decode(data)?,
             b"MxAc" => contexts.maximal_access = true,
             b"QFid" => contexts.on_disk_id = true,
             b"TWrp" => contexts.timewarp = true,

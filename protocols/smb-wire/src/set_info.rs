@@ -42,6 +42,7 @@ pub enum FileChange {
     Mode(u32),
     Allocation(u64),
     EndOfFile(u64),
+    ExtendedAttributes(Vec<crate::chain::Ea>),
 }
 
 const BASIC: u8 = 4;
@@ -82,7 +83,7 @@ impl FileChange {
             MODE => FileChange::Mode(at_least(4)?.u32(0)?),
             ALLOCATION => FileChange::Allocation(offset()?),
             END_OF_FILE => FileChange::EndOfFile(offset()?),
-            FULL_EA => return Err(Status::EAS_NOT_SUPPORTED),
+            FULL_EA => FileChange::ExtendedAttributes(crate::chain::decode_eas(input)?),
             VALID_DATA_LENGTH | SHORT_NAME => return Err(Status::NOT_SUPPORTED),
             _ => return Err(Status::INVALID_INFO_CLASS),
         })

@@ -28,7 +28,7 @@ pub(crate) fn with_read_only(mode: Mode, read_only: bool) -> Mode {
     Mode(if read_only { mode.0 & !ALL_WRITE } else { mode.0 | OWNER_WRITE })
 }
 
-/// Symbolic links and special files appear as empty files. Names that start with a dot are hidden.
+/// Special files appear as empty files. Names that start with a dot are hidden.
 pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
     let is_directory = attr.kind == FileKind::Directory;
     let mut attributes = if is_directory { attribute::DIRECTORY } else { attribute::ARCHIVE };
@@ -38,14 +38,20 @@ pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
     if name.is_some_and(|name| name.as_bytes().starts_with(b".")) {
         attributes |= attribute::HIDDEN;
     }
+    if attr.kind == FileKind::Symlink {
+        attributes |= attribute::REPARSE_POINT;
+    }
+    attributes |= attr.flags.0 & attribute::SPARSE;
     let size = if attr.kind == FileKind::File { attr.size } else { 0 };
     FileInfo {
         creation: attr.btime.into(),
         last_access: attr.atime.into(),
         last_write: attr.mtime.into(),
         change: attr.ctime.into(),
-        // No file is reported as sparse, so none may take less space than its size.
-        allocation: size.next_multiple_of(BLOCK_BYTES as u64).min(i64::MAX as u64),
+        // Only a file that is reported as sparse may take less space than its size.
+        allocation: if attributes & attribute::SPARSE == 0 { size } else { attr.used }
+            .next_multiple_of(BLOCK_BYTES as u64)
+            .min(i64::MAX as u64),
         end_of_file: size,
         attributes,
         links: if is_directory { 1 } else { attr.links },

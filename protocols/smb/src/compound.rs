@@ -77,6 +77,7 @@ impl Compound {
                         session: session.as_ref(),
                         member,
                         weight: self.weight,
+                        is_encrypted: self.encrypted_by.is_some(),
                     };
                     ops::run(&scope, &head, request).await
                 };

@@ -192,11 +192,16 @@ async fn read_requests<V: Vfs>(
         }
         let Some(compound) = admit(connection, frame)? else { continue };
         let permit = in_flight.clone().acquire_many_owned(compound.weight as u32).await;
+        let watches = compound.members.iter().any(|member| member.header.command == command::CHANGE_NOTIFY);
         let (server, connection) = (server.clone(), connection.clone());
         tasks.spawn(async move {
             compound.run(&server, &connection).await;
             drop(permit);
         });
+        if watches {
+            // Lets it take its place before the next request does: the runtime would start the newer task first.
+            tokio::task::yield_now().await;
+        }
         // Until the first logon requests run one by one: their outcome decides how the next frame is read.
         while let Some(ended) = if logged_on { tasks.try_join_next() } else { tasks.join_next().await } {
             ended.map_err(io::Error::other)?;

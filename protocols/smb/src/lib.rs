@@ -7,6 +7,8 @@
 
 #![forbid(unsafe_code)]
 
+mod admission;
+mod apple;
 mod attrs;
 mod call;
 mod ccm;
@@ -15,6 +17,7 @@ mod config;
 mod connection;
 mod credits;
 mod crypto;
+mod extra;
 mod metered;
 mod names;
 mod open;
@@ -26,6 +29,7 @@ mod session;
 mod status;
 mod transport;
 mod tree;
+mod watches;
 mod wildcard;
 
 pub use config::{SmbConfig, node_guid};

@@ -30,6 +30,7 @@ pub(crate) struct Open {
     /// Wakes the blocked locks of the file.
     pub(crate) released: Arc<Notify>,
     pub(crate) scan: AsyncMutex<Option<Scan>>,
+    pub(crate) extra: crate::extra::Extra,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
@@ -146,6 +147,9 @@ impl Open {
                 Status::FILE_DELETED => Ok(()),
                 status => Err(status),
             }));
+        }
+        if let Some(base) = &self.extra.base {
+            result = result.and(base.release(server).await.map_err(status));
         }
         // A close cannot be repeated.
         result.map_err(|status| if status == Status::RETRY { Status::IO_TIMEOUT } else { status })

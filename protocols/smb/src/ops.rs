@@ -1,8 +1,13 @@
 //! Finds the session, tree and open of a request, and runs its command.
 
 pub(crate) mod cancel;
+mod change_notify;
 mod close;
+pub(crate) mod copy;
 mod create;
+mod created;
+mod ea;
+mod file_control;
 mod flush;
 mod ioctl;
 mod lock;
@@ -14,6 +19,9 @@ mod read;
 mod rename;
 mod session_setup;
 mod set_info;
+mod sparse;
+pub(crate) mod stream;
+mod symlink;
 mod tree_connect;
 mod write;
 
@@ -41,6 +49,7 @@ pub(crate) struct Scope<'a, V> {
     pub(crate) session: Option<&'a Arc<Session>>,
     pub(crate) member: &'a Member,
     pub(crate) weight: usize,
+    pub(crate) is_encrypted: bool,
 }
 
 pub(crate) async fn run<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: Request) -> SmbResult<Reply> {
@@ -67,7 +76,7 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     }
 
     let session = scope.session.filter(|session| !session.is_ended()).ok_or(Status::USER_SESSION_DELETED)?;
-    let Some(cred) = session.cred(&server.config.users) else {
+    let Some(cred) = session.cred(&server.config) else {
         session.end(server).await;
         return Err(Status::USER_SESSION_DELETED);
     };
@@ -76,7 +85,9 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
             session.end(server).await;
             return Ok(Reply::ok(reply::empty()));
         }
-        Request::TreeConnect { path } => return tree_connect::tree_connect(server, session, path).await,
+        Request::TreeConnect { path } => {
+            return tree_connect::tree_connect(scope, session, &cred, path).await;
+        }
         _ => {}
     }
 
@@ -85,6 +96,7 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         session.end_tree(server, head.tree_id).await;
         return Err(Status::NETWORK_NAME_DELETED);
     }
+    tree_connect::check_request(scope, session, &cred, &tree)?;
     let ctx = &server.ctx(cred);
     let call =
         &Call { server, vfs: &*server.vfs, connection, tree: &tree, ctx, waiter: &member.waiter, weight };
@@ -94,8 +106,11 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
             Ok(Reply::ok(reply::empty()))
         }
         Request::Create(request) if tree.disk.is_none() => pipe::create(call, request),
-        Request::Create(request) => Box::pin(create::create(call, request)).await,
-        Request::Ioctl(id, request) => ioctl::ioctl(call, *id, request),
+        Request::Create(request) => match Box::pin(create::create(call, request)).await {
+            Err(Status::STOPPED_ON_SYMLINK) => Box::pin(symlink::stopped(call, &request.path)).await,
+            result => result,
+        },
+        Request::Ioctl(id, request) => Box::pin(ioctl::ioctl(call, *id, request)).await,
         Request::OnHandle(id, request) => on_handle(call, *id, request).await,
         _ => Err(Status::INVALID_PARAMETER),
     }
@@ -119,6 +134,8 @@ async fn on_handle<V: Vfs>(call: &Call<'_, V>, id: HandleId, request: &HandleReq
         }
         HandleRequest::QueryInfo(request) => Box::pin(query_info::query_info(call, open, request)).await,
         HandleRequest::SetInfo(request) => Box::pin(set_info::set_info(call, open, request)).await,
-        HandleRequest::ChangeNotify => Err(Status::NOT_SUPPORTED),
+        HandleRequest::ChangeNotify(request) => {
+            Box::pin(change_notify::change_notify(call, open, request)).await
+        }
     }
 }

@@ -39,7 +39,11 @@ pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult
                 EntryPath { ancestors: Vec::new(), prefix: String::new(), dir: call.tree.disk()?.root, name }
             }
             Some(parent) => {
-                let found = find(call, &parent).await?.filter(|(_, attr)| attr.kind == FileKind::Directory);
+                let found = find(call, &parent).await?;
+                if found.as_ref().is_some_and(|(_, attr)| attr.kind == FileKind::Symlink) {
+                    return Err(Status::STOPPED_ON_SYMLINK);
+                }
+                let found = found.filter(|(_, attr)| attr.kind == FileKind::Directory);
                 let (parent, attr) = found.ok_or(Status::OBJECT_PATH_NOT_FOUND)?;
                 let prefix = spelled(&parent) + "\\";
                 let mut ancestors = parent.ancestors;

@@ -26,6 +26,8 @@ pub struct Server<V> {
     pub(crate) config: SmbConfig,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
+    pub(crate) watches: crate::watches::Watches,
+    pub(crate) copy_sources: crate::ops::copy::Sources,
     released: Vec<Arc<Notify>>,
     /// The logged-on sessions of all connections, so that a client that reconnects can end its old one.
     pub(crate) sessions: Mutex<HashMap<u64, Weak<Session>>>,
@@ -38,7 +40,17 @@ impl<V: Vfs> Server<V> {
         // Ids that clients keep from before a restart must not name another client's session.
         let next_id = AtomicU64::new((random.next() >> 16) + 1);
         let released = (0..RELEASE_SIGNALS).map(|_| Arc::default()).collect();
-        Server { vfs, config, clock, random, released, sessions: Mutex::default(), next_id }
+        Server {
+            vfs,
+            config,
+            clock,
+            random,
+            watches: Default::default(),
+            copy_sources: Arc::default(),
+            released,
+            sessions: Mutex::default(),
+            next_id,
+        }
     }
 
     /// Serves until `shutdown` fires, then closes all opens.
@@ -46,10 +58,13 @@ impl<V: Vfs> Server<V> {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
         let server = Arc::new(self);
         let serving = server.clone();
+        let watching = server.clone();
+        let watches = tokio::spawn(async move { watching.serve_watches().await });
         serve::run(listener, limits, shutdown.clone(), move |stream, peer| {
             connection::serve(serving.clone(), stream, peer, shutdown.clone())
         })
         .await;
+        watches.abort();
         let Some(client) = server.config.cluster_client else { return };
         let ctx = server.ctx(Cred::root());
         let ended =

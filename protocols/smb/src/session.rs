@@ -1,10 +1,9 @@
 //! A logged-on user of one connection.
 
-use crate::config::TREES_MAX;
+use crate::config::{SmbConfig, TREES_MAX};
 use crate::crypto::{Keys, PreauthHash};
 use crate::server::Server;
 use crate::tree::Tree;
-use identity::LocalUsers;
 use parking_lot::Mutex;
 use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
@@ -34,8 +33,8 @@ pub(crate) struct Session {
 
 impl Session {
     /// The user's current ids; `None` once the user is deleted or has another password.
-    pub(crate) fn cred(&self, users: &LocalUsers) -> Option<Cred> {
-        let user = users.get(&self.user).filter(|user| user.nt_hash == self.nt_hash)?;
+    pub(crate) fn cred(&self, config: &SmbConfig) -> Option<Cred> {
+        let user = config.logon_user(&self.user).filter(|user| user.nt_hash == self.nt_hash)?;
         Some(Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
     }
 
@@ -77,7 +76,7 @@ impl Session {
 
     /// Ends the session if its user was revoked, and else the trees whose share was.
     pub(crate) async fn end_revoked<V: Vfs>(&self, server: &Server<V>) {
-        if self.cred(&server.config.users).is_none() {
+        if self.cred(&server.config).is_none() {
             return self.end(server).await;
         }
         let trees = self.trees.lock().clone().unwrap_or_default();

@@ -27,13 +27,26 @@ pub(crate) enum Handle {
 pub(crate) struct Tree {
     /// `None` for IPC$.
     pub(crate) disk: Option<Disk>,
+    /// For IPC$, the user whose view of the shares it gives.
+    pub(crate) pipe_user: String,
+    pub(crate) apple: crate::apple::Negotiated,
     /// `None` once the tree is disconnected.
     handles: Mutex<Option<HashMap<HandleId, Handle>>>,
 }
 
 impl Tree {
     pub(crate) fn new(disk: Option<Disk>) -> Tree {
-        Tree { disk, handles: Mutex::new(Some(HashMap::new())) }
+        Tree {
+            disk,
+            pipe_user: String::new(),
+            apple: Default::default(),
+            handles: Mutex::new(Some(HashMap::new())),
+        }
+    }
+
+    /// IPC$.
+    pub(crate) fn pipes(user: &str) -> Tree {
+        Tree { pipe_user: user.to_owned(), ..Tree::new(None) }
     }
 
     pub(crate) fn disk(&self) -> SmbResult<&Disk> {

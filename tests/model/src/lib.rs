@@ -306,6 +306,18 @@ impl Vfs for Model {
         Err(FsError::NotSupported)
     }
 
+    async fn create_stream(&self, _ctx: &Ctx, _request: CreateStream) -> FsResult<NamedStream> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn list_streams(&self, _ctx: &Ctx, _request: ListStreams) -> FsResult<Vec<NamedStream>> {
+        Ok(Vec::new())
+    }
+
+    async fn use_watcher(&self, _ctx: &Ctx, _request: UseWatcher) -> FsResult<Vec<WatchEvent>> {
+        Err(FsError::NotSupported)
+    }
+
     async fn reopen(&self, ctx: &Ctx, request: Reopen) -> FsResult<()> {
         self.state().reopen(ctx, &request)
     }

@@ -42,6 +42,8 @@ impl Vfs for VfsClient {
         ask getxattr(GetXattr) -> GetXattrReply;
         change setxattr(SetXattr) -> SetXattrReply [after file];
         ask listxattr(ListXattr) -> ListXattrReply;
+        change create_stream(CreateStream) -> NamedStream;
+        ask list_streams(ListStreams) -> Vec<NamedStream>;
         change removexattr(RemoveXattr) -> SetXattrReply;
         ask keep_client(KeepClient) -> ();
         ask kept_clients(KeptClients) -> KeptClientsReply;
@@ -102,6 +104,10 @@ impl Vfs for VfsClient {
             return Err(FsError::NotSupported);
         }
         self.shared.detached(ctx, |shared, ctx| async move { shared.stage(&ctx, request).await }).await
+    }
+
+    async fn use_watcher(&self, ctx: &Ctx, request: UseWatcher) -> FsResult<Vec<WatchEvent>> {
+        self.shared.use_watcher(ctx, request).await
     }
 
     async fn adopt_clients(&self, ctx: &Ctx, request: AdoptClients) -> FsResult<()> {

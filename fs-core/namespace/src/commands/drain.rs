@@ -1,5 +1,6 @@
 //! Going on with what is too long for one command.
 
+use crate::commands::stream;
 use crate::extents::EXTENTS_PER_COMMAND;
 use crate::inodes::{Step, Work};
 use crate::keys;
@@ -23,7 +24,7 @@ pub(crate) fn drop_orphan(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
 
 /// One step of what is left to be done about `ino`.
 pub(crate) fn drain(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
-    Ok(Reply::Drained { more: step(work, ino)? })
+    Ok(Reply::Drained { more: stream::drain_step(work, ino)? || step(work, ino)? })
 }
 
 /// Does one step; says whether another is needed.
@@ -34,6 +35,10 @@ pub(crate) fn step(work: &mut Work<'_>, ino: InodeId) -> Step<bool> {
         work.map.delete(&keys::intent(file));
         return Ok(false);
     };
+    // Streams go first, in commands of their own: this one may have used up its keys.
+    if matches!(intent, Intent::Delete { .. }) && stream::has_streams(work, ino, &inode)? {
+        return Ok(true);
+    }
     if inode.may_have_extents() {
         // Where earlier steps were, a map may still have to pass by all that they removed.
         let runs = work.read().runs_from(ino, intent.from(), EXTENTS_PER_COMMAND + 1)?;

@@ -14,6 +14,7 @@ use types::{
 mod permissions;
 mod removal;
 mod split;
+mod streams;
 
 const FS: FsId = FsId(1);
 const HASH_KEY: [u8; 16] = [3; 16];

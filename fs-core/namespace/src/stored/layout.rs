@@ -222,6 +222,9 @@ enums! {
         31 => DropClients { clients: Vec<u128> },
         32 => Touch { ino: InodeId, at: Time, change_at_least: u64 },
         33 => SplitDirectory { dir: InodeId },
+        80 => CreateStream { ino: InodeId, name: Name },
+        81 => RemoveStream { ino: InodeId, name: Name, seen: InodeId, keep: bool },
+        82 => RenameStream { ino: InodeId, from: Name, to: Name, seen: InodeId },
     }
     NodeSpec {
         0 => File,

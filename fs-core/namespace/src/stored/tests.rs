@@ -529,3 +529,11 @@ fn a_command_that_does_not_decode_is_an_error_and_not_a_reply() {
     }
     assert!(decode_outcome(&[3, 0, 0]).unwrap_err().contains("unknown version 3"));
 }
+
+#[test]
+fn stream_actions_are_frozen() {
+    let (ino, seen, name, to) = (InodeId(2), InodeId(3), Name::new("a").unwrap(), Name::new("b").unwrap());
+    frozen(Action::CreateStream { ino, name: name.clone() }, "50020161");
+    frozen(Action::RemoveStream { ino, name: name.clone(), seen, keep: true }, "510201610301");
+    frozen(Action::RenameStream { ino, from: name, to, seen }, "52020161016203");
+}

@@ -1,6 +1,7 @@
 //! Reserving, freeing and zeroing.
 
 use super::may_use::may_use;
+use super::use_handle::check_locks;
 use crate::propose::{TRIES, unexpected};
 use crate::writeback::reservation::CounterGuard;
 use crate::{Frontend, Shards, Stripes};
@@ -27,6 +28,7 @@ pub(crate) async fn allocate<S: Shards, D: Stripes>(
     if range.end > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge);
     }
+    check_locks(fe, file, open, range, true)?;
     let (space, extend) = match how {
         AllocateHow::Reserve => (Space::Reserve, true),
         AllocateHow::ReserveKeepSize => (Space::Reserve, false),

@@ -1,11 +1,12 @@
 //! Sharing data between files.
 
 use super::may_use::may_use;
+use super::use_handle::check_locks;
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Failure, Reply};
-use types::FsError;
 use types::limits::FILE_BYTES_MAX;
+use types::{ByteRange, FsError};
 use vfs::{CloneRange, Ctx, OpenAccess};
 
 pub(crate) async fn clone_range<S: Shards, D: Stripes>(
@@ -43,6 +44,8 @@ pub(crate) async fn clone_range<S: Shards, D: Stripes>(
     if length == 0 {
         return Ok(());
     }
+    check_locks(fe, from, from_open, ByteRange::new(from_offset, length), false)?;
+    check_locks(fe, to, to_open, ByteRange::new(to_offset, length), true)?;
     // Idempotent, so it needs no request ID.
     let ctx = Ctx { request: None, ..ctx.clone() };
     let mut pace = Pace { bytes: length, kept: 0 };

@@ -24,6 +24,11 @@ pub(crate) async fn name_handle<S: Shards, D: Stripes>(
     fe.0.opens.of(open, file)?;
     let from = request.from.as_ref().map(|(dir, name)| (*dir, name));
     let _names = lock_names(fe, [from, Some((to.dir, &to.name))].into_iter().flatten()).await;
+    if let Some(from) = from
+        && super::stream::is_stream(fe, from, file).await?
+    {
+        return Box::pin(super::stream::rename(fe, ctx, &request, from)).await;
+    }
     let check = Box::pin(check(fe, ctx, &request)).await;
     if from.is_some_and(|(dir, name)| to.is(dir, name)) {
         return check.map(|()| HandleState { name: fe.0.locks.handle_name(file, open), must_delete: false });
@@ -44,7 +49,7 @@ async fn check<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: &NameHandle,
 ) -> Result<(), FsError> {
-    let NameHandle { file, open, from, to, replace } = request;
+    let NameHandle { file, open, from, to, replace, despite_opens } = request;
     let locks = &fe.0.locks;
     if locks.read(to.dir, Locks::is_delete_pending) {
         return Err(FsError::Busy);
@@ -64,8 +69,9 @@ async fn check<S: Shards, D: Stripes>(
         return Err(FsError::NotFound);
     }
     if !to.is(*dir, name)
-        && fe.inode(*file).await?.kind == FileKind::Directory
-        && locks.has_handles_below(*file)
+        && !despite_opens
+        && ((fe.inode(*file).await?.kind == FileKind::Directory && locks.has_handles_below(*file))
+            || super::stream::has_open_streams(fe, *file).await?)
     {
         return Err(FsError::AccessDenied);
     }
@@ -111,8 +117,10 @@ pub(super) async fn leads_to<S: Shards, D: Stripes>(
     file: FileId,
 ) -> Result<bool, FsError> {
     match super::lookup(fe, ctx, Lookup { dir, name: name.clone() }).await {
-        Ok(found) => Ok(found.attr.file == file),
-        Err(FsError::NotFound | FsError::Stale) => Ok(false),
+        Ok(found) if found.attr.file == file => Ok(true),
+        Ok(_) | Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => {
+            Box::pin(super::stream::is_stream(fe, (dir, name), file)).await
+        }
         Err(error) => Err(error),
     }
 }

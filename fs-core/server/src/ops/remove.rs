@@ -35,6 +35,9 @@ pub(crate) async fn remove_if<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: RemoveIf,
 ) -> Result<RemoveReply, FsError> {
+    if super::stream::is_stream(fe, (request.dir, &request.name), request.file).await? {
+        return Box::pin(super::stream::remove(fe, ctx, &request)).await;
+    }
     remove(fe, ctx, request.dir, request.name, Expected::Inode(request.file)).await
 }
 

@@ -28,6 +28,9 @@ pub(crate) async fn use_handle<S: Shards, D: Stripes>(
         _ => {}
     }
     let state = fe.0.locks.use_handle(file, open, op)?;
+    if state.name.as_ref().is_some_and(|name| name.deleter.is_some()) {
+        fe.0.watches.deleted(file);
+    }
     if state.must_delete {
         // The removal then deletes the inode at once, rather than leaving an orphan.
         if fe.0.opens.give_up_data(open) {

@@ -95,6 +95,8 @@ pub struct NameHandle {
     pub to: EntryPath,
     /// Whether a rename may replace the entry that is exactly `to`.
     pub replace: bool,
+    /// Rename even if a stream of the inode, or anything below it, is open, as POSIX clients expect.
+    pub despite_opens: bool,
 }
 
 impl NameHandle {

@@ -18,28 +18,36 @@ use vfs::{
     Vfs,
 };
 
-const FILE_MODE: Mode = Mode(0o644);
+pub(super) const FILE_MODE: Mode = Mode(0o644);
 const DIRECTORY_MODE: Mode = Mode(0o755);
 /// Attempts without a pause while other clients create or remove the name.
 const TRIES: usize = 3;
 
 /// A handle that the core has granted.
-struct Opened {
-    core: OpenHandleReply,
-    entry: Option<EntryPath>,
-    access: u32,
-    action: CreateAction,
+pub(super) struct Opened {
+    pub(super) core: OpenHandleReply,
+    pub(super) entry: Option<EntryPath>,
+    pub(super) access: u32,
+    pub(super) action: CreateAction,
 }
 
 pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+    let (request, stream) = &super::stream::split(request)?;
+    let request: &Create = request;
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     let entry = path::resolve(call, &request.path).await?;
     let parent = entry.as_ref().map(|entry| entry.dir);
-    let Opened { core, entry, access, action } = match entry {
-        Some(entry) => open_entry(call, request, &entry).await?,
-        None => {
+    let mut extra = crate::extra::Extra::default();
+    let Opened { core, entry, access, action } = match (entry, stream) {
+        (entry, Some(name)) => {
+            let (opened, base) = Box::pin(super::stream::open(call, request, entry, name)).await?;
+            extra.base = Some(base);
+            opened
+        }
+        (Some(entry), None) => open_entry(call, request, &entry).await?,
+        (None, None) => {
             open_existing(call, request, None, &attrs::getattr(call, call.tree.disk()?.root).await?).await?
         }
     };
@@ -54,6 +62,7 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
         locks: Vec::new().into(),
         released: call.server.released(attr.file),
         scan: None.into(),
+        extra,
         _permit: permit,
     });
     if matches!(action, CreateAction::Superseded | CreateAction::Overwritten) {
@@ -61,22 +70,29 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
             Ok(truncated) => attr = truncated,
             Err(status) => {
                 open.forget(call.vfs).await;
+                if let Some(base) = &open.extra.base {
+                    base.close(call.server).await?;
+                }
                 return Err(status);
             }
         }
     }
-    let info = open.info(&attr);
+    let info = Box::pin(super::created::finish(call, request, &open, action, &attr)).await?;
     let handle = match call.tree.add(call.server.next_id(), Handle::File(open.clone())) {
         Ok(handle) => handle,
         Err(status) => return open.close(call.server).await.and(Err(status)),
     };
     let mut contexts = Vec::new();
     if request.contexts.maximal_access {
+        if let Some(base) = &open.extra.base {
+            attr = attrs::getattr(call, base.file).await.unwrap_or(attr);
+        }
         contexts.extend(maximal_access(call, &attr, parent).await.map(CreateContext::MaximalAccess));
     }
     if request.contexts.on_disk_id {
         contexts.push(CreateContext::OnDiskId { file: info.id, volume: attr.file.fs.0.into() });
     }
+    contexts.extend(request.contexts.apple.map(|query| crate::apple::negotiate(call, query)));
     Ok(Reply::ok(reply::create(action, &info, handle, &contexts)).creating(Created::Handle(handle)))
 }
 
@@ -99,8 +115,8 @@ fn validate(request: &Create) -> SmbResult<()> {
         Err(Status::ACCESS_DENIED)
     } else if request.desired_access & access::SYSTEM_SECURITY != 0 {
         Err(Status::PRIVILEGE_NOT_HELD)
-    } else if request.contexts.extended_attributes {
-        Err(Status::EAS_NOT_SUPPORTED)
+    } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
+        Err(refusal)
     } else if request.contexts.timewarp || request.contexts.durable_reconnect {
         Err(Status::OBJECT_NAME_NOT_FOUND)
     } else {
@@ -121,7 +137,7 @@ fn wanted(request: &Create) -> u32 {
     generic.into_iter().fold(request.desired_access, expand)
 }
 
-fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
+pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
     let wanted = wanted(request);
     let mut needed = wanted & !access::MAXIMUM_ALLOWED;
     if request.options & option::DELETE_ON_CLOSE != 0 {
@@ -208,6 +224,10 @@ async fn check_existing<V: Vfs>(
     if request.disposition == Disposition::Create {
         return Err(Status::OBJECT_NAME_COLLISION);
     }
+    let is_link = attr.kind == FileKind::Symlink;
+    if is_link && request.options & option::OPEN_REPARSE_POINT == 0 {
+        return Err(Status::STOPPED_ON_SYMLINK);
+    }
     if is_directory && request.options & option::NON_DIRECTORY != 0 {
         return Err(Status::FILE_IS_A_DIRECTORY);
     }
@@ -218,7 +238,9 @@ async fn check_existing<V: Vfs>(
         return Err(Status::INVALID_PARAMETER);
     }
     let maximal = maximal_access(call, attr, entry.map(|entry| entry.dir)).await?;
-    let access = grant(request, maximal)?;
+    // Clients ask to read a link in order to get its target.
+    let no_data = if is_link { access::ANY_READ } else { 0 };
+    let access = grant(request, maximal | no_data)? & !no_data;
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }
@@ -228,7 +250,7 @@ async fn check_existing<V: Vfs>(
     Ok(access)
 }
 
-async fn open_handle<V: Vfs>(
+pub(super) async fn open_handle<V: Vfs>(
     call: &Call<'_, V>,
     request: &Create,
     access: u32,

@@ -9,7 +9,11 @@ use smb_wire::negotiate::{Dialect, Offer};
 use smb_wire::request::{HandleId, Ioctl};
 use smb_wire::{SmbResult, Status, reply};
 
-pub(super) fn ioctl<V>(call: &Call<'_, V>, id: HandleId, request: &Ioctl) -> SmbResult<Reply> {
+pub(super) async fn ioctl<V: vfs::Vfs>(
+    call: &Call<'_, V>,
+    id: HandleId,
+    request: &Ioctl,
+) -> SmbResult<Reply> {
     if !request.is_fsctl {
         return Err(Status::NOT_SUPPORTED);
     }
@@ -26,6 +30,7 @@ pub(super) fn ioctl<V>(call: &Call<'_, V>, id: HandleId, request: &Ioctl) -> Smb
         code => match (code, call.tree.handle(id)?) {
             (fsctl::PIPE_TRANSCEIVE, Handle::Pipe(pipe)) => pipe::transceive(call, &pipe, request)?,
             (fsctl::ENUMERATE_SNAPSHOTS, Handle::File(_)) => (Status::SUCCESS, reply::no_snapshots()),
+            (_, Handle::File(open)) => super::file_control::run(call, &open, request).await?,
             _ => return Err(Status::INVALID_DEVICE_REQUEST),
         },
     };

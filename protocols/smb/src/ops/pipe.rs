@@ -24,8 +24,8 @@ pub(crate) struct OpenPipe {
 
 impl OpenPipe {
     fn write<V>(&self, call: &Call<'_, V>, bytes: &[u8]) -> SmbResult<()> {
-        let shares: Vec<String> =
-            call.server.config.shares.list().into_iter().map(|share| share.name).collect();
+        let shares =
+            call.server.config.listed_shares(&call.tree.pipe_user, &call.ctx.cred, call.connection.peer.ip());
         self.pipe.lock().write(bytes, &shares).map_err(|error| {
             tracing::debug!(peer = %call.connection.peer, %error, "RPC request refused");
             Status::PIPE_DISCONNECTED

@@ -1,16 +1,18 @@
 //! QUERY_DIRECTORY (MS-SMB2 3.3.5.18, MS-FSA 2.1.5.6.3).
 
-use crate::attrs::{file_info, getattr};
+use crate::attrs::{file_info, getattr, maximal_access};
 use crate::call::{Call, Reply};
 use crate::open::Open;
 use crate::status::status;
-use crate::{names, wildcard};
+use crate::{apple, names, wildcard};
+use smb_wire::apple::Attributes;
 use smb_wire::directory::Listing;
 use smb_wire::flags::access;
 use smb_wire::request::QueryDirectory;
 use smb_wire::{SmbResult, Status, reply};
+use std::sync::atomic::Ordering;
 use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
-use types::{Attr, Cookie, FileKind, FsError, Name};
+use types::{Attr, Cookie, FileId, FileKind, FsError, Name};
 use vfs::{LookupFolded, ReadDir, Vfs};
 
 /// About the size of an encoded entry; it decides how many are fetched at a time.
@@ -35,15 +37,52 @@ enum Position {
 struct Page {
     listing: Listing,
     single_entry: bool,
+    dir: FileId,
 }
 
 impl Page {
-    /// False if the entry matches and has to wait for the next reply.
-    fn offer(&mut self, pattern: &str, spelled: &str, attr: &Attr, name: Option<&Name>) -> bool {
-        let is_full = self.single_entry && !self.listing.bytes().is_empty();
-        !is_full
-            && (!wildcard::matches(pattern, spelled) || self.listing.push(spelled, &file_info(attr, name)))
+    /// False if the entry matches and has to wait for the next reply. `.` and `..` have no `name`.
+    async fn offer<V: Vfs>(
+        &mut self,
+        call: &Call<'_, V>,
+        pattern: &str,
+        spelled: &str,
+        attr: &Attr,
+        name: Option<&Name>,
+    ) -> SmbResult<bool> {
+        if self.single_entry && !self.listing.bytes().is_empty() {
+            return Ok(false);
+        }
+        if !wildcard::matches(pattern, spelled) {
+            return Ok(true);
+        }
+        let hides = call.tree.disk()?.share.options.access_based_enumeration;
+        let is_apple =
+            call.tree.apple.lists_attributes.load(Ordering::Relaxed) && self.listing.takes_apple_attributes();
+        let mut extension = None;
+        if hides || is_apple {
+            match Box::pin(examine(call, self.dir, attr, is_apple)).await {
+                // The entry has been removed since it was listed.
+                Err(Status::FILE_DELETED) => return Ok(true),
+                Err(refusal) => return Err(refusal),
+                Ok((false, _)) if hides && name.is_some() => return Ok(true),
+                Ok((_, attributes)) => extension = attributes,
+            }
+        }
+        Ok(self.listing.push_with(spelled, &file_info(attr, name), extension.as_ref()))
     }
+}
+
+/// Whether the user may read an entry of `dir`, and its attributes for macOS.
+async fn examine<V: Vfs>(
+    call: &Call<'_, V>,
+    dir: FileId,
+    attr: &Attr,
+    is_apple: bool,
+) -> SmbResult<(bool, Option<Attributes>)> {
+    let maximal = maximal_access(call, attr, is_apple.then_some(dir)).await?;
+    let attributes = if is_apple { Some(apple::attributes(call, attr, maximal).await?) } else { None };
+    Ok((maximal & access::READ_DATA != 0 || attr.kind == FileKind::Symlink, attributes))
 }
 
 pub(super) async fn query_directory<V: Vfs>(
@@ -61,6 +100,7 @@ pub(super) async fn query_directory<V: Vfs>(
     let mut page = Page {
         listing: Listing::new(request.class, request.output_max)?,
         single_entry: request.single_entry,
+        dir: open.file,
     };
     let mut saved = open.scan.lock().await;
     let is_first = saved.is_none() || request.restart;
@@ -95,7 +135,7 @@ async fn fill<V: Vfs>(
         scan.next = match scan.next {
             Position::End => return Ok(()),
             Position::Dot => {
-                if !page.offer(pattern, ".", &getattr(call, dir).await?, None) {
+                if !page.offer(call, pattern, ".", &getattr(call, dir).await?, None).await? {
                     return Ok(());
                 }
                 Position::DotDot
@@ -103,7 +143,7 @@ async fn fill<V: Vfs>(
             Position::DotDot => {
                 // The root of the share is its own parent.
                 let parent = open.entry().map_or(dir, |entry| entry.dir);
-                if !page.offer(pattern, "..", &getattr(call, parent).await?, None) {
+                if !page.offer(call, pattern, "..", &getattr(call, parent).await?, None).await? {
                     return Ok(());
                 }
                 Position::After(Cookie::START)
@@ -113,7 +153,7 @@ async fn fill<V: Vfs>(
                 match call.vfs.lookup_folded(call.ctx, LookupFolded { dir, name }).await {
                     Ok(found) => {
                         let spelled = names::spelled(&found.name).unwrap_or_default();
-                        if !page.offer("*", &spelled, &found.attr, Some(&found.name)) {
+                        if !page.offer(call, "*", &spelled, &found.attr, Some(&found.name)).await? {
                             return Ok(());
                         }
                     }
@@ -127,7 +167,7 @@ async fn fill<V: Vfs>(
                 let read = read.await.map_err(status)?;
                 for entry in &read.entries {
                     if let (Some(spelled), Some(attr)) = (names::spelled(&entry.name), &entry.attr)
-                        && !page.offer(pattern, &spelled, attr, Some(&entry.name))
+                        && !page.offer(call, pattern, &spelled, attr, Some(&entry.name)).await?
                     {
                         return Ok(());
                     }

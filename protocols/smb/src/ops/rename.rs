@@ -13,6 +13,9 @@ use vfs::{EntryPath, FsResult, HandleOp, NameHandle, Vfs};
 
 pub(super) async fn rename<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Target) -> SmbResult<()> {
     open.require(access::DELETE)?;
+    if open.extra.base.is_some() || target.path.starts_with(':') {
+        return super::stream::rename(call, open, target).await;
+    }
     let to = destination(call, target).await?;
     let from = current_entry(call, open).await?;
     // Finding the source itself means that only the case changes.
@@ -40,6 +43,9 @@ pub(super) async fn rename<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Tar
 
 /// A link never replaces a name, as the core cannot do that in one step.
 pub(super) async fn link<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Target) -> SmbResult<()> {
+    if open.extra.base.is_some() {
+        return Err(Status::INVALID_PARAMETER);
+    }
     if open.kind == FileKind::Directory {
         return Err(Status::FILE_IS_A_DIRECTORY);
     }
@@ -63,7 +69,10 @@ async fn give_name<V: Vfs>(
     replace: bool,
 ) -> FsResult<()> {
     let from = from.map(|from| (from.dir, from.name.clone()));
-    let request = NameHandle { file: open.file, open: open.core, from, to: to.clone(), replace };
+    // Time Machine renames its bundle with files open inside.
+    let despite_opens = call.tree.apple.is_client.load(std::sync::atomic::Ordering::Relaxed);
+    let request =
+        NameHandle { file: open.file, open: open.core, from, to: to.clone(), replace, despite_opens };
     call.vfs.name_handle(call.ctx, request).await.map(|now| open.follow(&now))
 }
 
@@ -72,5 +81,8 @@ async fn destination<V: Vfs>(call: &Call<'_, V>, target: &Target) -> SmbResult<E
         return Err(Status::ACCESS_DENIED);
     }
     let path = target.path.strip_prefix('\\').unwrap_or(&target.path);
-    path::resolve(call, path).await?.ok_or(Status::OBJECT_NAME_INVALID)
+    match path::resolve(call, path).await {
+        Err(Status::STOPPED_ON_SYMLINK) => Err(Status::OBJECT_PATH_NOT_FOUND),
+        entry => entry?.ok_or(Status::OBJECT_NAME_INVALID),
+    }
 }

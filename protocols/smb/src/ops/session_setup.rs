@@ -42,7 +42,7 @@ pub(super) async fn session_setup<V: Vfs>(
     let (step, user) = {
         let user = RefCell::new(None);
         let step = logon.acceptor.step(&request.token, |name| {
-            user.replace(config.users.get(name));
+            user.replace(config.logon_user(name));
             user.borrow().as_ref().map(|user| user.nt_hash)
         });
         (step, user.into_inner())

@@ -13,16 +13,22 @@ use types::{FileKind, SetAttr, SetTime, Time};
 use vfs::{HandleOp, SetAttrOf, Vfs};
 
 pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
+    // A stream has the security descriptor of its file.
+    let open = if request.info_type == info_type::FILE { open } else { open.of_file() };
     match request.info_type {
         info_type::FILE => {}
         info_type::FILESYSTEM | info_type::SECURITY | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     }
     match FileChange::decode(request.class, &request.input)? {
-        FileChange::Basic(basic) => set_basic(call, open, basic).await?,
+        FileChange::Basic(basic) => set_basic(call, open.of_file(), basic).await?,
         FileChange::Rename(target) => Box::pin(rename::rename(call, open, &target)).await?,
         FileChange::Link(target) => Box::pin(rename::link(call, open, &target)).await?,
         FileChange::Disposition { delete } => set_disposition(call, open, delete).await?,
+        FileChange::ExtendedAttributes(eas) => {
+            open.require(access::WRITE_EA)?;
+            Box::pin(super::ea::set(call, open.of_file().file, &eas)).await?;
+        }
         FileChange::Position(position) => open.state.lock().position = position,
         FileChange::Mode(mode) => {
             let settable = option::MODE & !option::DELETE_ON_CLOSE;

@@ -75,9 +75,12 @@ async fn a_rename_and_a_pending_delete_outlive_the_handle_that_made_them() {
     let idle = handle(one, 11, root, "old", Rights::NONE).await.unwrap();
     let acting = handle(one, 12, root, "old", Rights::NONE).await.unwrap();
     let (from, to) = (Some((root, name("old"))), entry(root, "new"));
-    one.name_handle(&of(1), NameHandle { file: acting.id, open: acting.open, from, to, replace: false })
-        .await
-        .unwrap();
+    one.name_handle(
+        &of(1),
+        NameHandle { file: acting.id, open: acting.open, from, to, replace: false, despite_opens: false },
+    )
+    .await
+    .unwrap();
     apply(one, acting, HandleOp::SetDeletePending(Some(Cred::root()))).await.unwrap();
     assert!(!apply(one, acting, HandleOp::Close).await.unwrap().must_delete);
 

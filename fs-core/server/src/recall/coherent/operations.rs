@@ -129,6 +129,8 @@ operations! {
         check_name(CheckName) -> ();
         getxattr(GetXattr) -> GetXattrReply;
         listxattr(ListXattr) -> ListXattrReply;
+        list_streams(ListStreams) -> Vec<NamedStream>;
+        use_watcher(UseWatcher) -> Vec<WatchEvent>;
         stage(Stage) -> OpenReply;
         system(System) -> SystemReply;
         getsystem(GetSystem) -> GetSystemReply;
@@ -157,6 +159,7 @@ operations! {
         allocate(Allocate) -> ();
         setxattr(SetXattr) -> SetXattrReply;
         removexattr(RemoveXattr) -> SetXattrReply;
+        create_stream(CreateStream) -> NamedStream;
         put(Put) -> PutReply;
         setsystem(SetSystem) -> GetAttrReply;
         retain(Retain) -> GetAttrReply;
