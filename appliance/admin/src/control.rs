@@ -95,6 +95,13 @@ crate::declare::operations! {
     /// Removes an SMB share.
     share_remove(path name: String) -> (), DELETE "/v1/shares/{name}", Admin;
 
+    /// All S3 buckets: those that are published, and those that S3 clients have created.
+    buckets() -> Buckets, GET "/v1/buckets", ReadOnly;
+    /// Publishes a directory as an S3 bucket, or changes the published one of the same name.
+    bucket_set(body request: SetBucket) -> BucketReport, PUT "/v1/buckets", Admin;
+    /// Stops publishing a directory. Its files stay.
+    bucket_remove(path name: String) -> (), DELETE "/v1/buckets/{name}", Admin;
+
     /// All mount tokens, without their secrets.
     mount_tokens() -> MountTokens, GET "/v1/mount-tokens", ReadOnly;
     /// Creates a mount token.

@@ -9,6 +9,7 @@
 mod addresses;
 mod administrators;
 mod backup;
+mod buckets;
 mod client;
 mod cluster;
 mod control;
@@ -36,6 +37,7 @@ mod users;
 pub use addresses::*;
 pub use administrators::*;
 pub use backup::*;
+pub use buckets::{BucketReport, Buckets, SetBucket};
 pub use client::{Client, ClientError};
 pub use cluster::*;
 pub use control::{Control, ControlCall, OPERATIONS};

@@ -155,6 +155,9 @@ pub(crate) enum Command {
     /// SMB shares
     #[command(subcommand)]
     Share(crate::share::ShareCommand),
+    /// S3 buckets
+    #[command(subcommand)]
+    Bucket(crate::bucket::BucketCommand),
     /// Manage the tokens with which machines without a daemon mount
     #[command(subcommand)]
     MountToken(crate::mount_token::MountTokenCommand),
@@ -260,7 +263,7 @@ pub(crate) enum S3KeyCommand {
     Create {
         /// The account that owns the key; created with its first key
         name: String,
-        /// The user on the daemon's machine that the account accesses files as, by name or id [default: nobody]
+        /// The user that the account accesses files as: one of `plexus user list`, else one of the daemon's machine by name or id [default: nobody]
         #[arg(long, value_name = "USER")]
         user: Option<String>,
         /// An e-mail address that identifies the account in ACL grants

@@ -7,6 +7,7 @@ mod administrators;
 mod alert;
 mod arguments;
 mod backup;
+mod bucket;
 mod called_by_mount;
 mod cluster;
 mod delete;

@@ -141,6 +141,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Address(command) => crate::address::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,
+        Command::Bucket(command) => crate::bucket::run(command, &client, &out).await?,
         Command::MountToken(command) => mount_token::run(command, &client, &out).await?,
         Command::Mount { filesystem, folder, cluster, token_file, background, log, options } => {
             let mut options: Options = options.join(",").parse().map_err(Failure::Mount)?;

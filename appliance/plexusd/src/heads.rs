@@ -56,6 +56,7 @@ pub(crate) struct Heads<V: Vfs> {
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
+    buckets: crate::buckets::BucketStore,
     nfs_server: nfs::Server<V>,
     s3_server: s3::Server<V>,
     certificate: Option<S3Certificate>,
@@ -96,7 +97,8 @@ impl Listeners {
         files: Arc<V>,
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
-        let Settings { exports, keys, users, shares } = settings;
+        let Settings { exports, keys, users, shares, buckets } = settings;
+        keys.follow(&users);
         if identity.addresses.is_some() {
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
             let listeners = [Some(&self.nfs), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
@@ -105,7 +107,8 @@ impl Listeners {
         let nfs_server =
             nfs::Server::open(files.clone(), nfs_config(config, exports.table(), identity)).await?;
         let (clock, random) = (identity.clock.clone(), identity.random.clone());
-        let s3_config = s3_config(config, self.webhooks, identity);
+        let s3_config =
+            S3Config { published: buckets.table.clone(), ..s3_config(config, self.webhooks, identity) };
         let heads = Heads {
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
@@ -120,6 +123,7 @@ impl Listeners {
             keys,
             users,
             shares,
+            buckets,
         };
         let (stop, stopped) = serve::shutdown();
         let mut listeners = JoinSet::new();

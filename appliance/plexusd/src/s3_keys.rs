@@ -4,13 +4,13 @@ use crate::table::{Format, Table, TableError};
 use admin::{ControlError, CreateS3Key, ErrorKind, S3KeyReport};
 use control::documents::Documents;
 use env::{Random, durable};
-use identity::LocalFiles;
+use identity::{LocalFiles, LocalUsers};
 use s3::{AccessKey, Account, Accounts, canonical_id};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use types::Cred;
 
 /// The keys. Format: docs/formats/folder.md.
@@ -18,6 +18,8 @@ const FILE: &str = "s3-keys";
 /// A file of more bytes is none of ours.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 const VERSION: u32 = 1;
+/// Adds `plexus_user`, and is written only if a key has it.
+const VERSION_WITH_USERS: u32 = 2;
 const KEYS_MAX: usize = 10_000;
 const NAME_CHARS_MAX: usize = 64;
 /// Whom an account uses files as when nobody has said so: nobody and nogroup.
@@ -54,6 +56,9 @@ struct Key {
     name: String,
     /// A user of this machine, by name or number.
     user: String,
+    /// `user` is the name of a Plexus user instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    plexus_user: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     email: Option<String>,
 }
@@ -70,6 +75,7 @@ pub(crate) struct S3Keys {
 struct Resolver {
     cluster: [u8; 16],
     users: LocalFiles,
+    plexus_users: OnceLock<Arc<LocalUsers>>,
 }
 
 impl Resolver {
@@ -87,8 +93,13 @@ impl Resolver {
             canonical_id: canonical_id(&self.cluster, &key.name),
             display_name: key.name.clone(),
             email: key.email.clone(),
-            cred: self.cred(&key.user),
+            cred: if key.plexus_user { self.plexus_cred(&key.user) } else { self.cred(&key.user) },
         }
+    }
+
+    fn plexus_cred(&self, name: &str) -> Option<Cred> {
+        let user = self.plexus_users.get()?.get(name)?;
+        Some(Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
     }
 
     /// A user of this machine with all its groups.
@@ -135,13 +146,21 @@ impl S3Keys {
     }
 
     fn new(rows: Arc<Table<Key>>, cluster: [u8; 16], random: Arc<dyn Random>) -> S3Keys {
-        let resolver = Arc::new(Resolver { cluster, users: LocalFiles::system() });
+        let resolver =
+            Arc::new(Resolver { cluster, users: LocalFiles::system(), plexus_users: OnceLock::new() });
         let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
         let accounts = keys.accounts();
         keys.rows.publish_to(move |keys| {
             accounts.replace(keys.iter().map(|key| resolver.access_key(key)).collect())
         });
         keys
+    }
+
+    /// Lets keys belong to these users, and follows their changes.
+    pub(crate) fn follow(&self, users: &crate::users::UserStore) {
+        self.resolver.plexus_users.get_or_init(|| users.table.clone());
+        let rows = self.rows.clone();
+        users.on_change(move || rows.republish());
     }
 
     /// Puts the changes of other nodes in force.
@@ -200,12 +219,16 @@ impl S3Keys {
                 let why = format!("the account {name} uses files as {}; all its keys do", known.user);
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
+            let is_plexus_user = |user: &String| resolver.plexus_cred(user).is_some();
+            let plexus_user =
+                known.map_or(user.as_ref().is_some_and(is_plexus_user), |known| known.plexus_user);
             let user =
                 user.clone().or(known.map(|known| known.user.clone())).unwrap_or_else(|| NOBODY.to_string());
-            if resolver.cred(&user).is_none() {
+            let cred = if plexus_user { resolver.plexus_cred(&user) } else { resolver.cred(&user) };
+            if cred.is_none() {
                 return Err(ControlError::new(
                     ErrorKind::NotFound,
-                    format!("this machine has no user {user}"),
+                    format!("neither Plexus nor this machine has a user {user}"),
                 ));
             }
             if keys.len() >= KEYS_MAX {
@@ -217,6 +240,7 @@ impl S3Keys {
                 secret_key: secret_key.clone(),
                 name: name.clone(),
                 user,
+                plexus_user,
                 email: email.clone().or(known.and_then(|known| known.email.clone())),
             };
             keys.push(key.clone());
@@ -248,13 +272,14 @@ impl S3Keys {
 }
 
 fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
-    toml::to_string(&Kept { version: VERSION, key: keys.to_vec() })
+    let version = if keys.iter().any(|key| key.plexus_user) { VERSION_WITH_USERS } else { VERSION };
+    toml::to_string(&Kept { version, key: keys.to_vec() })
         .map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
 }
 
 fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
     let kept: Kept = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-    if kept.version != VERSION {
+    if !matches!(kept.version, VERSION | VERSION_WITH_USERS) {
         return Err(format!("version {}", kept.version));
     }
     Ok(kept.key)
@@ -314,6 +339,12 @@ mod tests {
         assert_eq!(other.list().await, [S3KeyReport { secret_key: None, ..second }]);
     }
 
+    #[test]
+    fn version_2_is_frozen() {
+        let text = "version = 2\n\n[[key]]\naccess_key = \"A\"\nsecret_key = \"S\"\nname = \"n\"\nuser = \"ann\"\nplexus_user = true\n";
+        assert_eq!(encode(FILE, &decode(FILE, text).unwrap()).unwrap(), text);
+    }
+
     #[tokio::test]
     async fn what_makes_no_key_is_refused() {
         let folder = tempfile::tempdir().unwrap();
@@ -333,7 +364,7 @@ mod tests {
     fn a_file_of_another_version_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         for (text, why) in [
-            ("version = 2\n", "version 2"),
+            ("version = 3\n", "version 3"),
             ("version = 1\nmore = 1\n", "unknown field"),
             ("", "missing field"),
         ] {

@@ -123,6 +123,9 @@ impl ShareStore {
         let before = find(&self.rows.rows(), &request.name).cloned();
         let old = before.as_ref();
         let options = old.map(|old| old.options.clone()).unwrap_or_default().changed_by(&request)?;
+        if !options.is_default() {
+            require_format_3(files, "share options").await?;
+        }
         let SetShare { name, filesystem, path, read_only, .. } = request;
         let Some(filesystem) = filesystem.or(old.map(|old| old.filesystem.clone())) else {
             return Err(invalid(format!("share {name} does not exist yet: give --filesystem")));
@@ -196,6 +199,22 @@ fn check_name(name: &str) -> Result<(), ControlError> {
         )));
     }
     Ok(())
+}
+
+/// Fails before cluster version 2, when a node may run a release that would ignore a setting. The owner offers named
+/// streams exactly from that version on.
+pub(crate) async fn require_format_3(files: &impl Vfs, what: &str) -> Result<(), ControlError> {
+    let file = resolve(files, DEFAULT_FILESYSTEM, "/").await?.1;
+    match files.list_streams(&Ctx::new(Cred::root()), vfs::ListStreams { file, only: None }).await {
+        Ok(_) => Ok(()),
+        Err(FsError::NotSupported) => Err(ControlError::new(
+            ErrorKind::Conflict,
+            format!("{what} need format 3: run `plexus upgrade finish` first"),
+        )),
+        Err(error) => {
+            Err(ControlError::new(ErrorKind::Failed, format!("cannot read the cluster's version: {error}")))
+        }
+    }
 }
 
 /// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form,

@@ -57,6 +57,15 @@ impl UserStore {
         UserStore { rows, table }
     }
 
+    /// Calls `changed` after each change of the users, from now on.
+    pub(crate) fn on_change(&self, changed: impl Fn() + Send + Sync + 'static) {
+        let published = self.table.clone();
+        self.rows.publish_to(move |rows| {
+            published.replace(rows.iter().map(Row::user));
+            changed();
+        });
+    }
+
     /// Puts the changes of other nodes in force.
     pub(crate) fn refresh(&self) {
         self.rows.refresh();

@@ -76,6 +76,13 @@ impl Accounts {
         self.table().accounts.get(canonical_id).cloned()
     }
 
+    /// The account that `chosen` picks, unless it picks none or several.
+    pub(crate) fn only(&self, chosen: impl Fn(&Account) -> bool) -> Option<Arc<Account>> {
+        let table = self.table();
+        let mut found = table.accounts.values().filter(|account| chosen(account));
+        found.next().filter(|_| found.next().is_none()).cloned()
+    }
+
     /// The account of an e-mail address.
     pub(crate) fn by_email(&self, email: &str) -> Option<Arc<Account>> {
         let table = self.table();

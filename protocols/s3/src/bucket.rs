@@ -22,6 +22,8 @@ pub(crate) struct Bucket {
     pub(crate) dir: FileId,
     pub(crate) attr: Attr,
     pub(crate) record: BucketRecord,
+    /// Where an administrator has published it; `None` below `s3.root`.
+    pub(crate) published_at: Option<crate::Location>,
     values: Vec<(Name, SystemValue)>,
     warnings: std::sync::Arc<crate::warnings::Warnings>,
 }
@@ -78,15 +80,19 @@ impl<V: Vfs> Head<V> {
     /// The directories from the filesystem's root to the one that buckets are in; missing ones are created. A head in
     /// a cluster caches only the root: after a rename or removal of the others, all heads must find the same buckets.
     pub(crate) async fn way_to_buckets(&self) -> S3Result<Vec<FileId>> {
+        self.cached_way(true).await.map_err(from_fs)
+    }
+
+    /// Without `create`, fails with [`FsError::NotFound`] if a directory is missing.
+    async fn cached_way(&self, create: bool) -> Result<Vec<FileId>, FsError> {
         let known = self.0.buckets.lock().clone();
         if !known.is_empty() && !self.is_clustered() {
             return Ok(known);
         }
-        let way = match self.way_from(known.first().copied()).await {
-            Err(FsError::Stale) => self.way_from(None).await,
-            way => way,
+        let way = match self.way_from(known.first().copied(), create).await {
+            Err(FsError::Stale) => self.way_from(None, create).await?,
+            way => way?,
         };
-        let way = way.map_err(from_fs)?;
         self.0.buckets.lock().clone_from(&way);
         Ok(way)
     }
@@ -101,19 +107,13 @@ impl<V: Vfs> Head<V> {
         Ok(self.0.vfs.filesystem(&self.files(Cred::root()).ctx, request).await.map_err(from_fs)?.root)
     }
 
-    /// As [`Self::buckets`], but creates nothing: background work must leave an unused filesystem empty, or its node
-    /// could no longer form a cluster.
+    /// As [`Self::buckets`], but creates nothing: all but CreateBucket must leave an unused filesystem empty, or its
+    /// node could no longer form a cluster.
     pub(crate) async fn existing_buckets(&self) -> S3Result<Option<FileId>> {
-        let known = self.0.buckets.lock().last().copied();
-        if known.is_some() && !self.is_clustered() {
-            return Ok(known);
+        match self.cached_way(false).await {
+            Err(FsError::NotFound) => Ok(None),
+            way => Ok(way.map_err(from_fs)?.pop()),
         }
-        let (files, mut dir) = (self.files(Cred::root()), self.filesystem_root().await?);
-        for name in self.root_names().map_err(from_fs)? {
-            let Some(attr) = files.find(dir, &name).await? else { return Ok(None) };
-            dir = attr.file;
-        }
-        Ok(Some(dir))
     }
 
     /// The parts of `s3.root`.
@@ -122,7 +122,7 @@ impl<V: Vfs> Head<V> {
         parts.map(|part| Name::new(part.as_bytes().to_vec()).map_err(|_| FsError::Invalid)).collect()
     }
 
-    async fn way_from(&self, root: Option<FileId>) -> Result<Vec<FileId>, FsError> {
+    async fn way_from(&self, root: Option<FileId>, create: bool) -> Result<Vec<FileId>, FsError> {
         let (files, config) = (self.files(Cred::root()), &self.0.config);
         let names = self.root_names()?;
         // Only a lookup in the cached root shows that it is stale.
@@ -135,7 +135,11 @@ impl<V: Vfs> Head<V> {
         };
         let mut way = vec![dir];
         for name in names {
-            dir = files.sub(dir, &name, Mode(0o755)).await?.0.file;
+            dir = if create {
+                files.sub(dir, &name, Mode(0o755)).await?.0.file
+            } else {
+                self.0.vfs.lookup(&files.ctx, vfs::Lookup { dir, name }).await?.attr.file
+            };
             way.push(dir);
         }
         Ok(way)
@@ -146,6 +150,9 @@ impl<V: Vfs> Head<V> {
     /// # Errors
     /// `NoSuchBucket`, also for a directory that nobody has published.
     pub(crate) async fn bucket(&self, name: &str) -> S3Result<Bucket> {
+        if let Some(location) = self.0.config.published.get(name) {
+            return Box::pin(self.published_bucket(name, &location)).await?.ok_or_else(no_such_bucket);
+        }
         let found = self.directory_of(name).await?.ok_or_else(no_such_bucket)?;
         let bucket = self.bucket_at(name, found.file).await?;
         bucket.ok_or_else(no_such_bucket)
@@ -156,7 +163,7 @@ impl<V: Vfs> Head<V> {
         let files = self.files(Cred::root());
         let name = Name::new(name.as_bytes().to_vec()).map_err(|_| no_such_bucket())?;
         for _ in 0..2 {
-            let buckets = self.buckets().await?;
+            let Some(buckets) = self.existing_buckets().await? else { return Ok(None) };
             match self.0.vfs.lookup(&files.ctx, vfs::Lookup { dir: buckets, name: name.clone() }).await {
                 Ok(reply) => return Ok(Some(reply.attr)),
                 Err(FsError::NotFound) => return Ok(None),
@@ -181,6 +188,7 @@ impl<V: Vfs> Head<V> {
             dir,
             attr: kept.attr,
             record,
+            published_at: self.0.config.published.get(name),
             values: kept.values,
             warnings: self.0.warnings.clone(),
         }))
@@ -241,6 +249,8 @@ impl<V: Vfs> Head<V> {
     pub(crate) fn acting(&self, bucket: &Bucket) -> S3Result<Files<V>> {
         let cred = match self.0.accounts.account(&bucket.record.owner) {
             Some(owner) => owner.cred.clone().ok_or_else(crate::error::access_denied)?,
+            // A published directory may belong to any user, even the superuser.
+            None if bucket.published_at.is_some() => return Err(crate::error::access_denied()),
             // Its owner has no key any more.
             None => Cred::user(bucket.attr.uid, bucket.attr.gid),
         };

@@ -65,7 +65,7 @@ impl<V: Vfs> Head<V> {
         if until == 0 {
             return Ok(());
         }
-        for dir in self.way_to_buckets().await? {
+        for dir in self.way_above(bucket).await? {
             self.guard(dir, Guard { until, itself: false }).await?;
         }
         self.guard(bucket.dir, Guard { until, itself: true }).await?;

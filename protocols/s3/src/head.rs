@@ -24,6 +24,8 @@ pub struct S3Config {
     pub filesystem: String,
     /// The directory in it that they are in.
     pub root: String,
+    /// The buckets that are elsewhere.
+    pub published: crate::Published,
     /// The region that buckets say they are in.
     pub region: String,
     /// Domains below which a bucket's name may stand in a request's host.
@@ -48,6 +50,7 @@ impl Default for S3Config {
         S3Config {
             filesystem: "default".to_owned(),
             root: "/buckets".to_owned(),
+            published: crate::Published::default(),
             region: "us-east-1".to_owned(),
             domains: vec!["localhost".to_owned()],
             connections: 4096,

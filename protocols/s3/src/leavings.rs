@@ -12,8 +12,20 @@ const PAGE: u32 = 256;
 
 /// Removes what is kept of buckets that are not there any more.
 pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
+    let mut tops = std::collections::BTreeSet::from([head.filesystem_root().await?]);
+    for location in head.0.config.published.all().into_values() {
+        tops.extend(
+            head.way_to(&crate::Location { path: "/".to_owned(), ..location }).await?.unwrap_or_default(),
+        );
+    }
+    for top in tops {
+        sweep_filesystem(head, top).await?;
+    }
+    Ok(())
+}
+
+async fn sweep_filesystem<V: Vfs>(head: &Head<V>, top: FileId) -> S3Result<()> {
     let root = head.files(Cred::root());
-    let top = head.filesystem_root().await?;
     let system = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
     let Ok(name) = Name::new("s3") else { return Ok(()) };
     let Some(kept) = root.find(system, &name).await? else { return Ok(()) };

@@ -40,6 +40,7 @@ mod place;
 mod policy;
 
 mod public_access;
+mod published;
 mod records;
 mod request;
 mod rights;
@@ -58,5 +59,6 @@ mod warnings;
 pub use account::{AccessKey, Account, Accounts, canonical_id};
 pub use events::{Webhook, WebhookState};
 pub use head::S3Config;
+pub use published::{BucketSummary, Location, PublishError, Published};
 pub use server::Server;
 pub use tls::{Authorities, CertificateError, Certificates};

@@ -50,22 +50,28 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
 }
 
 async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
+    for bucket in head.published_buckets().await? {
+        one_bucket(head, bucket).await;
+    }
     let Some(dir) = head.existing_buckets().await? else { return Ok(()) };
     let mut buckets = Walk::new(head.files(Cred::root()), dir, None, b"", 100);
     while let Some(found) = buckets.next().await? {
         buckets.skip();
         let Some(name) = found.path.strip_suffix(b"/").map(text_of) else { continue };
         let Some(bucket) = head.bucket_at(&name, found.entry.attr.file).await? else { continue };
-        let rules = valid_rules(head, &bucket).await;
-        let pass = Pass { head, bucket, rules, now: head.now().seconds };
-        for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await]
-        {
-            if let Err(error) = result {
-                tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
-            }
-        }
+        one_bucket(head, bucket).await;
     }
     Ok(())
+}
+
+async fn one_bucket<V: Vfs>(head: &Head<V>, bucket: Bucket) {
+    let (name, rules) = (bucket.name.clone(), valid_rules(head, &bucket).await);
+    let pass = Pass { head, bucket, rules, now: head.now().seconds };
+    for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await] {
+        if let Err(error) = result {
+            tracing::warn!(bucket = name, %error, "lifecycle pass of a bucket failed; the next one tries again");
+        }
+    }
 }
 
 /// The enabled rules of a bucket. Earlier releases stored rules that are refused now; those are left out.

@@ -90,6 +90,29 @@ impl<V: Vfs> Server<V> {
         events::run(self.head, shutdown).await;
     }
 
+    /// All buckets, in the order of their names.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub async fn buckets(&self) -> Result<Vec<crate::BucketSummary>, crate::PublishError> {
+        Ok(self.head.summaries().await?)
+    }
+
+    /// Makes a directory fit to be entered in [`S3Config::published`] as the bucket `name`, and returns the name of its
+    /// owner. Without `owner` that is the account that has owned it before, else the one whose user owns the directory,
+    /// else the only one.
+    ///
+    /// # Errors
+    /// The name or the directory is taken, or the owner is unknown.
+    pub async fn prepare_bucket(
+        &self,
+        name: &str,
+        location: &crate::Location,
+        owner: Option<&str>,
+    ) -> Result<String, crate::PublishError> {
+        self.head.prepare(name, location, owner).await
+    }
+
     /// How the targets of events are doing. In a cluster, only the head that delivers events counts those that wait.
     #[must_use]
     pub fn webhooks(&self) -> Vec<WebhookState> {
@@ -241,6 +264,7 @@ mod tests {
         tokio::spawn(server.clone().keep_house(shutdown.clone()));
         tokio::spawn(server.clone().send_events(shutdown));
         tokio::time::sleep(two_passes).await;
+        assert!(server.head.bucket("absent").await.is_err() && server.buckets().await.unwrap().is_empty());
         let (files, name) = (server.head.files(Cred::root()), Name::new("buckets").unwrap());
         assert_eq!(files.find(model.root(), &name).await.unwrap(), None);
         let created = server.head.buckets().await.unwrap();

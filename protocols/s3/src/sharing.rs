@@ -22,7 +22,23 @@ pub(crate) async fn share<V: Vfs>(
     // Both are held open: nobody's rights are asked again.
     let source = from.open(object.attr.file).await.map_err(from_fs)?;
     let target = to.stage(near, FILE_MODE).await.map_err(from_fs)?;
-    if length > 0 {
+    if source.file.fs != target.file.fs {
+        // Filesystems share no data.
+        let mut done = 0;
+        while done < length {
+            let step = (length - done).min(IO_BYTES_MAX as u64);
+            let data = from.read(&source, offset + done, step as u32).await.map_err(from_fs)?.data;
+            if (data.len() as u64) < step {
+                return Err(s3_error!(
+                    ServiceUnavailable,
+                    "The source was changed meanwhile. Please try again."
+                ));
+            }
+            crate::body::write(to, &target, done, data).await?;
+            done += step;
+        }
+        to.commit(&target).await?;
+    } else if length > 0 {
         to.clone_range((source.as_opened(), offset), (&target, 0), length).await.map_err(from_staged)?;
     }
     let now = from.vfs.getattr(&from.ctx, GetAttr { file: source.file }).await.map_err(from_fs)?.attr;

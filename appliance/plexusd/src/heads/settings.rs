@@ -1,6 +1,7 @@
 //! What administrators set for the protocol servers: exports, S3 keys, users and shares.
 
 use super::Heads;
+use crate::buckets::BucketStore;
 use crate::core::DEFAULT_FILESYSTEM;
 use crate::exports::Loaded;
 use crate::s3_keys::S3Keys;
@@ -15,17 +16,18 @@ use std::error::Error;
 use std::sync::Arc;
 use vfs::Vfs;
 
-/// The four tables, before the servers start.
+/// The tables, before the servers start.
 pub(crate) struct Settings {
     pub(super) exports: Loaded,
     pub(super) keys: Arc<S3Keys>,
     pub(super) users: Arc<UserStore>,
     pub(super) shares: Arc<ShareStore>,
+    pub(super) buckets: BucketStore,
 }
 
 impl Settings {
     /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 4] = ["exports", "s3-keys", "users", "shares"];
+    pub(crate) const NAMES: [&str; 5] = ["buckets", "exports", "s3-keys", "users", "shares"];
 
     /// From a single node's data directory.
     pub(crate) fn read(
@@ -36,7 +38,14 @@ impl Settings {
         let keys = Arc::new(S3Keys::read(&config.data, cluster, random)?);
         let users = Arc::new(UserStore::open(&config.data)?);
         let shares = Arc::new(ShareStore::open(&config.data)?);
-        Ok(Settings { exports: Loaded::read(&config.data, config.exports.clone())?, keys, users, shares })
+        let buckets = BucketStore::open(&config.data)?;
+        Ok(Settings {
+            exports: Loaded::read(&config.data, config.exports.clone())?,
+            keys,
+            users,
+            shares,
+            buckets,
+        })
     }
 
     /// From a cluster's documents.
@@ -49,7 +58,14 @@ impl Settings {
         let keys = Arc::new(S3Keys::replicated(documents.clone(), cluster, random)?);
         let users = Arc::new(UserStore::replicated(documents.clone())?);
         let shares = Arc::new(ShareStore::replicated(documents.clone())?);
-        Ok(Settings { exports: Loaded::replicated(documents, config.exports.clone())?, keys, users, shares })
+        let buckets = BucketStore::replicated(documents.clone())?;
+        Ok(Settings {
+            exports: Loaded::replicated(documents, config.exports.clone())?,
+            keys,
+            users,
+            shares,
+            buckets,
+        })
     }
 }
 
@@ -60,6 +76,7 @@ impl<V: Vfs> Heads<V> {
         self.keys.refresh();
         self.users.refresh();
         self.shares.refresh();
+        self.buckets.refresh();
     }
 
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
@@ -83,6 +100,11 @@ impl<V: Vfs> Heads<V> {
                     "{name} is exported as {paths}: remove the export first, or use --force"
                 ));
             }
+            if let Some(bucket) = self.buckets.any_of(name) {
+                return conflict(format!(
+                    "{name} has the bucket {bucket}: remove the bucket first, or use --force"
+                ));
+            }
             if let Some(share) = self.shares.of(name).first() {
                 return conflict(format!(
                     "{name} is shared as {share}: remove the share first, or use --force"
@@ -93,6 +115,7 @@ impl<V: Vfs> Heads<V> {
         // What was set for it must not admit anyone to a later filesystem of that name.
         self.exports.remove_of(name).await?;
         self.shares.remove_of(name.clone()).await?;
+        self.buckets.remove_of(name.clone()).await?;
         Ok(removal)
     }
 }
@@ -116,6 +139,10 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn s3_key_create(&self, request: admin::CreateS3Key) -> Result<admin::S3KeyReport, ControlError> {
+        self.users.refresh();
+        if request.user.as_ref().is_some_and(|user| self.users.table.get(user).is_some()) {
+            crate::shares::require_format_3(&*self.files, "S3 keys of Plexus users").await?;
+        }
         self.keys.create(request).await
     }
 
@@ -137,6 +164,19 @@ impl<V: Vfs> admin::Control for Heads<V> {
 
     async fn user_delete(&self, name: String) -> Result<(), ControlError> {
         self.users.delete(name).await
+    }
+
+    async fn buckets(&self) -> Result<admin::Buckets, ControlError> {
+        Ok(admin::Buckets { buckets: self.buckets.list(&self.s3_server).await? })
+    }
+
+    async fn bucket_set(&self, request: admin::SetBucket) -> Result<admin::BucketReport, ControlError> {
+        self.keys.refresh();
+        self.buckets.set(&*self.files, &self.s3_server, request).await
+    }
+
+    async fn bucket_remove(&self, name: String) -> Result<(), ControlError> {
+        self.buckets.remove(name).await
     }
 
     async fn shares(&self) -> Result<admin::Shares, ControlError> {

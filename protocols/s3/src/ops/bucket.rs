@@ -65,6 +65,14 @@ pub(crate) async fn create_bucket<V: Vfs>(
     let canned = input.acl.as_ref().map(BucketCannedACL::as_str);
     let root = head.files(Cred::root());
     let name_of_dir = Name::new(input.bucket.clone()).map_err(|_| s3_error!(InvalidBucketName))?;
+    if head.0.config.published.get(&input.bucket).is_some() {
+        let of = Of { id: &record.owner, name: &record.owner_name };
+        let asked = acl_of(head, &record, of, canned, &grants)?.unwrap_or_else(|| Acl::private(of));
+        return match head.bucket(&input.bucket).await {
+            Ok(there) if tags.is_empty() && !lock => again(&there, &caller, asked),
+            _ => Err(s3_error!(BucketAlreadyExists, "The requested bucket name is not available.")),
+        };
+    }
     let buckets = head.buckets().await?;
     // The record is written last. The ACL and tags of a request that loses the race must not reach the bucket.
     let path = crate::key::ObjectPath { dirs: Vec::new(), file: Some(name_of_dir.clone()) };
@@ -227,31 +235,38 @@ pub(crate) async fn list_buckets<V: Vfs>(
     let root = head.files(Cred::root());
     // After a bucket's own path, which ends in a slash.
     let bound = if after.is_empty() { prefix.clone().into_bytes() } else { format!("{after}0").into_bytes() };
-    let mut walk = Walk::new(root, head.buckets().await?, Some(name(of_bucket::RECORD)), &bound, BUCKETS_MAX);
-    let mut buckets: Vec<BucketDto> = Vec::new();
-    let mut next = None;
-    while let Some(found) = walk.next().await? {
-        walk.skip();
-        let Some(own) = found.path.strip_suffix(b"/") else { continue };
-        let region = &head.0.config.region;
-        if !own.starts_with(prefix.as_bytes())
-            || input.bucket_region.as_ref().is_some_and(|asked| asked != region)
-        {
-            break;
+    // By name and a slash, which is the order of the walk.
+    let mut owned = std::collections::BTreeMap::new();
+    if let Some(dir) = head.existing_buckets().await? {
+        let mut walk = Walk::new(root, dir, Some(name(of_bucket::RECORD)), &bound, BUCKETS_MAX);
+        while let Some(found) = walk.next().await? {
+            walk.skip();
+            if !found.path.starts_with(prefix.as_bytes()) || owned.len() > most {
+                break;
+            }
+            let record = found.entry.value.and_then(|value| decode::<BucketRecord>(&value.value));
+            if let Some(record) = record.filter(|record| record.owner == caller.canonical_id) {
+                owned.insert(found.path, record.created);
+            }
         }
-        let record = found.entry.value.and_then(|value| decode::<BucketRecord>(&value.value));
-        let Some(record) = record.filter(|record| record.owner == caller.canonical_id) else { continue };
-        if buckets.len() == most {
-            let last = buckets.last().and_then(|bucket| bucket.name.clone()).unwrap_or_default();
-            next = Some(base64_simd::URL_SAFE_NO_PAD.encode_to_string(last));
-            break;
-        }
-        buckets.push(BucketDto {
-            name: Some(String::from_utf8_lossy(own).into_owned()),
-            creation_date: Some(timestamp(Time { seconds: record.created, nanoseconds: 0 })),
-            bucket_region: None,
-        });
     }
+    for bucket in head.published_buckets().await? {
+        let path = format!("{}/", bucket.name).into_bytes();
+        if bucket.is_owned_by(Some(&caller)) && bucket.name.starts_with(&prefix) && path >= bound {
+            owned.insert(path, bucket.record.created);
+        }
+    }
+    if input.bucket_region.as_ref().is_some_and(|asked| *asked != head.0.config.region) {
+        owned.clear();
+    }
+    let listed = |(path, created): (&Vec<u8>, &i64)| BucketDto {
+        name: Some(String::from_utf8_lossy(path.strip_suffix(b"/").unwrap_or(path)).into_owned()),
+        creation_date: Some(timestamp(Time { seconds: *created, nanoseconds: 0 })),
+        bucket_region: None,
+    };
+    let buckets: Vec<BucketDto> = owned.iter().take(most).map(listed).collect();
+    let last = buckets.last().and_then(|bucket| bucket.name.as_ref()).filter(|_| owned.len() > most);
+    let next = last.map(|last| base64_simd::URL_SAFE_NO_PAD.encode_to_string(last));
     let of = Of { id: &caller.canonical_id, name: &caller.display_name };
     reply(ListBucketsOutput {
         buckets: Some(buckets),
@@ -270,6 +285,12 @@ pub(crate) async fn delete_bucket<V: Vfs>(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:DeleteBucket", None))?;
+    if bucket.published_at.is_some() {
+        return Err(s3_error!(
+            AccessDenied,
+            "An administrator has published this bucket, and only one can remove it."
+        ));
+    }
     let not_empty = || s3_error!(BucketNotEmpty, "The bucket you tried to delete is not empty");
     let root = head.files(Cred::root());
     if let Some(versions) = head.kept_dir(&bucket, b"versions", false).await? {

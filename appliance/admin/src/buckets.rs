@@ -1,0 +1,39 @@
+//! Requests and reports about S3 buckets.
+
+use serde::{Deserialize, Serialize};
+
+/// A directory to publish as a bucket, or a published one to change. An omitted field keeps its value.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetBucket {
+    /// The bucket's name.
+    pub name: String,
+    /// The filesystem; required for a new bucket.
+    pub filesystem: Option<String>,
+    /// An existing directory of the filesystem; `/` for a new bucket.
+    pub path: Option<String>,
+    /// The S3 account that owns the bucket. For a new bucket: the one whose user owns the directory, or the only one.
+    pub owner: Option<String>,
+}
+
+/// One bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct BucketReport {
+    /// Its name.
+    pub name: String,
+    /// The filesystem.
+    pub filesystem: String,
+    /// Its directory in the filesystem.
+    pub path: String,
+    /// The S3 account that owns it; null if the directory has been moved or removed.
+    pub owner: Option<String>,
+    /// Whether an administrator has published it. If not, an S3 client has created it.
+    pub published: bool,
+}
+
+/// `plexus bucket list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct Buckets {
+    /// All buckets, sorted by name.
+    pub buckets: Vec<BucketReport>,
+}

@@ -1,0 +1,63 @@
+//! `plexus bucket`: the directories that S3 clients see as buckets.
+
+use crate::run::{Failure, Output};
+use crate::text::table;
+use admin::{BucketReport, Buckets, Client, SetBucket};
+use clap::Subcommand;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum BucketCommand {
+    /// Publish a directory as a bucket, or change a published one; omitted options keep their values
+    Set {
+        /// The bucket's name
+        name: String,
+        /// The filesystem; required for a new bucket
+        #[arg(long, value_name = "FS")]
+        filesystem: Option<String>,
+        /// An existing directory of the filesystem [default: /]
+        #[arg(long, value_name = "DIR")]
+        path: Option<String>,
+        /// The S3 account that owns the bucket [default: the one whose user owns the directory, or the only one]
+        #[arg(long, value_name = "ACCOUNT")]
+        owner: Option<String>,
+    },
+    /// List all buckets, also those that S3 clients have created
+    List,
+    /// Stop publishing a directory; its files stay
+    Remove {
+        /// The bucket's name
+        name: String,
+    },
+}
+
+pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        BucketCommand::Set { name, filesystem, path, owner } => {
+            let bucket = client.bucket_set(&SetBucket { name, filesystem, path, owner }).await?;
+            out.say(&bucket, |BucketReport { name, filesystem, path, owner, .. }| {
+                let owner = owner.as_deref().unwrap_or_default();
+                let line =
+                    format!("bucket {name} serves {path} of filesystem {filesystem} to the account {owner}");
+                crate::printable::printable(&line) + "\n"
+            })?;
+        }
+        BucketCommand::List => out.say(&client.buckets().await?, list)?,
+        BucketCommand::Remove { name } => {
+            client.bucket_remove(&name).await?;
+            out.done(&format!("removed bucket {name}; its files stay"))?;
+        }
+    }
+    Ok(())
+}
+
+fn list(buckets: &Buckets) -> String {
+    let row = |bucket: &BucketReport| {
+        let BucketReport { name, filesystem, path, owner, published } = bucket.clone();
+        let origin = if published { "published" } else { "created through S3" };
+        [name, filesystem, path, owner.unwrap_or_else(|| "(directory missing)".to_owned()), origin.to_owned()]
+    };
+    table(
+        ["NAME", "FILESYSTEM", "PATH", "OWNER", "ORIGIN"],
+        &buckets.buckets.iter().map(row).collect::<Vec<_>>(),
+    )
+}

@@ -1,0 +1,159 @@
+//! Directories that are published as S3 buckets: their table, and the one that the S3 server reads.
+
+use crate::shares::{require_format_3, resolve};
+use crate::table::{Table, TableError};
+use crate::table_file;
+use admin::{BucketReport, ControlError, ErrorKind, SetBucket};
+use control::documents::Documents;
+use s3::{BucketSummary, Location, PublishError, Published};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::Arc;
+use vfs::Vfs;
+
+const NAME: &str = "buckets";
+const BUCKETS_MAX: usize = 1024;
+
+/// A published directory as stored. Format: docs/formats/users-and-shares.md.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Row {
+    name: String,
+    filesystem: String,
+    path: String,
+}
+
+impl Row {
+    fn location(&self) -> Location {
+        Location { filesystem: self.filesystem.clone(), path: self.path.clone() }
+    }
+}
+
+/// The stored table.
+pub(crate) struct BucketStore {
+    rows: Arc<Table<Row>>,
+    /// The current table, for the S3 server.
+    pub(crate) table: Published,
+}
+
+impl BucketStore {
+    pub(crate) fn open(data: &Path) -> Result<BucketStore, TableError> {
+        table_file::open(data, NAME, Vec::new()).map(BucketStore::new)
+    }
+
+    /// The table of a cluster.
+    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<BucketStore, TableError> {
+        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(BucketStore::new)
+    }
+
+    fn new(rows: Arc<Table<Row>>) -> BucketStore {
+        let table = Published::default();
+        let published = table.clone();
+        rows.publish_to(move |rows| {
+            published.replace(rows.iter().map(|row| (row.name.clone(), row.location())))
+        });
+        BucketStore { rows, table }
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
+    }
+
+    /// The name of a bucket that is published from a filesystem.
+    pub(crate) fn any_of(&self, filesystem: &str) -> Option<String> {
+        self.rows.rows().into_iter().find(|row| row.filesystem == filesystem).map(|row| row.name)
+    }
+
+    /// The published buckets, and those that S3 clients have created.
+    pub(crate) async fn list<V: Vfs>(
+        &self,
+        server: &s3::Server<V>,
+    ) -> Result<Vec<BucketReport>, ControlError> {
+        self.refresh();
+        let report = |BucketSummary { name, location, owner, is_published }| BucketReport {
+            name,
+            filesystem: location.filesystem,
+            path: location.path,
+            owner,
+            published: is_published,
+        };
+        Ok(server.buckets().await.map_err(failure)?.into_iter().map(report).collect())
+    }
+
+    pub(crate) async fn set<V: Vfs>(
+        &self,
+        files: &V,
+        server: &s3::Server<V>,
+        request: SetBucket,
+    ) -> Result<BucketReport, ControlError> {
+        require_format_3(files, "published buckets").await?;
+        let SetBucket { name, filesystem, path, owner } = request;
+        let old = self.rows.rows().into_iter().find(|row| row.name == name);
+        let Some(filesystem) = filesystem.or(old.as_ref().map(|old| old.filesystem.clone())) else {
+            let message = format!("bucket {name} is not published yet: give --filesystem");
+            return Err(ControlError::new(ErrorKind::Invalid, message));
+        };
+        let path = path.or(old.map(|old| old.path)).unwrap_or_else(|| "/".to_owned());
+        let row = Row { name, path: resolve(files, &filesystem, &path).await?.0, filesystem };
+        let owner =
+            server.prepare_bucket(&row.name, &row.location(), owner.as_deref()).await.map_err(failure)?;
+        let Row { name, filesystem, path } = row.clone();
+        let store = move |rows: &mut Vec<Row>| {
+            rows.retain(|other| other.name != row.name);
+            if rows.len() >= BUCKETS_MAX {
+                let message = format!("the limit of {BUCKETS_MAX} published buckets is reached");
+                return Err(ControlError::new(ErrorKind::Conflict, message));
+            }
+            rows.push(row.clone());
+            Ok(())
+        };
+        self.rows.update(store).await?;
+        Ok(BucketReport { name, filesystem, path, owner: Some(owner), published: true })
+    }
+
+    /// Unpublishes a directory. Its files, versions and settings stay.
+    pub(crate) async fn remove(&self, name: String) -> Result<(), ControlError> {
+        let remove = move |rows: &mut Vec<Row>| {
+            let message =
+                format!("no directory is published as {name:?}; other buckets are deleted through S3");
+            let at = rows.iter().position(|row| row.name == name);
+            rows.remove(at.ok_or_else(|| ControlError::new(ErrorKind::NotFound, message))?);
+            Ok(())
+        };
+        self.rows.update(remove).await
+    }
+
+    /// Unpublishes the directories of a deleted filesystem.
+    pub(crate) async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
+        if self.any_of(&filesystem).is_none() {
+            return Ok(());
+        }
+        let remove = move |rows: &mut Vec<Row>| {
+            rows.retain(|row| row.filesystem != filesystem);
+            Ok(())
+        };
+        self.rows.update(remove).await
+    }
+}
+
+fn failure(error: PublishError) -> ControlError {
+    match error {
+        PublishError::Refused(why) => ControlError::new(ErrorKind::Invalid, why),
+        PublishError::Failed(why) => ControlError::new(ErrorKind::Failed, why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_stays_readable() {
+        let data = tempfile::tempdir().unwrap();
+        let file =
+            concat!("plexus-buckets 1 0485d66e\n", r#"[{"name":"docs","filesystem":"f","path":"/a"}]"#, "\n");
+        std::fs::write(data.path().join(NAME), file).unwrap();
+        assert_eq!(BucketStore::open(data.path()).unwrap().any_of("f").as_deref(), Some("docs"));
+    }
+}
