@@ -51,6 +51,9 @@ proptest! {
     #[test]
     fn other_decoders_accept_or_refuse_any_bytes(class in 0..64_u8, bytes in plausible_bytes()) {
         let _ = (FileChange::decode(class, &bytes), Offer::decode_validation(&bytes), Header::decode(&bytes));
+        let _ = (smb_wire::fsctl::decode_copy(&bytes), smb_wire::fsctl::decode_duplicate(&bytes));
+        let _ = smb_wire::chain::decode_ea_names(&bytes);
+        let _ = smb_wire::symlink::decode(&[&smb_wire::symlink::TAG.to_le_bytes(), &bytes[..]].concat());
         let _ = Transform::decode(&[&Transform::MAGIC, &bytes[..]].concat());
         let opening = [&SMB1_MAGIC, &[0x72][..], &bytes].concat();
         prop_assert!(!smb1_offers_smb2(&opening));

@@ -316,13 +316,14 @@ def a_path_stays_inside_its_share():
         (r"..\secret", PATH_SYNTAX_BAD),
         (r"sub\..\..\secret", PATH_SYNTAX_BAD),
         ("../secret", NtStatus.STATUS_OBJECT_NAME_INVALID),
-        (r"up\secret", NtStatus.STATUS_OBJECT_PATH_NOT_FOUND),
-        ("link", DENIED),
+        (r"up\secret", NtStatus.STATUS_STOPPED_ON_SYMLINK),
+        ("link", NtStatus.STATUS_STOPPED_ON_SYMLINK),
         ("secret", NtStatus.STATUS_OBJECT_NAME_NOT_FOUND),
     ]:
         with refused(status):
             existing(tree, path)
-    create(tree, "link", DELETE, options=CreateOptions.FILE_DELETE_ON_CLOSE).close()
+    options = CreateOptions.FILE_DELETE_ON_CLOSE | CreateOptions.FILE_OPEN_REPARSE_POINT
+    create(tree, "link", DELETE, options=options).close()
     assert not (MOUNT / "inner/link").is_symlink() and (MOUNT / "secret").exists()
 
 

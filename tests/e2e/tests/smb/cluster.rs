@@ -133,7 +133,7 @@ impl Locker for Nfs {
     }
 }
 
-fn start(scratch: &TempDir) -> Cluster {
+pub(crate) fn start(scratch: &TempDir) -> Cluster {
     let cluster = Cluster::start(scratch.path(), &ClusterOptions::default()).unwrap();
     create_users(cluster.node(1));
     for node in [2, 3] {

@@ -8,6 +8,7 @@ import json
 import sys
 import uuid
 
+from smbprotocol.change_notify import SMB2ChangeNotifyRequest, SMB2ChangeNotifyResponse
 from smbprotocol.connection import Connection
 from smbprotocol.exceptions import SMBResponseException
 from smbprotocol.file_info import FileInformationClass
@@ -67,6 +68,27 @@ def lock(handle, offset, length, flags):
 def names(handle):
     entries = HANDLES[handle].query_directory("*", FileInformationClass.FILE_NAMES_INFORMATION)
     return [entry["file_name"].get_value().decode("utf-16-le") for entry in entries]
+
+
+def ask_for_changes(handle):
+    request = SMB2ChangeNotifyRequest()
+    request["file_id"], request["output_buffer_length"] = HANDLES[handle].file_id, 4096
+    request["completion_filter"] = 3
+    return CONNECTION.send(request, SESSION.session_id, TREE.tree_connect_id)
+
+
+def watch(handle):
+    """Starts the directory's watch with a request that is cancelled."""
+    pending = ask_for_changes(handle)
+    pending.cancel()
+    pending.response_event.wait()
+
+
+def changes(handle):
+    """The name in the next change."""
+    response = SMB2ChangeNotifyResponse()
+    response.unpack(CONNECTION.receive(ask_for_changes(handle))["data"].get_value())
+    return [response["buffer"].get_value()[12:].decode("utf-16-le").rstrip("\0")]
 
 
 def set_info(handle, info_class, data):

@@ -6,6 +6,7 @@ mod administration;
 mod cifs;
 mod cluster;
 mod driver;
+mod files;
 mod fixture;
 mod listen;
 #[expect(dead_code, reason = "the NFS tests use the rest")]
