@@ -26,6 +26,18 @@ crate::declare::operations! {
     drive_fail(path id: u32) -> (), POST "/v1/drives/{id}/fail", Admin;
     /// Puts an empty drive in the place of one that is lost.
     drive_replace(path id: u32) -> (), POST "/v1/drives/{id}/replace", Admin;
+    /// Creates a drive in a directory of the node that is asked. It takes its share of the data in the background.
+    drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin;
+    /// Moves a drive's data to the others in the background, then erases and removes it.
+    drive_remove(path id: u32) -> (), DELETE "/v1/drives/{id}", Admin;
+    /// Removes all drives of a node in the same way.
+    node_drain(path id: u32) -> (), POST "/v1/nodes/{id}/drain", Admin;
+    /// Changes the protection. Existing data are re-encoded in the background.
+    protection_set(body request: SetProtection) -> (), PUT "/v1/protection", Admin;
+    /// The cluster version in use, and the release of each node.
+    upgrade_status() -> UpgradeStatus, GET "/v1/upgrade", ReadOnly;
+    /// Switches to the newest cluster version. Older releases cannot open the data afterwards.
+    upgrade_finish() -> UpgradeStatus, POST "/v1/upgrade/finish", Admin;
 
     /// All filesystems.
     filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly;
@@ -118,7 +130,7 @@ crate::declare::operations! {
 
     /// All nodes.
     nodes() -> Nodes, GET "/v1/nodes", ReadOnly;
-    /// Permanently removes a node that is down.
+    /// Permanently removes a node that is down or drained.
     node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin;
 
     /// Whether the first administrator has yet to be created.

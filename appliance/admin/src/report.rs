@@ -150,6 +150,9 @@ pub struct Status {
     pub health: Health,
     /// How many more failures are survived.
     pub failures_left: FailuresLeft,
+    /// The protection in detail, and data that are being moved.
+    #[serde(default)]
+    pub layout: Option<crate::LayoutStatus>,
     /// Bytes.
     pub capacity: Capacity,
     /// Damage.
@@ -218,6 +221,8 @@ pub enum DriveState {
     Failed,
     /// Not found at the start.
     Missing,
+    /// In service until its data have moved to other drives.
+    Draining,
 }
 
 /// One drive.

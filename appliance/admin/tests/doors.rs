@@ -24,6 +24,7 @@ impl Control for Small {
     async fn status(&self) -> Result<Status, ControlError> {
         Ok(Status {
             health: Health::Healthy,
+            layout: None,
             failures_left: FailuresLeft { data: 2, metadata: 2 },
             capacity: Capacity { total: 10, used: 3, live: Some(3), ..Capacity::default() },
             integrity: Integrity::default(),

@@ -156,9 +156,10 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: Some("drive-size"),
         default: "\"8G\"",
         unit: "bytes",
-        meaning: "The size of each drive; the space is reserved when the drive is created.",
+        meaning: "The size of each drive; the space is reserved when the drive is created. A larger value \
+                  grows the drives at the next start, except those of `plexus drive add`.",
         fits: "a size from 64M to 256T, such as \"8G\" (K, M, G, T are powers of 1,024)",
-        reload: Reload::Fixed,
+        reload: Reload::Cold,
         read: |config, value| {
             config.drive_size = size_in(value, DRIVE_SIZE_MIN, DRIVE_SIZE_MAX)?;
             Some(())
@@ -171,7 +172,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "\"none\"",
         unit: "chunks",
         meaning: "D+P: a stripe has D data and P parity chunks on distinct drives, and any P drives \
-                  may be lost. Needs max(D + P, 2P + 1) drives.",
+                  may be lost. Needs max(D + P, 2P + 1) drives, or two for 1+1. `plexus protection set` \
+                  changes it later.",
         fits: "\"none\" or D+P with D from 1 to 16 and P 0, 1, 2 or 4, such as \"4+2\"",
         reload: Reload::Fixed,
         read: |config, value| {

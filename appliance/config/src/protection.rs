@@ -17,9 +17,13 @@ impl Protection {
     /// One copy.
     pub const NONE: Protection = Protection { data: 1, parity: 0 };
 
-    /// Failure domains that this needs: a stripe has one chunk on each, and a shard's log 2P + 1 homes.
+    /// Failure domains that this needs: a stripe has one chunk on each, and a shard's log 2P + 1 homes. A mirror
+    /// needs only its two drives.
     #[must_use]
     pub const fn domains_min(self) -> u16 {
+        if self.data == 1 && self.parity == 1 {
+            return 2;
+        }
         let stripe = self.data as u16 + self.parity as u16;
         let homes = 2 * self.parity as u16 + 1;
         if stripe > homes { stripe } else { homes }

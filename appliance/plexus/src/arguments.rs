@@ -135,6 +135,12 @@ pub(crate) enum Command {
     /// Take, compare and restore snapshots
     #[command(subcommand)]
     Snapshot(crate::snapshot::SnapshotCommand),
+    /// Change how data are protected
+    #[command(subcommand)]
+    Protection(crate::layout::ProtectionCommand),
+    /// Switch on the features of a new release
+    #[command(subcommand)]
+    Upgrade(crate::layout::UpgradeCommand),
     /// Check metadata and data online; exits 0 when clean, 1 on damage
     Fsck,
     /// Show diagnostic details
@@ -201,6 +207,8 @@ pub(crate) enum Command {
 pub(crate) enum DriveCommand {
     /// List the drives and their state
     List,
+    #[command(flatten)]
+    Resize(crate::layout::ResizeCommand),
     /// Take a drive out of service, as if it had failed
     Fail {
         /// The drive's number

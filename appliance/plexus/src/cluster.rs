@@ -18,9 +18,9 @@ const TOKEN_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Make this daemon, which must hold no files, the first node of a new cluster
+    /// Make this daemon the first node of a new cluster; it keeps its files
     Create {
-        /// The cluster serves once this many nodes, this one included, have joined [default: 3]
+        /// The cluster serves, or spreads this node's files, once this many nodes have joined, this one included [default: 3]
         #[arg(long, value_name = "N")]
         nodes: Option<u16>,
         /// Data and parity chunks per stripe; any P failure domains may fail [default: 2+1, from 6 nodes 4+2]
@@ -58,7 +58,12 @@ pub(crate) struct NodeOptions {
 pub(crate) enum NodeCommand {
     /// List the nodes and their state
     List,
-    /// Permanently remove a node that is down; its data is rebuilt on other nodes
+    /// Move a node's data to the other nodes in the background, and erase its drives
+    Drain {
+        /// The node's id
+        id: u32,
+    },
+    /// Permanently remove a node that is drained, or down; the data of one that is down is rebuilt on other nodes
     Remove {
         /// The node's id
         id: u32,
@@ -94,6 +99,12 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
 pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
         NodeCommand::List => out.say(&client.nodes().await?, list)?,
+        NodeCommand::Drain { id } => {
+            client.node_drain(id).await?;
+            out.done(&format!(
+                "node {id} is draining; when `plexus drive list` shows none of its drives, run `plexus node remove {id}`"
+            ))?;
+        }
         NodeCommand::Remove { id } => {
             client.node_remove(id).await?;
             out.done(&format!("removed node {id}"))?;

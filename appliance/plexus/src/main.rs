@@ -14,6 +14,7 @@ mod delete;
 mod demo;
 mod events;
 mod fsck;
+mod layout;
 mod mount;
 mod mount_options;
 mod mount_token;

@@ -76,6 +76,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             out.done(&format!("drive {id} is replaced and being rebuilt"))?;
         }
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
+        Command::Drive(DriveCommand::Resize(command)) => {
+            crate::layout::resize(command, &client, &out).await?
+        }
+        Command::Protection(command) => crate::layout::protection(command, &client, &out).await?,
+        Command::Upgrade(command) => crate::layout::upgrade(command, &client, &out).await?,
         Command::Fsck => {
             let report = fsck::run(&client).await?;
             out.say(&report, text::fsck)?;

@@ -44,6 +44,7 @@ fn health(lines: &mut Lines, status: &Status) {
     lines.add("health", word(&status.health));
     let nodes_down =
         status.cluster.as_ref().map_or(0, |cluster| cluster.nodes.saturating_sub(cluster.nodes_up));
+    let work = status.layout.as_ref().and_then(|layout| layout.work.as_ref()).map(|work| work.kind);
     match (status.health, status.background.scrubbed.lost) {
         (Health::Healthy, _) => {}
         (Health::Degraded, _) | (Health::Lost, 0) if nodes_down > 0 => {
@@ -53,6 +54,9 @@ fn health(lines: &mut Lines, status: &Status) {
         }
         (Health::Degraded, _) if status.drive_faults.iter().any(|it| it.reason.starts_with("the voter")) => {
             lines.add("reason", "a voter has failed; see the drive below")
+        }
+        (Health::Degraded, _) if work == Some(admin::WorkKind::Reencode) => {
+            lines.add("reason", "some data do not have the new protection yet")
         }
         (Health::Degraded, _) => {
             lines.add("reason", "a drive is missing, failed or being rebuilt; see `plexus drive list`")
@@ -107,7 +111,9 @@ fn space(lines: &mut Lines, capacity: &Capacity) {
 }
 
 fn work_in_progress(lines: &mut Lines, status: &Status, verbose: bool) {
-    if let Some(left) = status.background.rebuilt.left.filter(|left| *left > 0) {
+    if let Some(layout) = &status.layout {
+        crate::layout::status_lines(layout).into_iter().for_each(|(label, text)| lines.add(label, text));
+    } else if let Some(left) = status.background.rebuilt.left.filter(|left| *left > 0) {
         lines.add("rebuilding", format!("{} left", bytes(left)));
     }
     for removal in &status.removing {
@@ -168,6 +174,7 @@ mod tests {
     fn healthy() -> Status {
         Status {
             health: Health::Healthy,
+            layout: None,
             failures_left: FailuresLeft { data: 2, metadata: 2 },
             capacity: Capacity { usable: Some(100 << 30), available: Some(40 << 30), ..Capacity::default() },
             integrity: admin::Integrity::default(),

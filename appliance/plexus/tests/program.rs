@@ -47,6 +47,7 @@ impl Control for Damaged {
     async fn status(&self) -> Result<Status, ControlError> {
         Ok(Status {
             health: Health::Degraded,
+            layout: None,
             failures_left: FailuresLeft { data: 1, metadata: 2 },
             capacity: Capacity { total: 100, used: 7, ..Capacity::default() },
             integrity: Integrity { found: 2, repaired: 1 },

@@ -4,14 +4,16 @@ use crate::cluster_mode::Enroller;
 use crate::core::{Core, Shared};
 use crate::core_admin::{CoreAdmin, StorageStatus, failed};
 use crate::heads::Heads;
+use crate::layout_admin::{kind_of, require_upgrade, upgrade_status};
 use admin::{
     ChunkPlace, ChunkPlaces, Control, ControlError, DeleteFilesystem, DriveState, ErrorKind, NodeReport,
     NodeState, Removal, Status,
 };
+use control::topology::drive_number;
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
 use env::Random;
-use node::bays::{Bay, BayError, bay_of};
+use node::bays::{Bay, BayError};
 use node::drives::{DriveChangeError, DriveFault, DriveManager};
 use node::headrooms::Headrooms;
 use std::sync::Arc;
@@ -74,21 +76,24 @@ impl Daemon {
 }
 
 /// Runs to its end, also when who asked goes away.
-async fn detached(
-    change: impl Future<Output = Result<(), DriveChangeError>> + Send + 'static,
-) -> Result<(), ControlError> {
+async fn detached<T: Send + 'static>(
+    change: impl Future<Output = Result<T, DriveChangeError>> + Send + 'static,
+) -> Result<T, ControlError> {
     let ended = tokio::spawn(change).await;
     ended.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?.map_err(refused)
 }
 
-fn refused(error: DriveChangeError) -> ControlError {
+pub(crate) fn refused(error: DriveChangeError) -> ControlError {
     let kind = match &error {
         DriveChangeError::NoSuchDrive(_) => ErrorKind::NotFound,
         DriveChangeError::AlreadyFailed(_)
         | DriveChangeError::InService(_)
         | DriveChangeError::WouldLoseData(..)
         | DriveChangeError::IdsExhausted(_)
+        | DriveChangeError::Refused(_)
         | DriveChangeError::Bay(BayError::Occupied { .. }) => ErrorKind::Conflict,
+        DriveChangeError::Bay(BayError::Unsuitable { .. }) => ErrorKind::Invalid,
+        DriveChangeError::Map(error) => kind_of(error),
         _ => ErrorKind::Failed,
     };
     ControlError::new(kind, error.to_string())
@@ -129,6 +134,9 @@ impl Control for Daemon {
                     _ if failed(bay) => DriveState::Failed,
                     None => DriveState::Missing,
                     Some(stat) if stat.failed => DriveState::Failed,
+                    Some(_) if current.layout.map.is(bay.drive, cluster::DriveState::Draining) => {
+                        DriveState::Draining
+                    }
                     Some(_) if current.is_filling(bay.drive) => DriveState::Filling,
                     Some(_) => DriveState::Serving,
                 },
@@ -157,13 +165,49 @@ impl Control for Daemon {
         detached(async move { drives.replace(id).await }).await
     }
 
+    async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
+        require_upgrade(self.core.files.cluster_version())?;
+        let drives = self.drives.clone();
+        let id = detached(async move { drives.add(request.path.as_ref(), request.size).await }).await?;
+        let added = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);
+        added.ok_or_else(|| refused(DriveChangeError::NoSuchDrive(id)))
+    }
+
+    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        let (drives, stored) =
+            (self.drives.clone(), self.core.prepare_drain(&self.drives.store().map()).await?);
+        detached(async move { drives.drain(id, stored).await }).await
+    }
+
+    async fn node_drain(&self, _: u32) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
+        let (scheme, stored, _still) =
+            self.core.prepare_protection(&self.drives.store().map(), &request).await?;
+        let drives = self.drives.clone();
+        detached(async move { drives.set_protection(scheme, stored).await }).await
+    }
+
+    async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        let own = (1, true, Some(node::cluster_node::Release::own()));
+        Ok(upgrade_status(self.core.files.cluster_version(), [own]))
+    }
+
+    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        let drives = self.drives.clone();
+        detached(async move { drives.finish_upgrade().await }).await?;
+        self.upgrade_status().await
+    }
+
     async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
         let file = self.core.find(&path).await.map_err(|e| failed(&path, e))?;
         let stripes = self.core.files.stripes_of(file).await.map_err(|e| failed(&path, e))?;
         let current = self.drives.current();
         let mut chunks = Vec::new();
         for stripe in stripes {
-            let Some(group) = current.layout.map.group(stripe.group) else { continue };
+            let Some(group) = current.layout.map.row(stripe.group, stripe.stripe) else { continue };
             let cells = group.cells.iter().enumerate().filter(|(n, _)| stripe.cells >> n & 1 == 1);
             for (index, (_, cell)) in (0u8..).zip(cells) {
                 let Some(bay) = current.bay(cell.drive) else { continue };
@@ -174,7 +218,7 @@ impl Control for Daemon {
                 chunks.push(ChunkPlace {
                     stripe: stripe.stripe.0,
                     index,
-                    drive: bay_of(cell.drive),
+                    drive: drive_number(cell.drive),
                     file: bay.path.join("chunks").display().to_string(),
                     offset: header + BLOCK_BYTES as u64,
                     length: u64::from(blocks) * BLOCK_BYTES as u64,

@@ -71,7 +71,8 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    let node = ClusterNode::start(&config.data, config.memory_cache.0, random.clone()).await?;
+    let drive_bytes = crate::shape::given_drive_bytes(&config, &options);
+    let node = ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, random.clone()).await?;
     let scheme = node.topology().scheme.to_string();
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
@@ -198,6 +199,8 @@ fn control_error(error: NodeError) -> ControlError {
     let kind = match &error {
         NodeError::Topology(TopologyError::NotFound(_)) => ErrorKind::NotFound,
         NodeError::Topology(TopologyError::Invalid(_) | TopologyError::Scheme(_)) => ErrorKind::Invalid,
+        NodeError::Bay(node::bays::BayError::Unsuitable { .. }) => ErrorKind::Invalid,
+        NodeError::Bay(node::bays::BayError::Occupied { .. }) => ErrorKind::Conflict,
         NodeError::Topology(_) | NodeError::Refused(_) | NodeError::Document(DocumentError::TooLarge(_)) => {
             ErrorKind::Conflict
         }

@@ -54,12 +54,11 @@ impl Core {
             data_dir: data_dir.path.clone(),
             cluster: data_dir.cluster(),
             bytes: config.drive_size.0,
-            cache_bytes: config.memory_cache.0 / u64::from(data_dir.state.drives.max(1)),
+            cache_bytes: config.memory_cache.0 / u64::from(layout.bays().max(1)),
             random: random.clone(),
             transport: transport.clone(),
         };
-        let mut current =
-            DriveSet::open(layout, &settings, data_dir.state.drives, data_dir.state.complete).await?;
+        let mut current = DriveSet::open(layout, &settings, data_dir.state.complete).await?;
         let writer = Writer { id: 1, epoch: data_dir.state.starts };
         current.fence(writer).await?;
         let clock = Arc::new(SystemClock::new());
@@ -81,6 +80,10 @@ impl Core {
         let plane = DataPlane::start(store.clone(), Arc::new(move || of_plane.status().room)).await;
         let files = start_frontend(shards.clone(), plane, config, clock, &*random).await?;
         let drives = Arc::new(DriveManager::new(settings, writer, current, store, shards));
+        if drives.current().layout.map.is_two_way_mirror() {
+            // A missing half must be recorded before anything is acknowledged without it.
+            drives.move_failed_replicas().await?;
+        }
         let rebuilt = Arc::new(rebuild::Progress::default());
         let background = [
             tokio::spawn(rebuild::run(drives.clone(), files.clone(), rebuilt.clone())),
@@ -95,6 +98,14 @@ impl Core {
 
     /// Writes back what waits and closes everything in order.
     pub(crate) async fn close(self) -> Result<(), Box<dyn Error>> {
+        self.close_after(async |_| ()).await
+    }
+
+    /// [`Core::close`], with a `last` step on the drives when all is written and the cluster map no longer changes.
+    pub(crate) async fn close_after<T>(
+        self,
+        last: impl AsyncFnOnce(&DriveManager) -> T,
+    ) -> Result<T, Box<dyn Error>> {
         // What they have not noted in the cluster map is done again at the next start.
         for task in self.background {
             task.abort();
@@ -102,8 +113,10 @@ impl Core {
         }
         let flushed = self.files.flush_all().await;
         self.drives.shards().finish().await;
+        let outcome = last(&self.drives).await;
         self.drives.close().await?;
-        Ok(flushed?)
+        flushed?;
+        Ok(outcome)
     }
 }
 

@@ -22,7 +22,7 @@ use vfs::{Ctx, Lookup, Vfs};
 pub(crate) struct CoreAdmin {
     pub(crate) files: Arc<Files>,
     shared: Arc<Shared>,
-    rebuilt: Arc<rebuild::Progress>,
+    pub(crate) rebuilt: Arc<rebuild::Progress>,
     checker: Checker,
     snapshots: crate::snapshot_admin::SnapshotAdmin,
     random: Arc<dyn Random>,
@@ -86,8 +86,11 @@ impl CoreAdmin {
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
         let repaired_replicas = storage.faults.iter().filter(|fault| fault.repaired).count() as u64;
         let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
+        let stripes = self.files.stripe_totals().await.map_err(|e| failed("accounts", e))?;
+        let layout = self.rebuilt.status(&self.checker.map(), (damage == 0).then_some(stripes.data)).await;
         Ok(Status {
             health,
+            layout: Some(layout),
             failures_left: FailuresLeft {
                 data: small(parity.saturating_sub(damage)),
                 metadata: small(metadata.unwrap_or(0)),
@@ -136,7 +139,11 @@ impl CoreAdmin {
     }
 
     pub(crate) async fn fsck(&self) -> Result<FsckReport, ControlError> {
-        self.checker.run().await
+        let _still = self.rebuilt.still.lock().await;
+        // Nothing has moved under a map without tables.
+        let has_copies =
+            self.rebuilt.has_copies.load(Ordering::Relaxed) && !self.checker.map().tables.is_empty();
+        self.checker.run(has_copies).await
     }
 
     async fn background(&self) -> Result<Background, ControlError> {
@@ -148,7 +155,7 @@ impl CoreAdmin {
             freed: job(freed, taken.garbage),
             folded: job(folded, taken.unfolded),
             cleaned: job(cleaned, taken.dead),
-            rebuilt: job(get(&self.rebuilt.written), get(&self.rebuilt.left)),
+            rebuilt: job(get(&self.rebuilt.written), self.rebuilt.rebuild_left()),
             recounted: Recounted {
                 passes: checks.passes,
                 differences: checks.differences,

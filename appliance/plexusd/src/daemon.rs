@@ -41,6 +41,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let shape = (config.drives, config.protection.data, config.protection.parity);
     let mut data_dir =
         DataDirectory::open(&config.data, shape, &*random, node::headrooms::release_for_startup)?;
+    let drive_bytes = shape::given_drive_bytes(&config, &options);
     shape::settle(&mut data_dir, &mut config, &options)?;
     // The ports first: that one is taken should not cost a recovery.
     let listeners = Listeners::bind(&config).await?;
@@ -53,6 +54,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     if config.upgrade_automatic {
         data_dir.mark_upgraded()?;
     }
+    shape::grow_drives(&data_dir, drive_bytes, &*random).await;
     let core = Core::open(&data_dir, &config, &transport, random.clone()).await?;
     shape::warn_of_shared_disks(&config);
 
@@ -75,7 +77,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let (stop, stopped) = serve::shutdown();
     let s3_jobs = tokio::spawn(heads.clone().run_s3_jobs(stopped.clone()));
 
-    let enroller = Arc::new(Enroller::new(&config, cluster, core.files.clone(), shared.clone()));
+    let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
     let control = Arc::new(Daemon::new(&core, heads.clone(), enroller.clone(), random.clone()));
     let of_console = shared.clone();
     let doors = crate::console::add(doors, move || Some(of_console.clone()));
@@ -119,8 +121,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     mounts.await?;
     s3_jobs.await?;
     shared.end().await;
-    enroller.commit().await?;
-    core.close().await?;
+    enroller.close(core).await?;
     if restarts { Err(restart()) } else { Ok(()) }
 }
 

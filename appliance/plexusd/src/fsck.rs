@@ -111,19 +111,28 @@ impl Checker {
         }
     }
 
+    /// The current cluster map.
+    pub(crate) fn map(&self) -> ClusterMap {
+        self.parts.map()
+    }
+
     /// Records that the check under way has read, if there is one.
     pub(crate) fn reading(&self) -> Option<u64> {
         // Whoever checks has the other ones.
         (Arc::strong_count(&self.read) > 1).then(|| self.read.load(Ordering::Relaxed))
     }
 
-    /// Checks everything; only what stays wrong on a second look is damage.
-    pub(crate) async fn run(&self) -> Result<FsckReport, ControlError> {
+    /// Checks everything; only what stays wrong on a second look is damage. With `expects_copies`, data are being
+    /// moved, and chunks that no stripe wants are not reported.
+    pub(crate) async fn run(&self, expects_copies: bool) -> Result<FsckReport, ControlError> {
         let _one = self.one.lock().await;
         self.read.store(0, Ordering::Relaxed);
         let (parts, read) = (self.parts.clone(), self.read.clone());
         let (mut checked, shards, saw_all_drives) = blocking(move || {
-            let (chunks, saw_all_drives) = listing(&*parts);
+            let (mut chunks, saw_all_drives) = listing(&*parts);
+            if expects_copies {
+                chunks.expect_copies();
+            }
             let shards = snapshot(&*parts, &read)?;
             let mut checked = fsck::check(&shards, chunks)?;
             checked.look_at_shards(&shards)?;

@@ -21,6 +21,7 @@ mod exports;
 mod file_store;
 mod fsck;
 mod heads;
+mod layout_admin;
 mod management;
 mod memory;
 mod rebuild;

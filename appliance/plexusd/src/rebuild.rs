@@ -1,296 +1,182 @@
-//! Rebuilding: writes the chunks that cells of the cluster map lack, until none is filling any more.
+//! The background task that brings the data in line with the cluster map.
 //!
-//! Nothing is remembered beside the map: a pass goes through all live stripes, those that have lost most
-//! first, and what a crash interrupts begins anew.
+//! It does one thing at a time, in this order: `refill` rebuilds lost chunks, `rebalance` moves cells to new drives and
+//! off draining ones, and `reencode` rewrites stripes after a change of the protection. That they never overlap is what
+//! makes it safe to delete stray copies. Nothing is remembered beside the map, so a crash only costs repeated work.
+
+mod census;
+mod keeper;
+mod progress;
+mod rebalance;
+mod reencode;
+mod refill;
+mod stripes;
+
+pub(crate) use keeper::{MapKeeper, bytes_needed};
+pub(crate) use progress::Progress;
+pub(crate) use stripes::{StripeWalk, cells_of, repair};
 
 use crate::core::Files;
-use cluster::{CellState, ClusterMap};
-use data::{DataError, StripePlace, StripeStore};
-use node::cluster_node::Ownership;
-use node::drives::DriveManager;
-use server::PlacedStripe;
-use server::stripe_place;
-use std::collections::BTreeSet;
+use admin::WorkKind;
+use cluster::{ClusterMap, DriveState, Rebalance};
+use control::topology::drive_number;
+use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use types::{FsError, FsId, GroupId, StripeId};
+use types::DriveId;
 
-/// Stripes looked up in one step.
-const PAGE: usize = 256;
-/// Stripes repaired at the same time; the foreground needs the drives too.
-const AT_ONCE: usize = 4;
-/// Pause after a pass that left something to do; grows up to the second.
+/// The pause after a step that failed; it doubles up to the second.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often a condition is checked that no change of the map announces.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A cell that is being filled: group, position, epoch.
-type Filling = (GroupId, usize, u64);
-/// Cells that still lack something after a pass.
-type Lacking = BTreeSet<(GroupId, usize)>;
+type Failure = Box<dyn Error + Send + Sync>;
 
-/// Bytes of chunks with their headers.
-#[derive(Default)]
-pub(crate) struct Progress {
-    /// Written since the start.
-    pub(crate) written: AtomicU64,
-    /// To be written, of those that the pass that is under way has not come to.
-    pub(crate) left: AtomicU64,
+/// The outcome of a step.
+enum Next {
+    Again,
+    /// Nothing can be done until the reason goes away.
+    Wait(WorkKind, String),
+    Idle,
 }
 
-/// The keeper of the cluster map: a single node's drives, or a cluster's owner.
-pub(crate) trait MapKeeper: Send + Sync + 'static {
-    /// The stripe store, which has the current map.
-    fn store(&self) -> &StripeStore;
-    /// Waits for the next change of the map.
-    fn changed(&self) -> impl Future<Output = ()> + Send;
-    /// Records that these cells are rebuilt.
-    fn filled(&self, cells: &[Filling]) -> impl Future<Output = Result<(), String>> + Send;
+struct Worker<K> {
+    keeper: Arc<K>,
+    files: Arc<Files>,
+    progress: Arc<Progress>,
 }
 
-impl MapKeeper for DriveManager {
-    fn store(&self) -> &StripeStore {
-        DriveManager::store(self)
-    }
-
-    async fn changed(&self) {
-        DriveManager::changed(self).await;
-    }
-
-    async fn filled(&self, cells: &[Filling]) -> Result<(), String> {
-        DriveManager::filled(self, cells).await.map_err(|error| error.to_string())
-    }
+/// Works whenever there is something to do; ends only when it is stopped, at any moment.
+pub(crate) async fn run(keeper: Arc<impl MapKeeper>, files: Arc<Files>, progress: Arc<Progress>) {
+    let worker = Worker { keeper, files, progress };
+    tokio::join!(worker.work(), worker.take_censuses());
 }
 
-impl MapKeeper for Ownership {
-    fn store(&self) -> &StripeStore {
-        Ownership::store(self)
-    }
-
-    async fn changed(&self) {
-        self.map_changed().await;
-    }
-
-    async fn filled(&self, cells: &[Filling]) -> Result<(), String> {
-        let recorded = self.change(|topology, _| {
-            if let Some(layout) = &mut topology.layout {
-                for &(group, cell, epoch) in cells {
-                    layout.map.filled(group, cell, epoch);
+impl<K: MapKeeper> Worker<K> {
+    async fn work(&self) {
+        let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
+        loop {
+            let map = store.map();
+            let pause = match self.step(&map, &mut planned).await {
+                Err(error) if store.epoch() == map.epoch => {
+                    tracing::warn!(%error, "cannot move or rebuild all data now; will retry");
+                    self.progress.stall(None, error.to_string());
+                    let doubled = (backoff * 2).min(PAUSE_MAX);
+                    std::mem::replace(&mut backoff, doubled)
                 }
-            }
-            Ok(())
-        });
-        recorded.await.map_err(|error| error.to_string())
-    }
-}
-
-/// Rebuilds whenever there is something to; ends only when it is stopped, at any moment.
-pub(crate) async fn run(drives: Arc<impl MapKeeper>, files: Arc<Files>, progress: Arc<Progress>) {
-    let mut pause = PAUSE;
-    loop {
-        let filling = filling(&drives.store().map());
-        if filling.is_empty() {
-            progress.left.store(0, Ordering::Relaxed);
-            pause = PAUSE;
-            drives.changed().await;
-            continue;
-        }
-        match pass(drives.store(), &files, &filling, &progress).await {
-            Ok(lacking) => {
-                let whole = |(group, cell, _): &&Filling| !lacking.contains(&(*group, *cell));
-                let whole: Vec<Filling> = filling.iter().filter(whole).copied().collect();
-                tracing::info!(filled = whole.len(), lacking = lacking.len(), "rebuild pass done");
-                if let Err(error) = drives.filled(&whole).await {
-                    tracing::error!(%error, "cannot record the rebuilt chunks");
-                }
-                if lacking.is_empty() {
-                    pause = PAUSE;
+                Ok(Next::Again) | Err(_) => {
+                    backoff = PAUSE;
                     continue;
                 }
+                Ok(Next::Wait(kind, why)) => {
+                    self.progress.stall(Some(kind), why);
+                    POLL_INTERVAL
+                }
+                Ok(Next::Idle) => {
+                    self.progress.finish(map.epoch);
+                    backoff = PAUSE;
+                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { Duration::MAX }
+                }
+            };
+            // After a change of the map, or when the pause is over.
+            let _ = tokio::time::timeout(pause, self.keeper.changed()).await;
+        }
+    }
+
+    /// `planned` is the last plan, with the epoch of its map.
+    async fn step(
+        &self,
+        map: &ClusterMap,
+        planned: &mut Option<(u64, Option<Rebalance>)>,
+    ) -> Result<Next, Failure> {
+        if let Some(next) = self.refill(map).await? {
+            return Ok(next);
+        }
+        if self.files.cluster_version() < namespace::VERSION_2 {
+            self.progress.has_copies.store(false, Ordering::Relaxed);
+            return Ok(Next::Idle);
+        }
+        let store = self.keeper.store();
+        store.outlive_former_maps().await;
+        let pending = self.keeper.settle(map, &self.files, &self.progress).await?;
+        if store.epoch() != map.epoch {
+            return Ok(Next::Again);
+        }
+        if planned.as_ref().is_none_or(|(epoch, _)| *epoch != map.epoch) {
+            let copy = map.clone();
+            *planned = Some((map.epoch, tokio::task::spawn_blocking(move || copy.plan_rebalance()).await?));
+        }
+        let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
+        if plan.is_some() || !map.former_tables().is_empty() {
+            if let Some(why) = self.obstacle(map) {
+                return Ok(Next::Wait(
+                    if plan.is_some() { WorkKind::Rebalance } else { WorkKind::Reencode },
+                    why,
+                ));
             }
-            Err(error) => tracing::warn!(%error, "rebuild interrupted; will retry"),
-        }
-        tokio::select! {
-            () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
-            () = drives.changed() => pause = PAUSE,
-        }
-    }
-}
-
-fn filling(map: &ClusterMap) -> Vec<Filling> {
-    let mut found = Vec::new();
-    for (group, row) in (0..).map(GroupId).zip(&map.groups) {
-        let cells = row.cells.iter().enumerate().filter(|(_, cell)| cell.state == CellState::Filling);
-        found.extend(cells.map(|(n, cell)| (group, n, cell.epoch)));
-    }
-    found
-}
-
-/// One look at every stripe. The cells of `filling` that lack a chunk afterwards come back.
-async fn pass(
-    store: &StripeStore,
-    files: &Arc<Files>,
-    filling: &[Filling],
-    progress: &Arc<Progress>,
-) -> Result<Lacking, FsError> {
-    // Stripes that were begun under an older map may lack what is to be filled.
-    files.stripes_landed().await?;
-    let map = store.map();
-    let cells: BTreeSet<(GroupId, usize)> = filling.iter().map(|&(group, cell, _)| (group, cell)).collect();
-    progress.left.store(left(&map, files, &cells).await?, Ordering::Relaxed);
-    let mut lacking = Lacking::new();
-    let most = map.groups.iter().map(|group| not_serving(&group.cells)).max().unwrap_or(0);
-    for damage in (1..=most).rev() {
-        for (_, fs) in files.filesystems().await? {
-            let mut from = Some(StripeId(0));
-            while let Some(at) = from {
-                let (page, next) = page(files, fs, at).await?;
-                from = next;
-                let in_turn = |stripe: &PlacedStripe| {
-                    lacks(&map, stripe, &cells) > 0 && damage_of(&map, stripe) == damage
-                };
-                let chosen = page.into_iter().filter(in_turn);
-                let job = Job { store, files, fs, cells: &cells, progress };
-                repair_all(&job, chosen, &mut lacking).await?;
+            self.progress.begin_copying().await;
+            if let Some(plan) = plan {
+                match self.rebalance(map, plan).await {
+                    // Re-encoding may free the space that it lacks.
+                    Err(_) if !map.former_tables().is_empty() && store.epoch() == map.epoch => {}
+                    Err(error) => {
+                        // Copies for an earlier plan may be in the way.
+                        if matches!(error.downcast_ref(), Some(data::DataError::NoSpace)) {
+                            self.delete_strays(map).await;
+                        }
+                        return Err(error);
+                    }
+                    Ok(()) => return Ok(Next::Again),
+                }
             }
+            return self.reencode(map).await;
         }
-    }
-    Ok(lacking)
-}
-
-/// Stripes from `at` on, and where to go on.
-pub(crate) async fn page(
-    files: &Files,
-    fs: FsId,
-    at: StripeId,
-) -> Result<(Vec<PlacedStripe>, Option<StripeId>), FsError> {
-    let page = files.live_stripes(fs, at, PAGE).await?;
-    let next = match page.last() {
-        Some(last) if page.len() == PAGE => last.stripe.0.checked_add(1).map(StripeId),
-        _ => None,
-    };
-    Ok((page, next))
-}
-
-/// Bytes that the cells lack, of all stripes.
-async fn left(map: &ClusterMap, files: &Files, cells: &BTreeSet<(GroupId, usize)>) -> Result<u64, FsError> {
-    let mut left = 0;
-    for (_, fs) in files.filesystems().await? {
-        let mut from = Some(StripeId(0));
-        while let Some(at) = from {
-            let (stripes, next) = page(files, fs, at).await?;
-            from = next;
-            left += stripes.iter().map(|stripe| lacks(map, stripe, cells) * chunk_bytes(stripe)).sum::<u64>();
-            tokio::task::yield_now().await;
-        }
-    }
-    Ok(left)
-}
-
-/// Bytes of each chunk of a stripe with its header; none of an impossible one.
-fn chunk_bytes(stripe: &PlacedStripe) -> u64 {
-    stripe_place(*stripe).map_or(0, |at| at.stored_bytes() / at.scheme.width() as u64)
-}
-
-fn not_serving(cells: &[cluster::Cell]) -> usize {
-    cells.iter().filter(|cell| cell.state != CellState::Serving).count()
-}
-
-/// The cells of its group that hold a chunk of a stripe, in the order of the chunks.
-pub(crate) fn cells_of(stripe: &PlacedStripe) -> impl Iterator<Item = usize> + use<> {
-    let cells = stripe.cells;
-    (0..32).filter(move |n| cells >> n & 1 == 1)
-}
-
-/// Number of chunks of a stripe that belong into cells which are being filled.
-fn lacks(map: &ClusterMap, stripe: &PlacedStripe, filling: &BTreeSet<(GroupId, usize)>) -> u64 {
-    if map.group(stripe.group).is_none() {
-        return 0;
-    }
-    cells_of(stripe).filter(|cell| filling.contains(&(stripe.group, *cell))).count() as u64
-}
-
-fn damage_of(map: &ClusterMap, stripe: &PlacedStripe) -> usize {
-    let Some(group) = map.group(stripe.group) else { return 0 };
-    let state = |cell: usize| group.cells.get(cell).map(|cell| cell.state);
-    cells_of(stripe).filter(|&cell| state(cell) != Some(CellState::Serving)).count()
-}
-
-/// What all repairs of a page share.
-struct Job<'a> {
-    store: &'a StripeStore,
-    files: &'a Arc<Files>,
-    fs: FsId,
-    cells: &'a BTreeSet<(GroupId, usize)>,
-    progress: &'a Arc<Progress>,
-}
-
-async fn repair_all(
-    job: &Job<'_>,
-    stripes: impl Iterator<Item = PlacedStripe>,
-    lacking: &mut Lacking,
-) -> Result<(), FsError> {
-    let mut repairs = JoinSet::new();
-    let mut stripes = stripes.fuse();
-    loop {
-        while repairs.len() < AT_ONCE
-            && let Some(stripe) = stripes.next()
+        if self.progress.has_copies.load(Ordering::Relaxed)
+            && (map.tables.is_empty() || self.delete_strays(map).await)
         {
-            let (store, files, fs) = (job.store.clone(), job.files.clone(), job.fs);
-            repairs.spawn(async move { (stripe, repair(&store, &files, fs, stripe).await) });
+            self.progress.has_copies.store(false, Ordering::Relaxed);
         }
-        let Some(ended) = repairs.join_next().await else { return Ok(()) };
-        let (stripe, Repaired { written, away }) = ended.map_err(|_| FsError::Io)?;
-        let mine = |cell: &(GroupId, usize)| job.cells.contains(cell);
-        let bytes = chunk_bytes(&stripe);
-        job.progress.written.fetch_add(written * bytes, Ordering::Relaxed);
-        let seen = cells_of(&stripe).filter(|cell| mine(&(stripe.group, *cell))).count() as u64 * bytes;
-        let fewer = |left: u64| Some(left.saturating_sub(seen));
-        let _ = job.progress.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer);
-        let missing = cells_of(&stripe).zip(0u8..).filter(|(_, index)| away.contains(index));
-        lacking.extend(missing.map(|(cell, _)| (stripe.group, cell)).filter(mine));
-    }
-}
-
-/// What became of a stripe: chunks written, and the indexes of those that it still lacks.
-pub(crate) struct Repaired {
-    pub(crate) written: u64,
-    pub(crate) away: Vec<u8>,
-}
-
-/// Repairs one stripe.
-pub(crate) async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStripe) -> Repaired {
-    let all = || Repaired { written: 0, away: (0u8..).take(cells_of(&stripe).count()).collect() };
-    let none = || Repaired { written: 0, away: Vec::new() };
-    let at: StripePlace = match stripe_place(stripe) {
-        Ok(at) => at,
-        Err(error) => {
-            tracing::error!(stripe = stripe.stripe.0, %error, "stripe not rebuilt");
-            return all();
-        }
-    };
-    let result = store.repair(&at).await;
-    let known = files.knows_stripe(fs, stripe.stripe).await.unwrap_or(true);
-    match result {
-        Ok(report) if known || report.repaired.is_empty() => {
-            Repaired { written: report.repaired.len() as u64, away: report.away }
-        }
-        // Freed while it was repaired, and partly made again.
-        Ok(_) => {
-            if let Err(error) = store.free(&at).await {
-                tracing::warn!(stripe = stripe.stripe.0, %error, "cannot delete an orphan stripe");
+        let draining = map.drives.iter().find(|drive| drive.state == DriveState::Draining);
+        Ok(match (pending, draining) {
+            (Some(why), _) => Next::Wait(WorkKind::Reencode, why),
+            (_, Some(drive)) => {
+                let number = drive_number(drive.id);
+                Next::Wait(
+                    WorkKind::Remove,
+                    format!("other drives have yet to take over from drive {number}"),
+                )
             }
-            none()
-        }
-        Err(_) if !known => none(),
-        Err(error @ DataError::Lost(_)) => {
-            tracing::error!(stripe = stripe.stripe.0, %error, "stripe cannot be rebuilt");
-            all()
-        }
-        Err(error) => {
-            tracing::warn!(stripe = stripe.stripe.0, %error, "stripe not rebuilt yet");
-            all()
+            _ => Next::Idle,
+        })
+    }
+
+    /// Why no data may move now. Planned moves wait until all drives are there and known to be complete.
+    fn obstacle(&self, map: &ClusterMap) -> Option<String> {
+        let serving = self.keeper.serving();
+        match in_service(map).find(|drive| !serving.contains(drive)) {
+            Some(drive) => Some(does_not_answer(drive)),
+            None => {
+                (!self.keeper.is_checked()).then(|| "a restarted node's chunks are being checked".to_owned())
+            }
         }
     }
+
+    /// Deletes what interrupted moves have left on any drive. Returns whether all drives answered.
+    async fn delete_strays(&self, map: &ClusterMap) -> bool {
+        let mut is_complete = true;
+        for drive in in_service(map).collect::<Vec<_>>() {
+            is_complete &= self.keeper.store().delete_strays(drive, None).await.is_ok();
+        }
+        is_complete
+    }
+}
+
+fn in_service(map: &ClusterMap) -> impl Iterator<Item = DriveId> {
+    map.drives.iter().filter(|drive| drive.state.is_in_service()).map(|drive| drive.id)
+}
+
+fn does_not_answer(drive: DriveId) -> String {
+    format!("drive {} does not answer", drive_number(drive))
 }

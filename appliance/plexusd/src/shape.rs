@@ -1,5 +1,5 @@
 //! The number of drives, their size and the protection. Options set them until the daemon has served for the
-//! first time; from then on they come from the data directory.
+//! first time; from then on they come from the data directory, and only a larger size is obeyed.
 
 use crate::args::Options;
 use config::{Config, Protection, Size};
@@ -11,7 +11,7 @@ use std::error::Error;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The options that are fixed at creation.
+/// The options that set up a data directory.
 #[derive(Clone, Copy)]
 struct Shape {
     drives: u16,
@@ -36,28 +36,50 @@ impl Shape {
         ]
     }
 
-    /// Warns of each option that was given with another value.
-    fn warn_of_differences(self, config: &Config, options: &Options) {
+    /// Warns of each option that was given with a value that is neither this shape's nor the `first` one's.
+    fn warn_of_differences(self, first: Shape, config: &Config, options: &Options) {
         let given = config::given_options(options.config.as_deref(), &options.overrides());
-        for (key, differs, configured, stored) in self.compare(config) {
-            if differs && given.contains(&key) {
+        for ((key, differs, configured, stored), (_, is_new, ..)) in
+            self.compare(config).into_iter().zip(first.compare(config))
+        {
+            let command = match key {
+                "drives" => "drive add` or `drive remove",
+                "protection" => "protection set",
+                // Growing the drives reports its own outcome.
+                _ => continue,
+            };
+            if differs && is_new && given.contains(&key) {
                 let data = config.data.display();
                 tracing::warn!(
-                    "ignoring `{key}` = {configured}: {data} was created with {stored}, which cannot change"
+                    "ignoring `{key}` = {configured}: {data} has {stored}; `plexus {command}` changes that"
                 );
             }
         }
     }
 }
 
-/// Warns of options that differ from a cluster node's drives.
+/// The option `drive_size`, unless it is only the default, which must not grow drives that were created smaller.
+pub(crate) fn given_drive_bytes(config: &Config, options: &Options) -> Option<u64> {
+    let given = config::given_options(options.config.as_deref(), &options.overrides());
+    given.contains(&"drive_size").then_some(config.drive_size.0)
+}
+
+/// Grows a single node's drives to the `given` size.
+pub(crate) async fn grow_drives(data_dir: &DataDirectory, given: Option<u64>, random: &dyn env::Random) {
+    if let Some(bytes) = given.filter(|_| data_dir.state.complete) {
+        node::bays::grow_drives(&data_dir.path, &data_dir.cluster(), bytes, data_dir.is_upgraded(), random)
+            .await;
+    }
+}
+
+/// Warns if the options name more drives than a cluster node has.
 pub(crate) fn warn_of_node_differences(node: &ClusterNode, config: &Config, options: &Options) {
     let topology = node.topology();
     let Some(record) = topology.node(node.id()) else { return };
-    let protection = config.protection;
-    // A node has at most 256 drives.
-    let stored = Shape { drives: record.drives.len() as u16, drive_bytes: record.drive_bytes, protection };
-    stored.warn_of_differences(config, options);
+    // A node has at most 100 drives. Those beyond the option were added later.
+    let drives = config.drives.min(record.drives.len() as u16);
+    let stored = Shape { drives, drive_bytes: record.drive_bytes, protection: config.protection };
+    stored.warn_of_differences(stored, config, options);
 }
 
 /// Makes `config` and the data directory agree. If no start has completed yet, the drives hold nothing, and are
@@ -69,16 +91,22 @@ pub(crate) fn settle(
 ) -> Result<(), Box<dyn Error>> {
     let (drives, data, parity) = data_dir.shape();
     let layout = cluster_map::load(data_dir)?;
-    let planned = layout.and_then(|layout| layout.map.drives.first().map(|drive| drive.weight));
+    let planned = layout.as_ref().and_then(|layout| layout.map.drives.first().map(|drive| drive.weight));
     let drive_bytes = match planned.filter(|planned| *planned != weight(config.drive_size.0)) {
         Some(mebibytes) => u64::from(mebibytes) << 20,
         None => config.drive_size.0,
     };
     let stored = Shape { drives, drive_bytes, protection: Protection { data, parity } };
     if data_dir.state.complete {
-        stored.warn_of_differences(config, options);
+        let now = layout.map_or(stored, |layout| {
+            // At most 16 and 4.
+            let protection =
+                Protection { data: layout.map.scheme.data() as u8, parity: layout.map.scheme.parity() as u8 };
+            Shape { drives: layout.bays(), drive_bytes, protection }
+        });
+        now.warn_of_differences(stored, config, options);
         (config.drives, config.drive_size, config.protection) =
-            (drives, Size(drive_bytes), stored.protection);
+            (now.drives, Size(drive_bytes), now.protection);
     } else if stored.compare(config).iter().any(|(_, differs, ..)| *differs) {
         config.check_protection("configuration")?;
         tracing::warn!("the first start did not complete: creating the drives again with the new options");

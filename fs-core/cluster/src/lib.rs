@@ -2,14 +2,19 @@
 
 #![forbid(unsafe_code)]
 
+mod balance;
 mod group;
 mod map;
 mod planner;
+mod resize;
 mod scheme;
 mod slots;
+mod table;
 
+pub use balance::{CellMove, Rebalance};
 pub use group::{Cell, CellState, Group};
 pub use map::{ClusterMap, DomainId, DriveInfo, DriveState, MapError};
 pub use planner::{GROUPS_MAX, PlanError};
 pub use scheme::{Scheme, SchemeError};
 pub use slots::{SHARDS_MAX, SlotTable};
+pub use table::Table;

@@ -1,11 +1,12 @@
 //! The map itself: drives and groups under an epoch, and the changes it can go through.
 
 use crate::group::{Cell, CellState, Group};
-use crate::planner::{self, GROUPS_MAX, PlanError};
+use crate::planner::{self, PlanError};
 use crate::scheme::{Scheme, SchemeError};
+use crate::table::Table;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{DriveId, GroupId};
+use types::DriveId;
 
 /// Drives of one map, at most.
 const DRIVES_MAX: usize = 65_536;
@@ -22,6 +23,18 @@ pub enum DriveState {
     Up,
     /// Gone for good: never used again under this id.
     Failed,
+    /// In use until its cells have moved to other drives.
+    Draining,
+    /// It was drained, or had failed, and its bay is given up.
+    Removed,
+}
+
+impl DriveState {
+    /// Whether the drive is read and written.
+    #[must_use]
+    pub fn is_in_service(self) -> bool {
+        matches!(self, DriveState::Up | DriveState::Draining)
+    }
 }
 
 /// A drive of the map.
@@ -44,12 +57,16 @@ pub struct ClusterMap {
     pub epoch: u64,
     /// The cluster.
     pub cluster: [u8; 16],
-    /// How stripes are protected.
+    /// How new stripes are protected.
     pub scheme: Scheme,
     /// All drives, by id.
     pub drives: Vec<DriveInfo>,
-    /// The group table; the position is the [`GroupId`].
+    /// The rows of all tables, in order. [`ClusterMap::row`] finds that of a stripe.
     pub groups: Vec<Group>,
+    /// Empty in the format of cluster version 1, where each group is one row. The documents that hold a map store
+    /// this beside it.
+    #[serde(skip)]
+    pub tables: Vec<Table>,
 }
 
 /// Why a map cannot be, or cannot change so.
@@ -70,6 +87,9 @@ pub enum MapError {
     /// The id is taken.
     #[error("drive {0} is in the map already")]
     DriveExists(u32),
+    /// The change does not fit the drives or the data; the text says why.
+    #[error("{0}")]
+    Refused(String),
 }
 
 impl ClusterMap {
@@ -86,9 +106,9 @@ impl ClusterMap {
         drives.sort_by_key(|drive| drive.id);
         check_drives(&drives)?;
         let domains: BTreeSet<DomainId> = up(&drives).map(|drive| drive.domain).collect();
-        scheme.check_domains(domains.len())?;
+        scheme.check_drives(domains.len())?;
         let groups = planner::plan(&drives, scheme, 1)?;
-        Ok(ClusterMap { epoch: 1, cluster, scheme, drives, groups })
+        Ok(ClusterMap { epoch: 1, cluster, scheme, drives, groups, tables: Vec::new() })
     }
 
     /// Checks a map that came from outside.
@@ -98,12 +118,10 @@ impl ClusterMap {
     pub fn validate(&self) -> Result<(), MapError> {
         let bad = |why: String| Err(MapError::Bad(why));
         check_drives(&self.drives)?;
-        if self.groups.is_empty() || self.groups.len() > GROUPS_MAX {
-            return bad(format!("{} groups", self.groups.len()));
-        }
+        self.check_tables()?;
         let by_id: BTreeMap<DriveId, &DriveInfo> = self.drives.iter().map(|d| (d.id, d)).collect();
-        for (n, group) in self.groups.iter().enumerate() {
-            if group.cells.len() != self.scheme.width() {
+        for (n, (table, group)) in self.rows().enumerate() {
+            if group.cells.len() != table.scheme.width() {
                 return bad(format!("group {n} has {} cells", group.cells.len()));
             }
             let mut domains = BTreeSet::new();
@@ -112,10 +130,10 @@ impl ClusterMap {
                     return bad(format!("group {n} names drive {}", cell.drive.0));
                 };
                 // A lost cell has no chunks any more, so its old domain may serve another cell.
-                if cell.state != CellState::Lost && !domains.insert(drive.domain) {
+                if cell.state != CellState::Lost && !domains.insert(table.domain_of(drive)) {
                     return bad(format!("group {n} has domain {} twice", drive.domain.0));
                 }
-                if cell.state != CellState::Lost && drive.state == DriveState::Failed {
+                if cell.state != CellState::Lost && !drive.state.is_in_service() {
                     return bad(format!("group {n} uses the failed drive {}", drive.id.0));
                 }
                 if cell.epoch > self.epoch {
@@ -130,12 +148,6 @@ impl ClusterMap {
     #[must_use]
     pub fn drive(&self, id: DriveId) -> Option<&DriveInfo> {
         self.drives.binary_search_by_key(&id, |drive| drive.id).ok().map(|at| &self.drives[at])
-    }
-
-    /// A row of the group table.
-    #[must_use]
-    pub fn group(&self, id: GroupId) -> Option<&Group> {
-        self.groups.get(usize::from(id.0))
     }
 
     /// A new drive; nothing moves to it until cells are replaced.
@@ -177,7 +189,13 @@ impl ClusterMap {
     /// cells that stay lost for want of a domain comes back.
     pub fn replace_lost(&mut self) -> usize {
         let epoch = self.epoch + 1;
-        let (changed, left) = planner::replace_lost(&self.drives, &mut self.groups, epoch);
+        let (mut changed, mut left) = (0, 0);
+        for (table, rows) in self.spans().collect::<Vec<_>>() {
+            let drive = |drive: &DriveInfo| DriveInfo { domain: table.domain_of(drive), ..*drive };
+            let drives: Vec<DriveInfo> = self.drives.iter().map(drive).collect();
+            let replaced = planner::replace_lost(&drives, &mut self.groups[rows], epoch);
+            (changed, left) = (changed + replaced.0, left + replaced.1);
+        }
         if changed > 0 {
             self.epoch = epoch;
         }
@@ -185,8 +203,8 @@ impl ClusterMap {
     }
 
     /// A filling cell has all its chunks now. Whether there was such a cell under that epoch.
-    pub fn filled(&mut self, group: GroupId, index: usize, epoch: u64) -> bool {
-        let cell = self.groups.get_mut(usize::from(group.0)).and_then(|g| g.cells.get_mut(index));
+    pub fn filled(&mut self, row: usize, index: usize, epoch: u64) -> bool {
+        let cell = self.groups.get_mut(row).and_then(|g| g.cells.get_mut(index));
         match cell {
             Some(cell) if cell.state == CellState::Filling && cell.epoch == epoch => {
                 self.epoch += 1;

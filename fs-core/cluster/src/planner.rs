@@ -72,8 +72,8 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// SplitMix64's finisher: breaks ties without favouring low ids.
-fn mix(a: u64, b: u64) -> u64 {
+/// SplitMix64's finisher: breaks ties without favouring low ids. It also gives a stripe its row, so it never changes.
+pub(crate) fn mix(a: u64, b: u64) -> u64 {
     let mut z = a.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ b.wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

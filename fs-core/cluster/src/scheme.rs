@@ -48,6 +48,9 @@ impl Scheme {
     /// One chunk, no protection.
     pub const NONE: Scheme = Scheme { data: 1, parity: 0 };
 
+    /// Two copies.
+    pub const MIRROR: Scheme = Scheme { data: 1, parity: 1 };
+
     /// D + P.
     ///
     /// # Errors
@@ -79,6 +82,15 @@ impl Scheme {
     #[must_use]
     pub fn domains_needed(self) -> usize {
         self.width().max(2 * self.parity() + 1)
+    }
+
+    /// Whether `there` drives of a single node carry it. A mirror needs only two: the node's data directory
+    /// records which copy of the metadata is current, for which a cluster needs a third voter.
+    ///
+    /// # Errors
+    /// Those of [`Scheme::check_domains`].
+    pub fn check_drives(self, there: usize) -> Result<(), SchemeError> {
+        if self == Scheme::MIRROR && there == 2 { Ok(()) } else { self.check_domains(there) }
     }
 
     /// Whether `there` domains carry it.

@@ -3,6 +3,8 @@
 //!
 //! Format (docs/formats/folder.md): a line `plexus-map VERSION CRC32C`, then JSON.
 
+mod replicas;
+
 use crate::data_directory::{DataDirectory, DataDirectoryError};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use crc_fast::{CrcAlgorithm, checksum};
@@ -13,6 +15,8 @@ use std::path::{Path, PathBuf};
 use types::DriveId;
 
 const MAGIC: &str = "plexus-map 4";
+/// A map that lists its tables. Its drives and protection may differ from those in the file `cluster`.
+const MAGIC_WITH_TABLES: &str = "plexus-map 5";
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why the cluster map cannot be loaded or created.
@@ -60,7 +64,10 @@ pub struct ClusterLayout {
 }
 
 impl ClusterLayout {
-    fn first(map: ClusterMap, slots: SlotTable) -> ClusterLayout {
+    fn first(mut map: ClusterMap, slots: SlotTable) -> ClusterLayout {
+        if map.is_two_way_mirror() {
+            map.list_tables();
+        }
         let parity = map.scheme.parity();
         let placements = |count| {
             map.drives
@@ -73,12 +80,25 @@ impl ClusterLayout {
         ClusterLayout { map, slots, log_replicas, store_replicas }
     }
 
+    /// The number of bays, those of removed drives included.
+    pub fn bays(&self) -> u16 {
+        let bays = self.map.drives.iter().map(|drive| drive.domain.0 + 1).max().unwrap_or(0);
+        u16::try_from(bays).unwrap_or(u16::MAX)
+    }
+
+    /// The newest drive of a bay.
+    pub fn drive_in(&self, bay: u16) -> Option<&DriveInfo> {
+        self.map.drives.iter().rfind(|drive| drive.domain == DomainId(u32::from(bay)))
+    }
+
     fn check(&self) -> Result<(), String> {
         let parity = self.map.scheme.parity();
         for (what, placements, count) in [
             ("log replicas", &self.log_replicas, 2 * parity + 1),
             ("metadata stores", &self.store_replicas, parity + 1),
         ] {
+            // The replicas follow a change of the protection step by step.
+            let count = if self.map.tables.is_empty() { count } else { placements.len().max(1) };
             let known = |placement: &ReplicaPlacement| {
                 self.map.drive(placement.drive).is_some() && placement.since <= self.map.epoch
             };
@@ -98,8 +118,9 @@ impl ClusterLayout {
         log_ok: impl Fn(DriveId) -> bool,
         store_ok: impl Fn(DriveId) -> bool,
     ) -> bool {
-        let up = |id: DriveId| self.map.drive(id).is_some_and(|drive| drive.state == DriveState::Up);
-        let drives: Vec<DriveId> = self.map.drives.iter().map(|drive| drive.id).collect();
+        let up = |id: DriveId| self.map.drive(id).is_some_and(|drive| drive.state.is_in_service());
+        let takers = self.map.drives.iter().filter(|drive| drive.state == DriveState::Up);
+        let drives: Vec<DriveId> = takers.map(|drive| drive.id).collect();
         let since = self.map.epoch + 1;
         let log_replicas = reassigned(&self.log_replicas, since, &drives, |id| up(id) && log_ok(id));
         // Prefer drives with a log replica: the last surviving store then has a log on the same drive.
@@ -159,11 +180,18 @@ pub fn load(data_dir: &DataDirectory) -> Result<Option<ClusterLayout>, ClusterMa
     let text = std::fs::read_to_string(&path)
         .map_err(|error| DataDirectoryError::Io { path: path.clone(), error })?;
     let (head, json) = text.split_once('\n').ok_or_else(|| damaged("no first line"))?;
-    let crc = head.strip_prefix(MAGIC).ok_or_else(|| damaged("unknown version"))?;
+    let has_tables = head.starts_with(MAGIC_WITH_TABLES);
+    let crc = head.strip_prefix(if has_tables { MAGIC_WITH_TABLES } else { MAGIC });
+    let crc = crc.ok_or_else(|| damaged("unknown version"))?;
     if crc.trim() != digest(json) {
         return Err(damaged("its checksum is wrong").into());
     }
-    let layout: ClusterLayout = serde_json::from_str(json).map_err(|e| damaged(&e.to_string()))?;
+    let parsed = match has_tables {
+        true => serde_json::from_str(json),
+        false => serde_json::from_str(json).map(|layout| (layout, Vec::new())),
+    };
+    let (mut layout, tables): (ClusterLayout, _) = parsed.map_err(|e| damaged(&e.to_string()))?;
+    layout.map.tables = tables;
     layout.map.validate()?;
     layout.slots.validate()?;
     layout.check().map_err(|why| damaged(&why))?;
@@ -172,8 +200,7 @@ pub fn load(data_dir: &DataDirectory) -> Result<Option<ClusterLayout>, ClusterMa
     }
     // The file `cluster` may be of format 1, without a checksum.
     let (drives, data, parity) = data_dir.shape();
-    let bays = layout.map.drives.iter().map(|drive| drive.domain.0 + 1).max();
-    if bays != Some(u32::from(drives)) || layout.map.scheme != Scheme::new(data, parity)? {
+    if !has_tables && (layout.bays() != drives || layout.map.scheme != Scheme::new(data, parity)?) {
         return Err(damaged("its drives or protection differ from those in the file `cluster`").into());
     }
     Ok(Some(layout))
@@ -203,10 +230,22 @@ pub fn weight(bytes: u64) -> u32 {
 /// Replaces the stored layout durably.
 pub fn save(data_dir: &Path, layout: &ClusterLayout) -> Result<(), DataDirectoryError> {
     let path = file(data_dir);
-    let json = serde_json::to_string(layout)
+    let text = text_of(layout)
         .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
-    let text = format!("{MAGIC} {}\n{json}", digest(&json));
     durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
+}
+
+/// Whether the stored layout is certainly this one. A [`save`] that failed may have replaced the file.
+pub fn is_stored(data_dir: &Path, layout: &ClusterLayout) -> bool {
+    matches!((std::fs::read_to_string(file(data_dir)), text_of(layout)), (Ok(stored), Ok(own)) if stored == own)
+}
+
+fn text_of(layout: &ClusterLayout) -> serde_json::Result<String> {
+    let (magic, json) = match layout.map.tables.is_empty() {
+        true => (MAGIC, serde_json::to_string(layout)?),
+        false => (MAGIC_WITH_TABLES, serde_json::to_string(&(layout, &layout.map.tables))?),
+    };
+    Ok(format!("{magic} {}\n{json}", digest(&json)))
 }
 
 fn digest(json: &str) -> String {
@@ -259,6 +298,26 @@ mod tests {
         layout.store_replicas[1] = layout.store_replicas[2];
         save(dir.path(), &layout).unwrap();
         assert!(matches!(load_or_plan(&data_dir, 64 << 20), Err(ClusterMapError::DataDirectory(_))));
+    }
+
+    #[test]
+    fn a_layout_with_tables_is_frozen_and_may_differ_from_the_first_shape() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = DataDirectory::open(dir.path(), (1, 1, 0), &SeededRandom::new(1), |_| Ok(())).unwrap();
+        let mut layout = load_or_plan(&data_dir, 64 << 20).unwrap();
+        let info = DriveInfo { id: DriveId(1), domain: DomainId(1), weight: 64, state: DriveState::Up };
+        layout.map.add_drive(info).unwrap();
+        layout.map.change_scheme(Scheme::MIRROR, 0).unwrap();
+        assert!(!is_stored(dir.path(), &layout));
+        save(dir.path(), &layout).unwrap();
+        let text = std::fs::read_to_string(file(dir.path())).unwrap();
+        let end = r#""maps":[{"drive":0,"since":0}]},[{"first_group":0,"groups":1,"parts":1,"scheme":[1,0],"per_drive":false},{"first_group":1,"groups":2,"parts":1,"scheme":[1,1],"per_drive":false}]]"#;
+        assert!(text.starts_with("plexus-map 5 ") && text.ends_with(end), "{text}");
+        assert!(is_stored(dir.path(), &layout));
+        assert_eq!(load(&data_dir).unwrap().as_ref(), Some(&layout));
+        let goal = layout.replica_goal(|_| true).unwrap();
+        assert_eq!([placements(&goal.0), placements(&goal.1)], [[(0, 0), (1, layout.map.epoch + 1)]; 2]);
+        assert_eq!(layout.replica_goal(|drive| drive.0 == 0), None);
     }
 
     #[test]

@@ -153,11 +153,7 @@ impl DataDirectory {
     }
 
     fn save(&self) -> Result<(), DataDirectoryError> {
-        let path = self.path.join("cluster");
-        let text = toml::to_string(&self.state)
-            .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
-        let text = format!("{}\n{text}", checksum_line(&text));
-        durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
+        save(&self.path, &self.state)
     }
 
     /// The cluster's identity.
@@ -170,6 +166,22 @@ impl DataDirectory {
         }
         id
     }
+}
+
+/// [`DataDirectory::mark_upgraded`] for the daemon that holds `directory` and serves, and so writes the file no more.
+pub fn mark_upgraded(directory: &Path) -> Result<(), DataDirectoryError> {
+    let file = directory.join("cluster");
+    let text = std::fs::read_to_string(&file)
+        .map_err(|error| DataDirectoryError::Io { path: file.clone(), error })?;
+    save(directory, &ClusterState { version: VERSION_UPGRADED, ..parse(&file, &text)? })
+}
+
+fn save(directory: &Path, state: &ClusterState) -> Result<(), DataDirectoryError> {
+    let path = directory.join("cluster");
+    let text = toml::to_string(state)
+        .map_err(|e| DataDirectoryError::Damaged { path: path.clone(), why: e.to_string() })?;
+    let text = format!("{}\n{text}", checksum_line(&text));
+    durable::replace(&path, text.as_bytes()).map_err(|error| DataDirectoryError::Io { path, error })
 }
 
 fn parse(file: &Path, text: &str) -> Result<ClusterState, DataDirectoryError> {

@@ -4,6 +4,8 @@
 //! Format: docs/formats/cluster.md.
 
 pub mod repair;
+mod resize;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +31,7 @@ const LABEL_BYTES_MAX: usize = 63;
 pub struct Topology {
     /// The cluster's identity.
     pub cluster: [u8; 16],
-    /// The protection of its stripes.
+    /// Its protection. The cluster map has another while a former single node waits for more nodes.
     pub scheme: Scheme,
     /// The number of nodes at which the layout is planned.
     pub founding_nodes: u16,
@@ -37,6 +39,18 @@ pub struct Topology {
     pub nodes: Vec<NodeRecord>,
     /// `None` while the cluster is forming.
     pub layout: Option<Layout>,
+    /// Set if the cluster has grown out of a single node with data.
+    #[serde(skip)]
+    pub adopted: Option<Adopted>,
+}
+
+/// The single node's metadata replicas that became voter 1: the epochs of their placements.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Adopted {
+    /// Of the log.
+    pub log_since: u64,
+    /// Of the store.
+    pub store_since: u64,
 }
 
 /// One node.
@@ -50,7 +64,7 @@ pub struct NodeRecord {
     pub label: Option<String>,
     /// It was removed, and its certificate is refused.
     pub removed: bool,
-    /// The size of each of its drives.
+    /// The size of each drive that it joined with.
     pub drive_bytes: u64,
     /// The drive in each bay. A drive that is not in the cluster map is a spare.
     pub drives: Vec<DriveId>,
@@ -125,9 +139,9 @@ pub fn drive_number(drive: DriveId) -> u32 {
     drive.0 % GENERATION_STEP
 }
 
-/// The node that has a drive.
+/// The node that has a drive. A single node that became node 1 has kept its drives' numbers, which start at 0.
 pub fn node_of_drive(drive: DriveId) -> u32 {
-    drive_number(drive) / u32::from(BAYS_MAX)
+    (drive_number(drive) / u32::from(BAYS_MAX)).max(1)
 }
 
 impl Topology {
@@ -142,7 +156,14 @@ impl Topology {
             None => Scheme::new(2, 1)?,
         };
         scheme.check_domains(usize::from(nodes))?;
-        Ok(Topology { cluster, scheme, founding_nodes: nodes, nodes: Vec::new(), layout: None })
+        Ok(Topology {
+            cluster,
+            scheme,
+            founding_nodes: nodes,
+            nodes: Vec::new(),
+            layout: None,
+            adopted: None,
+        })
     }
 
     /// The nodes that have not been removed.
@@ -165,7 +186,21 @@ impl Topology {
     /// Whether the cluster map has given up this drive for good.
     pub fn has_failed(&self, drive: DriveId) -> bool {
         let info = self.layout.as_ref().and_then(|layout| layout.map.drive(drive));
-        info.is_some_and(|info| info.state == DriveState::Failed)
+        info.is_some_and(|info| !info.state.is_in_service())
+    }
+
+    /// Whether the cluster map has this state for a drive.
+    pub fn is(&self, drive: DriveId, state: DriveState) -> bool {
+        self.layout.as_ref().is_some_and(|layout| layout.map.is(drive, state))
+    }
+
+    /// The size to format a drive with: that of its predecessor in the bay, or else its node's.
+    pub fn bytes_of(&self, drive: DriveId) -> u64 {
+        let of_node = self.node(node_of_drive(drive)).map_or(0, |node| node.drive_bytes);
+        let mut drives = self.layout.iter().flat_map(|layout| &layout.map.drives);
+        let last = drives.rfind(|info| drive_number(info.id) == drive_number(drive));
+        last.filter(|info| info.weight != weight(of_node))
+            .map_or(of_node, |info| u64::from(info.weight) << 20)
     }
 
     /// Says how far forming has come; `None` once it is complete.
@@ -257,7 +292,7 @@ impl Topology {
 
     fn drive_info(&self, id: DriveId) -> DriveInfo {
         let node = node_of_drive(id);
-        let weight = weight(self.node(node).map_or(0, |node| node.drive_bytes));
+        let weight = weight(self.bytes_of(id));
         DriveInfo { id, domain: self.domain(node), weight, state: DriveState::Up }
     }
 }

@@ -17,6 +17,6 @@ pub use error::DataError;
 pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive, serve_drive_tcp, serve_drive_unix};
 pub use place::StripePlace;
 pub use store::{
-    Capacity, Counters, ListedStripe, RepairReport, StripeCursor, StripeListing, StripeStore,
+    Capacity, CellCopies, Counters, ListedStripe, RepairReport, StripeCursor, StripeListing, StripeStore,
     StripeStoreConfig,
 };

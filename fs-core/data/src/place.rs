@@ -48,10 +48,16 @@ impl StripePlace {
         ChunkKey { group: self.group, chunk: ChunkId { stripe: self.stripe, index: index as u8 } }
     }
 
+    /// The position in its row of each chunk's cell, by index.
+    pub fn positions(&self) -> impl Iterator<Item = usize> + use<> {
+        let cells = self.cells;
+        (0..32).filter(move |n| cells >> n & 1 == 1)
+    }
+
     /// The cell of each chunk, by index.
     pub(crate) fn cells(&self, map: &ClusterMap) -> Result<Vec<Cell>, DataError> {
         let bad = |why: &str| Err(DataError::BadPlace(format!("{why}: {self:?}")));
-        let Some(group) = map.group(self.group) else { return bad("no such group") };
+        let Some(group) = map.row(self.group, self.stripe) else { return bad("no such group") };
         if self.cells.count_ones() as usize != self.scheme.width() {
             return bad("cells and scheme disagree");
         }

@@ -3,8 +3,10 @@
 mod capacity;
 mod gather;
 mod list;
+mod moves;
 mod read;
 mod repair;
+mod sweep;
 mod write;
 
 use crate::codec::{Cauchy, Codec};
@@ -19,16 +21,17 @@ use env::Random;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{RwLock as AsyncRwLock, Semaphore};
 use tokio::time::Instant;
 use types::limits::CHUNK_BYTES_MAX;
 use types::{DriveId, GroupId, StripeId};
 
 pub use capacity::Capacity;
 pub use list::{ListedStripe, StripeCursor, StripeListing};
+pub use moves::CellCopies;
 pub use repair::RepairReport;
 
 /// A drive that does not answer within this has failed.
@@ -88,6 +91,8 @@ fn count(counter: &AtomicU64) {
 struct View {
     map: ClusterMap,
     drives: BTreeMap<DriveId, Arc<Drive>>,
+    /// See [`ClusterMap::shares`].
+    shares: BTreeMap<DriveId, u64>,
 }
 
 struct Drive {
@@ -108,6 +113,12 @@ struct Inner {
     space: Mutex<capacity::Space>,
     /// As [`write::narrowest`] found it last.
     narrowest: AtomicUsize,
+    /// Shared by every change of chunks; exclusive while cells switch to other drives.
+    gate: AsyncRwLock<()>,
+    /// The changes to the rows that are being copied.
+    tracked: Mutex<Option<moves::Tracked>>,
+    /// Replaced views, which requests may still use.
+    former_views: Mutex<Vec<Weak<View>>>,
 }
 
 impl StripeStore {
@@ -128,6 +139,9 @@ impl StripeStore {
             repairing: Mutex::default(),
             space: Mutex::default(),
             narrowest,
+            gate: AsyncRwLock::default(),
+            tracked: Mutex::default(),
+            former_views: Mutex::default(),
         };
         Ok(StripeStore { inner: Arc::new(inner) })
     }
@@ -142,11 +156,14 @@ impl StripeStore {
         peers: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
     ) -> Result<(), DataError> {
         let mut view = self.inner.view.write();
-        if map.cluster != view.map.cluster || map.scheme != view.map.scheme {
+        if map.cluster != view.map.cluster {
             return Err(DataError::Invalid("the cluster map belongs to another cluster".into()));
         }
         if map.epoch >= view.map.epoch {
-            *view = Arc::new(View::new(map, peers, Some(&view))?);
+            let next = Arc::new(View::new(map, peers, Some(&view))?);
+            let mut former = self.inner.former_views.lock();
+            former.retain(|view| view.strong_count() > 0);
+            former.push(Arc::downgrade(&std::mem::replace(&mut *view, next)));
             self.inner.narrowest.store(write::narrowest(&view), Ordering::Relaxed);
         }
         Ok(())
@@ -164,16 +181,38 @@ impl StripeStore {
         self.inner.view().drives.get(&drive)?.health.latency()
     }
 
+    /// The epoch of the map in use.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.inner.view().map.epoch
+    }
+
+    /// Whether a group takes new stripes. Those of the other groups await re-encoding.
+    #[must_use]
+    pub fn is_current(&self, group: GroupId) -> bool {
+        self.inner.view().map.table().has(group)
+    }
+
+    /// Writes a copy of a stripe of a former table into the current one, under the same id. Every attempt goes to
+    /// the same chunks, so the metadata must not name that copy yet.
+    ///
+    /// # Errors
+    /// Those of [`StripeStore::read`] and [`StripeStore::write`].
+    pub async fn reencode(&self, purpose: Purpose, old: &StripePlace) -> Result<StripePlace, DataError> {
+        let data = self.read(old, 0..old.length).await?;
+        write::reencode(&self.inner, old, &data, purpose).await
+    }
+
     /// Bytes of the longest stripe: D MiB.
     #[must_use]
     pub fn stripe_bytes_max(&self) -> u32 {
         (self.inner.view().map.scheme.data() * CHUNK_BYTES_MAX) as u32
     }
 
-    /// A group to write the next stripe to: of two drawn by chance the healthier, then the less busy.
+    /// A group to write `stripe` to: of two drawn by chance the healthier, then the less busy.
     #[must_use]
-    pub fn pick_group(&self) -> GroupId {
-        write::pick_group(&self.inner, &[])
+    pub fn pick_group(&self, stripe: StripeId) -> GroupId {
+        write::pick_group(&self.inner, stripe, &[])
     }
 
     /// Whether any group has enough drives for a stripe, as far as is known.
@@ -310,7 +349,7 @@ impl View {
             };
             drives.insert(id, drive);
         }
-        Ok(View { map, drives })
+        Ok(View { shares: map.shares(), map, drives })
     }
 
     /// The drive of a cell, unless the cell is lost or the drive has no peer.

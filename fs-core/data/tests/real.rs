@@ -65,7 +65,7 @@ async fn two_of_six_drives_are_deleted_and_replaced() {
         let stripes = stripes.clone();
         writes.spawn(async move {
             let length = 1 + (id as usize * 54_321) % 2_000_000;
-            stripes.write(StripeId(id), stripes.pick_group(), content(id, length)).await.unwrap()
+            stripes.write(StripeId(id), stripes.pick_group(StripeId(0)), content(id, length)).await.unwrap()
         });
     }
     let mut places = writes.join_all().await;
@@ -89,7 +89,7 @@ async fn two_of_six_drives_are_deleted_and_replaced() {
     let stripes = open(&map, &drives, 2);
     check(&stripes, &places).await;
     let id = StripeId(1000);
-    places.push(stripes.write(id, stripes.pick_group(), content(1000, 500_000)).await.unwrap());
+    places.push(stripes.write(id, stripes.pick_group(StripeId(0)), content(1000, 500_000)).await.unwrap());
     check(&stripes, &places).await;
 
     // Two new drives take their cells; everything is rebuilt; two others may go.

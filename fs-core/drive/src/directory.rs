@@ -245,6 +245,42 @@ impl DriveDirectory {
         Ok((DriveDirectory { path: path.into(), identity, lock }, store))
     }
 
+    /// Grows the drive in `path`, which is not open, to `size` bytes. A crash leaves it usable at either size, and
+    /// the call can be repeated. Releases of cluster version 1 cannot open the drive afterwards. Blocks and syncs.
+    ///
+    /// # Errors
+    /// `InUse`, `Io` (no space), `Chunks` (too small a step); those of [`DriveIdentity::read`].
+    pub async fn grow(
+        path: &Path,
+        size: u64,
+        engine: Engine,
+        random: &dyn Random,
+    ) -> Result<(), IdentityError> {
+        let io = |error| IdentityError::Io { path: path.into(), error };
+        let failed = |error| IdentityError::Chunks { path: path.into(), error };
+        let identity = DriveIdentity::read(path)?;
+        let (_lock, chunks) = (take_lock(path)?, path.join("chunks"));
+        let open = || {
+            OpenBlockFile { path: chunks.clone(), create: None, engine }.open().map_err(|e| failed(e.into()))
+        };
+        let mut recorded = ChunkStore::recorded_bytes(&open()?).await.map_err(failed)?;
+        let (size, mut result) = (size / BLOCK_BYTES as u64 * BLOCK_BYTES as u64, Ok(()));
+        if recorded < size {
+            // Drops what an interrupted attempt has written.
+            env::space::hold(&chunks, recorded).map_err(io)?;
+            env::space::hold(&chunks, size).map_err(io)?;
+            std::fs::File::open(&chunks).and_then(|file| file.sync_all()).map_err(io)?;
+            result = ChunkStore::grow(open()?, random).await.map_err(failed);
+            if matches!(result, Err(IdentityError::Chunks { error: DriveError::Invalid(_), .. })) {
+                env::space::hold(&chunks, recorded).map_err(io)?;
+            }
+            recorded = size;
+        }
+        result?;
+        let identity = DriveIdentity { size: recorded, ..identity };
+        durable::replace(&path.join("identity"), identity.encode().as_bytes()).map_err(io)
+    }
+
     /// Where it is.
     #[must_use]
     pub fn path(&self) -> &Path {

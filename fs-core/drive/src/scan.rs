@@ -26,8 +26,8 @@ pub(crate) async fn scan(file: &SharedBlockFile, layout: &Superblock) -> Result<
     let mut found: Vec<(u64, Located)> = Vec::new();
     let mut fences = BTreeMap::new();
     let mut at = layout.data_at();
-    while at < layout.units {
-        let count = STRIDE.min(layout.units - at);
+    while at < layout.data_end() {
+        let count = STRIDE.min(layout.data_end() - at);
         let bytes = file.read_at(at * BLOCK_BYTES as u64, count as usize * BLOCK_BYTES).await?;
         for (block, unit) in bytes.chunks_exact(BLOCK_BYTES).zip(at..) {
             let header = match ChunkHeader::decode(block) {
@@ -45,7 +45,7 @@ pub(crate) async fn scan(file: &SharedBlockFile, layout: &Superblock) -> Result<
             };
             let located = Located { info: header.info, unit };
             let ours = header.incarnation == layout.incarnation && header.unit == unit;
-            if ours && unit + located.units() <= layout.units {
+            if ours && unit + located.units() <= layout.data_end() {
                 let newest: &mut u64 = fences.entry(header.writer).or_default();
                 *newest = header.epoch.max(*newest);
                 found.push((header.sequence, located));
@@ -57,7 +57,7 @@ pub(crate) async fn scan(file: &SharedBlockFile, layout: &Superblock) -> Result<
     found.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
     let sequence = found.first().map_or(0, |(sequence, _)| sequence + 1);
     let mut index = PackedIndex::default();
-    let mut claimed = FreeSpace::none(layout.data_at()..layout.units);
+    let mut claimed = FreeSpace::none(layout.data_at()..layout.data_end());
     for (_, located) in found {
         if index.get(&located.info.key).is_none() && claimed.give(located.unit, located.units()) {
             index.insert(located);

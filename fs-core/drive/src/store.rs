@@ -207,7 +207,7 @@ async fn send(commits: &mpsc::Sender<Commit>, change: Change) -> Result<(), Driv
 
 impl Shared {
     fn data_units(&self) -> u64 {
-        self.layout.units - self.layout.data_at()
+        self.layout.data_end() - self.layout.data_at()
     }
 
     /// 3 % for cleaning and repair.

@@ -1,4 +1,4 @@
-//! The first blocks of `chunks`: what the file is, and where its parts begin. Written once.
+//! The first blocks of `chunks`: what the file is, and where its parts begin. Written when the drive is created or grown.
 
 use crate::chunk::{Incarnation, crc_without, get};
 use types::DriveId;
@@ -6,6 +6,8 @@ use types::limits::BLOCK_BYTES;
 
 const MAGIC: &[u8; 8] = b"PLXDRIVE";
 const VERSION: u16 = 1;
+/// The version of a file that was grown: its journal is at its end.
+const VERSION_GROWN: u16 = 2;
 pub(crate) const CRC_AT: usize = 64;
 /// Copies, one a block, at the start of the file.
 pub(crate) const COPIES: u64 = 2;
@@ -21,8 +23,10 @@ pub(crate) struct Superblock {
     pub(crate) drive: DriveId,
     pub(crate) incarnation: Incarnation,
     pub(crate) units: u64,
-    /// Units of each of the journal's two halves; the first begins behind the copies.
+    /// Units of each of the journal's two halves.
     pub(crate) journal_units: u64,
+    /// The journal follows the chunks. Otherwise it precedes them.
+    pub(crate) is_grown: bool,
 }
 
 impl Superblock {
@@ -30,23 +34,37 @@ impl Superblock {
     pub(crate) fn plan(drive: DriveId, incarnation: Incarnation, length: u64) -> Superblock {
         let units = length / BLOCK_BYTES as u64;
         let journal_units = (units / JOURNAL_SHARE).max(JOURNAL_PAGES_MIN);
-        Superblock { drive, incarnation, units, journal_units }
+        Superblock { drive, incarnation, units, journal_units, is_grown: false }
+    }
+
+    /// The layout after growing to `length` bytes; `None` unless the new journal fits into the added space. It is
+    /// written there while the old one is still valid.
+    pub(crate) fn grown(&self, length: u64) -> Option<Superblock> {
+        let grown = Superblock { is_grown: true, ..Superblock::plan(self.drive, self.incarnation, length) };
+        (grown.units >= self.units + 2 * grown.journal_units).then_some(grown)
     }
 
     /// First unit of half 0 or 1 of the journal.
     pub(crate) fn journal_at(&self, half: usize) -> u64 {
-        COPIES + half as u64 * self.journal_units
+        let first = if self.is_grown { self.data_end() } else { COPIES };
+        first + half as u64 * self.journal_units
     }
 
-    /// First unit that chunks may use; they go up to `units`.
+    /// First unit that chunks may use.
     pub(crate) fn data_at(&self) -> u64 {
-        COPIES + 2 * self.journal_units
+        if self.is_grown { COPIES } else { COPIES + 2 * self.journal_units }
+    }
+
+    /// The unit after the last that chunks may use.
+    pub(crate) fn data_end(&self) -> u64 {
+        if self.is_grown { self.units - 2 * self.journal_units } else { self.units }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; BLOCK_BYTES];
         out[..8].copy_from_slice(MAGIC);
-        out[8..10].copy_from_slice(&VERSION.to_le_bytes());
+        let version = if self.is_grown { VERSION_GROWN } else { VERSION };
+        out[8..10].copy_from_slice(&version.to_le_bytes());
         out[12..16].copy_from_slice(&self.drive.0.to_le_bytes());
         out[16..32].copy_from_slice(&self.incarnation.0);
         out[32..40].copy_from_slice(&self.units.to_le_bytes());
@@ -65,17 +83,22 @@ impl Superblock {
             return Err("the superblock's checksum is wrong".into());
         }
         let version = u16::from_le_bytes(get(block, 8));
-        if version != VERSION {
-            return Err(format!("format version {version}, this release knows {VERSION}"));
+        if ![VERSION, VERSION_GROWN].contains(&version) {
+            return Err(format!(
+                "format version {version}, this release knows {VERSION} and {VERSION_GROWN}"
+            ));
         }
         let found = Superblock {
             drive: DriveId(u32::from_le_bytes(get(block, 12))),
             incarnation: Incarnation(get(block, 16)),
             units: u64::from_le_bytes(get(block, 32)),
             journal_units: u64::from_le_bytes(get(block, 40)),
+            is_grown: version == VERSION_GROWN,
         };
-        let planned = Superblock::plan(found.drive, found.incarnation, length);
-        if found == planned && length >= FILE_BYTES_MIN {
+        // An interrupted growth leaves a file that is longer.
+        let recorded = found.units.saturating_mul(BLOCK_BYTES as u64);
+        let planned = Superblock::plan(found.drive, found.incarnation, recorded);
+        if found.journal_units == planned.journal_units && (FILE_BYTES_MIN..=length).contains(&recorded) {
             Ok(found)
         } else {
             Err(format!("the file has {length} bytes, the superblock records {} units", found.units))
@@ -94,7 +117,13 @@ mod tests {
         assert_eq!((plan.units, plan.journal_units, plan.data_at()), (16384, 128, 258));
         let block = plan.encode();
         assert_eq!(Superblock::decode(&block, length), Ok(plan));
-        assert!(Superblock::decode(&block, length * 2).is_err());
+        assert!(Superblock::decode(&block, length / 2).is_err());
+        assert_eq!(Superblock::decode(&block, length * 2), Ok(plan));
+        let grown = plan.grown(length * 2).unwrap();
+        assert_eq!((grown.data_at(), grown.data_end(), grown.journal_at(1)), (2, 32256, 32512));
+        assert_eq!(grown.encode()[8..12], [2, 0, 0, 0]);
+        assert_eq!(Superblock::decode(&grown.encode(), length * 2), Ok(grown));
+        assert_eq!(plan.grown(length + (1 << 20)), None);
         assert!(Superblock::decode(&[0; BLOCK_BYTES], length).is_err());
         assert!(Superblock::decode(&[], length).is_err());
         for byte in 0..68 {

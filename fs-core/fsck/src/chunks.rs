@@ -14,6 +14,7 @@ pub struct Chunks {
     map: ClusterMap,
     drives: BTreeSet<DriveId>,
     all: Vec<Listed>,
+    expects_copies: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -60,7 +61,12 @@ impl Chunks {
     /// Of no drive yet.
     #[must_use]
     pub fn new(map: ClusterMap) -> Chunks {
-        Chunks { map, drives: BTreeSet::new(), all: Vec::new() }
+        Chunks { map, drives: BTreeSet::new(), all: Vec::new(), expects_copies: false }
+    }
+
+    /// Data are being moved, so chunks that no stripe wants are no damage.
+    pub fn expect_copies(&mut self) {
+        self.expects_copies = true;
     }
 
     /// The drive is there; [`Chunks::add`] has, or will have, all its chunks.
@@ -104,7 +110,7 @@ impl Chunks {
         (fs, stripe): (FsId, StripeId),
         record: &records::Stripe,
     ) -> Result<(), &'static str> {
-        let cells = cells(&self.map, record)?;
+        let cells = cells(&self.map, stripe, record)?;
         let (shape, blocks) = expected(record);
         let Chunks { drives, all, .. } = self;
         let chunks = of(all, stripe);
@@ -144,7 +150,7 @@ impl Chunks {
 
     /// Every stripe was seen.
     pub(crate) fn finish(self, doubts: &mut Doubts) {
-        let unknown = self.all.iter().filter(|chunk| !chunk.known);
+        let unknown = self.all.iter().filter(|chunk| !chunk.known && !self.expects_copies);
         doubts.leftovers = unknown.map(|chunk| Leftover { drive: chunk.drive, key: chunk.key }).collect();
     }
 }
@@ -157,7 +163,7 @@ fn of(all: &mut [Listed], stripe: StripeId) -> &mut [Listed] {
 }
 
 /// The cells of a stripe's chunks by index.
-fn cells(map: &ClusterMap, record: &records::Stripe) -> Result<Vec<Cell>, &'static str> {
+fn cells(map: &ClusterMap, stripe: StripeId, record: &records::Stripe) -> Result<Vec<Cell>, &'static str> {
     let width = u32::from(record.data_chunks) + u32::from(record.parity_chunks);
     let data = usize::from(record.data_chunks);
     if !(1..=DATA_CHUNKS_MAX).contains(&data) || usize::from(record.parity_chunks) > PARITY_CHUNKS_MAX {
@@ -166,7 +172,7 @@ fn cells(map: &ClusterMap, record: &records::Stripe) -> Result<Vec<Cell>, &'stat
     if record.length == 0 || record.length as usize > data * CHUNK_BYTES_MAX {
         return Err("has an impossible length");
     }
-    let group = map.group(types::GroupId(record.group)).ok_or("is in a group that does not exist")?;
+    let group = map.row(types::GroupId(record.group), stripe).ok_or("is in a group that does not exist")?;
     if record.cells.count_ones() != width
         || record.cells.checked_shr(group.cells.len() as u32).unwrap_or(0) != 0
     {
@@ -225,7 +231,9 @@ impl Doubts {
             let mut wanted = false;
             for fs in filesystems {
                 let here = |now: records::Stripe| {
-                    let at = cells(map, &now).ok().and_then(|all| all.get(usize::from(chunk.index)).copied());
+                    let at = cells(map, chunk.stripe, &now)
+                        .ok()
+                        .and_then(|all| all.get(usize::from(chunk.index)).copied());
                     now.group == group.0 && at.is_some_and(|cell| cell.drive == doubt.drive)
                 };
                 wanted |= read(*fs, chunk.stripe)?.is_some_and(here);

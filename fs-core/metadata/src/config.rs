@@ -11,6 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::ShardId;
 
+/// The log replicas of a mirror. Every entry goes to both, or to the one that is left, so either is enough to open the
+/// shard. The caller must give one that has dropped out a new incarnation, so that it is refilled before it counts.
+pub const MIRRORED_LOGS: usize = 2;
+
+/// How many of `count` log replicas are needed to open a shard.
+#[must_use]
+pub fn log_quorum(count: usize) -> usize {
+    if count == MIRRORED_LOGS { 1 } else { count / 2 + 1 }
+}
+
 /// A drive that keeps the voter's log.
 #[derive(Clone)]
 pub struct Home {
@@ -116,7 +126,7 @@ pub struct ShardConfig {
     pub slots: Arc<SlotTable>,
     /// The homes of the log that can be reached, each on another drive.
     pub homes: Vec<Home>,
-    /// How many homes the shard has, 2P + 1, the missing ones included.
+    /// How many homes the shard has, 2P + 1 or [`MIRRORED_LOGS`], the missing ones included.
     pub home_count: usize,
     /// The copies of the map that can be reached, each on another drive, P + 1 when nothing is away.
     /// The one that is most advanced is read from.
@@ -134,18 +144,22 @@ impl ShardConfig {
         Hosting { shard: self.id, slots: self.slots.clone(), machine: self.machine.clone() }
     }
 
+    pub(crate) fn check_home_count(&self) -> Result<(), MetadataError> {
+        let (here, count) = (self.homes.len(), self.home_count);
+        if (count.is_multiple_of(2) && count != MIRRORED_LOGS) || here > count {
+            return Err(MetadataError::Config(format!(
+                "{here} of {count} log replicas, which is not 2P + 1"
+            )));
+        }
+        Ok(())
+    }
+
     pub(crate) fn check(&self) -> Result<(), MetadataError> {
         if self.voter == 0 {
             return Err(MetadataError::Config("voter 0".to_owned()));
         }
         if !self.slots.shards().contains(&self.id) {
             return Err(MetadataError::Config(format!("shard {} holds no slots", self.id.0)));
-        }
-        if self.home_count.is_multiple_of(2) || self.homes.len() > self.home_count {
-            let (here, count) = (self.homes.len(), self.home_count);
-            return Err(MetadataError::Config(format!(
-                "{here} of {count} log replicas, which is not 2P + 1"
-            )));
         }
         if self.maps.is_empty() {
             return Err(MetadataError::Config("no drive has a metadata store replica".to_owned()));

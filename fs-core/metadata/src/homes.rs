@@ -81,6 +81,11 @@ impl Homes {
         Homes(Arc::new(Inner { logs, ledger: Arc::new(Mutex::new(ledger)) }))
     }
 
+    /// Makes every write wait for all replicas that take part. Call it before the first write.
+    fn mirror(&self) {
+        locked(&self.0.ledger).quorum = Quorum::mirror(self.0.logs.len());
+    }
+
     /// Writes to all homes that take part; `done` hears when enough have it, or never will.
     /// Writes become durable in their order. Only for the thread of the shard.
     pub(crate) fn write(&self, write: LogWrite, done: Done) {

@@ -40,7 +40,7 @@ mod view;
 pub use board::Board;
 pub use command::Command;
 pub(crate) use config::Applied;
-pub use config::{Home, MapSeat, PersistBudget, ShardConfig, ShardOptions};
+pub use config::{Home, MIRRORED_LOGS, MapSeat, PersistBudget, ShardConfig, ShardOptions, log_quorum};
 pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range};
 pub use member::{Member, ShardView, UnderWay};

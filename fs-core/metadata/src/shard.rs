@@ -46,7 +46,19 @@ impl Shard {
     /// # Errors
     /// [`MetadataError`]; nothing that was acknowledged was changed.
     pub async fn open(config: ShardConfig) -> Result<Shard, MetadataError> {
-        let needed = config.home_count / 2 + 1;
+        config.check_home_count()?;
+        let needed = crate::log_quorum(config.home_count);
+        Shard::open_counting(config, needed).await
+    }
+
+    /// Opens a shard whose log moves. `config.homes` has new replicas besides those of its `home_count` old ones, with
+    /// incarnations that were never used. All of them are filled, and all must have an entry before it is
+    /// acknowledged, so the shard can next be opened from the old ones or from any other choice among them.
+    ///
+    /// # Errors
+    /// Those of [`Shard::open`], also if any replica fails.
+    pub async fn open_joint(config: ShardConfig) -> Result<Shard, MetadataError> {
+        let needed = config.homes.len().max(1);
         Shard::open_counting(config, needed).await
     }
 

@@ -327,6 +327,13 @@ pub enum Action {
         /// The stripes.
         stripes: Vec<StripeId>,
     },
+    /// A live stripe has been re-encoded: its record gets the new place, and its pieces and extents stay.
+    Restripe {
+        /// The group that the record must name, unless it has the new place already.
+        from: types::GroupId,
+        /// The stripe and its new place.
+        new: NewStripe,
+    },
     /// Whichever of these stripes of one slot, granted before, no filesystem knows will never be committed: see
     /// [`crate::Reply::Buried`]. What drives have of them may be freed then.
     Bury {
@@ -448,6 +455,7 @@ impl Action {
             | Action::Guard { .. }
             | Action::Relocate { .. }
             | Action::RenameStream { .. }
+            | Action::Restripe { .. }
             | Action::NoteScrub { .. }
             | Action::Bury { .. }
             | Action::Unbury { .. } => Claim::Other,

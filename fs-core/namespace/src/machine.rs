@@ -68,6 +68,7 @@ impl Command {
             | Action::Touch { ino, .. }
             | Action::DropOrphan { ino }
             | Action::Drain { ino } => ino.slot(),
+            Action::Restripe { new, .. } => InodeId(new.stripe.0).slot(),
             Action::Relocate { stripe, .. } => InodeId(stripe.0).slot(),
             Action::ForgetStripes { stripes } | Action::Bury { stripes } | Action::Unbury { stripes } => {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
@@ -354,6 +355,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::DropOrphan { ino } => drain::drop_orphan(work, ino),
         Action::Drain { ino } => drain::drain(work, ino),
         Action::ForgetStripes { stripes } => stripes::forget(work, &stripes),
+        Action::Restripe { from, new } => stripes::restripe(work, from, &new),
         Action::Bury { stripes } => stripes::bury(work, &stripes),
         Action::Unbury { stripes } => stripes::unbury(work, &stripes),
         Action::NoteScrub { near, scrub } => {

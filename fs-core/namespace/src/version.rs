@@ -18,6 +18,7 @@ impl Action {
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {
                 VERSION_2
             }
+            Action::Restripe { .. } => VERSION_2,
             _ => VERSION_1,
         }
     }

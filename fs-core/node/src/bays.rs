@@ -3,11 +3,13 @@
 //! A bay keeps its directory and number, but a drive id is never reused: it is the bay's number plus the
 //! generation times `GENERATION_STEP`. A bay is a failure domain.
 
+mod adding;
 mod stores;
 
+pub use adding::grow_drives;
+
 use crate::transport::{ServerHandle, Transport};
-use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
-use control::topology::GENERATION_STEP;
+use control::topology::{GENERATION_STEP, drive_number};
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
@@ -216,20 +218,17 @@ pub enum BayError {
         /// The reason.
         why: String,
     },
+    /// The directory or the size is no good for a new drive.
+    #[error("{path}: {why}")]
+    Unsuitable {
+        /// The directory.
+        path: PathBuf,
+        /// The reason.
+        why: String,
+    },
     /// A replica is damaged and too few others are intact.
     #[error("{0}; too few intact replicas are left to repair it, and the damaged files are unchanged")]
     Unrepairable(String),
-}
-
-/// The newest drive of a bay.
-pub(crate) fn newest(map: &ClusterMap, bay: u16) -> Option<&DriveInfo> {
-    let of_bay = map.drives.iter().filter(|drive| drive.domain == DomainId(u32::from(bay)));
-    of_bay.max_by_key(|drive| (drive.state == DriveState::Up, drive.id))
-}
-
-/// The bay of a drive.
-pub fn bay_of(drive: DriveId) -> u32 {
-    drive.0 % GENERATION_STEP
 }
 
 /// The id of the drive that follows `last` in its bay; `None` after 42,948 generations.
@@ -336,7 +335,7 @@ impl DriveSettings {
             Ok(found) if !gone(DriveId(found.drive)) => {
                 return Err(occupied(format!(
                     "drive {} of this cluster is there",
-                    bay_of(DriveId(found.drive))
+                    drive_number(DriveId(found.drive))
                 )));
             }
             Ok(_) => {}
@@ -395,7 +394,6 @@ fn wipe(path: &Path) -> io::Result<()> {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use cluster::Scheme;
     use env::SeededRandom;
 
     fn settings(data_dir: &Path, cluster: u8) -> DriveSettings {
@@ -406,16 +404,8 @@ mod tests {
 
     #[test]
     fn a_replacement_keeps_the_bay_number_and_gets_a_new_id() {
-        let drive = |n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight: 1, state: DriveState::Up };
-        let mut map = ClusterMap::create([1; 16], Scheme::NONE, vec![drive(0), drive(1)]).unwrap();
-        map.fail_drive(DriveId(1)).unwrap();
-        assert_eq!(newest(&map, 1).unwrap().id, DriveId(1));
         let next = next_generation(DriveId(1)).unwrap();
-        assert_eq!((next, bay_of(next)), (DriveId(100_001), 1));
-        map.add_drive(DriveInfo { id: next, ..drive(1) }).unwrap();
-        map.fail_drive(next).unwrap();
-        assert_eq!(newest(&map, 1).unwrap().id, next);
-        assert!(newest(&map, 2).is_none());
+        assert_eq!((next, drive_number(next)), (DriveId(100_001), 1));
         assert_eq!(next_generation(DriveId(u32::MAX - 1)), None);
     }
 

@@ -11,6 +11,7 @@ mod owner_drives;
 mod ownership;
 mod peers;
 mod raft_links;
+mod resize;
 mod upgrade;
 mod wire;
 
@@ -25,7 +26,7 @@ use crate::transport::Transport;
 use control::data_directory::DataDirectoryError;
 use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
-use control::snapshot::{self, Snapshot};
+use control::snapshot::Snapshot;
 use control::topology::{self, Topology, TopologyError};
 use drive::IdentityError;
 use env::Random;
@@ -120,10 +121,11 @@ pub struct ClusterNode {
 
 impl ClusterNode {
     /// Opens the node in the data directory `path`, with its drives and its voter, and serves its cluster port.
-    /// `cache_bytes` is the cache of its metadata store.
+    /// `cache_bytes` is the cache of its metadata store. Its drives grow to `drive_bytes`, if that is given.
     pub async fn start(
         path: &Path,
         cache_bytes: u64,
+        drive_bytes: Option<u64>,
         random: Arc<dyn Random>,
     ) -> Result<Arc<Self>, NodeError> {
         let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
@@ -131,6 +133,10 @@ impl ClusterNode {
         let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         let listener = bind(record.address).await?;
+        if let Some(bytes) = drive_bytes {
+            let is_upgraded = state.snapshot.cluster_version() >= namespace::VERSION_2;
+            crate::bays::grow_drives(path, &state.cluster, bytes, is_upgraded, &*random).await;
+        }
         let topology = watch::Sender::new(Arc::new(topology));
         let identity = Identity::new(&state.credentials)?;
         let known = topology.subscribe();
@@ -171,8 +177,8 @@ impl ClusterNode {
             converged => converged?,
         }
         node.renew_if_invalid().await?;
-        let services =
-            [peers::serve(&node), raft_links::serve(&node), join::serve(&node), upgrade::serve(&node)];
+        let services = [peers::serve(&node), raft_links::serve(&node), upgrade::serve(&node)];
+        let services = (services, join::serve(&node));
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {
             let mut tasks = node.tasks.lock();
@@ -274,7 +280,7 @@ impl ClusterNode {
 
 fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
     let document = snapshot.documents.get(topology::DOCUMENT).ok_or("the cluster's topology is missing")?;
-    snapshot::decode(&document.content)
+    Topology::decode(&document.content)
 }
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {

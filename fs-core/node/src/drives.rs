@@ -4,12 +4,15 @@
 //! shards move to their new replicas. After a crash, the next start resumes from the stored cluster map.
 
 mod damage;
+mod metadata_moves;
+mod resize;
 
-use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, bay_of, newest, next_generation};
+use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, next_generation};
 use crate::shards::{self, Shards};
-use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, MapError};
+use cluster::{CellState, DomainId, DriveInfo, DriveState, MapError};
 use control::cluster_map::{self, ClusterLayout, weight};
 use control::data_directory::DataDirectoryError;
+use control::topology::drive_number;
 use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
@@ -19,8 +22,9 @@ use namespace::Namespace;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
-use types::{DriveId, GroupId, ShardId};
+use types::{DriveId, ShardId};
 
 /// The number of applied commands that all shards together keep in memory and in their logs.
 pub(crate) const APPLIED_COMMANDS_MAX: u64 = 1 << 16;
@@ -53,6 +57,8 @@ pub struct DriveManager {
     /// Held through every change.
     changing: AsyncMutex<()>,
     changed: Notify,
+    /// The epoch with which a mirror's log replica was invalidated in this run.
+    invalidated: AtomicU64,
 }
 
 /// A damaged replica found in this run, or the reason why a drive is not in use.
@@ -65,7 +71,7 @@ pub struct DriveFault {
     pub repaired: bool,
 }
 
-/// Why a drive was not failed or replaced.
+/// Why the drives were not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DriveChangeError {
     /// No bay has this number.
@@ -80,6 +86,9 @@ pub enum DriveChangeError {
     /// Too little redundancy would be left.
     #[error("without drive {0} data would be lost: {1}")]
     WouldLoseData(u32, String),
+    /// The change does not fit the node's state; the text says why.
+    #[error("{0}")]
+    Refused(String),
     /// The bay has no drive ids left.
     #[error("the bay of drive {0} has no drive ids left")]
     IdsExhausted(u32),
@@ -113,11 +122,14 @@ impl DriveSet {
     pub async fn open(
         layout: ClusterLayout,
         settings: &DriveSettings,
-        bays: u16,
         complete: bool,
     ) -> Result<DriveSet, BayError> {
-        let found = (0..bays).filter_map(|number| Some((number, newest(&layout.map, number)?)));
-        let (failed, up): (Vec<_>, Vec<_>) = found.partition(|(_, info)| info.state == DriveState::Failed);
+        let found = (0..layout.bays()).filter_map(|number| Some((number, layout.drive_in(number)?)));
+        let (removed, found): (Vec<_>, Vec<_>) =
+            found.partition(|(_, info)| info.state == DriveState::Removed);
+        join_all(removed.into_iter().map(|(number, info)| settings.erase(number, info.id))).await;
+        let (failed, up): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|(_, info)| info.state == DriveState::Failed);
         let inspecting = up.into_iter().map(|(number, info)| {
             let fresh = !complete && !settings.path(number).join("identity").exists();
             settings.inspect(number, info.id, fresh).map_ok(move |inspected| (inspected, fresh))
@@ -179,21 +191,16 @@ impl DriveSet {
         self.bay(placement.drive).filter(|bay| bay.serves())?.open.as_ref().ok()
     }
 
-    fn serves(&self, drive: DriveId) -> bool {
+    /// Whether a drive takes reads and writes.
+    pub fn serves(&self, drive: DriveId) -> bool {
         self.bay(drive).is_some_and(Bay::serves)
     }
 
-    /// The number of cells of a group that lack chunks or cannot serve them now.
-    fn damage(&self, map: &ClusterMap, group: GroupId) -> usize {
-        let whole = |cell: &&cluster::Cell| cell.state == CellState::Serving && self.serves(cell.drive);
-        map.group(group).map_or(0, |group| group.cells.len() - group.cells.iter().filter(whole).count())
-    }
-
-    /// The largest number of incomplete or unavailable cells in any group.
+    /// The largest number of incomplete or unavailable cells in any row. Parity that a former table lacks counts as
+    /// such cells.
     pub fn worst_damage(&self) -> usize {
-        let groups = 0..self.layout.map.groups.len();
-        // At most 4,096 groups.
-        groups.map(|n| self.damage(&self.layout.map, GroupId(n as u16))).max().unwrap_or(0)
+        let map = &self.layout.map;
+        map.scheme.parity().saturating_add_signed(-map.margin(|drive| self.serves(drive)))
     }
 
     /// The usable replicas of a shard's log.
@@ -258,9 +265,9 @@ impl DriveSet {
         shards.iter().cloned().map(left).reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or_default()
     }
 
-    /// The number of log replicas that must take part: a majority.
+    /// The number of log replicas that must take part.
     fn log_quorum(&self) -> usize {
-        self.layout.log_replicas.len() / 2 + 1
+        metadata::log_quorum(self.layout.log_replicas.len())
     }
 
     /// Whether a drive has cells that are being filled.
@@ -277,7 +284,7 @@ impl DriveSet {
                 .layout
                 .store_replicas
                 .iter()
-                .map(|placement| bay_of(placement.drive).to_string())
+                .map(|placement| drive_number(placement.drive).to_string())
                 .collect();
             return Err(format!(
                 "none of the drives that hold the metadata store ({}) can be used",
@@ -323,6 +330,7 @@ impl DriveManager {
             current: RwLock::new(Arc::new(current)),
             changing: AsyncMutex::default(),
             changed: Notify::new(),
+            invalidated: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -382,12 +390,14 @@ impl DriveManager {
         let info = current.layout.map.drive(bay.drive).ok_or(DriveChangeError::NoSuchDrive(number))?;
         let id = next_generation(info.id).ok_or(DriveChangeError::IdsExhausted(number))?;
         self.settings.clear(bay.number, failed).await?;
-        let fresh = self.settings.create(bay.number, id).await?;
+        let share = info.weight;
+        let bytes =
+            if share == weight(self.settings.bytes) { self.settings.bytes } else { u64::from(share) << 20 };
+        let fresh = DriveSettings { bytes, ..self.settings.clone() }.create(bay.number, id).await?;
         if let Ok(open) = &fresh.open {
             open.peer.call(DriveRequest::Fence { writer: self.writer }).await?;
         }
         let mut next = DriveSet::clone(&self.current());
-        let share = weight(self.settings.bytes);
         next.layout.map.add_drive(DriveInfo {
             id,
             domain: DomainId(u32::from(bay.number)),
@@ -474,6 +484,7 @@ impl DriveManager {
             tracing::warn!(log_replicas = ?next.layout.log_replicas, store_replicas = ?next.layout.store_replicas, "moving metadata replicas");
             self.install(next).await?;
         }
+        self.isolate_mirror_half().await?;
         self.drop_unassigned_stores().await;
         Ok(())
     }
@@ -515,17 +526,6 @@ impl DriveManager {
             shards::reopen(&self.shards, configs).await.map_err(DriveChangeError::Shard)?;
         }
         Ok(())
-    }
-
-    /// Marks cells as rebuilt. Each is given as group, position and the epoch under which it was filled.
-    pub async fn filled(&self, cells: &[(GroupId, usize, u64)]) -> Result<(), DriveChangeError> {
-        let _guard = self.changing.lock().await;
-        let mut next = DriveSet::clone(&self.current());
-        let mut any = false;
-        for &(group, cell, epoch) in cells {
-            any |= next.layout.map.filled(group, cell, epoch);
-        }
-        if any { self.install(next).await } else { Ok(()) }
     }
 
     /// Closes the shards, then the drives.

@@ -17,6 +17,9 @@ pub async fn run(drives: Arc<DriveManager>) {
         if let Err(error) = drives.move_failed_replicas().await {
             tracing::error!(%error, "failed metadata replicas could not be moved");
         }
+        if let Err(error) = drives.settle_replicas().await {
+            tracing::error!(%error, "the metadata replicas could not follow the drives and the protection");
+        }
         tokio::select! {
             () = changed => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}

@@ -149,7 +149,7 @@ impl LocalShard {
     }
 
     /// Closes the shard and opens it with `config`. Readers and writers wait meanwhile.
-    async fn reopen(self, config: ShardConfig) -> Result<(), String> {
+    async fn reopen(self, config: ShardConfig, is_joint: bool) -> Result<(), String> {
         let inner = self.0.clone();
         let _exclusive = self.0.commands.write().await;
         // The shard's thread runs the continuations of answered commands, which may read the shard. Let them
@@ -167,7 +167,7 @@ impl LocalShard {
                 {
                     tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
                 }
-                Shard::open(config).await
+                if is_joint { Shard::open_joint(config).await } else { Shard::open(config).await }
             });
             let result = opened.map(Arc::new).map_err(|error| error.to_string());
             let outcome = result.as_ref().map(|_| ()).map_err(Clone::clone);
@@ -240,11 +240,20 @@ pub async fn open(
 
 /// Reopens all shards concurrently. Returns the first error after all have been tried.
 pub(crate) async fn reopen(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
+    reopen_all(shards, configs, false).await
+}
+
+/// [`reopen`] with [`Shard::open_joint`].
+pub(crate) async fn reopen_joint(shards: &Shards, configs: Vec<ShardConfig>) -> Result<(), String> {
+    reopen_all(shards, configs, true).await
+}
+
+async fn reopen_all(shards: &Shards, configs: Vec<ShardConfig>, is_joint: bool) -> Result<(), String> {
     let mut opening = JoinSet::new();
     for config in configs {
         if let Some(shard) = shards.members().find(|(id, _)| *id == config.id).and_then(|(_, it)| it.single())
         {
-            opening.spawn(shard.clone().reopen(config));
+            opening.spawn(shard.clone().reopen(config, is_joint));
         }
     }
     let mut result = Ok(());

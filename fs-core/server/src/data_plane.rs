@@ -106,7 +106,9 @@ async fn usage_of(store: &StripeStore) -> Usage {
     Usage { total, free, room, unused, held_back }
 }
 
-fn placed(place: StripePlace) -> PlacedStripe {
+/// The inverse of [`stripe_place`].
+#[must_use]
+pub fn placed(place: StripePlace) -> PlacedStripe {
     PlacedStripe {
         stripe: place.stripe,
         group: place.group,
@@ -169,7 +171,7 @@ impl Stripes for DataPlane {
                 return Err(StripeError::Failed("too many drives are out of reach".to_owned()));
             }
         }
-        let group = self.store.pick_group();
+        let group = self.store.pick_group(stripe);
         let written = self.store.write_for(purpose, stripe, group, data).await;
         if let Ok(place) = &written {
             let mut usage = self.usage.lock();
@@ -225,6 +227,10 @@ impl Stripes for DataPlane {
         };
         let next = listing.next.map(|at| ListFrom { group: at.group, stripe: at.stripe });
         Ok(StripePage { stripes: listing.stripes.into_iter().map(listed).collect(), next })
+    }
+
+    fn is_reencoding(&self, group: types::GroupId) -> bool {
+        !self.store.is_current(group)
     }
 
     fn usage(&self) -> Usage {

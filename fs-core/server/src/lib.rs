@@ -32,6 +32,7 @@ mod propose;
 mod read_cache;
 mod recall;
 mod removals;
+mod restripe;
 mod routing;
 mod sessions;
 pub mod sim;
@@ -42,7 +43,7 @@ mod version;
 mod watch;
 mod writeback;
 
-pub use data_plane::{AskRoom, DataPlane, stripe_place};
+pub use data_plane::{AskRoom, DataPlane, placed, stripe_place};
 pub use maintenance::{Background, Check, Checks, OnDrives, ScrubReport, Taken};
 pub use ops::{FilesystemUsage, Space};
 pub use parts::{
@@ -54,6 +55,7 @@ pub use recall::coherent::Coherent;
 pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;
 pub use removals::{FilesystemRemoval, RemoveError};
+pub use restripe::StripeTotals;
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};

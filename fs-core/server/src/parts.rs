@@ -315,6 +315,12 @@ pub trait Stripes: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<StripePage, StripeError>> + Send;
 
+    /// Whether the stripes of `group` await re-encoding. Chunks that such a stripe has in another group may be about
+    /// to be committed, and must not be freed as leftovers. Ask after listing them.
+    fn is_reencoding(&self, _group: GroupId) -> bool {
+        false
+    }
+
     /// The most recently cached capacity.
     fn usage(&self) -> Usage;
 

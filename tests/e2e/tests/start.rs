@@ -109,7 +109,7 @@ fn the_shape_comes_from_the_data_and_an_option_that_differs_gets_a_warning() {
         (&["--protection", "2+1"], None),
         (&["--drives", "1"], Some("ignoring `drives` = 1")),
         (&["--protection", "4+2"], Some("ignoring `protection` = 4+2")),
-        (&["--drive-size", "128M"], Some("ignoring `drive_size` = 128M")),
+        (&["--drive-size", "64M"], None),
     ] {
         let mut daemon = start(folder.path(), flags);
         let log = daemon.log();

@@ -101,6 +101,41 @@ impl Control for NodeAdmin {
         self.change_drive(ControlCall::drive_replace { id }, is_replaced).await
     }
 
+    async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
+        let node = self.context.node.clone();
+        crate::layout_admin::require_upgrade(node.cluster_version())?;
+        self.heads().await?;
+        // It runs to its end even if the caller goes away.
+        let added =
+            tokio::spawn(async move { node.add_drive(request.path.as_ref(), request.size).await }).await;
+        let added = added.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
+        let drive = added.map_err(control_error)?;
+        let mut topology = self.context.node.watch_topology();
+        let is_in_map = |now: &Arc<Topology>| now.is(drive, cluster::DriveState::Up);
+        drop(tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(is_in_map)).await);
+        let id = control::topology::drive_number(drive);
+        let listed = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);
+        listed.ok_or_else(|| {
+            ControlError::new(ErrorKind::Failed, format!("drive {id} was added, but is not listed"))
+        })
+    }
+
+    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        let drive = self.context.node.topology().drive_numbered(id).ok();
+        let is_leaving = |now: &Topology| drive.is_some_and(|drive| !now.is(drive, cluster::DriveState::Up));
+        self.change_drive(ControlCall::drive_remove { id }, is_leaving).await
+    }
+
+    /// Answered here, since the owner may run an older release.
+    async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        Ok(super::owner_api::upgrade_status(&self.context.node).await)
+    }
+
+    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        self.context.node.check_releases().await.map_err(control_error)?;
+        self.change(ControlCall::upgrade_finish {}).await
+    }
+
     async fn placement(&self, _: String) -> Result<admin::ChunkPlaces, ControlError> {
         Err(ControlError::not_yet("explain placement in a cluster"))
     }

@@ -1,20 +1,22 @@
 //! `cluster create` and `cluster join` on a single node.
 //!
 //! The command obtains the node's first state. The daemon then stops serving, stores that state and restarts.
-//! The new node formats its drives again, so it must hold no files, when asked and when it has stopped.
+//! A node that joins formats its drives again, so it must hold no files, when asked and when it has stopped. The
+//! first node of a cluster keeps the files that it has, with its identity, its drives and one metadata replica.
 
 use super::control_error;
-use crate::core::{DEFAULT_FILESYSTEM, Files, Shared};
+use crate::core::{Core, DEFAULT_FILESYSTEM, Files, Shared};
 use crate::heads::Settings;
 use admin::{ControlError, CreateCluster, ErrorKind, JoinCluster, NodeReport, NodeState};
 use bytes::Bytes;
 use cluster::Scheme;
 use config::{CLUSTER_PORT, Config};
-use control::node_directory::NodeDirectory;
+use control::node_directory::{self, NodeDirectory};
 use control::tokens::JoinToken;
-use control::topology::Applicant;
+use control::topology::{Adopted, Applicant, Topology};
 use env::SystemRandom;
 use node::cluster_node::join::{self, Enrolment};
+use node::drives::DriveManager;
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -27,26 +29,33 @@ const DEFAULT_NODES: u16 = 3;
 /// An address reserved for documentation (RFC 5737), which only the default route leads to.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), CLUSTER_PORT);
 
+/// The number of nodes and the protection of a new cluster.
+type Shape = (u16, Option<Scheme>);
+
+/// What the daemon does when it has stopped.
+enum Plan {
+    Format(Box<Enrolment>),
+    /// The topology is made then, since the cluster map may change until then.
+    KeepFiles(Applicant, Shape),
+}
+
 /// Makes this single node a node of a cluster.
 pub(crate) struct Enroller {
     config: Config,
     former_cluster: [u8; 16],
     files: Arc<Files>,
+    drives: Arc<DriveManager>,
     shared: Arc<Shared>,
     /// Locked through each command.
-    enrolment: Mutex<Option<Enrolment>>,
+    enrolment: Mutex<Option<Plan>>,
     enrolled: Notify,
 }
 
 impl Enroller {
-    pub(crate) fn new(
-        config: &Config,
-        former_cluster: [u8; 16],
-        files: Arc<Files>,
-        shared: Arc<Shared>,
-    ) -> Self {
+    pub(crate) fn new(config: &Config, former_cluster: [u8; 16], core: &Core, shared: Arc<Shared>) -> Self {
         let (enrolment, enrolled) = (Mutex::default(), Notify::new());
-        Enroller { config: config.clone(), former_cluster, files, shared, enrolment, enrolled }
+        let (files, drives) = (core.files.clone(), core.drives.clone());
+        Enroller { config: config.clone(), former_cluster, files, drives, shared, enrolment, enrolled }
     }
 
     pub(crate) async fn create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
@@ -54,8 +63,15 @@ impl Enroller {
         let applicant = self.applicant(request.address, request.domain, ELSEWHERE)?;
         let slot = self.begin().await?;
         let shape = (request.nodes.unwrap_or(DEFAULT_NODES), scheme);
+        if self.check_empty().await.is_err() || self.has_resized() {
+            crate::layout_admin::require_upgrade(self.files.cluster_version())?;
+            let voter = self.drives.voter_replica().map_err(crate::api::refused)?;
+            // A trial, so that the caller learns of a refusal.
+            self.adopted(voter, &applicant, shape).await?;
+            return Ok(self.finish(slot, applicant.clone(), Plan::KeepFiles(applicant, shape)));
+        }
         let enrolment = join::create(&applicant, shape, self.settings()?, &SystemRandom).await;
-        Ok(self.finish(slot, applicant, enrolment.map_err(control_error)?))
+        Ok(self.finish(slot, applicant, Plan::Format(Box::new(enrolment.map_err(control_error)?))))
     }
 
     /// Runs to its end even if the caller goes away, because the cluster may have admitted this node by then.
@@ -65,12 +81,17 @@ impl Enroller {
         let applicant = self.applicant(request.address, request.domain, first)?;
         let joining = tokio::spawn(async move {
             let slot = self.begin().await?;
+            self.check_empty().await?;
+            if self.has_resized() {
+                let why = "a drive of this node was removed; join with an empty data directory";
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
             let own = self.settings()?;
             let enrolment = join::join(applicant.clone(), &token).await.map_err(control_error)?;
             for (name, _) in own {
                 tracing::warn!("the cluster's {name} replace this node's");
             }
-            Ok(self.finish(slot, applicant, enrolment))
+            Ok(self.finish(slot, applicant, Plan::Format(Box::new(enrolment))))
         });
         joining.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
     }
@@ -80,19 +101,50 @@ impl Enroller {
         self.enrolled.notified().await;
     }
 
-    /// Stores the node's first state, if a command has succeeded. All servers must have stopped.
-    pub(crate) async fn commit(&self) -> Result<(), Box<dyn Error>> {
-        let Some(enrolment) = self.enrolment.lock().await.take() else { return Ok(()) };
-        match self.check_empty().await {
-            Ok(_) => NodeDirectory::enrol(&self.config.data, &enrolment.into_state(self.former_cluster))?,
-            Err(error) => {
-                tracing::error!(%error, "a client wrote meanwhile, so this daemon stays a single node")
+    /// Closes the core, and stores the node's first state if a command has succeeded. All servers must have stopped.
+    pub(crate) async fn close(&self, core: Core) -> Result<(), Box<dyn Error>> {
+        let plan = self.enrolment.lock().await.take();
+        let state = match plan {
+            None => return core.close().await,
+            Some(Plan::Format(enrolment)) => {
+                let is_empty = self.check_empty().await;
+                core.close().await?;
+                is_empty.map(|_| enrolment.into_state(self.former_cluster))
             }
+            Some(Plan::KeepFiles(applicant, shape)) => {
+                match core.close_after(async |drives| drives.hand_over().await).await? {
+                    Ok(voter) => self.adopted(voter, &applicant, shape).await,
+                    Err(error) => Err(crate::api::refused(error)),
+                }
+            }
+        };
+        match state {
+            Ok(state) => NodeDirectory::enrol(&self.config.data, &state)?,
+            Err(error) => tracing::error!(%error, "this daemon stays a single node"),
         }
         Ok(())
     }
 
-    async fn begin(&self) -> Result<MutexGuard<'_, Option<Enrolment>>, ControlError> {
+    /// This node's first state in a cluster that keeps its files.
+    async fn adopted(
+        &self,
+        voter: (types::DriveId, Adopted),
+        applicant: &Applicant,
+        shape: Shape,
+    ) -> Result<node_directory::NodeState, ControlError> {
+        let topology = Topology::adopt(&self.drives.current().layout, voter, applicant, shape);
+        let topology = topology.map_err(|error| control_error(error.into()))?;
+        let epoch = u32::try_from(self.drives.writer().epoch).map_err(invalid)?;
+        join::adopt(&topology, epoch, self.settings()?).await.map_err(control_error)
+    }
+
+    /// Whether a bay has been given up, so that the drives cannot simply be formatted again.
+    fn has_resized(&self) -> bool {
+        let current = self.drives.current();
+        current.bays.len() != usize::from(current.layout.bays())
+    }
+
+    async fn begin(&self) -> Result<MutexGuard<'_, Option<Plan>>, ControlError> {
         let slot = self.enrolment.lock().await;
         if slot.is_some() {
             return Err(ControlError::new(
@@ -100,20 +152,20 @@ impl Enroller {
                 "this daemon is restarting as a cluster node",
             ));
         }
-        if self.shared.mounts_of(self.check_empty().await?) > 0 {
+        let filesystems = self
+            .files
+            .filesystems()
+            .await
+            .map_err(|error| crate::core_admin::failed("filesystems", error))?;
+        if filesystems.iter().any(|(_, fs)| self.shared.mounts_of(*fs) > 0) {
             return Err(ControlError::new(ErrorKind::Conflict, "this node is mounted: unmount it first"));
         }
         Ok(slot)
     }
 
-    fn finish(
-        &self,
-        mut slot: MutexGuard<'_, Option<Enrolment>>,
-        applicant: Applicant,
-        enrolment: Enrolment,
-    ) -> NodeReport {
-        let id = enrolment.node();
-        *slot = Some(enrolment);
+    fn finish(&self, mut slot: MutexGuard<'_, Option<Plan>>, applicant: Applicant, plan: Plan) -> NodeReport {
+        let id = if let Plan::Format(enrolment) = &plan { enrolment.node() } else { 1 };
+        *slot = Some(plan);
         self.enrolled.notify_one();
         let (address, port) = (applicant.address.ip().to_string(), Some(applicant.address.port()));
         NodeReport {
@@ -142,7 +194,7 @@ impl Enroller {
         }
         Err(ControlError::new(
             ErrorKind::Conflict,
-            "this node holds files or filesystems, and a cluster formats its drives: delete them, or use an empty data directory",
+            "this node holds files or filesystems, and joining a cluster formats its drives: delete them, or use an empty data directory",
         ))
     }
 
@@ -180,7 +232,11 @@ impl Enroller {
                 CLUSTER_PORT,
             ),
         };
-        Ok(Applicant { address, label, bays: self.config.drives, drive_bytes: self.config.drive_size.0 })
+        // All drives of a joining node are formatted with one size. Each must fit where its predecessor was.
+        let current = self.drives.current();
+        let smallest = current.bays.iter().map(|bay| bay.size).filter(|size| *size > 0).min();
+        let drive_bytes = smallest.unwrap_or(self.config.drive_size.0);
+        Ok(Applicant { address, label, bays: current.layout.bays(), drive_bytes })
     }
 }
 

@@ -4,7 +4,7 @@
 //! current run has passed this check, its drives do not count towards the redundancy.
 
 use crate::core::Files;
-use crate::rebuild::{cells_of, page, repair};
+use crate::rebuild::{StripeWalk, cells_of, repair};
 use cluster::CellState;
 use control::topology::node_of_drive;
 use data::ChunkPeer;
@@ -16,7 +16,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use types::{ChunkId, StripeId};
+use types::ChunkId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
@@ -62,29 +62,25 @@ async fn check(ownership: &Ownership, files: &Files, node: u32) -> Result<(), Fa
         }
     }
     let (map, mut rewritten, mut lacking) = (store.map(), 0, 0);
-    for (_, fs) in files.filesystems().await? {
-        let mut from = Some(StripeId(0)).filter(|_| !present.is_empty());
-        while let Some(at) = from {
-            let (stripes, next) = page(files, fs, at).await?;
-            from = next;
-            for stripe in stripes {
-                let is_missing = |&(cell, index): &(usize, u8)| {
-                    let key =
-                        ChunkKey { group: stripe.group, chunk: ChunkId { stripe: stripe.stripe, index } };
-                    let cell = map.group(stripe.group).and_then(|group| group.cells.get(cell));
-                    let keys = cell
-                        .filter(|cell| cell.state == CellState::Serving)
-                        .and_then(|cell| present.get(&cell.drive));
-                    keys.is_some_and(|keys: &Vec<ChunkKey>| keys.binary_search(&key).is_err())
-                };
-                // A stripe that is newer than the listing gets here too, and is found to be whole.
-                if let Some((_, index)) = cells_of(&stripe).zip(0u8..).find(is_missing) {
-                    let repaired = repair(store, files, fs, stripe).await;
-                    rewritten += repaired.written;
-                    lacking += u64::from(repaired.away.contains(&index));
-                }
+    let mut walk = StripeWalk::new(files).await?;
+    while !present.is_empty()
+        && let Some((fs, stripes)) = walk.next().await?
+    {
+        for stripe in stripes {
+            let is_missing = |&(cell, index): &(usize, u8)| {
+                let key = ChunkKey { group: stripe.group, chunk: ChunkId { stripe: stripe.stripe, index } };
+                let cell = map.row(stripe.group, stripe.stripe).and_then(|group| group.cells.get(cell));
+                let keys = cell
+                    .filter(|cell| cell.state == CellState::Serving)
+                    .and_then(|cell| present.get(&cell.drive));
+                keys.is_some_and(|keys: &Vec<ChunkKey>| keys.binary_search(&key).is_err())
+            };
+            // A stripe that is newer than the listing gets here too, and is found to be whole.
+            if let Some((_, index)) = cells_of(&stripe).zip(0u8..).find(is_missing) {
+                let repaired = repair(store, files, fs, stripe).await;
+                rewritten += repaired.written;
+                lacking += u64::from(repaired.away.contains(&index));
             }
-            tokio::task::yield_now().await;
         }
     }
     if rewritten > 0 {

@@ -53,7 +53,7 @@ impl OwnerAdmin {
         let (observed, map) = (self.ownership.observe(&reports), self.ownership.store().map());
         let topology = self.context.node.topology();
         let to_spare = topology.layout.as_ref().and_then(|layout| observed.voters_to_spare(&layout.voters));
-        let is_redundant = to_spare.is_some_and(|left| left >= map.scheme.parity());
+        let is_redundant = to_spare.is_some_and(|left| left >= topology.scheme.parity());
         let drives = || reports.values().flat_map(|report| &report.drives);
         let mut faults = Vec::new();
         for drive in drives() {
@@ -76,6 +76,10 @@ impl OwnerAdmin {
         // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
         let certain = Observed { unchecked: BTreeSet::new(), ..observed.clone() }.worst_damage(&map);
         let damage = observed.worst_damage(&map).min(map.scheme.parity().max(certain));
+        // The stripes of a former single node survive no node's failure until they have been spread.
+        let margin = map.scheme.parity() as isize - damage as isize;
+        let margin = if map.tables.iter().any(|table| table.per_drive) { margin.min(0) } else { margin };
+        let damage = topology.scheme.parity().saturating_add_signed(-margin);
         for drive in drives().filter(|drive| observed.unchecked.contains(&node_of_drive(drive.id))) {
             if drive.serves() && map.drive(drive.id).is_some() {
                 let reason = "its node has started, and its chunks are being checked".to_owned();
@@ -84,7 +88,7 @@ impl OwnerAdmin {
         }
         let in_map = drives().filter(|drive| map.drive(drive.id).is_some());
         Ok(StorageStatus {
-            parity: map.scheme.parity(),
+            parity: topology.scheme.parity(),
             damage,
             // The owner answers, so a majority works, if only with a voter that is being replaced.
             metadata_failures_left: Some(to_spare.unwrap_or(0)),
@@ -96,6 +100,12 @@ impl OwnerAdmin {
             faults,
         })
     }
+}
+
+/// The cluster version and the releases, as any node sees them.
+pub(super) async fn upgrade_status(node: &node::cluster_node::ClusterNode) -> admin::UpgradeStatus {
+    let releases = node.releases().await.into_iter().map(|(id, release)| (id, node.is_up(id), release));
+    crate::layout_admin::upgrade_status(node.cluster_version(), releases)
 }
 
 impl Control for OwnerAdmin {
@@ -123,6 +133,9 @@ impl Control for OwnerAdmin {
         let mut drives = Vec::new();
         for node in topology.members() {
             for (bay, &id) in node.drives.iter().enumerate() {
+                if map.is(id, cluster::DriveState::Removed) {
+                    continue;
+                }
                 let report =
                     reports.get(&node.id).and_then(|all| all.drives.iter().find(|drive| drive.id == id));
                 let stat = report.and_then(|report| report.stat.as_ref().ok());
@@ -134,6 +147,7 @@ impl Control for OwnerAdmin {
                         _ if topology.has_failed(id) => DriveState::Failed,
                         None => DriveState::Missing,
                         Some(stat) if stat.failed => DriveState::Failed,
+                        Some(_) if map.is(id, cluster::DriveState::Draining) => DriveState::Draining,
                         Some(_) if is_filling => DriveState::Filling,
                         Some(_) => DriveState::Serving,
                     },
@@ -168,6 +182,30 @@ impl Control for OwnerAdmin {
             .map_err(control_error)?;
         // A drive that takes longer to format shows its outcome in `drive list`.
         timeout(FORMAT_TIMEOUT, self.formatted(id)).await.unwrap_or(Ok(()))
+    }
+
+    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
+        let drain =
+            self.ownership.change(|now, observed| now.drain(&[now.drive_numbered(id)?], stored, observed));
+        drain.await.map_err(control_error)
+    }
+
+    async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
+        let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
+        let drain = self.ownership.change(|now, observed| now.drain(&now.drives_of(id)?, stored, observed));
+        drain.await.map_err(control_error)
+    }
+
+    async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
+        let (scheme, stored, _still) =
+            self.core.prepare_protection(&self.ownership.store().map(), &request).await?;
+        self.ownership.change(|now, _| now.set_protection(scheme, stored)).await.map_err(control_error)
+    }
+
+    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        self.ownership.finish_upgrade().await.map_err(control_error)?;
+        Ok(upgrade_status(&self.context.node).await)
     }
 
     async fn node_remove(&self, id: u32) -> Result<(), ControlError> {

@@ -1,6 +1,7 @@
 //! Placement must be balanced, keep domains apart, and move nothing that need not move.
 
 use super::*;
+use crate::GROUPS_MAX;
 use proptest::prelude::*;
 
 fn drives(count: u32, per_domain: u32, weight: impl Fn(u32) -> u32) -> Vec<DriveInfo> {
@@ -139,10 +140,10 @@ fn a_cell_goes_from_lost_over_filling_to_serving_and_old_news_is_ignored() {
     let index = map.groups[0].cells.iter().position(|c| c.drive == DriveId(6)).unwrap();
     let filling = map.groups[0].cells[index];
     assert_eq!(filling.state, CellState::Filling);
-    assert!(!map.filled(GroupId(0), index, filling.epoch - 1));
-    assert!(map.filled(GroupId(0), index, filling.epoch));
-    assert!(!map.filled(GroupId(0), index, filling.epoch));
-    assert!(!map.filled(GroupId(99), 0, filling.epoch));
+    assert!(!map.filled(0, index, filling.epoch - 1));
+    assert!(map.filled(0, index, filling.epoch));
+    assert!(!map.filled(0, index, filling.epoch));
+    assert!(!map.filled(99, 0, filling.epoch));
     assert_eq!(map.fail_drive(DriveId(77)), Err(MapError::NoDrive(77)));
 }
 

@@ -6,8 +6,8 @@
 use super::{
     GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
 };
-use cluster::{Cell, CellState, ClusterMap, DriveState};
-use std::collections::BTreeSet;
+use cluster::{CellState, ClusterMap, DriveState};
+use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
 
 /// What the owner knows of the nodes at one moment.
@@ -21,6 +21,8 @@ pub struct Observed {
     pub overdue: BTreeSet<u32>,
     /// Working drives of nodes that answer.
     pub serving: BTreeSet<DriveId>,
+    /// Their sizes in bytes.
+    pub sizes: BTreeMap<DriveId, u64>,
     /// Those of them that can hold a voter.
     pub voter_drives: BTreeSet<DriveId>,
     /// Voters that their nodes cannot run.
@@ -30,15 +32,12 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// The largest number of incomplete, unreachable or unchecked cells in any stripe group.
+    /// The largest number of incomplete, unreachable or unchecked cells in any row. Parity that a former table lacks
+    /// counts as such cells.
     pub fn worst_damage(&self, map: &ClusterMap) -> usize {
-        let is_whole = |cell: &Cell| {
-            cell.state == CellState::Serving
-                && self.serving.contains(&cell.drive)
-                && !self.unchecked.contains(&node_of_drive(cell.drive))
-        };
-        let damage = map.groups.iter().map(|group| group.cells.iter().filter(|cell| !is_whole(cell)).count());
-        damage.max().unwrap_or(0)
+        let margin = map
+            .margin(|drive| self.serving.contains(&drive) && !self.unchecked.contains(&node_of_drive(drive)));
+        map.scheme.parity().saturating_add_signed(-margin)
     }
 
     /// How many more voters may fail; `None` if too few are current.
@@ -60,7 +59,8 @@ impl Topology {
                 continue;
             }
             // If the node returns, it formats these drives again and they are spares.
-            let renewed = in_use.iter().all(|drive| trial.renew(*drive).is_ok());
+            let mut staying = in_use.iter().filter(|drive| !self.is(**drive, DriveState::Draining));
+            let renewed = staying.all(|drive| trial.renew(*drive).is_ok());
             if renewed && trial.place_lost_cells(observed) == 0 {
                 *self = trial;
             }
@@ -69,16 +69,18 @@ impl Topology {
         self.move_voters(observed);
     }
 
-    /// Removes a node that is down, for good.
+    /// Removes a node that is down or drained, for good.
     pub fn remove_node(&mut self, id: u32, observed: &Observed) -> Result<(), TopologyError> {
-        let node = self.members().find(|node| node.id == id);
-        let drives = node.ok_or_else(|| TopologyError::NotFound(format!("node {id}")))?.drives.clone();
-        if observed.up.contains(&id) {
+        let drives = self.drives_of(id)?;
+        let is_drained = drives.is_empty() && self.voter_of(id).is_none();
+        if observed.up.contains(&id) && !is_drained {
             return Err(TopologyError::Conflict(format!(
-                "node {id} is up; only a node that is down can be removed"
+                "node {id} is up; run `plexus node drain {id}` first, and wait until it has no drives left"
             )));
         }
-        self.give_up(&drives, observed, &format!("node {id}"))?;
+        if !is_drained {
+            self.give_up(&drives, observed, &format!("node {id}"))?;
+        }
         self.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.removed = true);
         Ok(())
     }
@@ -115,15 +117,14 @@ impl Topology {
     /// The drive that is now in the bay with this number.
     pub fn drive_numbered(&self, number: u32) -> Result<DriveId, TopologyError> {
         let mut drives = self.members().flat_map(|node| node.drives.iter().copied());
-        let found = drives.find(|drive| drive_number(*drive) == number);
+        let found =
+            drives.find(|drive| drive_number(*drive) == number && !self.is(*drive, DriveState::Removed));
         found.ok_or_else(|| TopologyError::NotFound(format!("drive {number}")))
     }
 
     fn is_in_use(&self, drive: DriveId) -> bool {
-        self.layout.as_ref().is_some_and(|layout| {
-            let mut cells = layout.map.groups.iter().flat_map(|group| &group.cells);
-            cells.any(|cell| cell.drive == drive && cell.state != CellState::Lost)
-        })
+        let info = self.layout.as_ref().and_then(|layout| layout.map.drive(drive));
+        info.is_some_and(|info| info.state.is_in_service())
     }
 
     /// Marks drives as failed, unless data or metadata would be lost without `what`.
@@ -210,9 +211,11 @@ impl Topology {
             let free =
                 self.members().filter(|node| !taken.contains(&self.domain(node.id)) && !is_retiring(node.id));
             let mut drives = free.flat_map(|node| node.drives.iter().copied());
-            let Some(drive) =
-                drives.find(|drive| observed.voter_drives.contains(drive) && !self.has_failed(*drive))
-            else {
+            let Some(drive) = drives.find(|drive| {
+                observed.voter_drives.contains(drive)
+                    && !self.has_failed(*drive)
+                    && !self.is(*drive, DriveState::Draining)
+            }) else {
                 continue;
             };
             layout.replacements += 1;

@@ -25,6 +25,7 @@ fn observe(topology: &Topology, down: &[u32]) -> Observed {
     Observed {
         up: up().map(|node| node.id).collect(),
         overdue: down.iter().copied().collect(),
+        sizes: serving.iter().map(|drive| (*drive, 1 << 30)).collect(),
         voter_drives: serving.clone(),
         serving,
         unchecked: BTreeSet::new(),
@@ -132,4 +133,57 @@ fn the_stored_form_is_frozen() {
                   c0010680e001078080020880a0020980c0020a80e0020b8080030c80a0030d80c0030e80e0030f01010101640000";
     assert_eq!(hex, frozen);
     assert_eq!(crate::snapshot::decode(&bytes), Ok(topology));
+}
+
+/// Lets the planned changes run to their end, as if data and voters moved at once.
+fn settle(topology: &mut Topology) {
+    for _ in 0..4 {
+        topology.resize(&observe(topology, &[]));
+        let layout = topology.layout.as_mut().unwrap();
+        layout.retiring.clear();
+        if let Some(plan) = layout.map.plan_rebalance() {
+            layout.map.split(plan.parts);
+            assert!(layout.map.apply_moves(&plan.moves));
+        }
+        topology.finish_drains();
+    }
+    assert_eq!(Topology::decode(&topology.encode()).as_ref(), Ok(&*topology));
+}
+
+#[test]
+fn a_new_node_takes_over_from_a_drained_one() {
+    let mut topology = formed(3, 0);
+    let (drives, observed) = (topology.drives_of(2).unwrap(), observe(&topology, &[]));
+    assert!(topology.clone().drain(&drives, 0, &observed).is_err());
+    topology.admit(&applicant(4, None)).unwrap();
+    settle(&mut topology);
+    assert_eq!(nodes_with(&topology, CellState::Serving), [1, 2, 3, 4].into());
+    assert!(topology.clone().drain(&drives, 0, &observe(&topology, &[2])).is_err());
+    topology.drain(&drives, 0, &observe(&topology, &[])).unwrap();
+    assert!(topology.clone().remove_node(2, &observe(&topology, &[])).is_err());
+    settle(&mut topology);
+    assert_eq!(nodes_with(&topology, CellState::Serving), [1, 3, 4].into());
+    assert_eq!(voter_nodes(&topology), [1, 3, 4]);
+    topology.remove_node(2, &observe(&topology, &[])).unwrap();
+}
+
+#[test]
+fn the_voters_follow_the_parity() {
+    let mut topology = formed(3, 2);
+    settle(&mut topology);
+    for (scheme, voters) in [("2+2", 5), ("3+0", 1), ("3+1", 3)] {
+        topology.set_protection(scheme.parse().unwrap(), 0).unwrap();
+        settle(&mut topology);
+        assert_eq!(voter_nodes(&topology).into_iter().collect::<BTreeSet<_>>().len(), voters);
+    }
+}
+
+#[test]
+fn the_extended_form_is_frozen() {
+    let mut topology = Topology::new([1; 16], 1, Some(Scheme::NONE)).unwrap();
+    topology.admit(&applicant(1, None)).unwrap();
+    let first = topology.encode();
+    topology.layout.as_mut().unwrap().map.list_tables();
+    topology.adopted = Some(Adopted { log_since: 5, store_since: 6 });
+    assert_eq!(topology.encode(), [&[2], &first[..], &[1, 0, 2, 1, 1, 0, 0, 1, 5, 6]].concat());
 }

@@ -1,17 +1,16 @@
 //! Space: what there is, net of protection.
 
-use super::write::narrowest;
+use super::write::{cells_of, narrowest};
 use super::{DEADLINE, Inner};
 use crate::place::stored_bytes;
-use cluster::DriveState;
 use drive::{DriveReply, DriveRequest, Purpose};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use types::GroupId;
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
+use types::{GroupId, StripeId};
 
 /// What the drives said is good for this long.
 const FRESH: Duration = Duration::from_millis(10);
@@ -73,10 +72,15 @@ fn net(inner: &Inner) -> Capacity {
 
 /// The longest stripe of `data` data chunks that fits the free runs of all drives of a group, when
 /// there is space but in pieces that are too small; 0 when there is none.
-pub(super) async fn longest_stripe(inner: &Arc<Inner>, group: GroupId, data: usize, purpose: Purpose) -> u32 {
+pub(super) async fn longest_stripe(
+    inner: &Arc<Inner>,
+    (stripe, group): (StripeId, GroupId),
+    data: usize,
+    purpose: Purpose,
+) -> u32 {
     let view = inner.view();
     let mut chunk = CHUNK_BYTES_MAX as u64;
-    for cell in view.map.group(group).map_or(&[][..], |group| &group.cells) {
+    for cell in cells_of(&view, group, stripe) {
         let Some(drive) = view.drive_of(cell) else { continue };
         let Ok(DriveReply::Stat(stat)) = drive.call(DriveRequest::Stat, DEADLINE).await else { continue };
         let kept = match purpose {
@@ -90,14 +94,14 @@ pub(super) async fn longest_stripe(inner: &Arc<Inner>, group: GroupId, data: usi
     u32::try_from(chunk * data as u64).unwrap_or(u32::MAX)
 }
 
-/// Asks all drives that are up. Chunks are spread by weight, so the drive that will be full first
+/// Asks all drives in service. Chunks are spread by the drives' cells, so the drive that will be full first
 /// decides; one that does not answer, or takes no writes, is left out.
 async fn refresh(inner: &Arc<Inner>) {
     let view = inner.view();
     let mut asks = JoinSet::new();
-    for info in view.map.drives.iter().filter(|drive| drive.state == DriveState::Up) {
+    for info in view.map.drives.iter().filter(|drive| drive.state.is_in_service()) {
         let Some(drive) = view.drives.get(&info.id).cloned() else { continue };
-        let weight = u128::from(info.weight);
+        let weight = u128::from(view.shares.get(&info.id).copied().unwrap_or(0));
         asks.spawn(async move { (weight, drive.call(DriveRequest::Stat, DEADLINE).await) });
     }
     let (mut weights, mut writable, mut stored, mut held_back) = (0u128, 0u128, 0u64, 0u64);
@@ -111,6 +115,9 @@ async fn refresh(inner: &Arc<Inner>) {
         let Ok((weight, Ok(DriveReply::Stat(stat)))) = ended else { continue };
         weights += weight;
         stored = stored.saturating_add(stat.total.saturating_sub(stat.free));
+        if weight == 0 {
+            continue;
+        }
         total = least(total, stat.total.saturating_sub(stat.held_back), weight);
         // Stripes go around a drive that takes no writes, so it does not decide.
         if !stat.failed {

@@ -2,7 +2,7 @@
 
 use super::{DEADLINE, Inner};
 use crate::{DataError, StripePlace};
-use cluster::{CellState, ClusterMap, DriveState, Scheme};
+use cluster::{CellState, ClusterMap, Scheme};
 use drive::service::LIST_MAX;
 use drive::{ChunkInfo, ChunkKey, DriveReply, DriveRequest};
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ pub(super) async fn list(
     let view = inner.view();
     let mut found: BTreeMap<(StripeCursor, u32), ListedStripe> = BTreeMap::new();
     let mut horizon: Option<StripeCursor> = None;
-    for info in view.map.drives.iter().filter(|drive| drive.state == DriveState::Up) {
+    for info in view.map.drives.iter().filter(|drive| drive.state.is_in_service()) {
         let away = |why: String| DataError::Unavailable(format!("drive {}: {why}", info.id.0));
         let drive = view.drives.get(&info.id).ok_or_else(|| away("it is unreachable".into()))?;
         let request = DriveRequest::List { from: from.key(), limit: limit as u32 };
@@ -101,7 +101,7 @@ fn cursor(chunk: &ChunkInfo) -> StripeCursor {
     StripeCursor { group: chunk.key.group, stripe: chunk.key.chunk.stripe }
 }
 
-fn place(chunk: &ChunkInfo) -> Option<StripePlace> {
+pub(super) fn place(chunk: &ChunkInfo) -> Option<StripePlace> {
     let shape = chunk.shape;
     let scheme = Scheme::new(shape.data, shape.parity).ok()?;
     let (stripe, group) = (chunk.key.chunk.stripe, chunk.key.group);

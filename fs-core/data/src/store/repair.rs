@@ -96,6 +96,8 @@ async fn rewrite(
     index: usize,
     bad: &[usize],
 ) -> Result<bool, DataError> {
+    let mut change = inner.begin_change().await;
+    change.touches(&[*place]);
     let view = inner.view();
     let cells = place.cells(&view.map)?;
     let window = Window { first: 0, end: (place.chunk_length() as usize / BLOCK_BYTES) as u16 };

@@ -2,6 +2,7 @@
 
 mod crash;
 mod faults;
+mod moves;
 mod space;
 
 use super::*;
@@ -66,7 +67,7 @@ impl Bench {
     }
 
     async fn write(&self, id: u64, length: usize) -> StripePlace {
-        let group = self.stripes.pick_group();
+        let group = self.stripes.pick_group(StripeId(0));
         self.stripes.write(StripeId(id), group, content(id, length)).await.unwrap()
     }
 

@@ -5,7 +5,7 @@ use super::{DEADLINE, Drive, Inner, View, WRITE_DEADLINE, count};
 use crate::place::{chunk_length, data_chunks};
 use crate::{DataError, StripePlace};
 use bytes::Bytes;
-use cluster::{CellState, Scheme};
+use cluster::{Cell, CellState, Scheme};
 use drive::chunk::block_crcs;
 use drive::service::FREE_MAX;
 use drive::{ChunkKey, DriveError, DriveRequest, Purpose, WriteChunk};
@@ -21,46 +21,80 @@ const ATTEMPTS: usize = 4;
 /// Groups drawn when one is picked.
 const DRAWS: usize = 2;
 
-/// A group that is none of `tried`, when there is one.
-pub(super) fn pick_group(inner: &Inner, tried: &[GroupId]) -> GroupId {
+/// A group of the current table that is none of `tried`, when there is one.
+pub(super) fn pick_group(inner: &Inner, stripe: StripeId, tried: &[GroupId]) -> GroupId {
     let view = inner.view();
-    let groups = view.map.groups.len() as u64;
+    let table = view.map.table();
+    let groups = u64::from(table.groups);
+    let nth = |n: u64| GroupId(table.first_group + (n % groups) as u16);
+    let cells = |id: GroupId| cells_of(&view, id, stripe);
     let untried = |id: &GroupId| !tried.contains(id);
     let mut drawn: Vec<GroupId> =
-        (0..DRAWS).map(|_| GroupId(inner.random.below(groups) as u16)).filter(untried).collect();
-    let sick = drawn.iter().all(|&id| usable(&view, id).count_ones() as usize != view.map.scheme.width());
+        (0..DRAWS).map(|_| nth(inner.random.below(groups))).filter(untried).collect();
+    let sick = drawn.iter().all(|&id| usable(&view, cells(id)).count_ones() as usize != table.scheme.width());
     if sick {
         // Chance found nothing whole: look at all from a random one on.
         let start = inner.random.below(groups);
-        drawn.extend((0..groups).map(|n| GroupId(((start + n) % groups) as u16)).filter(untried));
+        drawn.extend((0..groups).map(|n| nth(start + n)).filter(untried));
     }
     let best = drawn.into_iter().min_by_key(|&id| {
-        let busy: u32 = view.map.group(id).map_or(0, |group| {
-            let drives = group.cells.iter().filter_map(|cell| view.drive_of(cell));
-            drives.map(|drive| drive.health.in_flight()).sum()
-        });
-        (std::cmp::Reverse(usable(&view, id).count_ones()), busy)
+        let drives = cells(id).iter().filter_map(|cell| view.drive_of(cell));
+        let busy: u32 = drives.map(|drive| drive.health.in_flight()).sum();
+        (std::cmp::Reverse(usable(&view, cells(id)).count_ones()), busy)
     });
-    best.unwrap_or(GroupId(0))
+    best.unwrap_or(nth(0))
 }
 
-/// The cells of a group that can take a chunk now, one bit each.
-fn usable(view: &View, group: GroupId) -> u32 {
-    let cells = view.map.group(group).map_or(&[][..], |group| &group.cells);
+/// The row that a stripe has in a group; no cells if there is no such group.
+pub(super) fn cells_of(view: &View, group: GroupId, stripe: StripeId) -> &[Cell] {
+    view.map.row(group, stripe).map_or(&[][..], |row| &row.cells)
+}
+
+/// The cells of a row that can take a chunk now, one bit each.
+fn usable(view: &View, cells: &[Cell]) -> u32 {
     let good = |drive: &Arc<Drive>| drive.health.takes_writes();
     (0u32..).zip(cells).filter(|(_, cell)| view.drive_of(cell).is_some_and(good)).map(|(n, _)| 1 << n).sum()
 }
 
-pub(super) fn can_write(view: &View) -> bool {
-    let parity = view.map.scheme.parity();
-    (0..view.map.groups.len()).any(|n| usable(view, GroupId(n as u16)).count_ones() as usize > parity)
+/// For each row of the current table, the number of its cells that can take a chunk now.
+fn usable_counts(view: &View) -> impl Iterator<Item = usize> {
+    view.map.groups[view.map.current_rows()].iter().map(|row| usable(view, &row.cells).count_ones() as usize)
 }
 
-/// The fewest cells of a group that can take a chunk now, of those groups that can take a stripe at all.
+pub(super) fn can_write(view: &View) -> bool {
+    usable_counts(view).any(|cells| cells > view.map.scheme.parity())
+}
+
+/// The fewest cells of a row that can take a chunk now, of those rows that can take a stripe at all.
 pub(super) fn narrowest(view: &View) -> usize {
     let wanted = view.map.scheme;
-    let cells = (0..view.map.groups.len()).map(|n| usable(view, GroupId(n as u16)).count_ones() as usize);
-    cells.filter(|cells| *cells > wanted.parity()).min().unwrap_or(wanted.width())
+    usable_counts(view).filter(|cells| *cells > wanted.parity()).min().unwrap_or(wanted.width())
+}
+
+/// Whether a cell's chunk is left to a later rebuild. A mirror of two drives has no other way to go on with one,
+/// and the map must say that the other is incomplete.
+fn is_deferred(view: &View, cell: &Cell) -> bool {
+    cell.state != CellState::Serving && view.drive_of(cell).is_none() && view.map.is_two_way_mirror()
+}
+
+/// Writes `data`, the content of `old`, into the current table.
+pub(super) async fn reencode(
+    inner: &Arc<Inner>,
+    old: &StripePlace,
+    data: &Bytes,
+    purpose: Purpose,
+) -> Result<StripePlace, DataError> {
+    let view = inner.view();
+    let table = view.map.table();
+    if table.has(old.group) {
+        return Err(DataError::Invalid(format!("stripe {} needs no re-encoding", old.stripe.0)));
+    }
+    let group = table.group_for(old.stripe);
+    // It can wait for a drive, and would stay narrow for good.
+    if (usable(&view, cells_of(&view, group, old.stripe)).count_ones() as usize) < table.scheme.width() {
+        return Err(DataError::Unavailable(format!("too few for {}", table.scheme)));
+    }
+    attempt(inner, (old.stripe, group), data, purpose, true).await
 }
 
 pub(super) async fn write(
@@ -78,14 +112,14 @@ pub(super) async fn write(
             data.len()
         )));
     }
-    if view.map.group(group).is_none() {
+    if view.map.table_of(group).is_none() {
         return Err(DataError::BadPlace(format!("no group {}", group.0)));
     }
     let (mut tried, mut worst) = (Vec::new(), None);
     let mut next = group;
-    while tried.len() < ATTEMPTS.min(view.map.groups.len()) {
+    while tried.len() < ATTEMPTS.min(usize::from(view.map.table().groups)) {
         tried.push(next);
-        match attempt(inner, stripe, next, &data, purpose).await {
+        match attempt(inner, (stripe, next), &data, purpose, false).await {
             Ok(place) => {
                 if tried.len() > 1 {
                     count(&inner.counters.rewritten);
@@ -105,11 +139,11 @@ pub(super) async fn write(
                 };
             }
         }
-        next = pick_group(inner, &tried);
+        next = pick_group(inner, stripe, &tried);
     }
     let error = worst.unwrap_or_else(|| DataError::Unavailable("no group could be tried".into()));
     if error == DataError::NoSpace {
-        let length_max = longest_stripe(inner, group, view.map.scheme.data(), purpose).await;
+        let length_max = longest_stripe(inner, (stripe, group), view.map.scheme.data(), purpose).await;
         if length_max > 0 && (length_max as usize) < data.len() {
             return Err(DataError::Narrow { length_max });
         }
@@ -127,7 +161,8 @@ pub(super) async fn write_run(
     let (mut places, mut rest) = (Vec::new(), data);
     while !rest.is_empty() {
         let part = rest.slice(..rest.len().min(most));
-        match write(inner, next_id(), pick_group(inner, &[]), part.clone(), Purpose::Ordinary).await {
+        let stripe = next_id();
+        match write(inner, stripe, pick_group(inner, stripe, &[]), part.clone(), Purpose::Ordinary).await {
             Ok(place) => {
                 rest = rest.slice(part.len()..);
                 places.push(place);
@@ -149,8 +184,13 @@ pub(super) async fn write_run(
 
 /// Decides how a stripe of this length is cut for the cells that are usable.
 fn cut(view: &View, stripe: StripeId, group: GroupId, length: u32) -> Result<StripePlace, DataError> {
-    let wanted = view.map.scheme;
-    let usable = usable(view, group);
+    // The protection may have changed since the group was picked.
+    let wanted = view.map.table_of(group).map_or(view.map.scheme, |table| table.scheme);
+    let row = cells_of(view, group, stripe);
+    let mut usable = usable(view, row);
+    if usable.count_ones() == 1 && row.len() == 2 && row.iter().any(|cell| is_deferred(view, cell)) {
+        usable = 0b11;
+    }
     let there = usable.count_ones() as usize;
     let data = data_chunks(length, wanted, there);
     if data == 0 {
@@ -168,22 +208,28 @@ fn cut(view: &View, stripe: StripeId, group: GroupId, length: u32) -> Result<Str
     Ok(StripePlace { stripe, group, scheme, cells, length })
 }
 
+/// `replace`: chunks of an earlier attempt may be there.
 async fn attempt(
     inner: &Arc<Inner>,
-    stripe: StripeId,
-    group: GroupId,
+    (stripe, group): (StripeId, GroupId),
     data: &Bytes,
     purpose: Purpose,
+    replace: bool,
 ) -> Result<StripePlace, DataError> {
+    let mut change = inner.begin_change().await;
     let view = inner.view();
     let place = cut(&view, stripe, group, data.len() as u32)?;
+    change.touches(&[place]);
     let cells = place.cells(&view.map)?;
     let chunks = encode(inner, &place, data)?;
     // Where there is no elsewhere, patience is all there is.
-    let deadline = if view.map.groups.len() == 1 { DEADLINE } else { WRITE_DEADLINE };
+    let deadline = if view.map.table().groups == 1 { DEADLINE } else { WRITE_DEADLINE };
     let mut writes = JoinSet::new();
     for (index, ((data, crcs), cell)) in chunks.into_iter().zip(&cells).enumerate() {
         let Some(drive) = view.drive_of(cell).cloned() else {
+            if is_deferred(&view, cell) {
+                continue;
+            }
             return Err(DataError::Unavailable(format!("drive {}", cell.drive.0)));
         };
         let request = WriteChunk {
@@ -192,7 +238,7 @@ async fn attempt(
             writer: inner.writer,
             data,
             crcs,
-            replace: false,
+            replace,
             purpose,
             verified: true,
         };
@@ -268,6 +314,8 @@ pub(super) fn encode(
 
 /// What came of each place, in their order. What can be freed is, also of a stripe that has chunks elsewhere.
 pub(super) async fn free(inner: &Arc<Inner>, places: &[StripePlace]) -> Vec<Result<(), DataError>> {
+    let mut change = inner.begin_change().await;
+    change.touches(places);
     let view = inner.view();
     let mut results: Vec<Result<(), DataError>> = vec![Ok(()); places.len()];
     let mut keys_of: BTreeMap<DriveId, Vec<(usize, ChunkKey)>> = BTreeMap::new();
@@ -278,6 +326,8 @@ pub(super) async fn free(inner: &Arc<Inner>, places: &[StripePlace]) -> Vec<Resu
                     keys_of.entry(cell.drive).or_default().push((n, place.key(index)));
                 }
             }
+            // A table is dropped when no chunk of it is left, which may be before its garbage is forgotten.
+            Err(_) if !view.map.tables.is_empty() && view.map.table_of(place.group).is_none() => {}
             Err(error) => results[n] = Err(error),
         }
     }

@@ -106,3 +106,38 @@ async fn make_and_close(path: &Path, drive: u32) {
     let (_made, store) = make(path, drive).await;
     store.close().await;
 }
+
+#[tokio::test]
+async fn a_grown_drive_keeps_its_chunks_and_its_fence() {
+    use crate::{ChunkKey, Shape, WriteChunk, Writer};
+    let (dir, random) = (tempfile::tempdir().unwrap(), env::SeededRandom::new(1));
+    let (path, cluster, id) = (dir.path(), [1; 16], DriveId(0));
+    let key =
+        |n| ChunkKey { chunk: types::ChunkId { stripe: types::StripeId(n), index: 0 }, ..ChunkKey::FIRST };
+    let chunk = |n: u64, epoch| {
+        let shape = Shape { data: 1, parity: 0, cells: 1, stripe_length: 1 << 20 };
+        WriteChunk::new(key(n), shape, Writer { id: 1, epoch }, vec![n as u8; 1 << 20].into())
+    };
+    let created = DriveDirectory::create(path, &cluster, id, 8 << 20, Engine::Auto, &random).await.unwrap();
+    created.1.close().await;
+    drop(created);
+    let mut count = 0;
+    for mebibytes in [8, 16, 40] {
+        // As after a crash in the middle of growing.
+        env::space::hold(&path.join("chunks"), (mebibytes + 1) << 20).unwrap();
+        DriveDirectory::grow(path, mebibytes << 20, Engine::Auto, &random).await.unwrap();
+        assert!(DriveDirectory::grow(path, (mebibytes << 20) + 4096, Engine::Auto, &random).await.is_err());
+        let (directory, store) =
+            DriveDirectory::open(path, &cluster, id, Engine::Auto, &random).await.unwrap();
+        assert_eq!(directory.identity().size, mebibytes << 20);
+        assert!(count == 0 || matches!(store.write(chunk(99, 1)).await, Err(DriveError::Fenced { .. })));
+        while store.write(chunk(count, 2)).await.is_ok() {
+            count += 1;
+        }
+        assert!(count + 4 >= mebibytes, "{count} chunks in {mebibytes} MiB");
+        for n in 0..count {
+            assert!(store.read(key(n), 0, 256).await.unwrap().data == chunk(n, 2).data);
+        }
+        store.close().await;
+    }
+}

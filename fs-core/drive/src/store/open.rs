@@ -68,7 +68,40 @@ impl ChunkStore {
     /// `Invalid` when the file is no store of this release, `Failed` with the device's words.
     pub async fn open(file: SharedBlockFile, random: &dyn Random) -> Result<ChunkStore, DriveError> {
         let layout = superblock(&file).await?;
-        let mut recovered = replay(&file, &layout, random.next()).await?;
+        let recovered = replay(&file, &layout, random.next()).await?;
+        ChunkStore::start(file, layout, recovered, random).await
+    }
+
+    /// Makes a closed store use all of its file, which has been extended with zeros. The index goes into a new journal
+    /// in the added space, and the superblock switches to it, so a crash leaves the old store or the new one.
+    pub(crate) async fn grow(file: SharedBlockFile, random: &dyn Random) -> Result<(), DriveError> {
+        let old = superblock(&file).await?;
+        let too_little = || DriveError::Invalid("a drive must grow by at least 2 %".to_owned());
+        let layout = old.grown(file.len()).ok_or_else(too_little)?;
+        let recovered = replay(&file, &old, random.next()).await?;
+        if free_space(&old, &recovered.index).is_none() {
+            return Err(DriveError::Failed("the index lists overlapping chunks".into()));
+        }
+        let journal = Journal::start(file.clone(), layout, random.next(), 0);
+        let recovered = Recovered { journal, rebuilt: true, ..recovered };
+        ChunkStore::start(file.clone(), layout, recovered, random).await?.close().await;
+        for copy in 0..COPIES {
+            write_superblock(&file, &layout, copy).await?;
+        }
+        Ok(())
+    }
+
+    /// The bytes of the file that a closed store uses.
+    pub(crate) async fn recorded_bytes(file: &SharedBlockFile) -> Result<u64, DriveError> {
+        Ok(superblock(file).await?.units * BLOCK_BYTES as u64)
+    }
+
+    async fn start(
+        file: SharedBlockFile,
+        layout: Superblock,
+        mut recovered: Recovered,
+        random: &dyn Random,
+    ) -> Result<ChunkStore, DriveError> {
         let space = match free_space(&layout, &recovered.index) {
             Some(space) => space,
             None => {
@@ -110,6 +143,14 @@ async fn superblock(file: &SharedBlockFile) -> Result<Superblock, DriveError> {
     for copy in 0..COPIES {
         match file.read_at(copy * BLOCK_BYTES as u64, BLOCK_BYTES).await {
             Ok(block) => match Superblock::decode(&block, file.len()) {
+                // A crash between the two copies must not leave the old layout to fall back on.
+                Ok(layout) if layout.is_grown && copy == 0 => {
+                    let second = file.read_at(BLOCK_BYTES as u64, BLOCK_BYTES).await;
+                    if second.is_ok_and(|block| Superblock::decode(&block, file.len()) != Ok(layout)) {
+                        write_superblock(file, &layout, 1).await?;
+                    }
+                    return Ok(layout);
+                }
                 Ok(layout) => return Ok(layout),
                 Err(error) => why = error,
             },
@@ -117,6 +158,11 @@ async fn superblock(file: &SharedBlockFile) -> Result<Superblock, DriveError> {
         }
     }
     Err(DriveError::Invalid(why))
+}
+
+async fn write_superblock(file: &SharedBlockFile, layout: &Superblock, copy: u64) -> Result<(), DriveError> {
+    file.write_at(copy * BLOCK_BYTES as u64, AlignedBuf::padded_copy(&layout.encode())).await?;
+    Ok(file.sync().await?)
 }
 
 async fn replay(file: &SharedBlockFile, layout: &Superblock, session: u64) -> Result<Recovered, DriveError> {
@@ -157,7 +203,10 @@ async fn rebuild(
 
 /// What no chunk takes; `None` when chunks overlap or lie outside.
 fn free_space(layout: &Superblock, index: &PackedIndex) -> Option<FreeSpace> {
-    FreeSpace::beside(layout.data_at()..layout.units, index.all().map(|chunk| (chunk.unit, chunk.units())))
+    FreeSpace::beside(
+        layout.data_at()..layout.data_end(),
+        index.all().map(|chunk| (chunk.unit, chunk.units())),
+    )
 }
 
 /// Chunks of the last batch count only if they are whole: the cut may have come before their data.

@@ -57,7 +57,7 @@ pub(super) struct Common {
 
 /// Decides from the reachable homes of `home_count`.
 pub(super) fn plan(home_count: usize, found: &[Found]) -> Result<Plan, MetadataError> {
-    let needed = home_count / 2 + 1;
+    let needed = crate::log_quorum(home_count);
     // Only when all are there and empty can none of the missing ones have anything.
     if found.len() == home_count && found.iter().all(Found::is_blank) {
         return Ok(Plan::Create);

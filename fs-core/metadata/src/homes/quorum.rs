@@ -11,13 +11,20 @@ pub(super) struct Quorum {
     prompt: Vec<usize>,
     last: u64,
     durable: u64,
+    /// All that take part are needed, however few.
+    is_mirror: bool,
 }
 
 impl Quorum {
     /// `homes` with equal logs, of which `needed` make a write durable: at first those from `first` on. Writes count from 1.
     pub(super) fn new(homes: usize, needed: usize, first: usize) -> Quorum {
         let prompt = (0..needed.min(homes)).map(|next| (first + next) % homes).collect();
-        Quorum { needed, homes: vec![Some(0); homes], prompt, last: 0, durable: 0 }
+        Quorum { needed, homes: vec![Some(0); homes], prompt, last: 0, durable: 0, is_mirror: false }
+    }
+
+    /// `homes` with equal logs, of which all that take part make a write durable.
+    pub(super) fn mirror(homes: usize) -> Quorum {
+        Quorum { is_mirror: true, ..Quorum::new(homes, homes, 0) }
     }
 
     /// The next write's number.
@@ -48,6 +55,10 @@ impl Quorum {
         if let Some(Some(has)) = self.homes.get_mut(home) {
             *has = write.max(*has);
         }
+        self.count();
+    }
+
+    fn count(&mut self) {
         let mut has: Vec<u64> = self.homes.iter().filter_map(|h| *h).collect();
         has.sort_unstable_by(|a, b| b.cmp(a));
         if let Some(enough) = self.needed.checked_sub(1).and_then(|n| has.get(n)) {
@@ -59,7 +70,10 @@ impl Quorum {
     /// `home` is out, until the voter is opened again; whether it was in.
     pub(super) fn failed(&mut self, home: usize) -> bool {
         let was_in = self.homes.get_mut(home).is_some_and(|has| has.take().is_some());
-        self.choose();
+        if self.is_mirror {
+            self.needed = self.homes.iter().flatten().count().max(1);
+        }
+        self.count();
         was_in
     }
 
@@ -96,6 +110,18 @@ impl Quorum {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mirror_waits_for_both_until_one_is_out() {
+        let mut quorum = Quorum::mirror(2);
+        let write = quorum.begin();
+        quorum.acknowledged(0, write);
+        assert_eq!(quorum.durable(), 0);
+        quorum.failed(1);
+        assert_eq!((quorum.durable(), quorum.is_lost(), quorum.current()), (write, false, vec![(0, true)]));
+        quorum.failed(0);
+        assert!(quorum.is_lost());
+    }
 
     fn prompt(quorum: &Quorum) -> Vec<usize> {
         quorum.current().into_iter().filter_map(|(home, prompt)| prompt.then_some(home)).collect()

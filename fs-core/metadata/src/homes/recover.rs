@@ -151,7 +151,11 @@ pub(crate) async fn recover(
         if equal.len() < needed {
             return Err(failed.or(MetadataError::TooFewHomes { found: equal.len(), needed }));
         }
-        return Ok(Homes::new(&equal, needed, roll));
+        let homes = Homes::new(&equal, needed, roll);
+        if config.home_count == crate::MIRRORED_LOGS && needed == 1 {
+            homes.mirror();
+        }
+        return Ok(homes);
     }
 }
 

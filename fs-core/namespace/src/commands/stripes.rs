@@ -1,12 +1,13 @@
 //! Stripe identities, and stripes whose chunks are gone.
 
+use crate::command::NewStripe;
 use crate::inodes::{Step, Stop, Work};
 use crate::keys;
 use crate::outcome::Reply;
 use crate::queries::QueryError;
 use crate::queries::accounts::filesystems_in;
 use crate::records::{Buried, Stripe};
-use types::{FsError, InodeId, Slot, StripeId};
+use types::{FsError, GroupId, InodeId, Slot, StripeId};
 
 /// Most identities in one grant.
 const GRANT_MAX: u32 = 65_536;
@@ -41,6 +42,21 @@ pub(crate) fn forget(work: &mut Work<'_>, stripes: &[StripeId]) -> Step<Reply> {
             work.lose(InodeId(stripe.0).slot()).add_garbage(&record);
         }
     }
+    Ok(Reply::Done)
+}
+
+/// Gives a live stripe the place of its re-encoded copy. Repeating it changes nothing.
+pub(crate) fn restripe(work: &mut Work<'_>, from: GroupId, new: &NewStripe) -> Step<Reply> {
+    let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length } = new;
+    let (key, slot) = (keys::stripe(work.fs, stripe), InodeId(stripe.0).slot());
+    let old: Stripe = work.read().record(&key)?.ok_or(FsError::NotFound)?;
+    let record = Stripe { group, data_chunks, parity_chunks, cells, ..old.clone() };
+    if length != old.length || data_chunks == 0 || group == from || (old.group != from && old != record) {
+        return Err(FsError::Invalid.into());
+    }
+    work.put(&key, &record);
+    work.lose(slot).add_live(&old);
+    work.gain(slot).add_live(&record);
     Ok(Reply::Done)
 }
 

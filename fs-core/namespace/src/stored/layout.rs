@@ -212,6 +212,7 @@ enums! {
         21 => DropOrphan { ino: InodeId },
         22 => Drain { ino: InodeId },
         23 => ForgetStripes { stripes: Vec<StripeId> },
+        112 => Restripe { from: GroupId, new: NewStripe },
         24 => Bury { stripes: Vec<StripeId> },
         25 => Unbury { stripes: Vec<StripeId> },
         26 => NoteScrub { near: InodeId, scrub: Scrub },

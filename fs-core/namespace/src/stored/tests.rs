@@ -213,6 +213,9 @@ fn actions_are_frozen() {
     frozen(Action::GrantStripes { near: InodeId(202), count: 203 }, "14ca01cb01");
     frozen(Action::DropOrphan { ino: InodeId(202) }, "15ca01");
     frozen(Action::Drain { ino: InodeId(202) }, "16ca01");
+    let (stripe, group) = (StripeId(203), GroupId(5));
+    let new = NewStripe { stripe, group, data_chunks: 2, parity_chunks: 1, cells: 7, length: 9 };
+    frozen(Action::Restripe { from: GroupId(4), new }, "7004cb010502010709");
     frozen(Action::ForgetStripes { stripes: vec![StripeId(203)] }, "1701cb01");
     frozen(Action::Bury { stripes: vec![StripeId(203)] }, "1801cb01");
     frozen(Action::Unbury { stripes: vec![StripeId(203)] }, "1901cb01");

@@ -9,6 +9,7 @@ use super::{ClusterNode, NodeError, topology_of};
 use bytes::Bytes;
 use control::documents::{Document, DocumentError, Documents, PutFuture};
 use control::snapshot::{self, CONTROL_SHARD, ControlCommand, Snapshot};
+use control::topology::{self, Topology, TopologyError};
 use fabric::{Access, Handler, Registration};
 use metadata::{LeaderShard, Locking, Member, Tenure};
 use serde::Serialize;
@@ -93,6 +94,29 @@ impl ClusterNode {
             let (version, mut value) = self.read::<T>(name)?;
             let result = change(&mut value)?;
             match self.put(name, version, snapshot::encode(&value)).await {
+                Err(DocumentError::Conflict) => {}
+                done => return Ok(done.map(|()| result)?),
+            }
+        }
+    }
+
+    /// The topology with the version of its document.
+    pub(super) fn versioned_topology(&self) -> (u64, Arc<Topology>) {
+        // The two change together under this lock.
+        let snapshot = self.snapshot.read();
+        (snapshot.documents.get(topology::DOCUMENT).map_or(0, |document| document.version), self.topology())
+    }
+
+    /// [`ClusterNode::update`] for the topology.
+    pub(super) async fn update_topology<R>(
+        &self,
+        change: impl Fn(&mut Topology) -> Result<R, TopologyError>,
+    ) -> Result<R, NodeError> {
+        loop {
+            let (version, old) = self.versioned_topology();
+            let mut new = Topology::clone(&old);
+            let result = change(&mut new)?;
+            match self.put(topology::DOCUMENT, version, new.encode()).await {
                 Err(DocumentError::Conflict) => {}
                 done => return Ok(done.map(|()| result)?),
             }

@@ -20,7 +20,8 @@ use std::time::Duration;
 /// The document with the cluster's certificate authority.
 pub const AUTHORITY_DOCUMENT: &str = "authority";
 const TOKENS_DOCUMENT: &str = "join-tokens";
-const SERVICE: &str = "join/1";
+/// The service for applicants that implement cluster version 2, and that for older ones.
+const SERVICES: [(&str, u32); 2] = [("join/2", 2), ("join/1", 1)];
 /// A token names at most so many nodes.
 const TOKEN_ADDRESSES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,12 +85,33 @@ pub async fn create(
     let mut cluster = [0; 16];
     random.fill(&mut cluster);
     let mut topology = Topology::new(cluster, nodes, scheme)?;
-    let node = topology.admit(applicant)?;
-    bind(applicant.address).await?;
+    topology.admit(applicant)?;
+    found(&topology, documents).await
+}
+
+/// The first state of a single node that keeps its data, as node 1 of the cluster that [`Topology::adopt`] has made.
+/// `epoch` is that of its last run.
+pub async fn adopt(
+    topology: &Topology,
+    epoch: u32,
+    mut documents: Vec<(&str, Bytes)>,
+) -> Result<NodeState, NodeError> {
+    documents.push((super::ownership::EPOCH_DOCUMENT, snapshot::encode(&epoch)));
+    let drives = topology.nodes.iter().flat_map(|node| node.drives.iter().copied());
+    // Nothing is to be erased: no drive has the former identity, and the voter has run.
+    let state = found(topology, documents).await?.into_state([0; 16]);
+    Ok(NodeState { formatted: (0..).zip(drives).collect(), voter: Some(state.node.into()), ..state })
+}
+
+/// Enrols the only node of `topology`.
+async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enrolment, NodeError> {
+    let first = topology.nodes.first().ok_or_else(|| NodeError::failed("a cluster without nodes"))?;
+    let (cluster, node) = (topology.cluster, first.id);
+    bind(first.address).await?;
     let now = SystemClock::new().now().seconds;
     let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
     let own = [
-        (topology::DOCUMENT, snapshot::encode(&topology)),
+        (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
         (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
         (snapshot::VERSION_DOCUMENT, snapshot::encode(&namespace::NEWEST_VERSION)),
@@ -108,15 +130,24 @@ pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, 
     let mut failures = Vec::new();
     for &address in &token.addresses {
         let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, pinned.connect(SERVICE, limits())).await;
-        let client: Client<JoinRequest, JoinReply> =
-            match connected.unwrap_or(Err(fabric::FabricError::TimedOut)) {
-                Ok(client) => client,
-                Err(error) => {
-                    failures.push(format!("{address}: {error}"));
-                    continue;
-                }
+        let mut connected = Err(fabric::FabricError::TimedOut);
+        for (service, _) in SERVICES {
+            let Ok(answer) = tokio::time::timeout(CONNECT_TIMEOUT, pinned.connect(service, limits())).await
+            else {
+                break;
             };
+            connected = answer;
+            if connected.is_ok() {
+                break;
+            }
+        }
+        let client: Client<JoinRequest, JoinReply> = match connected {
+            Ok(client) => client,
+            Err(error) => {
+                failures.push(format!("{address}: {error}"));
+                continue;
+            }
+        };
         let request = JoinRequest { secret: token.secret, applicant };
         return match client.call(request, Bytes::new(), Some(JOIN_TIMEOUT)).await {
             Ok((reply, _)) => reply.map_err(NodeError::Refused),
@@ -152,10 +183,15 @@ impl ClusterNode {
     /// Removes a node that is down from a cluster that is still forming, so that another can take its place.
     pub async fn remove_while_forming(&self, id: u32) -> Result<(), NodeError> {
         let observed = Observed { up: self.reports().into_keys().collect(), ..Observed::default() };
-        self.update(topology::DOCUMENT, |now: &mut Topology| Ok(now.remove_node(id, &observed)?)).await
+        self.update_topology(|now| now.remove_node(id, &observed)).await
     }
 
-    async fn admit(&self, peer: &fabric::Peer, request: JoinRequest) -> Result<Enrolment, NodeError> {
+    async fn admit(
+        &self,
+        peer: &fabric::Peer,
+        request: JoinRequest,
+        version: u32,
+    ) -> Result<Enrolment, NodeError> {
         let JoinRequest { secret, applicant } = request;
         let now = self.clock().now().seconds;
         let redeem = |tokens: &mut IssuedJoinTokens| {
@@ -164,11 +200,16 @@ impl ClusterNode {
         // A trial first: a stranger learns nothing of the topology, and a refused applicant keeps the token.
         redeem(&mut self.read(TOKENS_DOCUMENT)?.1)?;
         peer.set_authenticated();
+        if version < self.cluster_version() {
+            return Err(NodeError::Refused(
+                "the cluster runs a newer release; upgrade this node first".to_owned(),
+            ));
+        }
         let mut trial = Topology::clone(&self.topology());
         trial.admit(&applicant)?;
-        snapshot::check_size(&snapshot::encode(&trial))?;
+        snapshot::check_size(&trial.encode())?;
         self.update(TOKENS_DOCUMENT, redeem).await?;
-        let node = self.update(topology::DOCUMENT, |now: &mut Topology| Ok(now.admit(&applicant)?)).await?;
+        let node = self.update_topology(|now| now.admit(&applicant)).await?;
         tracing::info!(node, address = %applicant.address, "a node has joined");
         let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
         let snapshot = Snapshot::clone(&self.snapshot.read());
@@ -207,15 +248,18 @@ pub(super) async fn renew_certificate(node: Arc<ClusterNode>) {
 }
 
 /// Admits nodes.
-pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
-    node.port.register(SERVICE, Access::Anyone, Arc::new(Service(node.clone())), limits())
+pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; 2] {
+    SERVICES.map(|(name, version)| {
+        node.port.register(name, Access::Anyone, Arc::new(Service(node.clone(), version)), limits())
+    })
 }
 
-struct Service(Arc<ClusterNode>);
+/// With the newest cluster version that its applicants implement.
+struct Service(Arc<ClusterNode>, u32);
 
 impl Handler<JoinRequest, JoinReply> for Service {
     async fn handle(&self, peer: &fabric::Peer, request: JoinRequest, _: Bytes) -> (JoinReply, Bytes) {
-        let admitted = self.0.admit(peer, request).await;
+        let admitted = self.0.admit(peer, request, self.1).await;
         (admitted.map_err(|error| error.to_string()), Bytes::new())
     }
 }

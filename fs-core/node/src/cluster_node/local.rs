@@ -156,6 +156,32 @@ impl ClusterNode {
         gravest.map_or(Ok(()), Err)
     }
 
+    /// Creates this node's next drive in the directory `path`, and adds it to the topology.
+    pub(super) async fn create_drive(
+        &self,
+        path: &std::path::Path,
+        size: Option<u64>,
+    ) -> Result<DriveId, NodeError> {
+        let mut running = self.local.running.lock().await;
+        let (number, drive) = self.topology().next_drive(self.id)?;
+        let bay = self.settings.add(number, drive, path, size).await?;
+        let added = self.update_topology(|topology| {
+            topology.add_drive(drive);
+            Ok(())
+        });
+        if let Err(error) = added.await {
+            // If the change takes effect after all, `converge` finds the drive.
+            if let Ok(open) = bay.open {
+                open.close().await;
+            }
+            return Err(error);
+        }
+        // Before it serves: a drive that holds chunks must never be formatted again.
+        self.save(|state| state.formatted.extend([(number, drive)])).await?;
+        self.put_in_service(&mut running, bay);
+        Ok(drive)
+    }
+
     /// The headroom of the voter's drive. The other drives hold no metadata.
     pub(super) fn voter_headroom(&self) -> BTreeMap<DriveId, Headroom> {
         let drive = self.topology().voter_of(self.id).map(|voter| voter.drive);
@@ -188,27 +214,42 @@ impl ClusterNode {
             return Ok(());
         }
         self.close_bay(running, number).await;
+        if topology.is(drive, cluster::DriveState::Removed) {
+            self.settings.erase(number, drive).await;
+            return Ok(());
+        }
         let unused = out_of_service(&self.settings, number, drive);
         if topology.has_failed(drive) {
             self.local.bays.write().insert(number, unused);
             return Ok(());
         }
-        let (bay, result) = match self.open_bay(number, drive, is_new).await {
+        let (bay, result) = match self.open_bay(number, drive, is_new, topology.bytes_of(drive)).await {
             Ok(bay) => (bay, Ok(())),
             Err(error) => (Bay { open: Err(error.to_string()), ..unused }, Err(error)),
         };
-        let open = bay.open.clone();
+        self.put_in_service(running, bay);
+        result
+    }
+
+    fn put_in_service(&self, running: &mut Running, bay: Bay) {
+        let (number, open) = (bay.number, bay.open.clone());
         self.local.bays.write().insert(number, bay);
         if let Ok(open) = open {
             running
                 .services
                 .insert(number, data::register_drive(&self.port, open.chunks.clone(), &self.cluster()));
         }
-        result
     }
 
-    async fn open_bay(&self, number: u16, drive: DriveId, is_new: bool) -> Result<Bay, NodeError> {
-        let settings = &self.settings;
+    /// `bytes` is the size of a drive that has to be formatted.
+    async fn open_bay(
+        &self,
+        number: u16,
+        drive: DriveId,
+        is_new: bool,
+        bytes: u64,
+    ) -> Result<Bay, NodeError> {
+        let settings = &DriveSettings { bytes, ..self.settings.clone() };
         let found = DriveIdentity::read(&settings.path(number)).ok();
         let is_of =
             |cluster| found.as_ref().is_some_and(|found| found.cluster == drive::directory::hex(cluster));
@@ -283,15 +324,18 @@ impl ClusterNode {
         let bay = self.local.bays.read().values().find(|bay| bay.drive == voter.drive)?.clone();
         let drive = bay.open.as_ref().ok()?;
         let together = Arc::new(PersistBudget::new(APPLIED_COMMANDS_MAX, applied_bytes(&bay.headroom())));
+        let adopted = self.topology().adopted.filter(|_| voter.id == 1);
+        let (log_since, store_since) =
+            adopted.map_or((voter.id, voter.id), |it| (it.log_since, it.store_since));
         let config = |id: ShardId, machine: Arc<dyn Machine>, slots: Arc<SlotTable>| {
             Some(ShardConfig {
                 id,
                 voter: voter.id,
                 machine,
                 slots,
-                homes: vec![drive.log_replica(id, voter.id)?],
+                homes: vec![drive.log_replica(id, log_since)?],
                 home_count: 1,
-                maps: vec![drive.store_replica(voter.id)?],
+                maps: vec![drive.store_replica(store_since)?],
                 options: OPTIONS,
                 together: together.clone(),
                 workers: env::Workers::default(),

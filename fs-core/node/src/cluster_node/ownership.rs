@@ -6,7 +6,7 @@ use super::wire::NodeReport;
 use super::{ClusterNode, NodeError};
 use crate::shards::{ShardHandle, Shards};
 use bytes::Bytes;
-use cluster::{ClusterMap, DriveState, SlotTable};
+use cluster::{ClusterMap, SlotTable};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
 use control::topology::repair::Observed;
@@ -25,7 +25,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::DriveId;
 
 /// Counts tenures. The number fences earlier owners on the drives and in transactions.
-const EPOCH_DOCUMENT: &str = "owner-epoch";
+pub(super) const EPOCH_DOCUMENT: &str = "owner-epoch";
 /// For each node, the last run whose drives were found to have all their chunks.
 const CHECKED_DOCUMENT: &str = "checked-runs";
 /// All owners are one writer and one executor, as all runs of a single node are.
@@ -170,6 +170,7 @@ impl Ownership {
             unchecked: self.unchecked_runs(reports).into_keys().collect(),
             overdue: self.node.topology().members().map(|node| node.id).filter(is_overdue).collect(),
             serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
+            sizes: drives().filter(|drive| drive.serves()).map(|drive| (drive.id, drive.size)).collect(),
             voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),
             failed_voters: reports.values().filter_map(|report| report.failed_voter).collect(),
             current_voters: self.tenure.current_voters().into_iter().filter(is_up).collect(),
@@ -183,16 +184,19 @@ impl Ownership {
     ) -> Result<(), NodeError> {
         let _one = self.changing.lock().await;
         loop {
-            let (version, old) = self.node.read::<Topology>(topology::DOCUMENT)?;
-            let (mut new, observed) = (old.clone(), self.observe(&self.node.reports()));
+            let (version, old) = self.node.versioned_topology();
+            let (mut new, observed) = (Topology::clone(&old), self.observe(&self.node.reports()));
             change(&mut new, &observed)?;
             new.repair(&observed);
-            if new == old {
+            if self.shards.cluster_version() >= namespace::VERSION_2 {
+                new.resize(&observed);
+            }
+            if new == *old {
                 // An earlier change may have been cancelled after it was committed.
                 return self.adopt(&layout_of(&new)?.map);
             }
             layout_of(&new)?.map.validate().map_err(TopologyError::from)?;
-            match self.control.put(topology::DOCUMENT, version, snapshot::encode(&new)).await {
+            match self.control.put(topology::DOCUMENT, version, new.encode()).await {
                 Err(DocumentError::Conflict) => continue,
                 done => done?,
             }
@@ -200,6 +204,22 @@ impl Ownership {
             self.adopt(&layout_of(&new)?.map)?;
             self.node.exchange_documents().await;
             return Ok(());
+        }
+    }
+
+    /// Changes the cluster map. If it stays in doubt whether the change is durable, this ends the tenure and never
+    /// returns, so that the caller does not go on under a map that may be outdated.
+    pub async fn edit_map(&self, edit: impl Fn(&mut ClusterMap)) -> Result<(), NodeError> {
+        let edited = self.change(|topology, _| {
+            topology.layout.iter_mut().for_each(|layout| edit(&mut layout.map));
+            Ok(())
+        });
+        match edited.await {
+            Err(NodeError::Document(DocumentError::Unavailable(_))) => {
+                self.tenure.end();
+                std::future::pending().await
+            }
+            decided => decided,
         }
     }
 
@@ -223,15 +243,24 @@ impl Ownership {
             topology.layout.iter().flat_map(|layout| &layout.voters).map(|voter| voter.id).collect()
         };
         let mut topology = self.node.watch_topology();
+        // The voters that the shards are known to have. Their number grows without any retiring.
+        let founders = |layout: &Layout| Some(layout.founders.clone()).filter(|_| layout.replacements == 0);
+        let mut reached = self.node.topology().layout.as_ref().and_then(founders);
         loop {
-            let is_moving =
-                |now: &Arc<Topology>| now.layout.as_ref().is_some_and(|layout| !layout.retiring.is_empty());
+            let is_moving = |now: &Arc<Topology>| {
+                now.layout.as_ref().is_some_and(|layout| !layout.retiring.is_empty())
+                    || reached != Some(voters(now))
+            };
             let Ok(wanted) = topology.wait_for(is_moving).await.map(|now| voters(&now)) else { return };
             let superseded = async { drop(topology.wait_for(|now| voters(now) != wanted).await) };
             let moved = tokio::select! {
                 moved = self.tenure.set_voters(&wanted) => moved.map_err(NodeError::from),
-                () = superseded => continue,
+                () = superseded => {
+                    reached = None;
+                    continue;
+                }
             };
+            reached = moved.is_ok().then(|| wanted.clone());
             let retire = |now: &mut Topology, _: &Observed| {
                 if voters(now) == wanted {
                     now.layout.iter_mut().for_each(|layout| layout.retiring.clear());
@@ -294,14 +323,18 @@ fn peers_of(node: &Arc<ClusterNode>, map: &ClusterMap, writer: Writer, known: &P
     };
     map.drives
         .iter()
-        .filter(|drive| drive.state == DriveState::Up)
+        .filter(|drive| drive.state.is_in_service())
         .map(|drive| (drive.id, peer(drive.id)))
         .collect()
 }
 
 fn log_changes(old: &Topology, new: &Topology) {
     let (Some(before), Some(after)) = (&old.layout, &new.layout) else { return };
-    for drive in after.map.drives.iter().filter(|drive| new.has_failed(drive.id) && !old.has_failed(drive.id))
+    for drive in after
+        .map
+        .drives
+        .iter()
+        .filter(|drive| drive.state == cluster::DriveState::Failed && !old.has_failed(drive.id))
     {
         tracing::warn!(
             drive = topology::drive_number(drive.id),

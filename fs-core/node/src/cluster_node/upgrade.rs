@@ -60,6 +60,23 @@ impl ClusterNode {
         join_all(asked).await.into_iter().collect()
     }
 
+    /// Checks that the cluster has the newest version, or that every member is up and implements it.
+    pub async fn check_releases(&self) -> Result<(), NodeError> {
+        if self.cluster_version() >= NEWEST_VERSION {
+            return Ok(());
+        }
+        for (id, release) in self.releases().await {
+            if release.is_none_or(|release| release.newest_version < NEWEST_VERSION) {
+                let why = match self.is_up(id) {
+                    true => "runs an older release; upgrade it first",
+                    false => "is down; start it with this release, or remove it",
+                };
+                return Err(NodeError::Refused(format!("node {id} {why}")));
+            }
+        }
+        Ok(())
+    }
+
     async fn save_version(&self) -> Result<(), NodeError> {
         let saved = self.state.lock().await.snapshot.cluster_version();
         if saved < self.cluster_version() { self.save(|_| {}).await } else { Ok(()) }
@@ -71,15 +88,7 @@ impl Ownership {
     pub async fn finish_upgrade(&self) -> Result<(), NodeError> {
         let node = self.node();
         if node.cluster_version() < NEWEST_VERSION {
-            for (id, release) in node.releases().await {
-                if release.is_none_or(|release| release.newest_version < NEWEST_VERSION) {
-                    let why = match node.is_up(id) {
-                        true => "runs an older release; upgrade it first",
-                        false => "is down; start it with this release, or remove it",
-                    };
-                    return Err(NodeError::Refused(format!("node {id} {why}")));
-                }
-            }
+            node.check_releases().await?;
             self.write_document(VERSION_DOCUMENT, snapshot::encode(&NEWEST_VERSION)).await?;
             node.exchange_documents().await;
             // Has each node record the switch.

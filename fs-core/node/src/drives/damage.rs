@@ -1,9 +1,10 @@
 //! Damaged metadata replicas: whether those found at start can be repaired, and the repair of those found later.
 
 use super::{DriveChangeError, DriveFault, DriveManager, DriveSet};
-use crate::bays::{Bay, BayError, Inspected, bay_of};
+use crate::bays::{Bay, BayError, Inspected};
 use crate::shards;
 use control::cluster_map::{ClusterLayout, ReplicaPlacement};
+use control::topology::drive_number;
 use metadata::{Home, MapSeat, MapState, Standing};
 use std::collections::BTreeSet;
 use types::ShardId;
@@ -15,7 +16,8 @@ const REBUILDS_MAX: usize = 16;
 pub(super) fn check_repairable(layout: &ClusterLayout, bays: &[&Inspected]) -> Result<(), BayError> {
     let mut damage = Vec::new();
     for bay in bays {
-        damage.extend(bay.damage().iter().map(|reason| format!("drive {}: {reason}", bay_of(bay.drive))));
+        damage
+            .extend(bay.damage().iter().map(|reason| format!("drive {}: {reason}", drive_number(bay.drive))));
     }
     let bay = |placement: &ReplicaPlacement| bays.iter().find(|bay| bay.drive == placement.drive);
     let is_recoverable = |shard: ShardId| {
@@ -38,7 +40,9 @@ impl DriveSet {
             let open = bay.open.as_ref().ok().filter(|_| placed.iter().any(|at| at.drive == bay.drive))?;
             Some(open.map.shards())
         };
-        let all: BTreeSet<ShardId> = self.bays.iter().filter_map(shards_of).flatten().collect();
+        let mut all: BTreeSet<ShardId> = self.bays.iter().filter_map(shards_of).flatten().collect();
+        // An interrupted `cluster create` leaves it on one drive.
+        all.remove(&control::snapshot::CONTROL_SHARD);
         for bay in self.bays.iter_mut().filter(|bay| bay.damage.is_empty()) {
             let Some(own) = shards_of(bay) else { continue };
             let Some(missing) = all.iter().find(|shard| !own.contains(shard)) else { continue };

@@ -80,7 +80,8 @@ async fn free_uncommitted<S: Shards, D: Stripes>(
             let known = known.map_err(|error| error.to_string())?;
             // A write that ended up elsewhere may have left chunks where it was first tried. Within one
             // group, chunks have the same names wherever they are, so those are kept.
-            if (old || frontend.0.hasty) && known.is_none_or(|known| known.record.group != place.group) {
+            let is_elsewhere = |group| group != place.group && !frontend.0.stripes.is_reencoding(group);
+            if (old || frontend.0.hasty) && known.is_none_or(|known| is_elsewhere(known.record.group)) {
                 unknown.push(*place);
             }
         }

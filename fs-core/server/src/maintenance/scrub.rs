@@ -202,7 +202,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn scrub_stripe(&self, fs: FsId, place: PlacedStripe, at: &mut Reading) {
         // The page may have been read long ago, and a stripe freed since then is not damage. A stripe that is
         // live now is freed only after it has been garbage for a while.
-        let result = match self.lives(fs, place.stripe).await {
+        let result = match self.lives(fs, place).await {
             Ok(true) => self.0.stripes.verify(place).await,
             Ok(false) => Err(StripeError::Gone(place.stripe)),
             Err(error) => return at.failed(place.stripe, &error),
@@ -223,7 +223,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 "scrub found and repaired damaged chunks"
             ),
             Ok(_) => {}
-            Err(StripeError::Gone(_)) => match self.lives(fs, place.stripe).await {
+            Err(StripeError::Gone(_)) => match self.lives(fs, place).await {
                 Ok(true) => {
                     tracing::error!(
                         stripe = place.stripe.0,
@@ -243,10 +243,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    /// Whether any file refers to a stripe. A dead stripe never becomes live again.
-    async fn lives(&self, fs: FsId, stripe: StripeId) -> Result<bool, FsError> {
-        let known = self.past(|map| accounts::find_stripe(map, stripe)).await?;
-        Ok(known.is_some_and(|known| known.live) && self.0.removals.of(fs).is_none())
+    /// Whether any file refers to a stripe at this place. A dead or re-encoded stripe never returns to it.
+    async fn lives(&self, fs: FsId, place: PlacedStripe) -> Result<bool, FsError> {
+        let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+        Ok(known.is_some_and(|known| known.live && known.record.group == place.group)
+            && self.0.removals.of(fs).is_none())
     }
 
     /// Frees the chunks of unreferenced stripes. The orphan scan finds any that cannot be freed now.

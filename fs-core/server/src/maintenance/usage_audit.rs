@@ -259,6 +259,7 @@ async fn look_again<S: Shards, D: Stripes>(
         // A slow write by this frontend.
         None if this.0.laying.has(place.stripe) => {}
         None => orphans.unknown.push(*place),
+        Some(known) if this.0.stripes.is_reencoding(known.record.group) => {}
         Some(known) if known.record.group != place.group => orphans.elsewhere.push(*place),
         Some(_) => {}
     }

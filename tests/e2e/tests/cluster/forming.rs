@@ -47,7 +47,7 @@ fn a_refused_create_leaves_a_single_node_with_its_files() {
     let node = cluster.node(1);
     let mut objects = Objects::create(node.s3(), node.s3_key("main", &["--user", "0"]).unwrap());
     objects.write(node.s3());
-    refused(&cluster, 1, &["cluster", "create"], "holds files");
+    refused(&cluster, 1, &["cluster", "create", "--protection", "4+2"], "needs 6 failure domains");
     assert!(is_single(&cluster, 1));
     objects.verify(node.s3());
 }

@@ -6,8 +6,10 @@ mod demo;
 mod drives;
 mod fixture;
 mod forming;
+mod growth;
 #[allow(dead_code, reason = "shared with the NFS tests, which use the rest")]
 #[path = "../nfs/client.rs"]
 mod nfs_client;
 mod nodes;
 mod settings;
+mod writer;

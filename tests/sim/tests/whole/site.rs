@@ -354,7 +354,7 @@ impl Core {
         if whole {
             let mut map = self.map.lock();
             for (group, cell, epoch) in filling {
-                map.filled(group, cell, epoch);
+                map.filled(usize::from(group.0), cell, epoch);
             }
         }
         Ok(whole)

@@ -28,7 +28,7 @@ impl Model {
             let (id, stripes) = (self.next, bench.stripes.clone());
             let length = 1 + random.below(60_000) as usize;
             writes.spawn(async move {
-                let group = stripes.pick_group();
+                let group = stripes.pick_group(StripeId(0));
                 (id, stripes.write(StripeId(id), group, content(id, length)).await.ok())
             });
         }

@@ -94,7 +94,11 @@ async fn a_full_cluster_says_so_and_keeps_what_was_promised() {
     let mut written = Vec::new();
     let full = loop {
         let id = written.len() as u64;
-        match bench.stripes.write(StripeId(id), bench.stripes.pick_group(), content(id, 200_000)).await {
+        match bench
+            .stripes
+            .write(StripeId(id), bench.stripes.pick_group(StripeId(0)), content(id, 200_000))
+            .await
+        {
             Ok(place) => written.push(place),
             Err(error) => break error,
         }
@@ -114,7 +118,7 @@ async fn a_full_cluster_says_so_and_keeps_what_was_promised() {
     assert!(left.room < bench.stripes.stored_bytes(200_000) * 2, "{left:?}");
     // What was acknowledged on a promise goes in all the same.
     for id in 20_000..20_002 {
-        let (group, data) = (bench.stripes.pick_group(), content(id, 20_000));
+        let (group, data) = (bench.stripes.pick_group(StripeId(0)), content(id, 20_000));
         written.push(bench.stripes.write_for(Purpose::Promised, StripeId(id), group, data).await.unwrap());
     }
     for place in &written {

@@ -1,0 +1,148 @@
+//! `plexus drive add`, `drive remove`, `protection` and `upgrade`, and their lines in `status`.
+
+use crate::arguments::with_home;
+use crate::run::{Failure, Output};
+use crate::text::{bytes, table};
+use admin::{AddDrive, Client, LayoutStatus, LayoutWork, SetProtection, UpgradeStatus, WorkKind};
+use clap::Subcommand;
+use std::io;
+use std::path::PathBuf;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ResizeCommand {
+    /// Add a drive to this node; it takes its share of the data in the background
+    Add {
+        /// An empty directory, on a disk of its own; that of a draining drive cancels its removal
+        #[arg(value_name = "DIR")]
+        path: PathBuf,
+        /// Its size, such as 4T [default: 90 % of the free space if DIR is a mount point, else the node's drive size]
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        size: Option<u64>,
+    },
+    /// Move a drive's data to the other drives in the background, then erase it
+    Remove {
+        /// The drive's number
+        id: u32,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ProtectionCommand {
+    /// Change the protection; existing data are re-encoded in the background
+    Set {
+        /// Data and parity chunks per stripe, such as 4+2; D cannot be lowered later
+        #[arg(value_name = "D+P")]
+        protection: String,
+    },
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum UpgradeCommand {
+    /// Show the cluster version in use and each node's release
+    Status,
+    /// Switch to the newest cluster version; older releases cannot open the data afterwards
+    Finish,
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    text.parse::<config::Size>().map(|size| size.0).map_err(|()| "write a size such as 500G or 4T")
+}
+
+pub(crate) async fn resize(command: ResizeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        ResizeCommand::Add { path, size } => {
+            let path = std::path::absolute(with_home(path))?.into_os_string().into_string();
+            let path = path.map_err(|_| io::Error::other("the path is not UTF-8"))?;
+            out.say(&client.drive_add(&AddDrive { path, size }).await?, |drive| {
+                format!(
+                    "drive {} of {} is in service; `plexus status` shows it being filled\n",
+                    drive.id,
+                    bytes(drive.size)
+                )
+            })?;
+        }
+        ResizeCommand::Remove { id } => {
+            client.drive_remove(id).await?;
+            out.done(&format!(
+                "drive {id} is being removed; keep it attached while `plexus drive list` shows it"
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn protection(
+    command: ProtectionCommand,
+    client: &Client,
+    out: &Output,
+) -> Result<(), Failure> {
+    let ProtectionCommand::Set { protection } = command;
+    let request = SetProtection { protection };
+    client.protection_set(&request).await?;
+    Ok(out.done(&format!(
+        "new data get {}; `plexus status` shows the rest being re-encoded",
+        request.protection
+    ))?)
+}
+
+pub(crate) async fn upgrade(command: UpgradeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    let status = match command {
+        UpgradeCommand::Status => client.upgrade_status().await?,
+        UpgradeCommand::Finish => client.upgrade_finish().await?,
+    };
+    Ok(out.say(&status, upgrade_text)?)
+}
+
+fn upgrade_text(status: &UpgradeStatus) -> String {
+    let row = |node: &admin::NodeRelease| {
+        let unknown = if node.up { "older" } else { "down" };
+        let version = node.newest_version.map_or("-".to_owned(), |version| version.to_string());
+        [node.id.to_string(), node.release.clone().unwrap_or(unknown.to_owned()), version]
+    };
+    let next = match status.version < status.newest_version {
+        true => format!(
+            "`plexus upgrade finish` switches to {} and ends the chance to roll back",
+            status.newest_version
+        ),
+        false => "all features of this release are on".to_owned(),
+    };
+    let nodes = table(["NODE", "RELEASE", "SUPPORTS"], &status.nodes.iter().map(row).collect::<Vec<_>>());
+    format!("cluster version {}; {next}\n{nodes}", status.version)
+}
+
+/// The lines for `status`, each with its label.
+pub(crate) fn status_lines(layout: &LayoutStatus) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("protection", layout.protection.clone())];
+    let amounts =
+        layout.bytes_by_failures_left.iter().flatten().enumerate().filter(|(_, amount)| **amount > 0);
+    let failures = |left: usize| if left == 1 { "1 failure".to_owned() } else { format!("{left} failures") };
+    let unreadable =
+        layout.unreadable_bytes.filter(|amount| *amount > 0).map(|it| format!("{} unreadable", bytes(it)));
+    let parts = amounts.map(|(left, amount)| format!("{} with {} left", bytes(*amount), failures(left)));
+    let parts: Vec<String> = unreadable.into_iter().chain(parts).collect();
+    if !parts.is_empty() {
+        lines.push(("data", parts.join(", ")));
+    }
+    lines.extend(layout.work.as_ref().and_then(work_line));
+    lines
+}
+
+fn work_line(work: &LayoutWork) -> Option<(&'static str, String)> {
+    let label = match work.kind {
+        WorkKind::Planning if work.waiting.is_none() => return None,
+        WorkKind::Planning | WorkKind::Rebalance => "moving",
+        WorkKind::Rebuild => "rebuilding",
+        WorkKind::Reencode => "encoding",
+        WorkKind::Remove => "draining",
+    };
+    let amounts = format!("{} left, {} done", bytes(work.left), bytes(work.done));
+    let text = match (&work.waiting, work.seconds_left) {
+        (Some(why), _) if work.left == 0 => format!("waiting: {why}"),
+        (Some(why), _) => format!("{amounts}; waiting: {why}"),
+        (None, Some(seconds @ ..120)) => format!("{amounts}; about {seconds} s remain"),
+        (None, Some(seconds @ ..7200)) => format!("{amounts}; about {} min remain", seconds / 60),
+        (None, Some(seconds)) => format!("{amounts}; about {} h remain", seconds / 3600),
+        (None, None) => amounts,
+    };
+    Some((label, text))
+}

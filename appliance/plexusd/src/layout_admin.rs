@@ -1,0 +1,75 @@
+//! What a single node and a cluster's owner share of the commands that add and remove drives, change the protection
+//! and finish an upgrade.
+
+use crate::core_admin::{CoreAdmin, failed};
+use crate::rebuild::bytes_needed;
+use admin::{ControlError, ErrorKind, NodeRelease, SetProtection, UpgradeStatus};
+use cluster::{ClusterMap, MapError, Scheme};
+use node::cluster_node::Release;
+use std::time::Duration;
+use tokio::sync::MutexGuard;
+
+/// How long a change of the protection waits for `fsck`, or for a move of cells to switch.
+const STILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Refuses a change that older releases could not read, until they are ruled out.
+pub(crate) fn require_upgrade(version: u32) -> Result<(), ControlError> {
+    if version >= namespace::VERSION_2 {
+        return Ok(());
+    }
+    Err(ControlError::new(
+        ErrorKind::Conflict,
+        "this needs the new format; run `plexus upgrade finish` first",
+    ))
+}
+
+/// The kind of error for a change that the cluster map refuses.
+pub(crate) fn kind_of(error: &MapError) -> ErrorKind {
+    match error {
+        MapError::Scheme(_) | MapError::Refused(_) => ErrorKind::Conflict,
+        _ => ErrorKind::Failed,
+    }
+}
+
+/// `nodes`: the id of each, whether it is up, and its release.
+pub(crate) fn upgrade_status(
+    version: u32,
+    nodes: impl IntoIterator<Item = (u32, bool, Option<Release>)>,
+) -> UpgradeStatus {
+    let node = |(id, up, release): (u32, bool, Option<Release>)| NodeRelease {
+        id,
+        up,
+        newest_version: release.as_ref().map(|release| release.newest_version),
+        release: release.map(|release| release.name),
+    };
+    UpgradeStatus {
+        version,
+        newest_version: namespace::NEWEST_VERSION,
+        nodes: nodes.into_iter().map(node).collect(),
+    }
+}
+
+impl CoreAdmin {
+    /// Checks that drives can be drained, and returns the bytes that the others must hold.
+    pub(crate) async fn prepare_drain(&self, map: &ClusterMap) -> Result<u64, ControlError> {
+        require_upgrade(self.files.cluster_version())?;
+        bytes_needed(&self.files, map, map.scheme).await.map_err(|error| failed("accounts", error))
+    }
+
+    /// The scheme that is asked for, the bytes that the data would take with it, and a guard to hold while it is set.
+    pub(crate) async fn prepare_protection(
+        &self,
+        map: &ClusterMap,
+        request: &SetProtection,
+    ) -> Result<(Scheme, u64, MutexGuard<'_, ()>), ControlError> {
+        let scheme = request.protection.trim().to_ascii_lowercase().parse::<Scheme>();
+        let scheme = scheme.map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
+        require_upgrade(self.files.cluster_version())?;
+        let still = tokio::time::timeout(STILL_TIMEOUT, self.rebuilt.still.lock()).await;
+        let still = still
+            .map_err(|_| ControlError::new(ErrorKind::Conflict, "fsck is running; try again after it"))?;
+        let stored =
+            bytes_needed(&self.files, map, scheme).await.map_err(|error| failed("accounts", error))?;
+        Ok((scheme, stored, still))
+    }
+}

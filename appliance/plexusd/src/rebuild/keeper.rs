@@ -1,0 +1,129 @@
+//! The keeper of the cluster map, as the background task sees it: a single node's drives, or a cluster's owner.
+
+use super::{Failure, Progress};
+use crate::core::Files;
+use cluster::{ClusterMap, DriveState, Scheme};
+use data::StripeStore;
+use node::cluster_node::Ownership;
+use node::drives::DriveManager;
+use std::collections::BTreeSet;
+use types::limits::BLOCK_BYTES;
+use types::{DriveId, FsError};
+
+/// Stores the cluster map, and knows the state of its drives.
+pub(crate) trait MapKeeper: Send + Sync + 'static {
+    /// The stripe store, which has the current map.
+    fn store(&self) -> &StripeStore;
+    /// Waits for the next change of the map.
+    fn changed(&self) -> impl Future<Output = ()> + Send;
+    /// The drives that take reads and writes.
+    fn serving(&self) -> BTreeSet<DriveId>;
+    /// Whether all restarted nodes have been found to have their chunks.
+    fn is_checked(&self) -> bool;
+    /// Changes the map. When this returns, with or without an error, the store has the map that is durable.
+    fn edit(
+        &self,
+        edit: impl Fn(&mut ClusterMap) + Send + Sync,
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    /// Removes emptied drives, and begins a change of the protection that was waiting for nodes. Returns what such a
+    /// change is still waiting for.
+    fn settle(
+        &self,
+        map: &ClusterMap,
+        files: &Files,
+        progress: &Progress,
+    ) -> impl Future<Output = Result<Option<String>, Failure>> + Send;
+}
+
+/// The bytes on drives that all data take once they have `scheme`; an upper bound if they must be re-encoded.
+pub(crate) async fn bytes_needed(files: &Files, map: &ClusterMap, scheme: Scheme) -> Result<u64, FsError> {
+    let totals = files.stripe_totals().await?;
+    // A header for each chunk, and at most a block of padding.
+    let per_chunk_index = totals.data / scheme.data() as u64 + totals.count * 2 * BLOCK_BYTES as u64;
+    let is_as_stored = scheme == map.scheme && map.former_tables().is_empty();
+    let stored = if is_as_stored { totals.stored } else { per_chunk_index * scheme.width() as u64 };
+    Ok(stored + files.set_aside() + files.promised())
+}
+
+impl MapKeeper for DriveManager {
+    fn store(&self) -> &StripeStore {
+        DriveManager::store(self)
+    }
+
+    async fn changed(&self) {
+        DriveManager::changed(self).await;
+    }
+
+    fn serving(&self) -> BTreeSet<DriveId> {
+        let current = self.current();
+        current.bays.iter().map(|bay| bay.drive).filter(|drive| current.serves(*drive)).collect()
+    }
+
+    fn is_checked(&self) -> bool {
+        true
+    }
+
+    async fn edit(&self, edit: impl Fn(&mut ClusterMap) + Send + Sync) -> Result<(), Failure> {
+        Ok(self.edit_map(edit).await?)
+    }
+
+    async fn settle(&self, _: &ClusterMap, _: &Files, _: &Progress) -> Result<Option<String>, Failure> {
+        self.settle_replicas().await?;
+        self.finish_drains().await?;
+        Ok(None)
+    }
+}
+
+impl MapKeeper for Ownership {
+    fn store(&self) -> &StripeStore {
+        Ownership::store(self)
+    }
+
+    async fn changed(&self) {
+        self.map_changed().await;
+    }
+
+    fn serving(&self) -> BTreeSet<DriveId> {
+        self.observe(&self.node().reports()).serving
+    }
+
+    fn is_checked(&self) -> bool {
+        self.unchecked_runs(&self.node().reports()).is_empty()
+    }
+
+    async fn edit(&self, edit: impl Fn(&mut ClusterMap) + Send + Sync) -> Result<(), Failure> {
+        Ok(self.edit_map(edit).await?)
+    }
+
+    async fn settle(
+        &self,
+        map: &ClusterMap,
+        files: &Files,
+        progress: &Progress,
+    ) -> Result<Option<String>, Failure> {
+        if map.drives.iter().any(|drive| drive.state == DriveState::Draining) {
+            let finished = self.change(|topology, _| {
+                topology.finish_drains();
+                Ok(())
+            });
+            finished.await?;
+        }
+        let topology = self.node().topology();
+        if !topology.awaits_spreading() {
+            return Ok(None);
+        }
+        // Until its drives are in the map, a node does not count.
+        let has_drives =
+            |node: &&control::topology::NodeRecord| node.drives.iter().any(|id| map.drive(*id).is_some());
+        let (joined, wanted) = (topology.members().filter(has_drives).count(), topology.founding_nodes);
+        if joined < usize::from(wanted) {
+            return Ok(Some(format!(
+                "all data are on node 1 until {wanted} nodes have joined; there are {joined}"
+            )));
+        }
+        let stored = bytes_needed(files, map, topology.scheme).await?;
+        let _still = progress.still.lock().await;
+        let spread = self.change(|now, _| now.set_protection(now.scheme, stored)).await;
+        Ok(spread.err().map(|error| format!("the data cannot be spread yet: {error}")))
+    }
+}

@@ -1,0 +1,134 @@
+//! What the background task has done and has left, for `status`, and its coordination with `fsck`.
+
+use super::census::Census;
+use super::refill::Cursor;
+use admin::{LayoutStatus, LayoutWork, WorkKind};
+use cluster::ClusterMap;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
+
+/// How long `status` waits for a new census before it shows the last one.
+const CENSUS_WAIT: Duration = Duration::from_millis(300);
+
+/// All amounts are bytes of chunks with their headers.
+pub(crate) struct Progress {
+    /// Rebuilt since the start.
+    pub(crate) written: AtomicU64,
+    /// Held by `fsck`. No cell changes its drive, no table is added and no copying begins meanwhile.
+    pub(crate) still: AsyncMutex<()>,
+    /// Drives may have copies of chunks that no stripe names.
+    pub(crate) has_copies: AtomicBool,
+    job: Mutex<Option<Job>>,
+    /// The epoch of the last map that left nothing to do.
+    finished: AtomicU64,
+    /// How far the rebuild has come.
+    pub(super) cursor: Mutex<Option<Arc<Cursor>>>,
+    pub(super) census: watch::Sender<Option<Census>>,
+    pub(super) census_wanted: Notify,
+}
+
+struct Job {
+    kind: WorkKind,
+    done: u64,
+    left: u64,
+    /// When it last began to run, and `done` at that time.
+    resumed: (Instant, u64),
+    waiting: Option<String>,
+}
+
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress {
+            written: AtomicU64::new(0),
+            still: AsyncMutex::default(),
+            // An earlier run may have left some.
+            has_copies: AtomicBool::new(true),
+            job: Mutex::default(),
+            finished: AtomicU64::new(0),
+            cursor: Mutex::default(),
+            census: watch::Sender::new(None),
+            census_wanted: Notify::new(),
+        }
+    }
+}
+
+impl Progress {
+    /// A job begins or goes on, with so much left.
+    pub(super) fn begin(&self, kind: WorkKind, left: u64) {
+        let mut job = self.job.lock();
+        let old = job.take().filter(|old| old.kind == kind);
+        let done = old.as_ref().map_or(0, |old| old.done);
+        let resumed =
+            old.filter(|old| old.waiting.is_none()).map_or((Instant::now(), done), |old| old.resumed);
+        *job = Some(Job { kind, done, left, resumed, waiting: None });
+    }
+
+    pub(super) fn advance(&self, bytes: u64) {
+        if let Some(job) = &mut *self.job.lock() {
+            (job.done, job.left) = (job.done + bytes, job.left.saturating_sub(bytes));
+        }
+    }
+
+    /// The job of this kind, or else the one under way, stands still.
+    pub(super) fn stall(&self, kind: Option<WorkKind>, why: String) {
+        let mut job = self.job.lock();
+        let old = job.take().filter(|old| kind.is_none_or(|kind| kind == old.kind));
+        let kind = kind.unwrap_or(WorkKind::Planning);
+        let old = old.unwrap_or(Job { kind, done: 0, left: 0, resumed: (Instant::now(), 0), waiting: None });
+        *job = Some(Job { waiting: Some(why), ..old });
+    }
+
+    pub(super) fn finish(&self, epoch: u64) {
+        self.finished.store(epoch, Ordering::Relaxed);
+        *self.job.lock() = None;
+    }
+
+    pub(super) async fn begin_copying(&self) {
+        let _still = self.still.lock().await;
+        self.has_copies.store(true, Ordering::Relaxed);
+    }
+
+    /// What the rebuild has left.
+    pub(crate) fn rebuild_left(&self) -> u64 {
+        self.job.lock().as_ref().filter(|job| job.kind == WorkKind::Rebuild).map_or(0, |job| job.left)
+    }
+
+    /// `whole` is the bytes of data in all stripes, if none of them lacks a chunk.
+    pub(crate) async fn status(&self, map: &ClusterMap, whole: Option<u64>) -> LayoutStatus {
+        let census = match whole.filter(|_| map.former_tables().is_empty() && !map.table().per_drive) {
+            Some(bytes) => {
+                self.census.send_replace(None);
+                let mut by_failures_left = vec![0; map.scheme.parity()];
+                by_failures_left.push(bytes);
+                Some(Census { by_failures_left, unreadable: 0 })
+            }
+            None => {
+                let mut census = self.census.subscribe();
+                self.census_wanted.notify_one();
+                let _ = tokio::time::timeout(CENSUS_WAIT, census.changed()).await;
+                census.borrow().clone()
+            }
+        };
+        LayoutStatus {
+            protection: map.scheme.to_string(),
+            unreadable_bytes: census.as_ref().map(|census| census.unreadable),
+            bytes_by_failures_left: census.map(|census| census.by_failures_left),
+            work: self.work(map.epoch),
+        }
+    }
+
+    fn work(&self, epoch: u64) -> Option<LayoutWork> {
+        let job = self.job.lock();
+        let Some(Job { kind, done, left, resumed: (since, before), waiting }) = &*job else {
+            let planning =
+                LayoutWork { kind: WorkKind::Planning, done: 0, left: 0, seconds_left: None, waiting: None };
+            return (self.finished.load(Ordering::Relaxed) < epoch).then_some(planning);
+        };
+        let seconds_left = (waiting.is_none() && done > before)
+            .then(|| (since.elapsed().as_secs_f64() * *left as f64 / (done - before) as f64).ceil() as u64);
+        Some(LayoutWork { kind: *kind, done: *done, left: *left, seconds_left, waiting: waiting.clone() })
+    }
+}

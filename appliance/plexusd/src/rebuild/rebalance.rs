@@ -1,0 +1,49 @@
+//! Carries out a plan of moves, a few cells at a time.
+
+use super::{Failure, MapKeeper, Worker};
+use admin::WorkKind;
+use cluster::{CellMove, ClusterMap, Rebalance};
+use std::collections::BTreeSet;
+
+/// Rows whose cells switch to their new drives in one change of the map.
+const BATCH_ROWS: usize = 8;
+
+impl<K: MapKeeper> Worker<K> {
+    /// Ends early, without an error, if anything else changes the map.
+    pub(super) async fn rebalance(&self, map: &ClusterMap, plan: &Rebalance) -> Result<(), Failure> {
+        let store = self.keeper.store();
+        if map.tables.is_empty() || map.table().parts != plan.parts {
+            return self.keeper.edit(|now| now.split(plan.parts)).await;
+        }
+        let cells = map.shares().values().sum::<u64>().max(1);
+        let cell_bytes = self.files.stripe_totals().await?.stored / cells;
+        let rows: Vec<&[CellMove]> = plan.moves.chunk_by(|a, b| a.row == b.row).collect();
+        let batches: Vec<Vec<CellMove>> = rows.chunks(BATCH_ROWS).map(<[_]>::concat).collect();
+        let mut left = plan.moves.len() as u64;
+        for (epoch, moves) in (map.epoch..).zip(batches) {
+            self.progress.begin(WorkKind::Rebalance, left * cell_bytes);
+            let copies = store.copy_cells(epoch, &moves, &|bytes| self.progress.advance(bytes)).await?;
+            {
+                let _still = self.progress.still.lock().await;
+                let apply = |now: &mut ClusterMap| _ = now.epoch == epoch && now.apply_moves(&moves);
+                copies.switch(self.keeper.edit(apply)).await??;
+            }
+            let sources: BTreeSet<_> =
+                moves.iter().map(|step| (step.from, map.group_of_row(step.row))).collect();
+            for (drive, group) in sources {
+                store.delete_strays(drive, group).await?;
+            }
+            let now = store.map();
+            if now.epoch == epoch {
+                return Err("the planned moves do not fit the cluster map".into());
+            }
+            if now.epoch != epoch + 1
+                || moves.iter().any(|step| now.groups[step.row].cells[step.cell].drive != step.to)
+            {
+                break;
+            }
+            left -= moves.len() as u64;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! Rewrites the stripes of former tables with the current protection, and drops the tables when they are empty.
+//!
+//! A stripe keeps its id, its length and its pieces, so clones and snapshots need no attention. Its old chunks are
+//! freed only after its record names the new ones. A table is dropped only when the drives have no chunk of it.
+
+use super::{Failure, MapKeeper, Next, StripeWalk, Worker};
+use crate::core::Files;
+use admin::WorkKind;
+use cluster::ClusterMap;
+use data::{DataError, Purpose, StripePlace, StripeStore};
+use server::{PlacedStripe, placed, stripe_place};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+use types::{FsError, FsId};
+
+/// Stripes rewritten at the same time; each takes up to 20 MiB of memory twice.
+const CONCURRENCY: usize = 4;
+/// How long old chunks stay for reads that have looked them up. A later read looks again.
+const READER_GRACE: Duration = Duration::from_secs(1);
+/// Garbage collection frees a dead stripe within two of its scans.
+const GARBAGE_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The old places of rewritten stripes, each with the time at which it may be freed.
+type Superseded = VecDeque<(Instant, StripePlace)>;
+
+impl<K: MapKeeper> Worker<K> {
+    /// One pass over all stripes. It ends early if the map changes.
+    pub(super) async fn reencode(&self, map: &ClusterMap) -> Result<Next, Failure> {
+        // A write that picked its group under an older map.
+        self.files.stripes_landed().await?;
+        let is_former = |stripe: &PlacedStripe| !map.table().has(stripe.group);
+        let (mut left, mut walk) = (0, StripeWalk::new(&self.files).await?);
+        while let Some((_, stripes)) = walk.next().await? {
+            left += stripes.iter().filter(|stripe| is_former(stripe)).map(stored_bytes).sum::<u64>();
+        }
+        self.progress.begin(WorkKind::Reencode, left);
+        if left == 0 {
+            return self.drop_former_tables(map).await;
+        }
+        let mut superseded = Superseded::new();
+        let result = self.rewrite_all(map, &mut superseded).await;
+        self.free(&mut superseded, true).await;
+        result.map(|()| Next::Again)
+    }
+
+    /// Goes on after a stripe that cannot be rewritten, and returns the first such error.
+    async fn rewrite_all(&self, map: &ClusterMap, superseded: &mut Superseded) -> Result<(), Failure> {
+        let (store, mut result) = (self.keeper.store(), Ok(()));
+        let mut walk = StripeWalk::new(&self.files).await?;
+        while let Some((fs, mut stripes)) = walk.next().await? {
+            stripes.retain(|stripe| !map.table().has(stripe.group));
+            if !stripes.is_empty() && (store.epoch() != map.epoch || self.obstacle(map).is_some()) {
+                break;
+            }
+            let mut failed = self.rewrite_some(fs, stripes, Purpose::Ordinary, superseded).await?;
+            let is_full = |error: &Failure| matches!(error.downcast_ref(), Some(DataError::NoSpace));
+            if failed.iter().any(|(_, error)| is_full(error)) {
+                // The old chunks make room. A full drive needs some of the space that it holds back to begin with.
+                self.free(superseded, true).await;
+                let again = failed.into_iter().map(|(stripe, _)| stripe).collect();
+                failed = self.rewrite_some(fs, again, Purpose::Promised, superseded).await?;
+            }
+            if let Some((_, error)) = failed.into_iter().next() {
+                if is_full(&error) {
+                    return Err(error);
+                }
+                result = result.and(Err(error));
+            }
+        }
+        result
+    }
+
+    /// Returns the stripes that stay as they are. No rewrite is abandoned halfway.
+    async fn rewrite_some(
+        &self,
+        fs: FsId,
+        stripes: Vec<PlacedStripe>,
+        purpose: Purpose,
+        superseded: &mut Superseded,
+    ) -> Result<Vec<(PlacedStripe, Failure)>, Failure> {
+        let (mut stripes, mut running, mut failed) = (stripes.into_iter(), JoinSet::new(), Vec::new());
+        loop {
+            while running.len() < CONCURRENCY
+                && let Some(stripe) = stripes.next()
+            {
+                let (store, files) = (self.keeper.store().clone(), self.files.clone());
+                running.spawn(async move { (stripe, rewrite(store, files, (fs, stripe), purpose).await) });
+            }
+            match running.join_next().await.transpose()? {
+                None => return Ok(failed),
+                Some((stripe, Err(error))) => failed.push((stripe, error)),
+                Some((stripe, Ok(old))) => {
+                    self.progress.advance(stored_bytes(&stripe));
+                    superseded.extend(old.map(|old| (Instant::now() + READER_GRACE, old)));
+                    self.free(superseded, false).await;
+                }
+            }
+        }
+    }
+
+    /// Frees the old places whose time has come, or waits for `all`. The usage audit finds what this cannot free.
+    async fn free(&self, superseded: &mut Superseded, all: bool) {
+        if let Some((last, _)) = superseded.back().filter(|_| all) {
+            sleep_until(*last).await;
+        }
+        let due = superseded.partition_point(|(at, _)| *at <= Instant::now());
+        let places: Vec<StripePlace> = superseded.drain(..due).map(|(_, place)| place).collect();
+        if !places.is_empty() {
+            self.keeper.store().free_all(&places).await;
+        }
+    }
+
+    /// No live stripe is left in them. Dead ones may be, and chunks that a crash has left.
+    async fn drop_former_tables(&self, map: &ClusterMap) -> Result<Next, Failure> {
+        let deadline = Instant::now() + GARBAGE_WAIT;
+        while Instant::now() < deadline && self.has_former_chunks(map).await? {
+            sleep(POLL_INTERVAL).await;
+        }
+        // It frees orphans, also those that an interrupted rewrite has left in the current table.
+        self.files.check_accounts().await?;
+        if self.has_former_chunks(map).await? {
+            return Err("chunks of deleted files have yet to be freed".into());
+        }
+        self.keeper.edit(|now| now.drop_tables(map.former_tables())).await?;
+        tracing::info!(protection = %map.scheme, "all stripes are re-encoded");
+        Ok(Next::Again)
+    }
+
+    async fn has_former_chunks(&self, map: &ClusterMap) -> Result<bool, DataError> {
+        for table in map.former_tables() {
+            if self.keeper.store().has_chunks(*table).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// At least 1, so that an impossible stripe keeps its table.
+fn stored_bytes(stripe: &PlacedStripe) -> u64 {
+    stripe_place(*stripe).map_or(1, |place| place.stored_bytes())
+}
+
+/// Rewrites one stripe and returns its old place; `None` if it has died meanwhile.
+async fn rewrite(
+    store: StripeStore,
+    files: Arc<Files>,
+    (fs, stripe): (FsId, PlacedStripe),
+    purpose: Purpose,
+) -> Result<Option<StripePlace>, Failure> {
+    let old = stripe_place(stripe)?;
+    let new = match store.reencode(purpose, &old).await {
+        Ok(new) => new,
+        Err(_) if files.live_stripes(fs, old.stripe, 1).await?.first() != Some(&stripe) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    match files.restripe(fs, old.group, placed(new)).await {
+        Ok(()) => Ok(Some(old)),
+        Err(FsError::NotFound | FsError::Stale) => Ok(store.free(&new).await.map(|()| None)?),
+        Err(error) => Err(error.into()),
+    }
+}

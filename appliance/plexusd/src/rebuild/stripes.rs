@@ -1,0 +1,112 @@
+//! Walks over all live stripes, judges their damage, and repairs one.
+
+use crate::core::Files;
+use cluster::{CellState, ClusterMap};
+use data::{DataError, StripePlace, StripeStore};
+use server::{PlacedStripe, stripe_place};
+use std::collections::BTreeSet;
+use types::{DriveId, FsError, FsId, StripeId};
+
+/// Stripes looked up in one step.
+const PAGE: usize = 256;
+
+/// All live stripes, in the order of filesystem and id.
+pub(crate) struct StripeWalk<'a> {
+    files: &'a Files,
+    filesystems: BTreeSet<FsId>,
+    from: StripeId,
+}
+
+impl<'a> StripeWalk<'a> {
+    pub(crate) async fn new(files: &'a Files) -> Result<StripeWalk<'a>, FsError> {
+        let filesystems = files.filesystems().await?.into_iter().map(|(_, fs)| fs).collect();
+        Ok(StripeWalk { files, filesystems, from: StripeId(0) })
+    }
+
+    /// The next page, which may be empty; `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<(FsId, Vec<PlacedStripe>)>, FsError> {
+        tokio::task::yield_now().await;
+        let Some(&fs) = self.filesystems.first() else { return Ok(None) };
+        let page = self.files.live_stripes(fs, self.from, PAGE).await?;
+        match page.last().filter(|_| page.len() == PAGE).and_then(|last| last.stripe.0.checked_add(1)) {
+            Some(next) => self.from = StripeId(next),
+            None => {
+                self.filesystems.remove(&fs);
+                self.from = StripeId(0);
+            }
+        }
+        Ok(Some((fs, page)))
+    }
+}
+
+/// The cells of its row that hold a chunk of a stripe, in the order of the chunks.
+pub(crate) fn cells_of(stripe: &PlacedStripe) -> impl Iterator<Item = usize> + use<> {
+    let cells = stripe.cells;
+    (0..32).filter(move |n| cells >> n & 1 == 1)
+}
+
+/// Bytes of each chunk of a stripe with its header; none of an impossible one.
+pub(super) fn chunk_bytes(stripe: &PlacedStripe) -> u64 {
+    stripe_place(*stripe).map_or(0, |at| at.stored_bytes() / at.scheme.width() as u64)
+}
+
+/// How many more chunks a stripe can lose; negative if it lacks too many, `None` if the map has no row for it.
+/// `is_rebuilt` tells whether a filling cell has this stripe's chunk already.
+pub(super) fn failures_left(
+    map: &ClusterMap,
+    stripe: &PlacedStripe,
+    serving: &BTreeSet<DriveId>,
+    is_rebuilt: impl Fn(usize) -> bool,
+) -> Option<isize> {
+    let row = map.row(stripe.group, stripe.stripe)?;
+    let is_whole = |at: &usize| {
+        row.cells.get(*at).is_some_and(|cell| {
+            let has_chunk =
+                cell.state == CellState::Serving || (cell.state == CellState::Filling && is_rebuilt(*at));
+            has_chunk && serving.contains(&cell.drive)
+        })
+    };
+    Some(cells_of(stripe).filter(is_whole).count() as isize - isize::from(stripe.data_chunks))
+}
+
+/// What became of a stripe: chunks written, and the indexes of those that it still lacks.
+pub(crate) struct Repaired {
+    pub(crate) written: u64,
+    pub(crate) away: Vec<u8>,
+}
+
+/// Repairs one stripe.
+pub(crate) async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStripe) -> Repaired {
+    let all = || Repaired { written: 0, away: (0u8..).take(cells_of(&stripe).count()).collect() };
+    let none = || Repaired { written: 0, away: Vec::new() };
+    let at: StripePlace = match stripe_place(stripe) {
+        Ok(at) => at,
+        Err(error) => {
+            tracing::error!(stripe = stripe.stripe.0, %error, "stripe not rebuilt");
+            return all();
+        }
+    };
+    let result = store.repair(&at).await;
+    let known = files.knows_stripe(fs, stripe.stripe).await.unwrap_or(true);
+    match result {
+        Ok(report) if known || report.repaired.is_empty() => {
+            Repaired { written: report.repaired.len() as u64, away: report.away }
+        }
+        // Freed while it was repaired, and partly made again.
+        Ok(_) => {
+            if let Err(error) = store.free(&at).await {
+                tracing::warn!(stripe = stripe.stripe.0, %error, "cannot delete an orphan stripe");
+            }
+            none()
+        }
+        Err(_) if !known => none(),
+        Err(error @ DataError::Lost(_)) => {
+            tracing::error!(stripe = stripe.stripe.0, %error, "stripe cannot be rebuilt");
+            all()
+        }
+        Err(error) => {
+            tracing::warn!(stripe = stripe.stripe.0, %error, "stripe not rebuilt yet");
+            all()
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The metadata's side of re-encoding: a stripe gets a new place, and no extent changes.
+
+use crate::{Frontend, PlacedStripe, Shards, Stripes};
+use namespace::Action;
+use std::time::Duration;
+use types::{Cred, FsError, FsId, GroupId};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Sums over all live stripes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StripeTotals {
+    /// Their number.
+    pub count: u64,
+    /// Their bytes of data.
+    pub data: u64,
+    /// Their bytes on drives.
+    pub stored: u64,
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Sums over all live stripes.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn stripe_totals(&self) -> Result<StripeTotals, FsError> {
+        let totals = self.with_ledger(|sums| (sums.total.stripes, sums.total.data, sums.total.stored));
+        totals.await.map(|(count, data, stored)| StripeTotals { count, data, stored })
+    }
+
+    /// Records that a stripe of group `from` is at `new` now. Does not return while that is in doubt.
+    ///
+    /// # Errors
+    /// [`FsError::NotFound`] and [`FsError::Stale`]: the stripe is no longer live, and `new` can be freed. After any
+    /// other error, both copies must stay.
+    pub async fn restripe(&self, fs: FsId, from: GroupId, new: PlacedStripe) -> Result<(), FsError> {
+        let mut is_in_doubt = false;
+        loop {
+            match self.propose_as(Cred::root(), fs, Action::Restripe { from, new: new.as_new() }).await {
+                Err(FsError::Uncertain) => is_in_doubt = true,
+                Err(FsError::Delay | FsError::NoSpace | FsError::Io) if is_in_doubt => {}
+                decided => return decided.map(drop),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
