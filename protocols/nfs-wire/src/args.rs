@@ -1,4 +1,4 @@
-//! Arguments of operations (RFC 8881 section 18, RFC 7862 section 15, RFC 8276 section 8.4).
+//! Arguments of operations (RFC 7530 section 16, RFC 8881 section 18, RFC 7862 section 15, RFC 8276 section 8.4).
 #![expect(missing_docs, reason = "fields are named and explained in the RFCs, without their prefixes")]
 
 use crate::{
@@ -158,6 +158,16 @@ xdr_struct! {
     }
     pub struct ListxattrsArgs { pub cookie: u64, pub maxcount: u32 }
     pub struct RemovexattrArgs { pub name: Component }
+    pub struct OpenConfirmArgs { pub stateid: Stateid, pub seqid: u32 }
+    pub struct RenewArgs { pub clientid: u64 }
+    pub struct SetclientidArgs {
+        pub client: ClientOwner,
+        pub cb_program: u32,
+        pub cb_location: Netaddr,
+        pub cb_ident: u32,
+    }
+    pub struct SetclientidConfirmArgs { pub clientid: u64, pub confirm: Verifier }
+    pub struct ReleaseLockownerArgs { pub owner: StateOwner }
     pub struct Netaddr { pub netid: Opaque<64>, pub addr: Opaque<128> }
 }
 

@@ -11,7 +11,7 @@ const TAG_BYTES_MAX: usize = 1024;
 pub struct CompoundArgs {
     /// Chosen by the client, given back as it is.
     pub tag: Opaque<TAG_BYTES_MAX>,
-    /// 1 for NFSv4.1, 2 for NFSv4.2.
+    /// 0 for NFSv4.0, 1 for NFSv4.1, 2 for NFSv4.2.
     pub minor: u32,
     /// Number of operations.
     pub count: u32,

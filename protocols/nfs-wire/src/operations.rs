@@ -102,6 +102,7 @@ operations! {
         16 Lookupp(()) -> (),
         17 Nverify(VerifyArgs) -> (),
         18 Open(OpenArgs) -> OpenOk,
+        20 OpenConfirm(OpenConfirmArgs) -> StateidOk,
         21 OpenDowngrade(OpenDowngradeArgs) -> StateidOk,
         22 Putfh(PutfhArgs) -> (),
         23 Putpubfh(()) -> (),
@@ -111,12 +112,16 @@ operations! {
         27 Readlink(()) -> ReadlinkOk,
         28 Remove(RemoveArgs) -> ChangeOk,
         29 Rename(RenameArgs) -> RenameOk,
+        30 Renew(RenewArgs) -> (),
         31 Restorefh(()) -> (),
         32 Savefh(()) -> (),
         33 Secinfo(SecinfoArgs) -> SecinfoOk,
         34 Setattr(SetattrArgs) -> SetattrOk,
+        35 Setclientid(SetclientidArgs) -> SetclientidOk,
+        36 SetclientidConfirm(SetclientidConfirmArgs) -> (),
         37 Verify(VerifyArgs) -> (),
         38 Write(WriteArgs) -> WriteOk,
+        39 ReleaseLockowner(ReleaseLockownerArgs) -> (),
         40 BackchannelCtl(BackchannelCtlArgs) -> (),
         41 BindConnToSession(BindConnArgs) -> BindConnOk,
         42 ExchangeId(ExchangeIdArgs) -> ExchangeIdOk,
@@ -142,18 +147,30 @@ operations! {
         75 Removexattr(RemovexattrArgs) -> ChangeOk,
     }
     refused {
-        7 Delegpurge, 19 Openattr, 20 OpenConfirm, 30 Renew, 35 Setclientid,
-        36 SetclientidConfirm, 39 ReleaseLockowner, 47 Getdeviceinfo,
+        7 Delegpurge, 19 Openattr, 47 Getdeviceinfo,
         48 Getdevicelist, 49 Layoutcommit, 50 Layoutget, 51 Layoutreturn, 54 SetSsv, 56 WantDelegation,
         61 CopyNotify, 64 Layouterror, 65 Layoutstats, 66 OffloadCancel, 67 OffloadStatus, 70 WriteSame,
     }
 }
 
 impl Op {
-    /// Whether minor version `minor` (1 or 2) has the operation.
+    /// Whether minor version `minor` has the operation.
     #[must_use]
     pub fn exists_in(self, minor: u32) -> bool {
-        minor >= 2 || (self as u32) < Op::Allocate as u32
+        match minor {
+            0 => self <= Op::ReleaseLockowner,
+            1 => self < Op::Allocate,
+            _ => true,
+        }
+    }
+
+    /// Whether sessions have replaced the operation, which later minor versions must refuse (RFC 8881 section 8.8).
+    #[must_use]
+    pub fn is_of_minor_0_only(self) -> bool {
+        matches!(
+            self,
+            Op::OpenConfirm | Op::Renew | Op::Setclientid | Op::SetclientidConfirm | Op::ReleaseLockowner
+        )
     }
 }
 
@@ -197,6 +214,10 @@ pub fn encode_outcome(op: Op, outcome: &Result<Reply, Status>, e: &mut Encoder) 
             if op == Op::Setattr {
                 e.u32(0);
             }
+            // The address of the client that has the name, which is not disclosed (RFC 7530 section 16.33.3).
+            if (op, *status) == (Op::Setclientid, Status::ClidInUse) {
+                e.words(&[0, 0]);
+            }
         }
     }
 }
@@ -216,6 +237,7 @@ pub fn decode_outcome(d: &mut Decoder) -> Result<(Op, Result<Reply, Status>), Xd
             crate::Bitmap::decode(d)?;
             Err(status)
         }
+        (Op::Setclientid, Status::ClidInUse) => Netaddr::decode(d).map(|_| Err(status))?,
         (_, status) => Err(status),
     };
     Ok((op, outcome))

@@ -51,6 +51,7 @@ xdr_struct! {
     pub struct SecinfoOk { pub flavors: List<u32, 8> }
     pub struct SetattrOk { pub attrsset: Bitmap }
     pub struct WriteOk { pub count: u32, pub committed: StableHow, pub verifier: Verifier }
+    pub struct SetclientidOk { pub clientid: u64, pub confirm: Verifier }
     pub struct BindConnOk { pub session: SessionId, pub dir: ChannelFromServer, pub rdma: bool }
     pub struct ExchangeIdOk {
         pub clientid: u64,

@@ -18,7 +18,7 @@ statuses! {
     DQuot = 69, Stale = 70, BadHandle = 10001, BadCookie = 10003, NotSupp = 10004, TooSmall = 10005,
     ServerFault = 10006, BadType = 10007, Delay = 10008, Same = 10009, Denied = 10010, Expired = 10011,
     Locked = 10012, Grace = 10013, FhExpired = 10014, ShareDenied = 10015, WrongSec = 10016,
-    ClidInUse = 10017, Moved = 10019, NoFileHandle = 10020, MinorVersMismatch = 10021,
+    ClidInUse = 10017, Resource = 10018, Moved = 10019, NoFileHandle = 10020, MinorVersMismatch = 10021,
     StaleClientId = 10022, StaleStateId = 10023, OldStateId = 10024, BadStateId = 10025, BadSeqId = 10026,
     NotSame = 10027, LockRange = 10028, Symlink = 10029, RestoreFh = 10030, LeaseMoved = 10031,
     AttrNotSupp = 10032, NoGrace = 10033, ReclaimBad = 10034, ReclaimConflict = 10035, BadXdr = 10036,

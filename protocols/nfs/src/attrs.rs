@@ -70,7 +70,6 @@ const BASE: &[u32] = &[
     attr::TIME_MODIFY,
     attr::TIME_MODIFY_SET,
     attr::MOUNTED_ON_FILEID,
-    attr::SUPPATTR_EXCLCREAT,
 ];
 const SINCE_42: &[u32] = &[
     attr::CLONE_BLKSIZE,
@@ -102,6 +101,9 @@ const OF_STATFS: Bitmap = Bitmap::of(&[
 /// The attributes that minor version `minor` is offered.
 pub(crate) fn supported(minor: u32) -> Bitmap {
     let mut set = Bitmap::of(BASE);
+    if minor >= 1 {
+        set.insert(attr::SUPPATTR_EXCLCREAT);
+    }
     if minor >= 2 {
         SINCE_42.iter().for_each(|number| set.insert(*number));
     }

@@ -1,11 +1,13 @@
 //! Clients, from EXCHANGE_ID to the end of their lease (RFC 8881 sections 2.4, 8.3 and 18.35).
 
 mod former;
+mod minor0;
 mod peers;
 mod record;
 
 use crate::backchannel::BackChannel;
 use crate::line::Line;
+use crate::owners::Owners;
 use crate::session::{SLOTS_KEPT, Session, check_back, negotiate_fore};
 use crate::state::StateTable;
 use bytes::Bytes;
@@ -61,6 +63,10 @@ pub(crate) struct ClientState {
     peers: Peers,
     pub(crate) reclaimed: bool,
     pub(crate) table: StateTable,
+    /// `None` for a client that uses sessions.
+    minor0: Option<minor0::Minor0>,
+    /// Empty for a client that uses sessions.
+    pub(crate) owners: Owners,
 }
 
 /// Numbers that the table needs of the configuration.
@@ -170,6 +176,8 @@ impl ClientState {
             peers: Peers::default(),
             reclaimed: false,
             table,
+            minor0: None,
+            owners: Owners::default(),
         }
     }
 
@@ -218,6 +226,17 @@ impl Table {
         }
     }
 
+    /// Makes a newly confirmed client its owner's, in place of the one before.
+    fn confirm(&mut self, client: Arc<Client>, ended: &mut Ended) {
+        let records = self.owners.entry(client.owner.clone()).or_default();
+        records.unconfirmed = None;
+        if let Some(old) = records.confirmed.replace(client.id) {
+            self.end(old, ended);
+        }
+        self.succeed(&client, ended);
+        self.by_vfs.insert(client.vfs, client);
+    }
+
     fn record(&self, id: Option<u64>) -> Option<Arc<Client>> {
         id.and_then(|id| self.clients.get(&id)).cloned()
     }
@@ -245,7 +264,7 @@ impl Clients {
         let records = table.owners.get(&owner.ownerid.0).copied().unwrap_or_default();
         let confirmed = table.record(records.confirmed);
         if update {
-            let client = confirmed.ok_or(Status::NoEnt)?;
+            let client = confirmed.filter(|client| client.state().minor0.is_none()).ok_or(Status::NoEnt)?;
             if client.verifier != owner.verifier {
                 return Err(Status::NotSame);
             }
@@ -263,15 +282,27 @@ impl Clients {
                 }
                 drop(state);
                 table.end(client.id, ended);
-            } else if client.verifier == owner.verifier {
+            } else if client.verifier == owner.verifier && client.state().minor0.is_none() {
                 // Case 2: it asks again.
                 client.state().renewed = now;
                 return Ok(known(&client));
             }
             // Case 5, it has restarted: its state goes when the new record is confirmed.
         }
+        let client = self.add_unconfirmed(&mut table, (owner, principal), now, ended)?;
+        Ok(known(&client))
+    }
+
+    /// Makes a new unconfirmed record for `owner`, in place of any that it has.
+    fn add_unconfirmed(
+        &self,
+        table: &mut Table,
+        (owner, principal): (&ClientOwner, Principal),
+        now: Instant,
+        ended: &mut Ended,
+    ) -> Result<Arc<Client>, Status> {
         let former = table.returning(owner, principal, (now, self.bounds.lease), ended)?;
-        if let Some(old) = records.unconfirmed {
+        if let Some(old) = table.owners.get(&owner.ownerid.0).and_then(|records| records.unconfirmed) {
             table.end(old, ended);
         }
         // One that comes back takes its own place.
@@ -298,7 +329,7 @@ impl Clients {
         });
         table.owners.entry(client.owner.clone()).or_default().unconfirmed = Some(id);
         table.clients.insert(id, Arc::clone(&client));
-        Ok(known(&client))
+        Ok(client)
     }
 
     /// The client with this id.
@@ -317,7 +348,7 @@ impl Clients {
     ) -> Result<Planned, Status> {
         let mut table = self.table();
         let mut state = client.state();
-        if state.ended {
+        if state.ended || state.minor0.is_some() {
             return Err(Status::StaleClientId);
         }
         // Once confirmed, any principal of the client may add sessions: its state is not protected.
@@ -394,13 +425,7 @@ impl Clients {
         table.slots += session.slot_count() as usize;
         table.sessions.insert(session.id, session);
         if confirm {
-            let records = table.owners.entry(client.owner.clone()).or_default();
-            records.unconfirmed = None;
-            if let Some(old) = records.confirmed.replace(client.id) {
-                table.end(old, ended);
-            }
-            table.succeed(&client, ended);
-            table.by_vfs.insert(client.vfs, client);
+            table.confirm(client, ended);
         }
         Ok(reply)
     }

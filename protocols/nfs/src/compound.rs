@@ -1,10 +1,13 @@
 //! One request: its operations in order, until one fails (RFC 8881 section 2.10.6 and 16.2).
 
 mod at_hand;
+mod minor0;
+mod seqid;
 
 pub(crate) use at_hand::{FileRef, OrStatus, Place, name};
+pub(crate) use minor0::needs_reply_cache;
 
-use crate::line::Line;
+use crate::auth::Caller;
 use crate::ops;
 use crate::server::Shared;
 use crate::session::{Begin, SlotUse};
@@ -14,12 +17,11 @@ use nfs_wire::{
     Args, CompoundArgs, CompoundReply, Op, OpenHow, Reply, SequenceArgs, SequenceOk, Stateid, Status,
     encode_outcome,
 };
-use serve::Peer;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use vfs::Vfs;
-use xdr::rpc::{Credential, ReplyStatus};
+use xdr::rpc::ReplyStatus;
 use xdr::{Decode, Decoder, Encode, Encoder};
 
 /// Bytes of a request that tell a retry from another request.
@@ -34,14 +36,6 @@ const RPC_HEAD_BYTES: usize = 24;
 /// life. NFS4ERR_DEADSESSION would say the same, but Linux gives up for good the open or lock that it is just claiming when it hears that.
 const NOT_DONE: Status = Status::BadSession;
 
-/// Who sent the request.
-pub(crate) struct Caller {
-    pub(crate) credential: Credential,
-    pub(crate) peer: Peer,
-    /// The way back.
-    pub(crate) line: Arc<Line>,
-}
-
 /// A request at work.
 pub(crate) struct Compound<'a, V> {
     pub(crate) shared: &'a Arc<Shared<V>>,
@@ -53,6 +47,8 @@ pub(crate) struct Compound<'a, V> {
     pub(crate) saved_stateid: Option<Stateid>,
     /// `None` before SEQUENCE and in requests outside of sessions.
     pub(crate) slot: Option<SlotUse>,
+    /// In NFSv4.0: the client that the latest client id or stateid named.
+    named: Option<minor0::NamedClient>,
     /// Whether no operation follows.
     pub(crate) is_last: bool,
     /// Bytes that the reply may still take.
@@ -72,7 +68,7 @@ pub(crate) async fn run<V: Vfs>(
     let digest = digest(&d);
     let head = CompoundArgs::decode(&mut d).map_err(|_| ReplyStatus::GarbageArguments)?;
     let mut results = Results::new(&head);
-    if !(1..=2).contains(&head.minor) {
+    if head.minor > 2 {
         results.status = Status::MinorVersMismatch;
         return Ok(results.encode());
     }
@@ -88,11 +84,15 @@ pub(crate) async fn run<V: Vfs>(
         current_stateid: None,
         saved_stateid: None,
         slot: None,
+        named: None,
         is_last: head.count == 1,
         room: crate::session::REQUEST_BYTES_MAX as usize,
         answered: false,
         op_index: 0,
     };
+    if head.minor == 0 {
+        return Ok(Box::pin(compound.run_minor_0(d, head.count, results)).await.encode());
+    }
     let (op, args) = next_op(&mut d, head.minor);
     match args {
         Ok(Args::Sequence(args)) => {
@@ -181,6 +181,7 @@ fn changes(op: Op) -> bool {
             | Op::Getxattr
             | Op::Listxattrs
             | Op::Lockt
+            | Op::Renew
     )
 }
 
@@ -218,6 +219,7 @@ fn next_op(d: &mut Decoder, minor: u32) -> (Op, Result<Args, Status>) {
     let Ok(number) = d.u32() else { return (Op::Illegal, Err(Status::BadXdr)) };
     match Op::from_number(number).filter(|op| op.exists_in(minor)) {
         None => (Op::Illegal, Err(Status::OpIllegal)),
+        Some(op) if minor > 0 && op.is_of_minor_0_only() => (op, Err(Status::NotSupp)),
         Some(op) => match Args::decode(op, d) {
             Ok(Some(args)) => (op, Ok(args)),
             Ok(None) => (op, Err(Status::NotSupp)),

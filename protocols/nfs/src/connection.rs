@@ -1,8 +1,10 @@
 //! One connection: records in, requests side by side, replies out (RFC 5531 section 11).
 
-use crate::compound::{self, Caller};
+use crate::auth::{Caller, Link};
+use crate::compound;
 use crate::line::{CALLS_MAX, Line};
 use crate::outlet::{Outgoing, Outlet};
+use crate::reply_cache::Key;
 use crate::server::Shared;
 use crate::session::REQUEST_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
@@ -22,7 +24,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use vfs::Vfs;
 use xdr::record::FragmentHeader;
-use xdr::rpc::{AuthStat, Call, CallError, Credential, ReplyStatus};
+use xdr::rpc::{Call, CallError, ReplyStatus};
 use xdr::{Decoder, Encoder};
 
 /// Small requests are read from the connection with one call.
@@ -236,15 +238,14 @@ async fn dispatch<V: Vfs>(
     if call.version != nfs_wire::VERSION {
         return Err(ReplyStatus::ProgramMismatch { low: nfs_wire::VERSION, high: nfs_wire::VERSION });
     }
-    if matches!(call.credential, Credential::Other(_)) {
-        return Err(ReplyStatus::Denied(AuthStat::TooWeak));
-    }
+    let caller = Caller::authenticate(call.credential, Link { peer, line }).map_err(ReplyStatus::Denied)?;
     match call.procedure {
         nfs_wire::PROC_NULL => Ok(Encoder::new()),
-        nfs_wire::PROC_COMPOUND => {
-            let caller = Caller { credential: call.credential, peer, line };
-            compound::run(shared, caller, arguments).await
+        nfs_wire::PROC_COMPOUND if compound::needs_reply_cache(arguments.clone()) => {
+            let key = Key::new(&caller, call.xid, [call.program, call.version, call.procedure], &arguments);
+            shared.replies.once(key, Box::pin(compound::run(shared, caller, arguments))).await
         }
+        nfs_wire::PROC_COMPOUND => compound::run(shared, caller, arguments).await,
         _ => Err(ReplyStatus::ProcedureUnavailable),
     }
 }

@@ -1,4 +1,4 @@
-//! The NFS head: sessions and operations of NFSv4.1 and 4.2 over the contract.
+//! The NFS head: sessions and operations of NFSv4.0, 4.1 and 4.2 over the contract.
 //!
 //! A request comes in by `connection`, `compound` runs its operations one after the other, each a file in
 //! `ops`. What outlives a request is in `clients` (who), `session` (what was answered) and `state` (what is
@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod attrs;
+mod auth;
 mod backchannel;
 mod clients;
 mod compound;
@@ -20,7 +21,9 @@ mod line;
 mod metered;
 mod ops;
 mod outlet;
+mod owners;
 mod refusals;
+mod reply_cache;
 mod seen;
 mod server;
 mod session;

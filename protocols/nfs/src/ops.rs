@@ -29,6 +29,7 @@ mod locku;
 mod lookup;
 mod lookupp;
 mod open;
+mod open_confirm;
 mod open_downgrade;
 mod putfh;
 mod putrootfh;
@@ -37,15 +38,19 @@ mod read_plus;
 mod readdir;
 mod readlink;
 mod reclaim_complete;
+mod release_lockowner;
 mod remove;
 mod removexattr;
 mod rename;
+mod renew;
 mod restorefh;
 mod savefh;
 mod secinfo;
 mod secinfo_no_name;
 mod seek;
 mod setattr;
+mod setclientid;
+mod setclientid_confirm;
 mod setxattr;
 mod test_stateid;
 mod verify;
@@ -88,6 +93,15 @@ pub(crate) async fn run<V: Vfs>(c: &mut Compound<'_, V>, args: Args) -> Result<R
         Args::Setattr(args) => Reply::Setattr(setattr::setattr(c, args).await?),
         Args::Verify(args) => Reply::Verify(verify::verify(c, args).await?),
         Args::Write(args) => Reply::Write(write::write(c, args).await?),
+        Args::OpenConfirm(args) => Reply::OpenConfirm(open_confirm::open_confirm(c, args)?),
+        Args::Renew(args) => Reply::Renew(renew::renew(c, args)?),
+        Args::Setclientid(args) => Reply::Setclientid(setclientid::setclientid(c, args).await?),
+        Args::SetclientidConfirm(args) => {
+            Reply::SetclientidConfirm(setclientid_confirm::setclientid_confirm(c, args).await?)
+        }
+        Args::ReleaseLockowner(args) => {
+            Reply::ReleaseLockowner(release_lockowner::release_lockowner(c, args)?)
+        }
         Args::BackchannelCtl(args) => Reply::BackchannelCtl(backchannel_ctl::backchannel_ctl(c, args)?),
         Args::BindConnToSession(args) => {
             Reply::BindConnToSession(bind_conn_to_session::bind_conn_to_session(c, args)?)

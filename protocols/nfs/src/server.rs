@@ -7,6 +7,7 @@ use crate::exports::ExportRoot;
 use crate::exports::ExportTable;
 use crate::groups::Groups;
 use crate::refusals::RefusalLog;
+use crate::reply_cache::ReplyCache;
 use crate::seen::Seen;
 use crate::session::Session;
 use crate::subtree::{HandleKey, Subtrees};
@@ -52,6 +53,7 @@ pub(crate) struct Shared<V> {
     pub(crate) vfs: Arc<V>,
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
+    pub(crate) replies: ReplyCache,
     pub(crate) seen: Seen,
     pub(crate) subtrees: Subtrees,
     pub(crate) origins: crate::snapshots::Origins,
@@ -97,6 +99,7 @@ impl<V: Vfs> Server<V> {
         let shared = Shared {
             vfs,
             clients,
+            replies: ReplyCache::default(),
             seen: Seen::default(),
             subtrees: Subtrees::default(),
             origins: crate::snapshots::Origins::default(),
@@ -311,6 +314,7 @@ impl<V: Vfs> Shared<V> {
             let mut ended = Ended::new();
             self.clients.expire(awake::now(), after, None, &mut ended);
             self.end_clients(ended).await;
+            self.end_quiet_reclaims().await;
         }
     }
 

@@ -1,5 +1,7 @@
 //! Opens and locks of one client, as its stateids name them (RFC 8881 section 8.2).
 
+mod minor0;
+
 use bytes::Bytes;
 use nfs_wire::{Stateid, Status};
 use std::collections::HashMap;
@@ -11,6 +13,8 @@ use vfs::{OpenAccess, OpenId};
 pub(crate) struct StateTable {
     /// Marks stateids of this run of the server.
     instance: u32,
+    /// In NFSv4.0 a stateid also names its client, by this number.
+    client: Option<u32>,
     limit: usize,
     next: u64,
     states: HashMap<u64, State>,
@@ -146,6 +150,7 @@ impl StateTable {
     pub(crate) fn new(instance: u32, limit: usize) -> StateTable {
         StateTable {
             instance,
+            client: None,
             limit,
             next: 1,
             states: HashMap::new(),
@@ -194,8 +199,7 @@ impl StateTable {
     }
 
     fn add(&mut self, file: FileId, kind: Kind) -> (u64, Stateid) {
-        let index = self.next;
-        self.next += 1;
+        let index = self.next_index();
         self.states.insert(index, State { seqid: 1, file, kind });
         (index, self.stateid(index, 1))
     }

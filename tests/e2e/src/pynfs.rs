@@ -119,7 +119,7 @@ impl Pynfs {
     /// # Errors
     /// See [`PynfsError`]. What fails in it is no error, but in the report.
     pub fn run(&self) -> Result<PynfsReport, PynfsError> {
-        let home = self.checkout.join("nfs4.1");
+        let home = self.checkout.join(if self.minor == 0 { "nfs4.0" } else { "nfs4.1" });
         if !home.join("xdrdef/nfs4_type.py").is_file() {
             return Err(PynfsError::NotBuilt(self.checkout.clone()));
         }

@@ -1,6 +1,6 @@
 //! What an operation has at hand: file handles, stateids, and for whom it is done.
 
-use super::{Caller, Compound};
+use super::Compound;
 use crate::exports::{ExportRoot, Exported, PseudoId};
 use crate::handle::Handle;
 use crate::seen::Sight;
@@ -9,8 +9,7 @@ use nfs_wire::{Stateid, Status};
 use serve::ExportAccess;
 use std::sync::Arc;
 use types::{Attr, Cred, FileId, FsError, Name, RequestId};
-use vfs::{Ctx, Vfs};
-use xdr::rpc::Credential;
+use vfs::{ClientId, Ctx, Vfs};
 
 /// Changes that one operation may make on the other side of the contract.
 const STEPS_PER_OP: u16 = 8;
@@ -32,9 +31,10 @@ pub(crate) struct FileRef {
 }
 
 impl<V: Vfs> Compound<'_, V> {
-    /// The session's client.
+    /// The session's client; in NFSv4.0, the one that the latest client id or stateid named.
     pub(crate) fn client(&self) -> Result<&Arc<crate::clients::Client>, Status> {
-        self.slot.as_ref().map(|slot| &slot.session.client).ok_or(Status::OpNotInSession)
+        let of_session = self.slot.as_ref().map(|slot| &slot.session.client);
+        of_session.or(self.named.as_ref().map(|named| &named.0)).ok_or(Status::OpNotInSession)
     }
 
     /// The current file handle.
@@ -65,12 +65,14 @@ impl<V: Vfs> Compound<'_, V> {
 
     /// For whom a request without changes is done.
     pub(crate) fn ctx(&self, file: &FileRef) -> Result<Ctx, Status> {
-        Ok(Ctx { client: self.client()?.vfs, impatient: true, ..Ctx::new(file.cred.clone()) })
+        let client = self.client().map_or(ClientId(0), |client| client.vfs);
+        Ok(Ctx { client, impatient: true, ..Ctx::new(file.cred.clone()) })
     }
 
     /// For whom and as what change number `step` of this operation is done.
     pub(crate) fn change(&self, file: &FileRef, step: u16) -> Result<Ctx, Status> {
-        let slot = self.slot.as_ref().ok_or(Status::OpNotInSession)?;
+        // NFSv4.0 has no slots: the duplicate request cache recognizes its retries.
+        let Some(slot) = &self.slot else { return self.ctx(file) };
         debug_assert!(step < STEPS_PER_OP);
         let client = slot.session.client.vfs;
         let request = RequestId {
@@ -94,67 +96,14 @@ impl<V: Vfs> Compound<'_, V> {
         &self.shared.vfs
     }
 
-    /// Looks into a handle: is it served to this caller?
-    pub(crate) async fn enter(&self, handle: Handle) -> Result<Place, Status> {
-        match handle {
-            Handle::Pseudo(id) if self.shared.exports().exists(id) => Ok(Place::Pseudo(id)),
-            Handle::Pseudo(_) => Err(Status::Stale),
-            Handle::File { export, file, signature } => {
-                let export = self.shared.exports().by_id(export).cloned().ok_or(Status::Stale)?;
-                let root = match export.root() {
-                    Some(root) if root.sign(file) == signature => root,
-                    // Another server may already have seen a new directory at the export's path.
-                    _ => match Box::pin(self.shared.export_root(&export)).await {
-                        Err(Status::NoEnt | Status::NotDir) => return Err(Status::Stale),
-                        root => root?,
-                    },
-                };
-                // A handle of an export must not lead out of it.
-                let belongs = self.shared.origins.belongs(self.vfs(), file.fs, root.dir.fs);
-                if root.sign(file) != signature || !belongs.await.or_status()? {
-                    return Err(Status::Stale);
-                }
-                let admitted = self.admit(export, root, file)?;
-                self.check_inside(root, file).await?;
-                Ok(Place::File(admitted))
-            }
-        }
-    }
-
-    /// Refuses a directory that has been moved out of an exported subdirectory.
-    pub(crate) async fn check_inside(&self, root: ExportRoot, file: FileId) -> Result<(), Status> {
-        if root.key.is_none() {
-            return Ok(());
-        }
-        Box::pin(self.shared.subtrees.check(self.vfs(), root.dir, file)).await.or_status()
-    }
-
     /// The root of an export.
     pub(crate) async fn enter_export(&self, export: &Arc<Exported>) -> Result<Place, Status> {
-        let root = self.shared.export_root(export).await?;
-        self.admit(Arc::clone(export), root, root.dir).map(Place::File)
-    }
-
-    /// `file` as the caller sees it through `export`, if it may.
-    pub(crate) fn admit(
-        &self,
-        export: Arc<Exported>,
-        root: ExportRoot,
-        file: FileId,
-    ) -> Result<FileRef, Status> {
-        let Caller { credential, peer, .. } = self.caller;
-        if let Err(refusal) = export.rules.check(peer) {
-            self.shared.refusals.record(peer, export.id, &export.rules, refusal);
-            return Err(Status::Access);
-        }
-        let Credential::Sys(sys) = credential else { return Err(Status::WrongSec) };
-        let cred = export.cred(sys, || self.shared.groups_of(sys));
-        Ok(FileRef { export, root, file, cred })
+        self.shared.enter_export(self.caller, export).await.map(Place::File)
     }
 
     /// The stateid that is meant: "current" stands for that of an operation before.
     pub(crate) fn stateid(&self, given: Stateid) -> Result<Stateid, Status> {
-        if given == Stateid::CURRENT {
+        if given == Stateid::CURRENT && self.minor > 0 {
             // Whatever the number was, the latest is meant (RFC 8881 section 16.2.3.1.2).
             return self.current_stateid.ok_or(Status::BadStateId);
         }

@@ -1,6 +1,5 @@
 //! CREATE_SESSION (RFC 8881 section 18.36).
 
-use super::exchange_id::principal;
 use crate::clients::{Ended, Planned};
 use crate::compound::Compound;
 use env::awake;
@@ -21,15 +20,11 @@ pub(super) async fn create_session<V: Vfs>(
     let client = clients.client(args.clientid)?;
     let _one = client.recording.lock().await;
     c.shared.note_peer(&client, c.caller.peer.address);
-    let plan = match clients.plan_session(
-        client.clone(),
-        &args,
-        principal(&c.caller.credential),
-        (c.minor, &c.caller.line),
-    )? {
-        Planned::Done(reply) => return Ok(reply),
-        Planned::New(plan) => *plan,
-    };
+    let plan =
+        match clients.plan_session(client.clone(), &args, c.caller.principal(), (c.minor, &c.caller.line))? {
+            Planned::Done(reply) => return Ok(reply),
+            Planned::New(plan) => *plan,
+        };
     // Before the client may use the session: what it does there has to be known again after a restart.
     c.shared.keep(&client, plan.record.clone()).await?;
     let mut ended = Ended::new();

@@ -1,12 +1,11 @@
 //! EXCHANGE_ID (RFC 8881 section 18.35).
 
-use crate::clients::{Ended, Principal};
+use crate::clients::Ended;
 use crate::compound::Compound;
 use bytes::Bytes;
 use env::awake;
 use nfs_wire::{ExchangeIdArgs, ExchangeIdOk, ServerOwner, StateProtect, Status};
 use vfs::Vfs;
-use xdr::rpc::Credential;
 use xdr::{List, Opaque};
 
 const UPD_CONFIRMED_REC_A: u32 = 0x4000_0000;
@@ -16,14 +15,6 @@ const USE_NON_PNFS: u32 = 0x0001_0000;
 const ALLOWED: u32 = 0x4007_0103;
 /// EXCHGID4_FLAG_SUPP_FENCE_OPS, of minor version 2 (RFC 7862 section 14.1): nothing here ever fences.
 const SUPP_FENCE_OPS: u32 = 4;
-
-/// Who speaks.
-pub(super) fn principal(credential: &Credential) -> Principal {
-    match credential {
-        Credential::Sys(sys) => Some(sys.uid),
-        Credential::None | Credential::Other(_) => None,
-    }
-}
 
 pub(super) async fn exchange_id<V: Vfs>(
     c: &mut Compound<'_, V>,
@@ -41,7 +32,7 @@ pub(super) async fn exchange_id<V: Vfs>(
     }
     let mut ended = Ended::new();
     let update = args.flags & UPD_CONFIRMED_REC_A != 0;
-    let who = principal(&c.caller.credential);
+    let who = c.caller.principal();
     let known = c.shared.clients.exchange_id(&args.owner, who, update, awake::now(), &mut ended);
     c.shared.end_clients(ended).await;
     let known = known?;

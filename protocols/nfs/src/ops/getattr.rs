@@ -25,7 +25,7 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
         Place::File(file) => {
             let ctx = c.ctx(file)?;
             let attr = c.vfs().getattr(&ctx, GetAttr { file: file.file }).await.or_status()?.attr;
-            if attr.kind == FileKind::Directory && wanted.contains(CHANGE) {
+            if attr.kind == FileKind::Directory && wanted.contains(CHANGE) && c.minor > 0 {
                 c.shared.seen.told(ctx.client, file.file, c.sight(&attr)?);
             }
             let statfs = if attrs::wants_statfs(wanted) {

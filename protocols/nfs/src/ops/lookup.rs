@@ -39,7 +39,7 @@ pub(super) async fn find<V: Vfs>(
             let attr = c.vfs().lookup(&c.ctx(dir)?, request).await.or_status()?.attr;
             if attr.file.fs != dir.file.fs {
                 // In a snapshot, the directory may have been outside the export.
-                c.check_inside(dir.root, attr.file).await?;
+                c.shared.check_inside(dir.root, attr.file).await?;
             }
             Ok((Place::File(dir.sibling(attr.file)), Some(attr)))
         }

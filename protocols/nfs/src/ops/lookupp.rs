@@ -22,7 +22,7 @@ pub(super) async fn lookupp<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Statu
                 }
                 reply => reply.or_status()?,
             };
-            c.check_inside(dir.root, reply.attr.file).await?;
+            c.shared.check_inside(dir.root, reply.attr.file).await?;
             Place::File(dir.sibling(reply.attr.file))
         }
     };

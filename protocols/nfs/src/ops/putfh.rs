@@ -7,7 +7,7 @@ use vfs::Vfs;
 
 pub(super) async fn putfh<V: Vfs>(c: &mut Compound<'_, V>, args: PutfhArgs) -> Result<(), Status> {
     let handle = Handle::decode(&args.object).ok_or(Status::BadHandle)?;
-    let place = c.enter(handle).await?;
+    let place = c.shared.enter(c.caller, handle).await?;
     c.set_current(place);
     Ok(())
 }

@@ -5,11 +5,10 @@ use crate::compound::Compound;
 use nfs_wire::{SecinfoArgs, SecinfoOk, Status};
 use vfs::Vfs;
 use xdr::List;
-use xdr::rpc::AUTH_SYS;
 
-/// The one flavor that is served.
+/// The flavors that are served.
 pub(super) fn flavors() -> SecinfoOk {
-    SecinfoOk { flavors: List(vec![AUTH_SYS]) }
+    SecinfoOk { flavors: List(crate::auth::FLAVORS.to_vec()) }
 }
 
 pub(super) async fn secinfo<V: Vfs>(c: &mut Compound<'_, V>, args: SecinfoArgs) -> Result<SecinfoOk, Status> {
@@ -19,6 +18,8 @@ pub(super) async fn secinfo<V: Vfs>(c: &mut Compound<'_, V>, args: SecinfoArgs) 
         Err(status) => return Err(status),
     }
     // The current handle is used up (RFC 8881 section 2.6.3.1.1.8).
-    c.current = None;
+    if c.minor > 0 {
+        c.current = None;
+    }
     Ok(flavors())
 }

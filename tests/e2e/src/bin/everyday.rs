@@ -4,14 +4,14 @@ use clap::Parser;
 use e2e::{Everyday, Guest, Through};
 use std::process::ExitCode;
 
-/// Runs git, tar, sqlite3, fio, rsync and make on plexusd through FUSE and through NFS 4.1 and 4.2 of Linux 6.1 and
+/// Runs git, tar, sqlite3, fio, rsync and make on plexusd through FUSE and through NFS 4.0 to 4.2 of Linux 6.1 and
 /// 6.12, and prints the seconds that each took
 #[derive(Parser)]
 struct Arguments {
     /// Multiplies files and bytes
     #[arg(long, default_value_t = 1)]
     size: u32,
-    /// Only the clients whose name holds this: fuse, 6.1-4.1, 6.1-4.2, 6.12-4.1, 6.12-4.2
+    /// Only the clients whose name holds this: fuse, 6.1-4.0, 6.1-4.1, 6.1-4.2, 6.12-4.1, 6.12-4.2
     #[arg(long, default_value = "")]
     only: String,
     /// Some of the parts
@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let clients = [
         ("fuse", Through::Fuse),
+        ("6.1-4.0", Through::Nfs(Guest::uml(), 0)),
         ("6.1-4.1", Through::Nfs(Guest::uml(), 1)),
         ("6.1-4.2", Through::Nfs(Guest::uml(), 2)),
         ("6.12-4.1", Through::Nfs(Guest::qemu(), 1)),

@@ -19,7 +19,7 @@ struct Arguments {
     /// What to run: flags and codes of pynfs
     #[arg(default_value = "all")]
     tests: Vec<String>,
-    /// Lines of a code (CODE/2 of one minor version alone) and the reason for its failure [default: tests/e2e/known-failures/pynfs]
+    /// Lines of a code (CODE/2 of one minor version alone) and the reason for its failure [default: tests/e2e/known-failures/pynfs, or pynfs-4.0]
     #[arg(long)]
     known: Option<PathBuf>,
 }
@@ -42,7 +42,9 @@ fn main() -> ExitCode {
 
 fn run(arguments: Arguments) -> Result<PynfsReport, Box<dyn std::error::Error>> {
     let Arguments { checkout, minor, lease, tests, known } = arguments;
-    let known = known.unwrap_or_else(|| repository().join("tests/e2e/known-failures/pynfs"));
+    // The tests of 4.0 are a suite of their own, with the same codes for other tests.
+    let name = if minor == 0 { "pynfs-4.0" } else { "pynfs" };
+    let known = known.unwrap_or_else(|| repository().join("tests/e2e/known-failures").join(name));
     let text = std::fs::read_to_string(&known).map_err(|error| format!("{}: {error}", known.display()))?;
     let known = Known::parse(&text, minor)?;
     Ok(Pynfs { checkout: checkout.canonicalize()?, minor, lease, tests, known }.run()?)

@@ -100,7 +100,7 @@ async fn sequence_rules_are_kept() {
     assert_eq!(twice, [Err(Status::SequencePos)]);
     let many = vec![Args::Putrootfh(()); 32];
     assert_eq!(client.run(many).await, [Err(Status::TooManyOps)]);
-    client.minor = 0;
+    client.minor = 3;
     assert!(client.compound(&[Args::Putrootfh(())]).await.is_empty());
     client.minor = 1;
     let seek = SeekArgs { stateid: Stateid::ANONYMOUS, offset: 0, what: DataContent::Data };

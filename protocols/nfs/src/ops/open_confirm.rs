@@ -1,0 +1,14 @@
+//! OPEN_CONFIRM (RFC 7530 section 16.18).
+
+use crate::compound::Compound;
+use nfs_wire::{OpenConfirmArgs, StateidOk, Status};
+use vfs::Vfs;
+
+pub(super) fn open_confirm<V: Vfs>(
+    c: &mut Compound<'_, V>,
+    args: OpenConfirmArgs,
+) -> Result<StateidOk, Status> {
+    let file = c.file_or(Status::BadStateId)?;
+    let stateid = c.client()?.state().table.confirmed(&args.stateid, file.file)?;
+    Ok(StateidOk { stateid })
+}

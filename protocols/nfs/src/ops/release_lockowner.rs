@@ -1,0 +1,16 @@
+//! RELEASE_LOCKOWNER (RFC 7530 section 16.37).
+
+use crate::compound::Compound;
+use nfs_wire::{ReleaseLockownerArgs, Status};
+use vfs::Vfs;
+
+pub(super) fn release_lockowner<V: Vfs>(
+    c: &mut Compound<'_, V>,
+    args: ReleaseLockownerArgs,
+) -> Result<(), Status> {
+    let client = c.name_client(args.owner.clientid)?;
+    let mut state = client.state();
+    state.table.release_lock_owner(&args.owner.owner)?;
+    state.owners.release_lock_owner(&args.owner.owner);
+    Ok(())
+}

@@ -1,0 +1,17 @@
+//! SETCLIENTID (RFC 7530 section 16.33).
+
+use crate::clients::Ended;
+use crate::compound::Compound;
+use env::awake;
+use nfs_wire::{SetclientidArgs, SetclientidOk, Status};
+use vfs::Vfs;
+
+pub(super) async fn setclientid<V: Vfs>(
+    c: &mut Compound<'_, V>,
+    args: SetclientidArgs,
+) -> Result<SetclientidOk, Status> {
+    let mut ended = Ended::new();
+    let reply = c.shared.clients.setclientid(&args.client, c.caller.principal(), awake::now(), &mut ended);
+    c.shared.end_clients(ended).await;
+    reply
+}
