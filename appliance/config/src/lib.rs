@@ -14,6 +14,7 @@ mod fits;
 mod groups;
 mod home;
 mod load;
+mod nfs3;
 mod option;
 mod protection;
 mod quantity;
@@ -32,6 +33,7 @@ pub use fits::is_filesystem_name;
 pub use groups::GroupSource;
 pub use home::expand_home;
 pub use load::{ConfigError, Overrides, given_options};
+pub use nfs3::RpcbindListen;
 pub use option::{OPTIONS, OptionSpec, Reload};
 pub use protection::Protection;
 pub use quantity::seconds as duration_seconds;
@@ -65,6 +67,10 @@ pub struct Config {
     pub nfs_grace: Duration,
     /// Who says in which groups a user of an NFS client is.
     pub nfs_groups: GroupSource,
+    /// Whether NFSv3 is served.
+    pub nfs_version3: bool,
+    /// How NFSv3 clients find the port.
+    pub nfs_rpcbind: RpcbindListen,
     /// Where the SMB server listens.
     pub smb_listen: SmbListen,
     /// Whether SMB requests must be signed or encrypted.

@@ -1,6 +1,7 @@
 //! The NFS, SMB and S3 servers, over a single node's own frontend or over a cluster's owner.
 
 mod floating;
+mod nfs3;
 mod settings;
 
 pub(crate) use floating::AddressServers;
@@ -32,6 +33,7 @@ use vfs::{ClientId, Vfs};
 /// The protocols' ports, and what else can be checked before the file system is open.
 pub(crate) struct Listeners {
     nfs: TcpListener,
+    nfs3: Option<nfs::Version3Sockets>,
     s3: Option<TcpListener>,
     s3_tls: Option<(TcpListener, S3Certificate)>,
     smb: SmbListener,
@@ -62,6 +64,8 @@ pub(crate) struct Heads<V: Vfs> {
     certificate: Option<S3Certificate>,
     export_paths: Vec<String>,
     nfs: SocketAddr,
+    /// The address of the daemon's own rpcbind.
+    rpcbind: Option<SocketAddr>,
     s3: Option<SocketAddr>,
     s3_tls: Option<SocketAddr>,
     smb: Option<SocketAddr>,
@@ -77,6 +81,7 @@ pub(crate) struct HeadTasks {
 impl Listeners {
     pub(crate) async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
         let nfs = listen("nfs", config.nfs_listen).await?;
+        let nfs3 = nfs3::bind(config, nfs.local_addr()?).await?;
         let s3 = match config.s3_listen {
             Some(address) => Some(listen("s3", address).await?),
             None => None,
@@ -86,7 +91,7 @@ impl Listeners {
             None => None,
         };
         let smb = SmbListener::bind(config.smb_listen).await?;
-        Ok(Listeners { nfs, s3, s3_tls, smb, webhooks: webhooks(config)? })
+        Ok(Listeners { nfs, nfs3, s3, s3_tls, smb, webhooks: webhooks(config)? })
     }
 
     /// Starts the servers on `files`.
@@ -103,6 +108,7 @@ impl Listeners {
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
             let listeners = [Some(&self.nfs), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
             listeners.into_iter().flatten().try_for_each(floating::share_port)?;
+            self.nfs3.iter().try_for_each(nfs3::share_ports)?;
         }
         let nfs_server =
             nfs::Server::open(files.clone(), nfs_config(config, exports.table(), identity)).await?;
@@ -116,6 +122,7 @@ impl Listeners {
             s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
             certificate: self.s3_tls.as_ref().map(|(_, certificate)| certificate.clone()),
             nfs: self.nfs.local_addr()?,
+            rpcbind: self.nfs3.as_ref().and_then(nfs3::rpcbind_address),
             s3: self.s3.as_ref().map(TcpListener::local_addr).transpose()?,
             s3_tls: self.s3_tls.as_ref().map(|(listener, _)| listener.local_addr()).transpose()?,
             smb: self.smb.address(),
@@ -136,6 +143,10 @@ impl Listeners {
         }
         if let Some(listener) = self.s3 {
             listeners.spawn(heads.s3_server.clone().serve(listener, stopped.clone()));
+        }
+        if let Some(sockets) = self.nfs3 {
+            let (server, stopped) = (nfs_server.clone(), stopped.clone());
+            listeners.spawn(async move { server.serve_version3(sockets, stopped).await });
         }
         let addresses = identity.addresses.clone();
         let is_floating = move |ip| addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip));
@@ -258,6 +269,7 @@ fn nfs_config(config: &Config, exports: nfs::ExportTable, identity: &ServerIdent
     nfs.courtesy = config.nfs_lease;
     nfs.groups = (config.nfs_groups == GroupSource::Server).then(|| Arc::new(LocalFiles::system()));
     nfs.scope = format!("plexus-{}", drive::directory::hex(&identity.cluster));
+    nfs.version3 = config.nfs_version3;
     nfs.server_id = identity.node;
     nfs
 }

@@ -1,9 +1,18 @@
-//! NFSv4.0, 4.1 and 4.2 on the wire: types, encode and decode only.
+//! NFSv4.0, 4.1 and 4.2 on the wire, and in modules NFSv3 and its side protocols: types, encode and decode only.
 //!
 //! Names follow RFC 7530 (4.0), RFC 8881 (4.1), RFC 7862 (4.2), RFC 8275 (umask) and RFC 8276 (extended attributes), where
 //! each type is explained. Operations are decoded one by one, so that a compound fails where it is broken.
 
 #![forbid(unsafe_code)]
+
+#[macro_use]
+mod procedures;
+
+pub mod mount;
+pub mod nlm;
+pub mod nsm;
+pub mod rpcbind;
+pub mod v3;
 
 mod args;
 mod attributes;

@@ -11,6 +11,7 @@ use crate::line::Line;
 use crate::server::Shared;
 use nfs_wire::Status;
 use serve::Peer;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use types::FileId;
 use vfs::Vfs;
@@ -19,10 +20,23 @@ use xdr::rpc::{AUTH_SYS, AuthStat, Credential};
 /// The flavors that give access to files, the preferred one first.
 pub(crate) const FLAVORS: [u32; 1] = [AUTH_SYS];
 
+/// The programs that a socket serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Service {
+    /// NFS and its side protocols.
+    Nfs,
+    /// Only rpcbind, which directs clients to `nfs_port`.
+    Rpcbind { nfs_port: u16 },
+}
+
 /// The transport over which a call arrived.
 #[derive(Clone)]
 pub(crate) struct Link {
     pub(crate) peer: Peer,
+    /// The address that was called.
+    pub(crate) local: SocketAddr,
+    pub(crate) service: Service,
+    pub(crate) is_datagram: bool,
     /// The back channel.
     pub(crate) line: Arc<Line>,
 }
@@ -30,18 +44,27 @@ pub(crate) struct Link {
 /// The sender of a call whose credential was accepted.
 pub(crate) struct Caller {
     credential: Credential,
-    pub(crate) peer: Peer,
-    /// The back channel.
-    pub(crate) line: Arc<Line>,
+    link: Link,
+}
+
+impl std::ops::Deref for Caller {
+    type Target = Link;
+    fn deref(&self) -> &Link {
+        &self.link
+    }
 }
 
 impl Caller {
     pub(crate) fn authenticate(credential: Credential, link: Link) -> Result<Caller, AuthStat> {
-        let Link { peer, line } = link;
         match credential {
-            Credential::None | Credential::Sys(_) => Ok(Caller { credential, peer, line }),
+            Credential::None | Credential::Sys(_) => Ok(Caller { credential, link }),
             Credential::Other(_) => Err(AuthStat::TooWeak),
         }
+    }
+
+    /// The client's address, with IPv4 as such.
+    pub(crate) fn ip(&self) -> IpAddr {
+        self.peer.address.ip().to_canonical()
     }
 
     /// The identity to which client ids and cached replies belong.
@@ -79,6 +102,19 @@ impl<V: Vfs> Shared<V> {
                 Ok(Place::File(admitted))
             }
         }
+    }
+
+    /// As [`Self::enter`], for the versions that have no pseudo directories.
+    pub(crate) async fn enter_file(&self, caller: &Caller, handle: &[u8]) -> Result<FileRef, Status> {
+        match self.enter(caller, Handle::decode(handle).ok_or(Status::BadHandle)?).await? {
+            Place::File(file) => Ok(file),
+            Place::Pseudo(_) => Err(Status::BadHandle),
+        }
+    }
+
+    /// Whether any export admits the caller's address and port.
+    pub(crate) fn is_served(&self, caller: &Caller) -> bool {
+        self.exports().all().iter().any(|export| export.rules.check(&caller.peer).is_ok())
     }
 
     /// Refuses a directory that has been moved out of an exported subdirectory.

@@ -13,6 +13,7 @@ use crate::state::StateTable;
 use bytes::Bytes;
 use nfs_wire::{ChannelAttrs, ClientOwner, CreateSessionArgs, CreateSessionOk, SessionId, Status, Verifier};
 use peers::Peers;
+pub(crate) use record::{HOST_PREFIX, host_of_record, record_of_host};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -301,6 +302,9 @@ impl Clients {
         now: Instant,
         ended: &mut Ended,
     ) -> Result<Arc<Client>, Status> {
+        if owner.ownerid.starts_with(HOST_PREFIX) {
+            return Err(Status::Inval);
+        }
         let former = table.returning(owner, principal, (now, self.bounds.lease), ended)?;
         if let Some(old) = table.owners.get(&owner.ownerid.0).and_then(|records| records.unconfirmed) {
             table.end(old, ended);

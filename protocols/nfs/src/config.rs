@@ -31,6 +31,8 @@ pub struct NfsConfig {
     /// Whether client records list the clients' connections, for [`crate::Server::former_peers`] of the next
     /// run. For a server whose address can move to another machine.
     pub records_peers: bool,
+    /// Whether NFSv3, MOUNT, NLM and NSM are served. [`crate::Server::serve_version3`] has to run then.
+    pub version3: bool,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -63,6 +65,7 @@ impl NfsConfig {
             scope: "plexus".to_owned(),
             server_id: None,
             records_peers: false,
+            version3: false,
             connections: 16_384,
             requests: 512,
             clients: 16_384,

@@ -1,10 +1,9 @@
 //! One connection: records in, requests side by side, replies out (RFC 5531 section 11).
 
-use crate::auth::{Caller, Link};
-use crate::compound;
+use crate::auth::{Link, Service};
+use crate::dispatch;
 use crate::line::{CALLS_MAX, Line};
 use crate::outlet::{Outgoing, Outlet};
-use crate::reply_cache::Key;
 use crate::server::Shared;
 use crate::session::REQUEST_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
@@ -24,8 +23,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use vfs::Vfs;
 use xdr::record::FragmentHeader;
-use xdr::rpc::{Call, CallError, ReplyStatus};
-use xdr::{Decoder, Encoder};
 
 /// Small requests are read from the connection with one call.
 const READ_AT_ONCE: usize = 8 * 1024;
@@ -65,8 +62,10 @@ pub(crate) async fn run<V: Vfs>(
     shared: Arc<Shared<V>>,
     stream: TcpStream,
     peer: SocketAddr,
+    service: Service,
     shutdown: Shutdown,
 ) {
+    let Ok(local) = stream.local_addr() else { return };
     let client = Peer::of(&stream, peer);
     let (reader, writer) = stream.into_split();
     let (replies, write) = Outlet::new(writer, REQUESTS_MAX + CALLS_MAX, STALL);
@@ -75,7 +74,8 @@ pub(crate) async fn run<V: Vfs>(
     let broken = Arc::new(Notify::new());
     let line = Line::new(replies.downgrade());
     let reader = BufReader::with_capacity(READ_AT_ONCE, reader);
-    let reading = read_requests(&shared, reader, (client, &line), replies, &broken);
+    let link = Link { peer: client, local, service, is_datagram: false, line: Arc::clone(&line) };
+    let reading = read_requests(&shared, reader, &link, replies, &broken);
     let result = tokio::select! {
         result = reading => result,
         () = broken.notified() => Err(io::Error::other("a request failed without a reply")),
@@ -96,7 +96,7 @@ pub(crate) async fn run<V: Vfs>(
 async fn read_requests<V: Vfs>(
     shared: &Arc<Shared<V>>,
     mut reader: Reader,
-    (peer, line): (Peer, &Arc<Line>),
+    link: &Link,
     replies: Outlet,
     broken: &Arc<Notify>,
 ) -> io::Result<()> {
@@ -106,18 +106,18 @@ async fn read_requests<V: Vfs>(
         let Some(header) = read_header(&mut reader, shared.config.idle).await? else { return Ok(()) };
         let record = read_record(&mut reader, header, &shared.requests);
         let (record, request) = timeout(RECORD_LIMIT, record).await??;
-        if line.take(&record) {
+        if link.line.take(&record) {
             continue;
         }
         let shared = Arc::clone(shared);
-        let line = Arc::clone(line);
+        let link = link.clone();
         let replies = replies.clone();
         // The request goes on when the connection breaks: its reply is for the slot, too.
         let alarm = Alarm(Arc::clone(broken));
         let light = record.len() <= LIGHT_BYTES && reader.buffer().is_empty();
         let work = async move {
             let _alarm = alarm;
-            if let Some(pieces) = answer(&shared, (peer, line), record).await
+            if let Some(pieces) = answer(&shared, link, record).await
                 && shared.is_replying.load(Ordering::Acquire)
             {
                 replies.send(Outgoing::reply(pieces, (slot, request)));
@@ -200,52 +200,10 @@ async fn read_rest(reader: &mut Reader, begun: &[u8], bytes: usize) -> io::Resul
 }
 
 /// The reply to a record, ready to be sent; `None` when it is none to be answered.
-async fn answer<V: Vfs>(
-    shared: &Arc<Shared<V>>,
-    from: (Peer, Arc<Line>),
-    record: Bytes,
-) -> Option<Vec<Bytes>> {
-    let mut arguments = Decoder::new(record);
-    let (xid, status, body) = match Call::decode(&mut arguments) {
-        Err(CallError::NotACall) => return None,
-        Err(CallError::Refused { xid, why }) => (xid, why, Encoder::new()),
-        Ok(call) => {
-            let xid = call.xid;
-            match dispatch(shared, from, call, arguments).await {
-                Ok(body) => (xid, ReplyStatus::Success, body),
-                Err(status) => (xid, status, Encoder::new()),
-            }
-        }
-    };
-    let mut reply = Encoder::new();
-    status.encode(xid, &mut reply);
-    reply.append(body);
+async fn answer<V: Vfs>(shared: &Arc<Shared<V>>, link: Link, record: Bytes) -> Option<Vec<Bytes>> {
+    let reply = dispatch::answer(shared, link, record).await?;
     let header = FragmentHeader::whole(reply.len())?;
     let mut pieces = vec![Bytes::copy_from_slice(&header)];
     pieces.extend(reply.into_pieces());
     Some(pieces)
-}
-
-async fn dispatch<V: Vfs>(
-    shared: &Arc<Shared<V>>,
-    (peer, line): (Peer, Arc<Line>),
-    call: Call,
-    arguments: Decoder,
-) -> Result<Encoder, ReplyStatus> {
-    if call.program != nfs_wire::PROGRAM {
-        return Err(ReplyStatus::ProgramUnavailable);
-    }
-    if call.version != nfs_wire::VERSION {
-        return Err(ReplyStatus::ProgramMismatch { low: nfs_wire::VERSION, high: nfs_wire::VERSION });
-    }
-    let caller = Caller::authenticate(call.credential, Link { peer, line }).map_err(ReplyStatus::Denied)?;
-    match call.procedure {
-        nfs_wire::PROC_NULL => Ok(Encoder::new()),
-        nfs_wire::PROC_COMPOUND if compound::needs_reply_cache(arguments.clone()) => {
-            let key = Key::new(&caller, call.xid, [call.program, call.version, call.procedure], &arguments);
-            shared.replies.once(key, Box::pin(compound::run(shared, caller, arguments))).await
-        }
-        nfs_wire::PROC_COMPOUND => compound::run(shared, caller, arguments).await,
-        _ => Err(ReplyStatus::ProcedureUnavailable),
-    }
 }

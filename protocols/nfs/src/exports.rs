@@ -117,6 +117,17 @@ impl ExportTable {
         self.exports.iter().find(|export| export.id == id)
     }
 
+    pub(crate) fn all(&self) -> &[Arc<Exported>] {
+        &self.exports
+    }
+
+    /// The export in which `path` lies, and the rest of the path.
+    pub(crate) fn containing<'a>(&self, path: &'a [Name]) -> Option<(Arc<Exported>, &'a [Name])> {
+        self.exports
+            .iter()
+            .find_map(|export| Some((Arc::clone(export), path.strip_prefix(&export.parts[..])?)))
+    }
+
     /// The export of "/", which takes the place of the pseudo root.
     pub(crate) fn at_root(&self) -> Option<&Arc<Exported>> {
         self.exports.iter().find(|export| export.parts.is_empty())

@@ -3,6 +3,8 @@
 //! A request comes in by `connection`, `compound` runs its operations one after the other, each a file in
 //! `ops`. What outlives a request is in `clients` (who), `session` (what was answered) and `state` (what is
 //! open). No pNFS and no ACLs are offered.
+//!
+//! NFSv3 is in `v3`, with `mount`, `nlm` and `rpcbind` beside it. All versions share `dispatch` and `auth`.
 
 #![forbid(unsafe_code)]
 
@@ -14,16 +16,21 @@ mod compound;
 mod config;
 mod connection;
 mod delegations;
+mod dispatch;
 mod exports;
 mod groups;
 mod handle;
 mod line;
 mod metered;
+mod mount;
+mod nlm;
 mod ops;
 mod outlet;
 mod owners;
 mod refusals;
 mod reply_cache;
+mod rpc_client;
+mod rpcbind;
 mod seen;
 mod server;
 mod session;
@@ -31,7 +38,11 @@ mod snapshots;
 mod state;
 mod status;
 mod subtree;
+mod v3;
+mod version3;
 
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};
+pub use rpcbind::Registration;
 pub use server::Server;
+pub use version3::{Rpcbind, Version3Sockets};

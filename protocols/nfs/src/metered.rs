@@ -10,6 +10,11 @@ pub(crate) fn timer(op: Op) -> Option<Timer> {
     (!is_trivial).then(|| NFS.time(op as usize, &op))
 }
 
+/// The procedures of NFSv3 are `v3_read` and so on, in slots above those of NFSv4.
+pub(crate) fn v3_timer(args: &nfs_wire::v3::Args) -> Timer {
+    NFS.time(128 + args.procedure() as usize, &format_args!("V3{}", args.name()))
+}
+
 pub(crate) fn count_bytes(reply: &Reply) {
     match reply {
         Reply::Read(read) => NFS.read(read.data.0.len()),

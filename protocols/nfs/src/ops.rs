@@ -56,6 +56,8 @@ mod test_stateid;
 mod verify;
 mod write;
 
+pub(crate) use access::access_to;
+
 use crate::compound::Compound;
 use nfs_wire::{Args, Reply, Status};
 use vfs::Vfs;

@@ -1,11 +1,14 @@
 //! The server: what all connections share.
 
+use crate::auth::Service;
 use crate::clients::{Bounds, Client, Clients, Ended};
 use crate::connection;
 use crate::delegations;
 use crate::exports::ExportRoot;
 use crate::exports::ExportTable;
 use crate::groups::Groups;
+use crate::mount::MountList;
+use crate::nlm::LockManager;
 use crate::refusals::RefusalLog;
 use crate::reply_cache::ReplyCache;
 use crate::seen::Seen;
@@ -40,7 +43,7 @@ const END_PAUSE: Duration = Duration::from_secs(1);
 
 /// An NFS server over a file system. Cloning shares it.
 pub struct Server<V> {
-    shared: Arc<Shared<V>>,
+    pub(crate) shared: Arc<Shared<V>>,
 }
 
 impl<V> Clone for Server<V> {
@@ -54,6 +57,8 @@ pub(crate) struct Shared<V> {
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
     pub(crate) replies: ReplyCache,
+    pub(crate) mounts: MountList,
+    pub(crate) nlm: LockManager,
     pub(crate) seen: Seen,
     pub(crate) subtrees: Subtrees,
     pub(crate) origins: crate::snapshots::Origins,
@@ -100,6 +105,8 @@ impl<V: Vfs> Server<V> {
             vfs,
             clients,
             replies: ReplyCache::default(),
+            mounts: MountList::default(),
+            nlm: LockManager::default(),
             seen: Seen::default(),
             subtrees: Subtrees::default(),
             origins: crate::snapshots::Origins::default(),
@@ -150,7 +157,7 @@ impl<V: Vfs> Server<V> {
             let (shared, shutdown) = (Arc::clone(shared), shutdown.clone());
             async move {
                 if is_own {
-                    connection::run(shared, stream, peer, shutdown).await;
+                    connection::run(shared, stream, peer, Service::Nfs, shutdown).await;
                 }
             }
         });
@@ -177,6 +184,7 @@ impl<V: Vfs> Server<V> {
         let mut ended = Ended::new();
         self.shared.clients.end_all(&mut ended);
         self.shared.end_clients(ended).await;
+        self.shared.end_all_hosts().await;
     }
 
     /// Replaces the exports. Handles of exports that are gone become stale.
@@ -222,7 +230,7 @@ impl<V: Vfs> Shared<V> {
             after = reply.clients.last().map(|(client, _)| *client);
             let mut clients = Vec::new();
             for (client, kept) in reply.clients {
-                if self.clients.recall(client, kept, now)? {
+                if self.recall_host(client, &kept)? || self.clients.recall(client, kept, now)? {
                     clients.push(client);
                 }
             }
@@ -234,6 +242,9 @@ impl<V: Vfs> Shared<V> {
             }
         }
         self.end_clients(self.clients.take_strays()).await;
+        if !self.config.version3 {
+            self.end_all_hosts().await;
+        }
         Ok(())
     }
 
@@ -291,9 +302,9 @@ impl<V: Vfs> Shared<V> {
 
     /// Lets go of clients whose lease has run out, because somebody wants what they hold. Says whether
     /// there were any.
-    pub(crate) async fn evict_silent(&self, for_client: &Client) -> bool {
+    pub(crate) async fn evict_silent(&self, for_client: Option<&Client>) -> bool {
         let mut ended = Ended::new();
-        self.clients.expire(awake::now(), self.config.lease, Some(for_client.id), &mut ended);
+        self.clients.expire(awake::now(), self.config.lease, for_client.map(|client| client.id), &mut ended);
         let any = !ended.is_empty();
         self.end_clients(ended).await;
         any

@@ -118,30 +118,28 @@ impl OpenState {
     }
 }
 
-impl LockState {
-    /// Adds or removes a range of what is held.
-    fn note(&mut self, range: ByteRange, held: bool) {
-        let mut rest = Vec::with_capacity(self.held.len() + 1);
-        for old in self.held.drain(..) {
-            for part in [
-                ByteRange { offset: old.offset, end: old.end.min(range.offset) },
-                ByteRange { offset: old.offset.max(range.end), end: old.end },
-            ] {
-                if !part.is_empty() {
-                    rest.push(part);
-                }
+/// Adds or removes a range of what is held.
+pub(crate) fn note_range(ranges: &mut Vec<ByteRange>, range: ByteRange, held: bool) {
+    let mut rest = Vec::with_capacity(ranges.len() + 1);
+    for old in ranges.drain(..) {
+        for part in [
+            ByteRange { offset: old.offset, end: old.end.min(range.offset) },
+            ByteRange { offset: old.offset.max(range.end), end: old.end },
+        ] {
+            if !part.is_empty() {
+                rest.push(part);
             }
         }
-        if held {
-            rest.push(range);
-        }
-        rest.sort();
-        // Neighbours become one, so that the list does not grow with steps of a scan.
-        for range in rest {
-            match self.held.last_mut() {
-                Some(last) if last.end >= range.offset => last.end = last.end.max(range.end),
-                _ => self.held.push(range),
-            }
+    }
+    if held {
+        rest.push(range);
+    }
+    rest.sort();
+    // Neighbours become one, so that the list does not grow with steps of a scan.
+    for range in rest {
+        match ranges.last_mut() {
+            Some(last) if last.end >= range.offset => last.end = last.end.max(range.end),
+            _ => ranges.push(range),
         }
     }
 }
@@ -424,7 +422,7 @@ impl StateTable {
 
     fn note(&mut self, index: u64, range: ByteRange, held: bool) -> Result<Stateid, Status> {
         if let Some(State { kind: Kind::Lock(lock), .. }) = self.states.get_mut(&index) {
-            lock.note(range, held);
+            note_range(&mut lock.held, range, held);
         }
         self.bump(index).ok_or(Status::BadStateId)
     }

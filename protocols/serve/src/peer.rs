@@ -54,6 +54,19 @@ impl Peer {
         };
         Peer { address, origin }
     }
+
+    /// Identifies the sender of a datagram. Only its port can show that a local one is privileged.
+    #[must_use]
+    pub fn of_datagram(address: SocketAddr) -> Peer {
+        let origin = if !address.ip().to_canonical().is_loopback() {
+            Origin::Remote
+        } else if address.port() < PRIVILEGED_PORTS_END && address.port() < unprivileged_port_start() {
+            Origin::LocalPrivileged
+        } else {
+            Origin::LocalUnknown
+        };
+        Peer { address, origin }
+    }
 }
 
 fn unprivileged_port_start() -> u16 {

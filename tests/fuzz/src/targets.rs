@@ -3,6 +3,7 @@
 mod commands;
 mod keys;
 mod nfs;
+mod nfs3;
 mod smb;
 mod smb_support;
 mod text;
@@ -24,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "compound", run: wire::compound, seeds: nfs::compound_seeds },
     Target { name: "nfs-stream", run: nfs::stream, seeds: nfs::stream_seeds },
     Target { name: "nfs-session", run: nfs::session, seeds: nfs::session_seeds },
+    Target { name: "nfs3", run: nfs3::run, seeds: nfs3::seeds },
     Target { name: "fabric", run: wire::fabric, seeds: wire::fabric_seeds },
     Target { name: "drive", run: drive::fuzz::decode, seeds: drive::fuzz::seeds },
     Target { name: "drive-messages", run: data::fuzz::decode, seeds: data::fuzz::seeds },

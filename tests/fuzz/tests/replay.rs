@@ -52,6 +52,7 @@ replays! {
     compound "compound" 50
     nfs_stream "nfs-stream" 2
     nfs_session "nfs-session" 2
+    nfs3 "nfs3" 50
     fabric "fabric" 50
     drive "drive" 50
     drive_messages "drive-messages" 500

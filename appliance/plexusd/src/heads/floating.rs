@@ -44,7 +44,7 @@ fn address_at(ip: IpAddr, own: Option<SocketAddr>) -> Option<SocketAddr> {
 }
 
 /// Listens before the machine has the address, so that no connection is refused or goes to the wildcard.
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if address.is_ipv4() {
         sockopt::set_ip_freebind(&socket, true)?;
@@ -103,8 +103,15 @@ impl<V: Vfs> Heads<V> {
                 address_at(ip, own).map(bind).transpose()
             });
         let (for_nfs, for_s3, for_s3_tls, for_smb) = (for_nfs?, for_s3?, for_s3_tls?, for_smb?);
+        let for_nfs3 = address_at(ip, Some(self.nfs)).filter(|_| config.nfs_version3);
+        let for_nfs3 =
+            for_nfs3.map(|nfs| super::nfs3::bind_floating(nfs, address_at(ip, self.rpcbind))).transpose()?;
         let (stop, stopped) = serve::shutdown();
         let mut listeners = JoinSet::new();
+        if let Some(sockets) = for_nfs3 {
+            let (nfs, stopped) = (nfs.clone(), stopped.clone());
+            listeners.spawn(async move { nfs.serve_version3(sockets, stopped).await });
+        }
         if let Some((listener, certificate)) = for_s3_tls.zip(self.certificate.clone()) {
             listeners.spawn(self.s3_server.clone().serve_tls(
                 listener,

@@ -106,6 +106,24 @@ impl Record {
     }
 }
 
+/// Begins the owner in the record of an NLM host. No NFSv4 client may use such a name.
+pub(crate) const HOST_PREFIX: &[u8] = b"\0plexus-nlm\0";
+
+/// The record of an NLM host that `host` describes. A release without NLM reads it as that of a client that never
+/// returns.
+pub(crate) fn record_of_host(server: u32, host: &[u8]) -> Bytes {
+    let owner = Bytes::from([HOST_PREFIX, host].concat()).into();
+    let (principal, sessions) = (List::default(), List::default());
+    Record { owner, verifier: Verifier::default(), principal, next_ordinal: 0, sessions }
+        .to_bytes(server, &[])
+}
+
+/// The description of a host, if `kept` is the record of an NLM host of `server`.
+pub(crate) fn host_of_record(kept: &Bytes, server: u32) -> Option<Bytes> {
+    let (record, _) = Record::from_bytes(kept.clone(), server).ok()??;
+    record.owner.strip_prefix(HOST_PREFIX).map(Bytes::copy_from_slice)
+}
+
 impl Table {
     /// The client with its persistent sessions, those of former lives, and `more`.
     pub(super) fn kept_of(&self, server: u32, client: &Client, more: Option<&Arc<Session>>) -> Bytes {

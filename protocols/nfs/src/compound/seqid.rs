@@ -57,15 +57,16 @@ impl<V: Vfs> Compound<'_, V> {
         let mut owner = owner.lock().await;
         let restarts = matches!(args, Args::Open(_)) && !owner.is_confirmed;
         match &owner.last {
-            Some(last) if (last.seqid, last.digest) == (seqid, digest) => {
+            Some(last) if (last.seqid, last.digest) == (seqid, digest) => match &last.outcome {
                 // A deferred request has had no effect, so it may run again.
-                if !matches!(last.outcome, Err(Status::Delay | Status::Grace)) {
+                Err(Status::Delay | Status::Grace) => {}
+                outcome => {
                     if let (Some(Place::File(dir)), Some(file)) = (&self.current, last.current) {
                         self.set_current(Place::File(dir.sibling(file)));
                     }
-                    return last.outcome.clone();
+                    return outcome.clone();
                 }
-            }
+            },
             Some(last) if !last.precedes(seqid) && !restarts => return Err(Status::BadSeqId),
             _ => {}
         }

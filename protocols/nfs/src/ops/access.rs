@@ -1,9 +1,9 @@
 //! ACCESS (RFC 8881 section 18.1, RFC 8276 section 8.4.1).
 
-use crate::compound::{Compound, OrStatus, Place};
+use crate::compound::{Compound, FileRef, OrStatus, Place};
 use nfs_wire::{AccessArgs, AccessOk, Status};
 use types::{AccessMask, FileKind};
-use vfs::Vfs;
+use vfs::{Ctx, Vfs};
 
 const READ: u32 = 1;
 const LOOKUP: u32 = 2;
@@ -23,13 +23,24 @@ pub(super) async fn access<V: Vfs>(c: &mut Compound<'_, V>, args: AccessArgs) ->
         }
         Place::File(file) => file.clone(),
     };
+    Ok(access_to(c.vfs(), &c.ctx(&file)?, &file, c.minor, args.access).await?.0)
+}
+
+/// Which of the rights `asked` the caller has, and the attributes that say so. NFSv3 has the bits of minor version 0.
+pub(crate) async fn access_to<V: Vfs>(
+    vfs: &V,
+    ctx: &Ctx,
+    file: &FileRef,
+    minor: u32,
+    asked: u32,
+) -> Result<(AccessOk, types::Attr), Status> {
     let request = vfs::Access { file: file.file, mask: AccessMask::ALL };
-    let reply = c.vfs().access(&c.ctx(&file)?, request).await.or_status()?;
+    let reply = vfs.access(ctx, request).await.or_status()?;
     let mut meaningful = match reply.attr.kind {
         FileKind::Directory => READ | LOOKUP | MODIFY | EXTEND | DELETE,
         _ => READ | MODIFY | EXTEND | EXECUTE,
     };
-    if c.minor >= 2 {
+    if minor >= 2 {
         meaningful |= XAREAD | XAWRITE | XALIST;
     }
     let mut granted = 0;
@@ -42,6 +53,6 @@ pub(super) async fn access<V: Vfs>(c: &mut Compound<'_, V>, args: AccessArgs) ->
     if reply.granted.contains(AccessMask::EXECUTE) {
         granted |= LOOKUP | EXECUTE;
     }
-    let supported = args.access & meaningful;
-    Ok(AccessOk { supported, access: supported & granted })
+    let supported = asked & meaningful;
+    Ok((AccessOk { supported, access: supported & granted }, reply.attr))
 }

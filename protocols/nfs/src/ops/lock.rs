@@ -68,7 +68,7 @@ pub(super) async fn lock<V: Vfs>(
         reclaim: args.reclaim,
     };
     let mut result = c.vfs().lock(&c.change(&file, 0)?, request.clone()).await;
-    if result == Err(FsError::LockConflict) && c.shared.evict_silent(&client).await {
+    if result == Err(FsError::LockConflict) && c.shared.evict_silent(Some(&client)).await {
         result = c.vfs().lock(&c.change(&file, 1)?, request.clone()).await;
     }
     match result {

@@ -28,7 +28,7 @@ pub(super) async fn lockt<V: Vfs>(
     let owner = LockOwner { client: client.vfs, owner };
     let test = TestLock { file: file.file, owner, space: LockSpace::Range, range, kind };
     let mut reply = c.vfs().test_lock(&ctx, test.clone()).await.or_status()?;
-    if reply.conflict.is_some() && c.shared.evict_silent(&client).await {
+    if reply.conflict.is_some() && c.shared.evict_silent(Some(&client)).await {
         reply = c.vfs().test_lock(&ctx, test).await.or_status()?;
     }
     Ok(match reply.conflict {

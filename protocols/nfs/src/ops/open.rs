@@ -64,7 +64,7 @@ pub(super) async fn open<V: Vfs>(c: &mut Compound<'_, V>, args: OpenArgs) -> Res
         _ => &plan.dir,
     };
     let mut reply = c.vfs().open(&c.change(opener, 0)?, plan.request.clone()).await;
-    if reply == Err(FsError::ShareConflict) && c.shared.evict_silent(&client).await {
+    if reply == Err(FsError::ShareConflict) && c.shared.evict_silent(Some(&client)).await {
         reply = c.vfs().open(&c.change(opener, 1)?, plan.request.clone()).await;
     }
     if plan.request.reclaim

@@ -1,0 +1,107 @@
+//! READ, WRITE and COMMIT (RFC 1813 sections 3.3.6, 3.3.7 and 3.3.21).
+
+use super::{Procedure, context};
+use crate::compound::{FileRef, OrStatus};
+use nfs_wire::v3::{CommitOk, RangeArgs, ReadOk, WriteArgs, WriteOk};
+use nfs_wire::{IO_BYTES_MAX, StableHow, Status};
+use types::{ByteRange, Cred, FsError, limits};
+use vfs::{
+    Close, Commit, Ctx, Durability, FsResult, GetAttr, Open, OpenAccess, OpenId, OpenTarget, Read, Vfs,
+    Write, WriteOffset,
+};
+
+const READ: OpenAccess = OpenAccess { read: true, write: false };
+pub(super) const WRITE: OpenAccess = OpenAccess { read: false, write: true };
+
+impl<V: Vfs> Procedure<'_, V> {
+    /// Runs `io` without an open. The server cannot know that the client opened the file before its mode changed, or
+    /// executes it. So the owner may always read and write, and the right to execute allows reading (RFC 1813 section
+    /// 4.4). Those go through a brief open, and are still done as the caller.
+    pub(super) async fn stateless<T, F>(
+        &self,
+        file: &FileRef,
+        access: OpenAccess,
+        io: impl Fn(Option<OpenId>) -> F,
+    ) -> FsResult<T>
+    where
+        F: Future<Output = FsResult<T>>,
+    {
+        match io(None).await {
+            Err(FsError::AccessDenied) => {}
+            outcome => return outcome,
+        }
+        let mut ctx = context(file);
+        if self.vfs().getattr(&ctx, GetAttr { file: file.file }).await?.attr.uid == file.cred.uid {
+            ctx.cred = Cred::root();
+        } else if access.write {
+            return Err(FsError::AccessDenied);
+        }
+        let request = Open {
+            target: OpenTarget::File(file.file),
+            access,
+            deny: OpenAccess::default(),
+            create: None,
+            truncate: false,
+            reclaim: false,
+            for_execution: true,
+        };
+        let open = Box::pin(self.vfs().open(&ctx, request)).await?.open;
+        let outcome = Box::pin(io(Some(open))).await;
+        self.close(file, open).await;
+        outcome
+    }
+
+    pub(super) async fn close(&self, file: &FileRef, open: OpenId) {
+        let ctx = Ctx { impatient: false, ..context(file) };
+        if let Err(error) = Box::pin(self.vfs().close(&ctx, Close { open })).await {
+            tracing::warn!(file = %file.file, %error, "close failed");
+        }
+    }
+
+    pub(super) async fn read(&self, args: &RangeArgs) -> Result<ReadOk, Status> {
+        let file = self.enter(&args.file).await?;
+        let (ctx, length) = (context(&file), args.count.min(IO_BYTES_MAX as u32));
+        let read = |open| self.vfs().read(&ctx, Read { file: file.file, open, offset: args.offset, length });
+        let reply = self.stateless(&file, READ, read).await.or_status()?;
+        telemetry::NFS.read(reply.data.len());
+        let attrs = self.post_op(&file).await;
+        Ok(ReadOk { attrs, count: reply.data.len() as u32, eof: reply.end, data: reply.data.into() })
+    }
+
+    pub(super) async fn write(&self, args: &WriteArgs) -> Result<WriteOk, Status> {
+        let file = self.enter(&args.file).await?.writable()?;
+        if args.count as usize != args.data.len() {
+            return Err(Status::Inval);
+        }
+        if args.offset.saturating_add(args.count.into()) > limits::FILE_BYTES_MAX {
+            return Err(Status::FBig);
+        }
+        let durability = match args.stable {
+            StableHow::Unstable => Durability::Unstable,
+            StableHow::DataSync => Durability::Data,
+            StableHow::FileSync => Durability::File,
+        };
+        let (ctx, offset) = (context(&file), WriteOffset::At(args.offset));
+        let write = |open| {
+            self.vfs()
+                .write(&ctx, Write { file: file.file, open, offset, data: args.data.0.clone(), durability })
+        };
+        let reply = self.stateless(&file, WRITE, write).await.or_status()?;
+        telemetry::NFS.wrote(args.data.len());
+        let committed = match reply.durability {
+            Durability::Unstable => StableHow::Unstable,
+            Durability::Data => StableHow::DataSync,
+            Durability::File => StableHow::FileSync,
+        };
+        let verifier = self.shared.write_verifier(reply.verifier).0;
+        Ok(WriteOk { wcc: self.wcc(&file).await, count: args.count, committed, verifier })
+    }
+
+    pub(super) async fn commit(&self, args: &RangeArgs) -> Result<CommitOk, Status> {
+        let file = self.enter(&args.file).await?;
+        let range = ByteRange::new(args.offset, if args.count == 0 { u64::MAX } else { args.count.into() });
+        let reply =
+            self.vfs().commit(&context(&file), Commit { file: file.file, range }).await.or_status()?;
+        Ok(CommitOk { wcc: self.wcc(&file).await, verifier: self.shared.write_verifier(reply.verifier).0 })
+    }
+}

@@ -1,0 +1,12 @@
+//! NFSv3 with its side protocols, and NFSv4.0, on the real daemon.
+//!
+//! These protocols use port 111 on both ends, so each test runs in network and mount namespaces of its own.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod client;
+mod kernel;
+mod locks;
+mod rules;
+mod site;
+mod tools;
