@@ -77,6 +77,13 @@ crate::declare::operations! {
     /// Removes what was set for the export of this path.
     export_remove(query path: String) -> (), DELETE "/v1/exports", Admin;
 
+    /// The filesystems that are audited.
+    audits() -> Audits, GET "/v1/audits", ReadOnly;
+    /// Sends a record of each change and refusal in a filesystem to a sink, in place of any earlier one.
+    audit_set(path filesystem: String, body request: SetAudit) -> (), PUT "/v1/audits/{filesystem}", Admin;
+    /// Stops auditing a filesystem.
+    audit_remove(path filesystem: String) -> (), DELETE "/v1/audits/{filesystem}", Admin;
+
     /// All S3 access keys, without their secrets.
     s3_keys() -> S3Keys, GET "/v1/s3/keys", ReadOnly;
     /// Creates an S3 access key.

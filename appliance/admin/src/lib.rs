@@ -8,6 +8,7 @@
 
 mod addresses;
 mod administrators;
+mod audit;
 mod backup;
 mod buckets;
 mod client;
@@ -37,6 +38,7 @@ mod users;
 
 pub use addresses::*;
 pub use administrators::*;
+pub use audit::*;
 pub use backup::*;
 pub use buckets::{BucketReport, Buckets, SetBucket};
 pub use client::{Client, ClientError};

@@ -129,6 +129,9 @@ pub(crate) enum Command {
     /// Manage the floating addresses of a cluster
     #[command(subcommand)]
     Address(crate::address::AddressCommand),
+    /// Manage the audit records of filesystems
+    #[command(subcommand)]
+    Audit(crate::audit::AuditCommand),
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),

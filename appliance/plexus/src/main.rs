@@ -6,6 +6,7 @@ mod address;
 mod administrators;
 mod alert;
 mod arguments;
+mod audit;
 mod backup;
 mod bucket;
 mod called_by_mount;

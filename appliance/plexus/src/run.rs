@@ -144,6 +144,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             out.done(&format!("key {access_key} is deleted"))?;
         }
         Command::User(command) => user::run(command, &client, &out).await?,
+        Command::Audit(command) => crate::audit::run(command, &client, &out).await?,
         Command::Address(command) => crate::address::run(command, &client, &out).await?,
         Command::Share(command) => share::run(command, &client, &out).await?,
         Command::Bucket(command) => crate::bucket::run(command, &client, &out).await?,

@@ -154,6 +154,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     }
     stop.fire();
     owner.await?;
+    crate::audit::stop().await;
     admin.await??;
     Ok(node.close().await?)
 }

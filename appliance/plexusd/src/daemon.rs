@@ -120,6 +120,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     admin.await??;
     mounts.await?;
     s3_jobs.await?;
+    crate::audit::stop().await;
     shared.end().await;
     enroller.close(core).await?;
     if restarts { Err(restart()) } else { Ok(()) }

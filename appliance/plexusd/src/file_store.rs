@@ -38,7 +38,9 @@ impl<V: Vfs> VfsFileStore<V> {
 }
 
 fn root() -> Ctx {
-    Ctx::new(Cred::root())
+    // The event log has the administrator's name and address.
+    let origin = vfs::audit::Origin { protocol: vfs::audit::Protocol::Console, address: None, user: None };
+    Ctx { origin: Some(origin), ..Ctx::new(Cred::root()) }
 }
 
 fn invalid(message: impl Into<String>) -> ControlError {

@@ -59,6 +59,7 @@ pub(crate) struct Heads<V: Vfs> {
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
     buckets: crate::buckets::BucketStore,
+    audits: crate::audit::AuditStore,
     nfs_server: nfs::Server<V>,
     s3_server: s3::Server<V>,
     certificate: Option<S3Certificate>,
@@ -102,7 +103,7 @@ impl Listeners {
         files: Arc<V>,
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
-        let Settings { exports, keys, users, shares, buckets } = settings;
+        let Settings { audits, exports, keys, users, shares, buckets } = settings;
         keys.follow(&users);
         if identity.addresses.is_some() {
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
@@ -116,6 +117,7 @@ impl Listeners {
         let s3_config =
             S3Config { published: buckets.table.clone(), ..s3_config(config, self.webhooks, identity) };
         let heads = Heads {
+            audits,
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
             nfs_server: nfs_server.clone(),

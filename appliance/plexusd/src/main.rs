@@ -7,6 +7,7 @@
 mod another_life;
 mod api;
 mod args;
+mod audit;
 mod buckets;
 mod capacity;
 mod cluster_mode;

@@ -20,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 
+mod audit;
 mod data_plane;
 mod explain;
 mod inode;
@@ -157,6 +158,7 @@ struct Inner<S, D> {
     snapshots: Arc<snapshots::Snapshots>,
     stripe_ids: StripeIds,
     read_cache: ReadCache,
+    audit: audit::Audit,
     /// Approximate memory used by dirty data in all files.
     dirty_bytes: AtomicU64,
     /// Bytes on drives reserved for dirty data.
@@ -241,6 +243,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             snapshots: Arc::default(),
             stripe_ids: StripeIds::default(),
             read_cache,
+            audit: audit::Audit::default(),
             dirty_bytes: AtomicU64::new(0),
             promised: AtomicU64::new(0),
             making_room: AsyncMutex::default(),
@@ -338,7 +341,16 @@ macro_rules! implement {
     ($($kind:ident $method:ident($request:ident) -> $reply:ty;)*) => {
         impl<S: Shards, D: Stripes> Vfs for Frontend<S, D> {
             $(async fn $method(&self, ctx: &vfs::Ctx, request: vfs::$request) -> vfs::FsResult<$reply> {
-                implement!(@$kind self, ctx, request, $method)
+                let pending = match audit::log_for(ctx) {
+                    Some(log) => Box::pin(self.begin_audit(log, ctx, request.clone().into())).await,
+                    None => None,
+                };
+                let result: vfs::FsResult<$reply> = implement!(@$kind self, ctx, request, $method);
+                if let Some(pending) = pending {
+                    let reply = result.as_ref().map(|reply| reply as &(dyn std::any::Any + Sync));
+                    Box::pin(self.end_audit(pending, reply.map_err(|error| *error))).await;
+                }
+                result
             })*
 
             fn hold(&self, file: types::FileId, client: vfs::ClientId, locks: &[vfs::Lock]) {

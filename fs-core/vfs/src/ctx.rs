@@ -26,12 +26,22 @@ pub struct Ctx {
     pub impatient: bool,
     /// What a restart has cost the client is being brought back: this does not wait for others that do the same.
     pub restores: bool,
+    /// Where the request comes from; `None` for the daemon's own work, which is not audited.
+    pub origin: Option<crate::audit::Origin>,
 }
 
 impl Ctx {
     /// A caller without retries, for tests and internal work.
     #[must_use]
     pub fn new(cred: Cred) -> Ctx {
-        Ctx { cred, client: ClientId(0), request: None, again: false, impatient: false, restores: false }
+        Ctx {
+            cred,
+            client: ClientId(0),
+            request: None,
+            again: false,
+            impatient: false,
+            restores: false,
+            origin: None,
+        }
     }
 }

@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod audit;
 mod ctx;
 mod delegation;
 mod locks;

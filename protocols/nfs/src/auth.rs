@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use types::FileId;
 use vfs::Vfs;
+use vfs::audit::{Origin, Protocol, Record};
 use xdr::rpc::{AUTH_SYS, AuthStat, Credential};
 
 /// The flavors that give access to files, the preferred one first.
@@ -45,6 +46,7 @@ pub(crate) struct Link {
 pub(crate) struct Caller {
     credential: Credential,
     link: Link,
+    protocol: Protocol,
 }
 
 impl std::ops::Deref for Caller {
@@ -55,9 +57,13 @@ impl std::ops::Deref for Caller {
 }
 
 impl Caller {
-    pub(crate) fn authenticate(credential: Credential, link: Link) -> Result<Caller, AuthStat> {
+    pub(crate) fn authenticate(
+        credential: Credential,
+        link: Link,
+        protocol: Protocol,
+    ) -> Result<Caller, AuthStat> {
         match credential {
-            Credential::None | Credential::Sys(_) => Ok(Caller { credential, link }),
+            Credential::None | Credential::Sys(_) => Ok(Caller { credential, link, protocol }),
             Credential::Other(_) => Err(AuthStat::TooWeak),
         }
     }
@@ -65,6 +71,22 @@ impl Caller {
     /// The client's address, with IPv4 as such.
     pub(crate) fn ip(&self) -> IpAddr {
         self.peer.address.ip().to_canonical()
+    }
+
+    fn origin(&self) -> Origin {
+        Origin { protocol: self.protocol, address: Some(self.ip()), user: None }
+    }
+
+    /// Audits that `export` does not admit this caller.
+    pub(crate) fn audit_refusal(&self, export: &Exported, refusal: serve::Refusal) {
+        let Some(log) = vfs::audit::log() else { return };
+        let reason =
+            if refusal == serve::Refusal::Address { "address not admitted" } else { "port not admitted" };
+        let record = Record::refusal(self.origin(), "mount", reason.to_owned());
+        log.record(
+            export.rules.filesystem_name(),
+            &Record { details: Some(export.rules.path.clone()), ..record },
+        );
     }
 
     /// The identity to which client ids and cached replies belong.
@@ -144,10 +166,11 @@ impl<V: Vfs> Shared<V> {
     ) -> Result<FileRef, Status> {
         if let Err(refusal) = export.rules.check(&caller.peer) {
             self.refusals.record(&caller.peer, export.id, &export.rules, refusal);
+            caller.audit_refusal(&export, refusal);
             return Err(Status::Access);
         }
         let Credential::Sys(sys) = &caller.credential else { return Err(Status::WrongSec) };
         let cred = export.cred(sys, || self.groups_of(sys));
-        Ok(FileRef { export, root, file, cred })
+        Ok(FileRef { export, root, file, cred, origin: caller.origin() })
     }
 }

@@ -7,6 +7,7 @@ use crate::{compound, mount, nlm, rpcbind, v3};
 use bytes::Bytes;
 use std::sync::Arc;
 use vfs::Vfs;
+use vfs::audit::Protocol;
 use xdr::rpc::{Call, CallError, ReplyStatus};
 use xdr::{Decoder, Encoder, XdrError};
 
@@ -65,7 +66,9 @@ async fn dispatch<V: Vfs>(
     Call { xid, program, version, procedure, credential }: Call,
     arguments: Decoder,
 ) -> Result<Encoder, ReplyStatus> {
-    let caller = Caller::authenticate(credential, link).map_err(ReplyStatus::Denied)?;
+    let is_v4 = (program, version) == (nfs_wire::PROGRAM, nfs_wire::VERSION);
+    let protocol = if is_v4 { Protocol::Nfs4 } else { Protocol::Nfs3 };
+    let caller = Caller::authenticate(credential, link, protocol).map_err(ReplyStatus::Denied)?;
     let request = Request { caller, xid, program, version, procedure, arguments };
     // A datagram's source can be forged, so file handles and data travel only over TCP.
     let (is_stream, version3) = (!request.caller.is_datagram, shared.config.version3);

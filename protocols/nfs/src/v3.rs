@@ -75,7 +75,7 @@ where
 
 /// The context of a request that belongs to no client.
 pub(crate) fn context(file: &FileRef) -> Ctx {
-    Ctx { impatient: true, ..Ctx::new(file.cred.clone()) }
+    Ctx { impatient: true, ..file.ctx() }
 }
 
 fn nfsstat3(status: Status) -> u32 {

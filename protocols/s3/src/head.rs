@@ -98,6 +98,7 @@ pub(crate) type Caller = Option<Arc<Account>>;
 impl<V: Vfs> Head<V> {
     pub(crate) fn files(&self, cred: Cred) -> Files<V> {
         let mut files = Files::new(self.0.vfs.clone(), cred);
+        files.ctx.origin = Some(crate::audit::current());
         if let Some(client) = self.0.config.cluster_client {
             files.ctx.client = client;
         }

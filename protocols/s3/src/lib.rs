@@ -8,6 +8,7 @@
 mod account;
 mod acl;
 mod answers;
+mod audit;
 mod body;
 mod bucket;
 mod budget;

@@ -17,6 +17,7 @@ pub(crate) use auth::{Signature, SignatureKind};
 pub(crate) use query::Query;
 
 use crate::answers;
+use crate::audit;
 use crate::head::Head;
 use crate::lasting;
 use crate::records::Headers;
@@ -120,7 +121,13 @@ impl<V: Vfs> Pipeline<V> {
     }
 
     pub(crate) async fn serve(&self, request: Request<Body>, peer: Peer, id: &str) -> Response<Body> {
-        self.try_serve(request, peer, id).await.unwrap_or_else(|refusal| *refusal.0)
+        let asked = audit::Asked::of(&request, &self.head.0.config);
+        self.try_serve(request, peer, id).await.unwrap_or_else(|refusal| {
+            asked
+                .into_iter()
+                .for_each(|asked| asked.ended(audit::origin(peer.address, None), refusal.0.status()));
+            *refusal.0
+        })
     }
 
     async fn try_serve(
@@ -183,6 +190,9 @@ impl<V: Vfs> Pipeline<V> {
         *request.uri_mut() = query.with_path(request.uri().path())?;
         let may_last = lasting::may_last(&method, request.uri().query(), request.headers());
         let wants_attributes = method == Method::GET && query.has("attributes");
+        let asked = audit::Asked::of(&request, &self.head.0.config);
+        let account = self.head.caller(credentials.as_ref()).ok().flatten();
+        let origin = audit::origin(peer.address, account.as_ref().map(|account| account.name.as_str()));
         let context = Context {
             peer,
             id: id.to_owned(),
@@ -200,11 +210,17 @@ impl<V: Vfs> Pipeline<V> {
         let response = if may_last {
             let (good, operations) = (lasting::Good::default(), self.operations.clone());
             request.extensions_mut().insert(good.clone());
-            lasting::answer(async move { operations.call(request).await }, good, id.to_owned()).await
+            lasting::answer(
+                audit::from(origin.clone(), async move { operations.call(request).await }),
+                good,
+                id.to_owned(),
+            )
+            .await
         } else {
-            self.operations.call(request).await
+            audit::from(origin.clone(), self.operations.call(request)).await
         };
         let mut response = response.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
+        asked.into_iter().for_each(|asked| asked.ended(origin.clone(), response.status()));
         if response.status().is_success() {
             answers::escape_control_characters(&mut response);
             if wants_attributes {

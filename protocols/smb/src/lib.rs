@@ -10,6 +10,7 @@
 mod admission;
 mod apple;
 mod attrs;
+mod audit;
 mod call;
 mod ccm;
 mod compound;

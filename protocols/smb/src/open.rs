@@ -169,7 +169,8 @@ impl Open {
             return Ok(());
         };
         let remove = RemoveIf { dir: entry.dir, name: entry.name, file: self.file };
-        let removed = vfs.remove_if(&server.ctx(user), remove).await;
+        let removed =
+            vfs.remove_if(&Ctx { origin: self.ctx.origin.clone(), ..server.ctx(user) }, remove).await;
         self.forget(vfs).await;
         match removed {
             // A client of another protocol may have renamed or replaced the file.

@@ -97,7 +97,8 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         return Err(Status::NETWORK_NAME_DELETED);
     }
     tree_connect::check_request(scope, session, &cred, &tree)?;
-    let ctx = &server.ctx(cred);
+    let ctx =
+        &vfs::Ctx { origin: Some(crate::audit::origin(connection.peer, &session.user)), ..server.ctx(cred) };
     let call =
         &Call { server, vfs: &*server.vfs, connection, tree: &tree, ctx, waiter: &member.waiter, weight };
     match request {
@@ -108,7 +109,9 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         Request::Create(request) if tree.disk.is_none() => pipe::create(call, request),
         Request::Create(request) => match Box::pin(create::create(call, request)).await {
             Err(Status::STOPPED_ON_SYMLINK) => Box::pin(symlink::stopped(call, &request.path)).await,
-            result => result,
+            result => {
+                result.inspect_err(|status| crate::audit::open_failed(ctx, &tree, &request.path, *status))
+            }
         },
         Request::Ioctl(id, request) => Box::pin(ioctl::ioctl(call, *id, request)).await,
         Request::OnHandle(id, request) => on_handle(call, *id, request).await,

@@ -1,6 +1,7 @@
 //! What administrators set for the protocol servers: exports, S3 keys, users and shares.
 
 use super::Heads;
+use crate::audit::AuditStore;
 use crate::buckets::BucketStore;
 use crate::core::DEFAULT_FILESYSTEM;
 use crate::exports::Loaded;
@@ -18,6 +19,7 @@ use vfs::Vfs;
 
 /// The tables, before the servers start.
 pub(crate) struct Settings {
+    pub(super) audits: AuditStore,
     pub(super) exports: Loaded,
     pub(super) keys: Arc<S3Keys>,
     pub(super) users: Arc<UserStore>,
@@ -27,7 +29,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 5] = ["buckets", "exports", "s3-keys", "users", "shares"];
+    pub(crate) const NAMES: [&str; 6] = ["audits", "buckets", "exports", "s3-keys", "users", "shares"];
 
     /// From a single node's data directory.
     pub(crate) fn read(
@@ -40,6 +42,7 @@ impl Settings {
         let shares = Arc::new(ShareStore::open(&config.data)?);
         let buckets = BucketStore::open(&config.data)?;
         Ok(Settings {
+            audits: AuditStore::open(&config.data)?,
             exports: Loaded::read(&config.data, config.exports.clone())?,
             keys,
             users,
@@ -60,6 +63,7 @@ impl Settings {
         let shares = Arc::new(ShareStore::replicated(documents.clone())?);
         let buckets = BucketStore::replicated(documents.clone())?;
         Ok(Settings {
+            audits: AuditStore::replicated(documents.clone())?,
             exports: Loaded::replicated(documents, config.exports.clone())?,
             keys,
             users,
@@ -72,6 +76,7 @@ impl Settings {
 impl<V: Vfs> Heads<V> {
     /// Puts the changes of other nodes in force.
     pub(crate) fn refresh_settings(&self) {
+        self.audits.refresh();
         self.exports.refresh();
         self.keys.refresh();
         self.users.refresh();
@@ -132,6 +137,18 @@ impl<V: Vfs> admin::Control for Heads<V> {
 
     async fn export_remove(&self, path: String) -> Result<(), ControlError> {
         self.exports.remove(&Export::normal_path(&path)).await
+    }
+
+    async fn audits(&self) -> Result<admin::Audits, ControlError> {
+        Ok(admin::Audits { audits: self.audits.list() })
+    }
+
+    async fn audit_set(&self, filesystem: String, request: admin::SetAudit) -> Result<(), ControlError> {
+        self.audits.set(&*self.files, filesystem, request).await
+    }
+
+    async fn audit_remove(&self, filesystem: String) -> Result<(), ControlError> {
+        self.audits.remove(filesystem).await
     }
 
     async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {

@@ -277,7 +277,15 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
             Call::Request { request, .. } if request.is_of_heads() => {
                 (Answer::Done(Err(FsError::NotSupported), None), Bytes::new())
             }
-            Call::Request { ctx, request, remark } => {
+            Call::Request { mut ctx, request, remark } => {
+                // What a mount says of its origin does not count.
+                let address = if let Who::Tcp(at) | Who::Guest(at) = peer.who {
+                    Some(at.ip().to_canonical())
+                } else {
+                    None
+                };
+                ctx.origin =
+                    Some(vfs::audit::Origin { protocol: vfs::audit::Protocol::Fuse, address, user: None });
                 let (reply, beside) =
                     self.answer(peer, &ctx, wire::join_request(request, payload), remark).await;
                 let (reply, data) = wire::split_reply(reply);

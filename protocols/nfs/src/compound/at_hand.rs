@@ -9,6 +9,7 @@ use nfs_wire::{Stateid, Status};
 use serve::ExportAccess;
 use std::sync::Arc;
 use types::{Attr, Cred, FileId, FsError, Name, RequestId};
+use vfs::audit::{Origin, Record};
 use vfs::{ClientId, Ctx, Vfs};
 
 /// Changes that one operation may make on the other side of the contract.
@@ -28,6 +29,7 @@ pub(crate) struct FileRef {
     pub(crate) root: ExportRoot,
     pub(crate) file: FileId,
     pub(crate) cred: Cred,
+    pub(crate) origin: Origin,
 }
 
 impl<V: Vfs> Compound<'_, V> {
@@ -66,7 +68,7 @@ impl<V: Vfs> Compound<'_, V> {
     /// For whom a request without changes is done.
     pub(crate) fn ctx(&self, file: &FileRef) -> Result<Ctx, Status> {
         let client = self.client().map_or(ClientId(0), |client| client.vfs);
-        Ok(Ctx { client, impatient: true, ..Ctx::new(file.cred.clone()) })
+        Ok(Ctx { client, impatient: true, ..file.ctx() })
     }
 
     /// For whom and as what change number `step` of this operation is done.
@@ -82,7 +84,7 @@ impl<V: Vfs> Compound<'_, V> {
             step: self.op_index * STEPS_PER_OP + step,
         };
         let again = slot.session.is_former();
-        Ok(Ctx { client, request: Some(request), again, impatient: true, ..Ctx::new(file.cred.clone()) })
+        Ok(Ctx { client, request: Some(request), again, impatient: true, ..file.ctx() })
     }
 
     /// A directory as this request finds it.
@@ -138,9 +140,30 @@ impl<V: Vfs> Compound<'_, V> {
 }
 
 impl FileRef {
+    /// The context of a request of this caller.
+    pub(crate) fn ctx(&self) -> Ctx {
+        Ctx { origin: Some(self.origin.clone()), ..Ctx::new(self.cred.clone()) }
+    }
+
+    pub(crate) fn is_writable(&self) -> bool {
+        self.export.rules.access != ExportAccess::ReadOnly
+    }
+
     /// Itself, unless the export is read-only.
     pub(crate) fn writable(self) -> Result<FileRef, Status> {
-        if self.export.rules.access == ExportAccess::ReadOnly { Err(Status::Rofs) } else { Ok(self) }
+        if self.is_writable() {
+            return Ok(self);
+        }
+        if let Some(log) = vfs::audit::log() {
+            let FileRef { export, file, cred, origin, .. } = self;
+            let record = Record::refusal(origin, "change", "read-only export".to_owned());
+            let details = Some(export.rules.path.clone());
+            log.record(
+                export.rules.filesystem_name(),
+                &Record { cred: Some(cred), file: Some(file), details, ..record },
+            );
+        }
+        Err(Status::Rofs)
     }
 
     /// Another inode of the same filesystem.

@@ -47,7 +47,7 @@ pub(crate) async fn access_to<V: Vfs>(
     if reply.granted.contains(AccessMask::READ) {
         granted |= READ | XAREAD | XALIST;
     }
-    if reply.granted.contains(AccessMask::WRITE) && file.clone().writable().is_ok() {
+    if reply.granted.contains(AccessMask::WRITE) && file.is_writable() {
         granted |= MODIFY | EXTEND | DELETE | XAWRITE;
     }
     if reply.granted.contains(AccessMask::EXECUTE) {

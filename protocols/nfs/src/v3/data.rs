@@ -30,7 +30,7 @@ impl<V: Vfs> Procedure<'_, V> {
             Err(FsError::AccessDenied) => {}
             outcome => return outcome,
         }
-        let mut ctx = context(file);
+        let mut ctx = Ctx { origin: None, ..context(file) };
         if self.vfs().getattr(&ctx, GetAttr { file: file.file }).await?.attr.uid == file.cred.uid {
             ctx.cred = Cred::root();
         } else if access.write {

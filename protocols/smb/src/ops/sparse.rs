@@ -27,7 +27,11 @@ pub(super) async fn set_sparse<V: Vfs>(call: &Call<'_, V>, open: &Open, input: &
     }
     let set = SetAttr { flags: Some(FlagChange::of(Flags::SPARSE, sparse)), ..SetAttr::default() };
     // Only the superuser may change the hidden file of a stream.
-    let user = if open.extra.base.is_some() { &call.server.ctx(Cred::root()) } else { call.ctx };
+    let user = if open.extra.base.is_some() {
+        &vfs::Ctx { cred: Cred::root(), ..call.ctx.clone() }
+    } else {
+        call.ctx
+    };
     let change = SetAttrOf { file: open.file, open: None, set, if_ctime: None };
     call.vfs.setattr(user, change).await.map(drop).map_err(status)
 }

@@ -193,7 +193,7 @@ async fn open_stream<V: Vfs>(
     let entry = Some(entry_of(file, stream.name));
     let target =
         HandleTarget::Existing { file: stream.attr.file, entry: entry.clone(), for_execution: false };
-    let root = call.server.ctx(Cred::root());
+    let root = vfs::Ctx { cred: Cred::root(), ..call.ctx.clone() };
     match create::open_handle(&Call { ctx: &root, ..*call }, request, opening, target).await {
         Ok(core) => Ok(Opened { core, entry, access: base.access, action }),
         // Another client has deleted the stream since it was listed.

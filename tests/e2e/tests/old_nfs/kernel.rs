@@ -55,10 +55,7 @@ fn locks_exclude_other_protocols_and_survive_a_restart() {
         return;
     }
     let mut site = single_node();
-    let data = site.daemon.data();
-    let plexus = format!("{} --data {}", e2e::program("plexus").unwrap().display(), data.display());
-    shell(&format!("echo secret-word | {plexus} user create alice --uid 1000 --gid 1000 --password-stdin"));
-    site.plexus("share set default --filesystem default");
+    site.create_user();
     let mount = Mount::new(&site.daemon, &site.directory.path().join("fuse")).unwrap();
     let file = File::create(mount.at.join("file")).unwrap();
     run_guest("locks", |request| match request {

@@ -1,9 +1,10 @@
-//! NFSv3 with its side protocols, and NFSv4.0, on the real daemon.
+//! NFSv3 with its side protocols, and NFSv4.0, on the real daemon; and audit records, which use these clients.
 //!
 //! These protocols use port 111 on both ends, so each test runs in network and mount namespaces of its own.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod audit;
 mod client;
 mod kernel;
 mod locks;

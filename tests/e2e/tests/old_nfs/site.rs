@@ -55,6 +55,15 @@ impl Site {
         Site { daemon: Daemon::start(directory.path(), &options).unwrap(), directory }
     }
 
+    /// The SMB user `alice`, with the password `secret-word`.
+    pub(crate) fn create_user(&self) {
+        let plexus =
+            format!("{} --data {}", e2e::program("plexus").unwrap().display(), self.daemon.data().display());
+        shell(&format!(
+            "echo secret-word | {plexus} user create alice --uid 1000 --gid 1000 --password-stdin"
+        ));
+    }
+
     pub(crate) fn plexus(&self, arguments: &str) {
         let output = self.daemon.plexus(&arguments.split(' ').collect::<Vec<_>>()).unwrap();
         assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));

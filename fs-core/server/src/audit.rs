@@ -1,0 +1,179 @@
+//! Records changes and refusals at the VFS boundary, where the requests of all protocols and nodes meet.
+//!
+//! `events` says what a request is, and `paths` finds the names of its inodes. Both run before the reply, so that a
+//! later rename by the same client cannot change the recorded path.
+
+mod events;
+mod paths;
+
+use crate::{Frontend, Shards, Stripes};
+use env::awake;
+use events::{Effect, Event, Subject};
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use std::any::Any;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{FileId, FsError, FsId, Name};
+use vfs::audit::{Log, Origin, Outcome, Protocol, Record};
+use vfs::{Ctx, Request};
+
+/// The same I/O of one client to one file is recorded once in this time.
+const IO_INTERVAL: Duration = Duration::from_secs(60);
+const CACHED_INODES: usize = 65_536;
+const CACHED_FILESYSTEMS: usize = 4096;
+
+/// A file, an operation, a user, the origin, and the result.
+type IoKey = (FileId, &'static str, u32, Origin, Option<FsError>);
+
+pub(crate) struct Caches {
+    filesystems: Cache<FsId, Arc<str>>,
+    /// The directory and name by which each inode was last reached.
+    names: Cache<FileId, (FileId, Name)>,
+    /// When each kind of I/O was last recorded.
+    io: Mutex<quick_cache::unsync::Cache<IoKey, Instant>>,
+}
+
+/// The frontend's state for auditing, which takes no memory before the first audited request.
+pub(crate) struct Audit(LazyLock<Caches>);
+
+impl Default for Audit {
+    fn default() -> Audit {
+        Audit(LazyLock::new(|| Caches {
+            filesystems: Cache::new(CACHED_FILESYSTEMS),
+            names: Cache::new(CACHED_INODES),
+            io: Mutex::new(quick_cache::unsync::Cache::new(CACHED_INODES)),
+        }))
+    }
+}
+
+/// An audited request. It is recorded when dropped, so that a change is not missed if its caller is cancelled.
+pub(crate) struct Pending {
+    log: &'static dyn Log,
+    filesystem: Arc<str>,
+    event: Event,
+    /// `None` if there is nothing to record.
+    record: Option<Record>,
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        let is_news = |record: &&Record| {
+            self.event.effect != Effect::None || matches!(record.outcome, Outcome::Refused(_))
+        };
+        if let Some(record) = self.record.as_ref().filter(is_news) {
+            self.log.record(&self.filesystem, record);
+        }
+    }
+}
+
+/// The receiver of the request's record, if it may get one. A replay was recorded when it first ran.
+pub(crate) fn log_for(ctx: &Ctx) -> Option<&'static dyn Log> {
+    vfs::audit::log().filter(|_| ctx.origin.is_some() && !ctx.again && !ctx.restores)
+}
+
+/// The record that a result calls for, if any. An error such as "file exists" neither changes nor refuses anything.
+fn outcome(event: &Event, protocol: Protocol, error: Option<FsError>) -> Option<Outcome> {
+    use FsError::*;
+    let changes = event.effect != Effect::None;
+    match error {
+        None => changes.then_some(Outcome::Done),
+        // These two record what they refuse, with the name that the client asked for.
+        Some(AccessDenied | NotPermitted) if protocol == Protocol::S3 => None,
+        Some(AccessDenied | NotPermitted | ShareConflict)
+            if protocol == Protocol::Smb && event.is_opening =>
+        {
+            None
+        }
+        Some(error @ (AccessDenied | NotPermitted | ReadOnly | ShareConflict | QuotaExceeded | NoSpace)) => {
+            Some(Outcome::Refused(error.to_string()))
+        }
+        Some(error @ (Uncertain | Io)) if changes => Some(Outcome::Unknown(error.to_string())),
+        Some(_) => None,
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Begins to audit `request`; `None` if its filesystem is not audited.
+    pub(crate) async fn begin_audit(
+        &self,
+        log: &'static dyn Log,
+        ctx: &Ctx,
+        request: Request,
+    ) -> Option<Box<Pending>> {
+        let origin = ctx.origin.clone()?;
+        let mut event = Event::of(request, origin.protocol)?;
+        let filesystem = self.name_of_filesystem(event.subject.fs()).await.filter(|name| log.audits(name))?;
+        let record = Record {
+            origin,
+            cred: Some(ctx.cred.clone()),
+            operation: event.operation,
+            file: event.subject.file(),
+            path: None,
+            new_path: None,
+            details: event.details.take(),
+            outcome: Outcome::Unknown("the request was abandoned".to_owned()),
+        };
+        Some(Box::new(Pending { log, filesystem, event, record: Some(record) }))
+    }
+
+    /// Records how the request ended. `reply` is its reply, or its error.
+    pub(crate) async fn end_audit(
+        &self,
+        mut pending: Box<Pending>,
+        reply: Result<&(dyn Any + Sync), FsError>,
+    ) {
+        let Pending { event, record: slot, .. } = &mut *pending;
+        let Some(mut record) = slot.take() else { return };
+        let caches = &*self.0.audit.0;
+        if let Some(found) = reply.ok().and_then(|reply| event.learn(reply)) {
+            record.file = Some(found);
+            if let Subject::Entry(dir, name) = &event.subject {
+                caches.names.insert(found, (*dir, name.clone()));
+            }
+        }
+        let error = reply.err();
+        let Some(outcome) = outcome(event, record.origin.protocol, error) else { return };
+        let uid = record.cred.as_ref().map_or(0, |cred| cred.uid);
+        if let Subject::File(file) = event.subject {
+            // NFSv3 repeats this for the owner, who may always read and write.
+            if (record.origin.protocol, error) == (Protocol::Nfs3, Some(FsError::AccessDenied))
+                && event.is_stateless
+                && self.inode(file).await.is_ok_and(|inode| inode.uid == uid)
+            {
+                return;
+            }
+            if event.is_repeated && !caches.is_due((file, event.operation, uid, record.origin.clone(), error))
+            {
+                return;
+            }
+        }
+        let record = slot.insert(Record { outcome, operation: event.operation, ..record });
+        record.path = self.path_of(&event.subject).await;
+        if let Some(target) = &event.target {
+            record.new_path = self.path_of(target).await;
+        }
+    }
+
+    async fn name_of_filesystem(&self, fs: FsId) -> Option<Arc<str>> {
+        let cache = &self.0.audit.0.filesystems;
+        if let Some(name) = cache.get(&fs) {
+            return Some(name);
+        }
+        let (name, _) = self.filesystems().await.ok()?.into_iter().find(|(_, id)| *id == fs)?;
+        cache.insert(fs, name.as_str().into());
+        Some(name.into())
+    }
+}
+
+impl Caches {
+    fn is_due(&self, key: IoKey) -> bool {
+        let (mut io, now) = (self.io.lock(), awake::now());
+        let is_due = io.get(&key).is_none_or(|last| now >= *last + IO_INTERVAL);
+        if is_due {
+            io.insert(key, now);
+        }
+        is_due
+    }
+}
