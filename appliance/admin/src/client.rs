@@ -65,6 +65,12 @@ impl Client {
         Client(Daemon::Remote(server, Password(token.to_owned())))
     }
 
+    /// Whether the daemon is on this machine.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        matches!(self.0, Daemon::Local(_))
+    }
+
     /// The id of the process that listens on the socket, as the kernel reports it; `None` if none does.
     pub async fn daemon_pid(&self) -> Option<u32> {
         let Daemon::Local(data) = &self.0 else { return None };

@@ -39,6 +39,17 @@ crate::declare::operations! {
     /// Switches to the newest cluster version. Older releases cannot open the data afterwards.
     upgrade_finish() -> UpgradeStatus, POST "/v1/upgrade/finish", Admin;
 
+    /// Whether this node has its drives.
+    setup_state() -> SetupState, GET "/v1/setup", ReadOnly;
+    /// Gives an unconfigured node its drives. It starts serving after the reply.
+    setup(body request: Setup) -> SetupReport, POST "/v1/setup", Admin;
+    /// This node's block devices.
+    disks() -> Disks, GET "/v1/disks", ReadOnly;
+    /// Formats a disk of this node and adds it as a drive.
+    disk_add(body request: AddDisk) -> (), POST "/v1/disks/add", Admin;
+    /// Formats a disk of this node and rebuilds a failed drive on it.
+    disk_replace(body request: ReplaceDisk) -> (), POST "/v1/disks/replace", Admin;
+
     /// All filesystems.
     filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly;
     /// Creates a filesystem.

@@ -15,6 +15,7 @@ mod client;
 mod cluster;
 mod control;
 mod declare;
+mod disks;
 mod endpoint;
 mod error;
 mod event_details;
@@ -45,6 +46,9 @@ pub use client::{Client, ClientError};
 pub use cluster::*;
 pub use control::{Control, ControlCall, OPERATIONS};
 pub use declare::{Answer, Parameter};
+pub use disks::{
+    AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
+};
 pub use endpoint::{Endpoint, Trust, fingerprint};
 pub use error::{ControlError, ErrorKind};
 pub use files::*;

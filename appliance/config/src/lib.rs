@@ -19,6 +19,7 @@ mod option;
 mod protection;
 mod quantity;
 mod reference;
+mod setup;
 mod size;
 mod smb;
 mod transport;
@@ -59,6 +60,8 @@ pub struct Config {
     pub drive_size: Size,
     /// How stripes survive the loss of drives.
     pub protection: Protection,
+    /// Whether a new daemon waits until its drives are chosen.
+    pub wait_for_setup: bool,
     /// Where the NFS head listens.
     pub nfs_listen: SocketAddr,
     /// How long an NFS client may be silent before its state is dropped.

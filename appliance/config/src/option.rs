@@ -83,6 +83,7 @@ impl Default for Config {
             drives: 1,
             drive_size: Size(8 << 30),
             protection: Protection::NONE,
+            wait_for_setup: false,
             nfs_listen: listen(12049),
             nfs_lease: Duration::from_secs(90),
             nfs_grace: Duration::from_secs(90),
@@ -184,6 +185,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         },
         show: |config| format!("\"{}\"", config.protection),
     },
+    crate::setup::WAIT,
     OptionSpec {
         key: "nfs.listen",
         flag: None,

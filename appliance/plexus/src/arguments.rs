@@ -132,6 +132,11 @@ pub(crate) enum Command {
     /// Manage the audit records of filesystems
     #[command(subcommand)]
     Audit(crate::audit::AuditCommand),
+    /// Choose the drives of a daemon that is waiting for them
+    Setup(crate::disk::SetupArguments),
+    /// List and format this node's disks
+    #[command(subcommand)]
+    Disk(crate::disk::DiskCommand),
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),

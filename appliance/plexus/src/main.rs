@@ -13,6 +13,7 @@ mod called_by_mount;
 mod cluster;
 mod delete;
 mod demo;
+mod disk;
 mod events;
 mod fsck;
 mod layout;

@@ -96,7 +96,10 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let doors = crate::console::add(doors, move || heads.borrow().as_ref().map(|it| it.files.clone()));
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
-    let control = Arc::new(NodeAdmin::new(context.clone()));
+    let (data, first_drive) =
+        (context.config.data.clone(), node.id() * u32::from(control::topology::BAYS_MAX));
+    let control =
+        Arc::new(crate::disks::commands::WithDisks::new(NodeAdmin::new(context.clone()), data, first_drive));
     let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
     let owner = tokio::spawn(owner::run(context.clone(), stopped));
     let mut background = JoinSet::new();

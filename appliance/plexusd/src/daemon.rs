@@ -78,7 +78,8 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let s3_jobs = tokio::spawn(heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
-    let control = Arc::new(Daemon::new(&core, heads.clone(), enroller.clone(), random.clone()));
+    let control = Daemon::new(&core, heads.clone(), enroller.clone(), random.clone());
+    let control = Arc::new(crate::disks::commands::WithDisks::new(control, config.data.clone(), 0));
     let of_console = shared.clone();
     let doors = crate::console::add(doors, move || Some(of_console.clone()));
     let mut admin_stopped = stopped.clone();

@@ -16,6 +16,7 @@ mod core;
 mod core_admin;
 mod daemon;
 mod descriptors;
+mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
 mod exports;
@@ -28,6 +29,7 @@ mod memory;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;
+mod setup;
 mod shape;
 mod share_options;
 mod shares;
@@ -57,6 +59,15 @@ fn main() -> ExitCode {
         println!("{:#}", admin::complete_openapi());
         return ExitCode::SUCCESS;
     }
+    if let Some(Command::DiskService) = arguments.command {
+        return disks::service::serve().map_or_else(
+            |error| {
+                eprintln!("plexusd: disk service: {error}");
+                ExitCode::FAILURE
+            },
+            |()| ExitCode::SUCCESS,
+        );
+    }
     let config = match Config::load(arguments.options.config.as_deref(), &arguments.options.overrides()) {
         Ok(config) => config,
         Err(error) => {
@@ -84,12 +95,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = if NodeDirectory::is_at(&config.data) {
-        runtime.block_on(cluster_mode::run(config, arguments.options))
-    } else {
-        runtime.block_on(daemon::run(config, arguments.options))
-    };
-    match ended {
+    match runtime.block_on(run(config, arguments.options)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("plexusd: {error}");
@@ -98,4 +104,21 @@ fn main() -> ExitCode {
             if usage { ExitCode::from(USAGE) } else { ExitCode::FAILURE }
         }
     }
+}
+
+async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn std::error::Error>> {
+    disks::mount_linked(&config.data).await;
+    if !Box::pin(setup::complete(&mut config, &options)).await? {
+        return Ok(());
+    }
+    tokio::spawn(disks::smart::watch(config.data.clone()));
+    let (stop, mut stopped) = serve::shutdown();
+    let copies = tokio::spawn(disks::copies::keep(config.data.clone(), async move { stopped.fired().await }));
+    if NodeDirectory::is_at(&config.data) {
+        Box::pin(cluster_mode::run(config, options)).await?;
+    } else {
+        Box::pin(daemon::run(config, options)).await?;
+    }
+    stop.fire();
+    Ok(copies.await?)
 }

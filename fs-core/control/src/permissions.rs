@@ -51,7 +51,7 @@ pub fn set_umask() {
 }
 
 /// Creates the data directory and its missing parents, searchable by everyone.
-pub(crate) fn create_data_directory(path: &Path) -> io::Result<()> {
+pub fn create_data_directory(path: &Path) -> io::Result<()> {
     let missing: Vec<_> =
         path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).collect();
     fs::create_dir_all(path)?;

@@ -105,6 +105,23 @@ impl Daemon {
         Ok(daemon)
     }
 
+    /// Starts a daemon with `wait_for_setup`, and waits until it answers.
+    ///
+    /// # Errors
+    /// See [`DaemonError`].
+    pub fn unconfigured(folder: &Path) -> Result<Daemon, DaemonError> {
+        let options = DaemonOptions { configuration: "wait_for_setup = true".into(), ..Default::default() };
+        let daemon = Daemon::spawn(folder, &options, None, Daemon::free_ports(Ipv4Addr::LOCALHOST.into())?)?;
+        let deadline = Instant::now() + READY_LIMIT;
+        while !daemon.plexus(&["setup", "--status"])?.status.success() {
+            if Instant::now() > deadline {
+                return Err(DaemonError::Late { log: daemon.log() });
+            }
+            std::thread::sleep(10 * LOOK);
+        }
+        Ok(daemon)
+    }
+
     /// Addresses for NFS, administration and S3 at `ip`, with ports that are free on 127.0.0.1.
     pub(crate) fn free_ports(ip: IpAddr) -> io::Result<[SocketAddr; 3]> {
         // All ports are held together, so that they differ; then given up for the daemon to take.

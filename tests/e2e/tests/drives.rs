@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
 
+#[path = "drives/disks.rs"]
+mod disks;
+
 use admin::{DriveState, FailuresLeft, Health, Status};
 use e2e::{Daemon, DaemonOptions, TABLES, attach, run};
 use std::path::Path;

@@ -1,0 +1,124 @@
+//! Requests and reports about a node's block devices, and about its first setup.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Whether a disk can become a drive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskState {
+    /// Nothing was found on it.
+    Empty,
+    /// It holds something, and is formatted only if `erase` names it.
+    Foreign,
+    /// It was a drive of this or another installation, and is formatted only if `erase` names it.
+    Plexus,
+    /// It is a drive of this node.
+    Drive,
+    /// It is mounted, part of another device, read-only or does not answer. It is never formatted.
+    Busy,
+}
+
+/// A disk's own assessment of its health.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SmartState {
+    /// It reports no problem.
+    Passed,
+    /// It predicts its failure.
+    Failing,
+    /// It has no SMART, is asleep, or `smartctl` is not installed.
+    Unknown,
+}
+
+/// One whole block device.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DiskReport {
+    /// Its serial number, or its path if that number is missing or not unique.
+    pub id: String,
+    /// Its present device file.
+    pub path: String,
+    /// Its model.
+    pub model: Option<String>,
+    /// Its serial number.
+    pub serial: Option<String>,
+    /// Its size.
+    pub bytes: u64,
+    /// Whether it is a hard disk.
+    pub rotational: bool,
+    /// Its SMART state.
+    pub smart: SmartState,
+    /// Whether it can become a drive.
+    pub state: DiskState,
+    /// What is on it, or what uses it.
+    pub contents: Option<String>,
+    /// The drive that it is.
+    pub drive: Option<u32>,
+    /// The installation that formatted it.
+    pub set: Option<String>,
+}
+
+/// `plexus disk list`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Disks {
+    /// The disks of the node that was asked.
+    pub disks: Vec<DiskReport>,
+}
+
+/// A disk to format and add as a drive.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddDisk {
+    /// Its serial number or path.
+    pub disk: String,
+    /// The same disk again, if it is not empty.
+    pub erase: Option<String>,
+}
+
+/// A disk to format and put in the place of a failed drive.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceDisk {
+    /// The failed drive.
+    pub drive: u32,
+    /// The new disk's serial number or path.
+    pub disk: String,
+    /// The same disk again, if it is not empty.
+    pub erase: Option<String>,
+}
+
+/// Whether a daemon has its drives.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SetupState {
+    /// False while the daemon waits for `POST /v1/setup`.
+    pub configured: bool,
+}
+
+/// The drives of a new node. Give one of `disks`, `size` and `recover`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Setup {
+    /// The disks to format, by serial number or path.
+    #[serde(default)]
+    pub disks: Vec<String>,
+    /// Those among them that may be erased although they are not empty.
+    #[serde(default)]
+    pub erase: Vec<String>,
+    /// `none` or D+P; if omitted, it follows from the number of disks.
+    pub protection: Option<String>,
+    /// The size of one unprotected drive in the data directory, such as `8G`.
+    pub size: Option<String>,
+    /// The set of an earlier installation's drives, which are used again with their data.
+    pub recover: Option<String>,
+}
+
+/// What a setup has chosen.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SetupReport {
+    /// The number of drives.
+    pub drives: u16,
+    /// The size of each; null after a recovery.
+    pub drive_bytes: Option<u64>,
+    /// The protection; null after a recovery.
+    pub protection: Option<String>,
+}

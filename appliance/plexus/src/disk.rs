@@ -1,0 +1,124 @@
+//! `plexus disk` and `plexus setup`: whole disks as drives.
+
+use crate::run::{Failure, Output};
+use crate::text::{bytes, table, word};
+use admin::{AddDisk, Client, DiskReport, Disks, ReplaceDisk, Setup, SetupReport};
+use clap::{Args, Subcommand};
+use std::path::Path;
+use std::time::Duration;
+
+/// How long `setup` waits for the daemon to serve.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum DiskCommand {
+    /// List this node's disks with model, serial number, SMART state and contents
+    List,
+    /// Format a whole disk and add it as a drive
+    Add {
+        /// Its serial number or path
+        disk: String,
+        /// Destroy what is on the disk; name it again
+        #[arg(long, value_name = "DISK")]
+        erase: Option<String>,
+    },
+    /// Format a whole disk and rebuild a failed drive on it
+    Replace {
+        /// The failed drive's id
+        drive: u32,
+        /// The new disk's serial number or path
+        disk: String,
+        /// Destroy what is on the disk; name it again
+        #[arg(long, value_name = "DISK")]
+        erase: Option<String>,
+    },
+}
+
+#[derive(Args, Debug)]
+#[command(arg_required_else_help = true)]
+pub(crate) struct SetupArguments {
+    /// The whole disks to format, by serial number or path
+    #[arg(value_name = "DISK")]
+    disks: Vec<String>,
+    /// Destroy what is on this one of the disks; repeatable
+    #[arg(long, value_name = "DISK")]
+    erase: Vec<String>,
+    /// none or D+P [default: 1+1 with 2 disks, 2+1 from 3, 4+2 from 6, 8+2 from 10]
+    #[arg(long, value_name = "D+P")]
+    protection: Option<String>,
+    /// Use no disk, but one unprotected drive of this size in the data directory
+    #[arg(long, value_name = "SIZE")]
+    size: Option<String>,
+    /// Take over the drives of an earlier installation with their data; `plexus disk list` shows the set
+    #[arg(long, value_name = "SET")]
+    recover: Option<String>,
+    /// Only tell whether the daemon has its drives
+    #[arg(long, conflicts_with_all = ["disks", "erase", "protection", "size", "recover"])]
+    status: bool,
+}
+
+/// Follows links such as those in `/dev/disk/by-id`, which the packaged daemon cannot see.
+fn resolved(name: String, client: &Client) -> String {
+    let path = Path::new(&name);
+    let target = path.canonicalize().ok().filter(|_| client.is_local() && path.starts_with("/dev"));
+    target.and_then(|target| target.to_str().map(str::to_owned)).unwrap_or(name)
+}
+
+pub(crate) async fn run(command: DiskCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    let resolve = |name| resolved(name, client);
+    match command {
+        DiskCommand::List => out.say(&client.disks().await?, list)?,
+        DiskCommand::Add { disk, erase } => {
+            let request = AddDisk { disk: resolve(disk), erase: erase.map(resolve) };
+            client.disk_add(&request).await?;
+            out.done(&format!("{} is formatted and added as a drive", request.disk))?;
+        }
+        DiskCommand::Replace { drive, disk, erase } => {
+            let request = ReplaceDisk { drive, disk: resolve(disk), erase: erase.map(resolve) };
+            client.disk_replace(&request).await?;
+            out.done(&format!("drive {drive} is now on {} and being rebuilt", request.disk))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Output) -> Result<(), Failure> {
+    let SetupArguments { disks, erase, protection, size, recover, status } = arguments;
+    if status {
+        let text = |configured| if configured { "configured\n" } else { "waiting for its disks\n" };
+        return Ok(out.say(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
+    }
+    let resolve = |names: Vec<String>| names.into_iter().map(|name| resolved(name, client)).collect();
+    let request = Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover };
+    let report = client.setup(&request).await?;
+    let started = async {
+        while !client.setup_state().await.is_ok_and(|state| state.configured) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    if tokio::time::timeout(START_TIMEOUT, started).await.is_err() {
+        let message = "the drives are set up, but the daemon has not started on them; see its log";
+        return Err(std::io::Error::other(message).into());
+    }
+    Ok(out.say(&report, |report| match report {
+        SetupReport { drives, drive_bytes: Some(size), protection: Some(protection) } => {
+            format!("drives: {drives} of {} each, with protection {protection}\n", bytes(*size))
+        }
+        SetupReport { drives, .. } => format!("recovered drives: {drives}\n"),
+    })?)
+}
+
+fn list(disks: &Disks) -> String {
+    let row = |disk: &DiskReport| {
+        let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+        let contents = match (disk.drive, &disk.set) {
+            (Some(id), _) => format!("drive {id}"),
+            (None, Some(set)) => format!("set {set}"),
+            (None, None) => or_dash(&disk.contents),
+        };
+        let (serial, model, size) = (or_dash(&disk.serial), or_dash(&disk.model), bytes(disk.bytes));
+        [disk.path.clone(), serial, model, size, word(&disk.smart), word(&disk.state), contents]
+    };
+    let rows: Vec<_> = disks.disks.iter().map(row).collect();
+    table(["PATH", "SERIAL", "MODEL", "SIZE", "SMART", "STATE", "CONTENTS"], &rows)
+}

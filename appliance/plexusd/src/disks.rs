@@ -1,0 +1,256 @@
+//! Whole disks as drives. Each has a file system that is mounted by its UUID, and `drive-N` is a link into it.
+
+pub(crate) mod commands;
+pub(crate) mod copies;
+mod devices;
+pub(crate) mod service;
+pub(crate) mod smart;
+mod volumes;
+
+use admin::{ControlError, DiskReport, DiskState, Disks, ErrorKind};
+use devices::Device;
+use env::{Random, SystemRandom};
+use service::Request;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Holds the mount points, and the socket of the disk service.
+const ROOT: &str = "/run/plexus-disks";
+/// The directory of a volume that belongs to the daemon's user.
+const HOME: &str = "plexus";
+/// The drive's directory in that.
+const DRIVE: &str = "drive";
+/// A start waits for absent disks only while the machine has been up for less than this.
+const BOOT_TIME: Duration = Duration::from_secs(120);
+const ABSENT_TIMEOUT: Duration = Duration::from_secs(30);
+const DISK_BYTES_MIN: u64 = 256 << 20;
+
+fn home(uuid: &str) -> PathBuf {
+    Path::new(ROOT).join(uuid).join(HOME)
+}
+
+/// The volume that a path leads into.
+fn volume_of(target: &Path) -> Option<String> {
+    let uuid = target.strip_prefix(ROOT).ok()?.iter().next()?.to_str()?;
+    devices::is_uuid(uuid).then(|| uuid.to_owned())
+}
+
+/// The volume of each `drive-N` that is a link to a disk.
+fn links(data: &Path) -> BTreeMap<u16, String> {
+    let link = |entry: std::fs::DirEntry| {
+        let number = entry.file_name().to_str()?.strip_prefix("drive-")?.parse().ok()?;
+        Some((number, volume_of(&std::fs::read_link(entry.path()).ok()?)?))
+    };
+    std::fs::read_dir(data).into_iter().flatten().flatten().filter_map(link).collect()
+}
+
+/// Durably makes `drive-N` a link to a volume, in place of another link.
+pub(crate) fn link(data: &Path, number: u16, uuid: &str) -> io::Result<()> {
+    let (staged, path) = (data.join("link.new"), data.join(format!("drive-{number}")));
+    match std::fs::remove_file(&staged) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    std::os::unix::fs::symlink(home(uuid).join(DRIVE), &staged)?;
+    std::fs::rename(&staged, &path)?;
+    env::durable::sync_parent(&path)
+}
+
+/// Removes the links that an interrupted setup left.
+pub(crate) fn unlink_all(data: &Path) -> io::Result<()> {
+    links(data).keys().try_for_each(|number| std::fs::remove_file(data.join(format!("drive-{number}"))))
+}
+
+/// Runs work that may hang on a disk in a thread that nothing waits for. `None` after `limit`.
+async fn detached<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || sender.send(work()).is_ok()).ok()?;
+    tokio::time::timeout(limit, receiver).await.ok()?.ok()
+}
+
+/// Mounts the disks of a data directory. One that stays absent is a missing drive, like any other.
+pub(crate) async fn mount_linked(data: &Path) {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    let uptime =
+        Duration::from_secs(uptime.split('.').next().and_then(|text| text.parse().ok()).unwrap_or(0));
+    let deadline = Instant::now() + BOOT_TIME.saturating_sub(uptime).min(ABSENT_TIMEOUT);
+    loop {
+        let uuids: Vec<String> = links(data).into_values().collect();
+        if uuids.is_empty() {
+            return;
+        }
+        let absent: Result<Vec<String>, _> = Request::Mount { uuids }.call().await;
+        let absent = absent.unwrap_or_else(|error| vec![error.message]);
+        if absent.is_empty() || Instant::now() >= deadline {
+            return absent.iter().for_each(|why| tracing::warn!("a drive is not mounted: {why}"));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+fn refusal(why: String) -> ControlError {
+    ControlError::new(ErrorKind::Conflict, why)
+}
+
+/// The machine's disks at one moment.
+pub(crate) struct Inventory {
+    devices: Vec<Device>,
+    links: BTreeMap<u16, String>,
+}
+
+/// A disk that has been formatted and mounted.
+pub(crate) struct Formatted {
+    pub(crate) uuid: String,
+    /// The drive's empty directory.
+    pub(crate) directory: PathBuf,
+    /// The drive size that leaves room for metadata.
+    pub(crate) drive_bytes: u64,
+}
+
+impl Inventory {
+    /// Without `data`, no disk counts as a drive.
+    pub(crate) async fn take(data: Option<&Path>, smart: bool) -> Result<Inventory, ControlError> {
+        Ok(Inventory {
+            devices: Request::List { smart }.call().await?,
+            links: data.map(links).unwrap_or_default(),
+        })
+    }
+
+    /// The N of the `drive-N` that a device is.
+    fn number(&self, device: &Device) -> Option<u16> {
+        let uuid = &device.volume.as_ref()?.uuid;
+        self.links.iter().find(|(_, linked)| *linked == uuid).map(|(number, _)| *number)
+    }
+
+    fn id<'a>(&self, device: &'a Device) -> &'a str {
+        let unique = self.devices.iter().filter(|other| other.serial == device.serial).count() == 1;
+        device.serial.as_ref().filter(|_| unique).unwrap_or(&device.path)
+    }
+
+    /// `drive_id` gives the id of the drive in `drive-N`.
+    pub(crate) fn report(&self, drive_id: impl Fn(u16) -> Option<u32>) -> Disks {
+        let report = |device: &Device| DiskReport {
+            id: self.id(device).to_owned(),
+            path: device.path.clone(),
+            model: device.model.clone(),
+            serial: device.serial.clone(),
+            bytes: device.bytes,
+            rotational: device.rotational,
+            smart: device.smart,
+            state: match device {
+                _ if self.number(device).is_some() => DiskState::Drive,
+                Device { busy: Some(_), .. } => DiskState::Busy,
+                Device { volume: Some(_), .. } => DiskState::Plexus,
+                Device { contents: Some(_), .. } => DiskState::Foreign,
+                _ => DiskState::Empty,
+            },
+            contents: device.busy.clone().or_else(|| device.contents.clone()),
+            drive: self.number(device).and_then(&drive_id),
+            set: device.volume.as_ref().map(|volume| volume.set.clone()),
+        };
+        Disks { disks: self.devices.iter().map(report).collect() }
+    }
+
+    /// Finds a disk by serial number, path or kernel name. The packaged daemon cannot see `/dev`, so the command
+    /// line resolves links there.
+    fn find(&self, name: &str) -> Result<&Device, ControlError> {
+        let path = Path::new("/dev").join(name);
+        let path = path.canonicalize().unwrap_or(path);
+        let mut devices = self.devices.iter();
+        devices.find(|device| self.id(device) == name || Path::new(&device.path) == path).ok_or_else(|| {
+            let message = format!("there is no whole disk {name:?}; `plexus disk list` shows the disks");
+            ControlError::new(ErrorKind::NotFound, message)
+        })
+    }
+
+    /// The named disks, if all may be formatted. The disk of the failed `drive-N` given as `replaced` may be reused.
+    pub(crate) fn choose(
+        &self,
+        names: &[String],
+        erase: &[String],
+        replaced: Option<u16>,
+    ) -> Result<Vec<&Device>, ControlError> {
+        let find = |names: &[String]| names.iter().map(|name| self.find(name)).collect::<Result<Vec<_>, _>>();
+        let (chosen, erased) = (find(names)?, find(erase)?);
+        if let Some(other) = erased.iter().find(|device| !chosen.contains(device)) {
+            return Err(refusal(format!(
+                "{} is to be erased, but is not among the chosen disks",
+                other.path
+            )));
+        }
+        for (index, device) in chosen.iter().enumerate() {
+            let Device { path, busy, contents, volume, .. } = device;
+            let contents = volume
+                .as_ref()
+                .map(|volume| format!("a Plexus drive of set {}", volume.set))
+                .or(contents.clone());
+            return Err(refusal(match (busy, contents) {
+                _ if chosen[..index].contains(device) => format!("{path} is named twice"),
+                _ if self.number(device).is_some_and(|number| Some(number) != replaced) => {
+                    format!("{path} is a drive of this node")
+                }
+                (Some(why), _) => format!("{path} is in use: {why}"),
+                _ if device.bytes < DISK_BYTES_MIN => format!("{path} is smaller than 256 MiB"),
+                (None, Some(contents)) if !erased.contains(device) => {
+                    format!(
+                        "{path} is not empty ({contents}); to destroy that, add --erase {}",
+                        self.id(device)
+                    )
+                }
+                (None, _) => continue,
+            }));
+        }
+        Ok(chosen)
+    }
+
+    /// Formats disks side by side, into the set of this node's other disks.
+    pub(crate) async fn format(&self, chosen: &[&Device]) -> Result<Vec<Formatted>, ControlError> {
+        let mut own = self.devices.iter().filter(|device| self.number(device).is_some());
+        let set = own.find_map(|device| Some(device.volume.as_ref()?.set.clone()));
+        let set = set.unwrap_or_else(|| format!("{:08x}", SystemRandom.next() as u32));
+        let start = |device: &&Device| {
+            tokio::spawn(
+                Request::Format { device: Box::new((*device).clone()), set: set.clone() }.call::<String>(),
+            )
+        };
+        let mut results = Vec::new();
+        for task in chosen.iter().map(start).collect::<Vec<_>>() {
+            results.push(task.await.unwrap_or_else(|error| Err(refusal(error.to_string()))));
+        }
+        let prepare = |uuid: Result<String, ControlError>| {
+            let uuid = uuid?;
+            let directory = home(&uuid).join(DRIVE);
+            let failed = |error: io::Error| refusal(format!("{}: {error}", directory.display()));
+            std::fs::create_dir(&directory)
+                .and_then(|()| env::durable::sync_parent(&directory))
+                .map_err(failed)?;
+            let drive_bytes = drive_bytes(env::space::left(&directory).map_err(failed)?.bytes);
+            Ok(Formatted { uuid, directory, drive_bytes })
+        };
+        results.into_iter().map(prepare).collect()
+    }
+
+    /// Mounts the disks of a set, and returns their volumes.
+    pub(crate) async fn mount_set(&self, set: &str) -> Result<Vec<String>, ControlError> {
+        let volumes = self.devices.iter().filter_map(|device| device.volume.as_ref());
+        let uuids: Vec<String> =
+            volumes.filter(|volume| volume.set == set).map(|volume| volume.uuid.clone()).collect();
+        if uuids.is_empty() {
+            return Err(ControlError::new(ErrorKind::NotFound, format!("no disk is of the set {set:?}")));
+        }
+        let absent: Vec<String> = Request::Mount { uuids: uuids.clone() }.call().await?;
+        absent.iter().for_each(|why| tracing::warn!("a drive is not mounted: {why}"));
+        Ok(uuids)
+    }
+}
+
+/// Logs and metadata share the file system: they get a tenth of it and 1 GiB, but at most half.
+pub(crate) fn drive_bytes(free: u64) -> u64 {
+    let metadata = (free / 10 + (1 << 30)).min(free / 2);
+    (free - metadata).min(256 << 40) >> 20 << 20
+}

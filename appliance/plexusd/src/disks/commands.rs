@@ -1,0 +1,118 @@
+//! The administration of a running node's disks.
+
+use super::{Formatted, Inventory, link, refusal};
+use admin::{
+    AddDisk, AddDrive, Answer, Control, ControlCall, ControlError, Disks, DriveState, ErrorKind, ReplaceDisk,
+    Setup, SetupReport, SetupState,
+};
+use config::Size;
+use control::topology::BAYS_MAX;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Adds the disk operations to a node's other operations.
+pub(crate) struct WithDisks<C>(Arc<Node<C>>);
+
+struct Node<C> {
+    control: C,
+    data: PathBuf,
+    /// The id of the drive in `drive-0`.
+    first_drive: u32,
+    /// Locked from the choice of a disk until it is a drive.
+    formatting: Mutex<()>,
+}
+
+impl<C: Control> WithDisks<C> {
+    pub(crate) fn new(control: C, data: PathBuf, first_drive: u32) -> WithDisks<C> {
+        WithDisks(Arc::new(Node { control, data, first_drive, formatting: Mutex::new(()) }))
+    }
+}
+
+impl<C: Control> Node<C> {
+    async fn add(&self, AddDisk { disk, erase }: AddDisk) -> Result<(), ControlError> {
+        let _formatting = self.formatting.lock().await;
+        // A node that cannot take a drive now must not erase a disk first.
+        self.control.drives().await?;
+        let inventory = Inventory::take(Some(&self.data), false).await?;
+        let chosen = inventory.choose(&[disk], erase.as_slice(), None)?;
+        for Formatted { directory, drive_bytes, .. } in inventory.format(&chosen).await? {
+            let request = AddDrive { path: directory.display().to_string(), size: Some(drive_bytes) };
+            self.control.drive_add(request).await?;
+        }
+        Ok(())
+    }
+
+    async fn replace(&self, ReplaceDisk { drive: id, disk, erase }: ReplaceDisk) -> Result<(), ControlError> {
+        let _formatting = self.formatting.lock().await;
+        let drive = self.control.drives().await?.drives.into_iter().find(|drive| drive.id == id);
+        let drive =
+            drive.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no drive {id}")))?;
+        let number = id.checked_sub(self.first_drive).and_then(|number| u16::try_from(number).ok());
+        let number = number.filter(|number| drive.node.is_none() || *number < BAYS_MAX);
+        let number = number.ok_or_else(|| refusal(format!("drive {id} is on another node: ask that one")))?;
+        if !matches!(drive.state, DriveState::Failed | DriveState::Missing) {
+            return Err(refusal(format!(
+                "drive {id} is in service; `plexus drive fail {id}` takes it out first"
+            )));
+        }
+        let inventory = Inventory::take(Some(&self.data), false).await?;
+        let chosen = inventory.choose(&[disk], erase.as_slice(), Some(number))?;
+        if let Some(small) = chosen.iter().find(|device| super::drive_bytes(device.bytes) < drive.size) {
+            return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(drive.size))));
+        }
+        // This refuses if the data need the old disk, before that is erased or forgotten.
+        match self.control.drive_fail(id).await {
+            Err(error) if !error.message.contains("out of service already") => return Err(error),
+            _ => {}
+        }
+        let path = self.data.join(format!("drive-{number}"));
+        if path.exists() && !path.is_symlink() && std::fs::remove_dir(&path).is_err() {
+            return Err(refusal(format!(
+                "{} is a directory with contents; unmount or remove it",
+                path.display()
+            )));
+        }
+        for disk in inventory.format(&chosen).await? {
+            link(&self.data, number, &disk.uuid)
+                .map_err(|error| refusal(format!("{}: {error}", path.display())))?;
+        }
+        self.control.drive_replace(id).await
+    }
+}
+
+/// Runs to its end even if the caller goes away.
+async fn to_the_end(
+    change: impl Future<Output = Result<(), ControlError>> + Send + 'static,
+) -> Result<(), ControlError> {
+    tokio::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
+}
+
+impl<C: Control> Control for WithDisks<C> {
+    fn otherwise(&self, call: ControlCall) -> Answer<'_> {
+        call.run(&self.0.control)
+    }
+
+    async fn setup_state(&self) -> Result<SetupState, ControlError> {
+        Ok(SetupState { configured: true })
+    }
+
+    async fn setup(&self, _: Setup) -> Result<SetupReport, ControlError> {
+        Err(crate::setup::already_configured())
+    }
+
+    async fn disks(&self) -> Result<Disks, ControlError> {
+        let inventory = Inventory::take(Some(&self.0.data), true).await?;
+        Ok(inventory.report(|number| Some(self.0.first_drive + u32::from(number))))
+    }
+
+    async fn disk_add(&self, request: AddDisk) -> Result<(), ControlError> {
+        let node = self.0.clone();
+        to_the_end(async move { node.add(request).await }).await
+    }
+
+    async fn disk_replace(&self, request: ReplaceDisk) -> Result<(), ControlError> {
+        let node = self.0.clone();
+        to_the_end(async move { node.replace(request).await }).await
+    }
+}

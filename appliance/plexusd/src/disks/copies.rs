@@ -1,0 +1,197 @@
+//! Copies of the data directory's state on every disk, from which a new installation takes over the drives.
+//! Format: docs/formats/disks.md.
+
+use super::{detached, devices, home, link, links};
+use env::durable;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+const FILE: &str = "state";
+const MAGIC: &[u8] = b"plexus-state 1\n";
+const BYTES_MAX: u64 = 128 << 20;
+const INTERVAL: Duration = Duration::from_millis(500);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Restored last, because its presence makes the directory count as configured.
+const IDENTITY_FILE: &str = "cluster";
+/// What a single node keeps outside its drives, beside the settings of the protocol servers.
+const FILES: [&str; 2] = [IDENTITY_FILE, "cluster-map"];
+
+/// One copy.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct State {
+    /// Grows with every change.
+    generation: u64,
+    /// The volume of each `drive-N`.
+    links: BTreeMap<u16, String>,
+    files: BTreeMap<String, Vec<u8>>,
+}
+
+impl State {
+    fn encode(&self) -> io::Result<Vec<u8>> {
+        let body = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        Ok([MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat())
+    }
+
+    fn decode(bytes: &[u8]) -> Option<State> {
+        let (crc, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+        let intact = u32::from_be_bytes(*crc) == crc_fast::crc32_iscsi(body);
+        let state: State = postcard::from_bytes(body).ok().filter(|_| intact)?;
+        let known = state.files.keys().all(|name| names().any(|known| known == name));
+        (known && state.links.values().all(|uuid| devices::is_uuid(uuid))).then_some(state)
+    }
+
+    fn read(uuid: &str) -> Option<State> {
+        let mut bytes = Vec::new();
+        std::fs::File::open(home(uuid).join(FILE)).ok()?.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        State::decode(&bytes)
+    }
+
+    /// A cluster node's drives hold its state already, so only its links are copied.
+    fn collect(data: &Path, generation: u64) -> io::Result<State> {
+        let mut files = BTreeMap::new();
+        for name in names().filter(|_| !data.join("node").exists()) {
+            match std::fs::read(data.join(name)) {
+                Ok(content) => drop(files.insert(name.to_owned(), content)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(State { generation, links: links(data), files })
+    }
+}
+
+fn names() -> impl Iterator<Item = &'static str> {
+    FILES.into_iter().chain(crate::heads::Settings::NAMES).chain(crate::management::TABLES)
+}
+
+/// Changes when a copied file does: each is replaced by a rename.
+fn stamps(data: &Path) -> Vec<Option<(u64, i64, i64)>> {
+    let stamp = |name| std::fs::metadata(data.join(name)).ok().map(|m| (m.ino(), m.ctime(), m.ctime_nsec()));
+    names().map(stamp).collect()
+}
+
+/// Keeps the copies current until `stop` is ready, and then writes the last change.
+pub(crate) async fn keep(data: PathBuf, stop: impl Future<Output = ()>) {
+    let newest = watch::Sender::new(Vec::new());
+    let (mut seen, mut generation) = ((BTreeMap::new(), Vec::new()), 0);
+    let (mut writers, mut stopping) = (JoinSet::new(), false);
+    tokio::pin!(stop);
+    loop {
+        let now = (links(&data), stamps(&data));
+        if now != seen && !now.0.is_empty() {
+            if generation == 0 {
+                generation = stored_generation(&now.0).await;
+            }
+            // The clock keeps this above the generations of disks that are absent.
+            let clock = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64);
+            generation = clock.max(generation + 1);
+            match State::collect(&data, generation).and_then(|state| state.encode()) {
+                Ok(bytes) => {
+                    newest.send_replace(bytes);
+                    if now.0 != seen.0 {
+                        writers =
+                            now.0.values().map(|uuid| write(uuid.clone(), newest.subscribe())).collect();
+                    }
+                    seen = now;
+                }
+                Err(error) => tracing::warn!(%error, "cannot copy the data directory's state to the disks"),
+            }
+        }
+        if stopping {
+            drop(newest);
+            return drop(tokio::time::timeout(STOP_TIMEOUT, writers.join_all()).await);
+        }
+        stopping = tokio::time::timeout(INTERVAL, &mut stop).await.is_ok();
+    }
+}
+
+async fn stored_generation(links: &BTreeMap<u16, String>) -> u64 {
+    let mut highest = 0;
+    for uuid in links.values().cloned() {
+        let stored = detached(INTERVAL, move || State::read(&uuid)).await.flatten();
+        highest = highest.max(stored.map_or(0, |state| state.generation));
+    }
+    highest
+}
+
+/// One task for each disk, so that a disk that hangs holds up no other.
+async fn write(uuid: String, mut newest: watch::Receiver<Vec<u8>>) {
+    let mut failing = false;
+    loop {
+        let (bytes, file) = (newest.borrow_and_update().clone(), home(&uuid).join(FILE));
+        let result = detached(Duration::MAX, move || durable::replace_secret(&file, &bytes)).await;
+        let error = result.map_or(Some("no thread".to_owned()), |result| Some(result.err()?.to_string()));
+        if error.is_some() && !failing {
+            tracing::warn!(disk = uuid, error, "cannot copy the data directory's state to a disk");
+        }
+        failing = error.is_some();
+        let wait = if failing { RETRY_INTERVAL } else { Duration::MAX };
+        if matches!(tokio::time::timeout(wait, newest.changed()).await, Ok(Err(_))) {
+            return;
+        }
+    }
+}
+
+/// Fills an unconfigured data directory from the newest copy on these mounted volumes. Returns the number of drives.
+pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
+    let copies: BTreeMap<&String, State> =
+        uuids.iter().filter_map(|uuid| Some((uuid, State::read(uuid)?))).collect();
+    let newest = copies.values().max_by_key(|state| state.generation);
+    let State { links, files, .. } =
+        newest.ok_or("no disk of this set holds a state that this release can read")?;
+    // A disk that left long ago has an old copy, which the disks that stayed would contradict.
+    let present = links.values().filter(|uuid| copies.contains_key(uuid)).count();
+    if present * 2 <= links.len() {
+        return Err(format!(
+            "only {present} of the set's {} disks are readable; more than half must be",
+            links.len()
+        ));
+    }
+    let restore = || -> io::Result<()> {
+        for (number, uuid) in links {
+            link(data, *number, uuid)?;
+        }
+        let (identity, others): (Vec<_>, Vec<_>) = files.iter().partition(|(name, _)| *name == IDENTITY_FILE);
+        // The administrator who is recovering the node keeps access.
+        let is_new = |name: &str| crate::management::TABLES.contains(&name) && data.join(name).exists();
+        let mut all = others.into_iter().filter(|(name, _)| !is_new(name)).chain(identity);
+        all.try_for_each(|(name, content)| durable::replace_secret(&data.join(name), content))
+    };
+    restore().map_err(|error| format!("cannot write to {}: {error}", data.display()))?;
+    Ok(links.len() as u16)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_is_frozen_and_damage_is_refused() {
+        let uuid = "01234567-89ab-cdef-0123-456789abcdef";
+        let files = BTreeMap::from([("cluster".to_owned(), b"x".to_vec())]);
+        let state = State { generation: 300, links: BTreeMap::from([(2, uuid.to_owned())]), files };
+        let bytes = state.encode().unwrap();
+        let body = [b"\xac\x02\x01\x02\x24", uuid.as_bytes(), b"\x01\x07cluster\x01x"].concat();
+        assert_eq!((&bytes[..15], &bytes[19..]), (&b"plexus-state 1\n"[..], &body[..]));
+        assert_eq!(State::decode(&bytes), Some(state));
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(State::decode(&damaged), None, "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_copy_cannot_name_other_files() {
+        let files = BTreeMap::from([("../outside".to_owned(), Vec::new())]);
+        assert_eq!(State::decode(&State { files, ..State::default() }.encode().unwrap()), None);
+    }
+}
