@@ -12,6 +12,7 @@ Requires(pre): shadow-utils
 Requires(post): coreutils
 # Newer versions of rpm require a provider for each group in the file list.
 Provides: group(plexus)
+Recommends: e2fsprogs, smartmontools
 Suggests: fuse3
 
 %description
@@ -29,7 +30,7 @@ getent passwd plexus >/dev/null ||
 %post
 # The package does not own this directory, so removal cannot touch it.
 [ -e /var/lib/plexus ] || install -d -m 700 -o plexus -g plexus /var/lib/plexus
-# Never enables the service: its first start fixes the drives and the protection.
+# Never enables the service, which opens a port to the network.
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || true
 fi
@@ -37,7 +38,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
   systemctl --no-reload --quiet disable plexusd.service || true
-  [ ! -d /run/systemd/system ] || systemctl stop plexusd.service || true
+  [ ! -d /run/systemd/system ] || systemctl stop plexusd.service plexus-disks.socket || true
 fi
 
 %postun
@@ -53,7 +54,11 @@ fi
 /usr/bin/plexusd
 /usr/sbin/mount.plexus
 /usr/libexec/plexus
-/usr/lib/systemd/system/plexusd.service
+/usr/lib/systemd/system/plexus*
+/usr/share/man/man1/*
+/usr/share/bash-completion/completions/plexus
+/usr/share/zsh/*/_plexus
+/usr/share/fish/vendor_completions.d/plexus.fish
 %dir /usr/share/doc/plexus
 %license /usr/share/doc/plexus/copyright
 %doc /usr/share/doc/plexus/limits.conf
