@@ -1,13 +1,14 @@
 # Entry points for people; everything else is cargo.
 
-.PHONY: help run build test test-full bench packages
+.PHONY: help run build test test-full bench packages iso
 
 help:
 	@echo "make run             install what is missing, build, start plexusd on ./plexus-data"
 	@echo "make test            install what is missing, run every check"
 	@echo "make test-full PART=n  what is too long for every change"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
-	@echo "make packages        a deb, an RPM and an OCI image in ./dist"
+	@echo "make packages        debs, RPMs and an OCI image in ./dist"
+	@echo "make iso             the installer ./dist/plexus.iso; as root, on Debian"
 
 build:
 	@packaging/prepare build
@@ -32,3 +33,7 @@ packages:
 	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
 	@cargo build --locked --profile dist -p plexusd -p plexus
 	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
+
+iso: packages
+	@packaging/prepare iso
+	@packaging/build-iso "$$(ls -t dist/plexus_*.deb | head -n 1)" dist/plexus.iso

@@ -1,0 +1,1 @@
+"""The installer, the local screen and the system upgrade of the Plexus appliance."""

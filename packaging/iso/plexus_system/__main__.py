@@ -1,0 +1,47 @@
+"""The command `plexus-system`."""
+
+import argparse
+import sys
+from pathlib import Path
+
+from . import answers, install, screen, slots
+from .commands import Refusal, printable
+
+
+def main() -> int:
+    """Runs one command."""
+    parser = argparse.ArgumentParser(prog="plexus-system", description="Manages the system of a Plexus appliance.")
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("status", help="show the two system slots")
+    commands.add_parser("upgrade", help="install an ISO in the other slot").add_argument("iso", type=Path)
+    commands.add_parser("rollback", help="boot the other slot from now on")
+    commands.add_parser("confirm", help="boot the running slot from now on")
+    commands.add_parser("check-answers", help="validate an answer file").add_argument("file", type=Path)
+    commands.add_parser("install", help="run the installer (on the ISO only)")
+    commands.add_parser("screen", help="show the local screen")
+    arguments = parser.parse_args()
+    try:
+        match arguments.command:
+            case "status":
+                print(slots.status())
+            case "upgrade":
+                print(slots.upgrade(arguments.iso))
+            case "rollback":
+                print(slots.rollback())
+            case "confirm":
+                print(slots.confirm())
+            case "check-answers":
+                print(printable(f"valid: installs on {answers.load(arguments.file).disk}"))
+            case "install" if not install.MEDIUM.exists():
+                raise Refusal("the installer runs only on a machine booted from the ISO")
+            case "install":
+                install.main()
+            case "screen":
+                screen.main()
+    except (Refusal, OSError) as error:
+        print(printable(f"plexus-system: {error}"), file=sys.stderr)
+        return 1
+    return 0
+
+
+sys.exit(main())

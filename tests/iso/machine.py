@@ -1,0 +1,90 @@
+"""A QEMU machine with a system disk and six data disks. Its network reaches nothing outside."""
+
+import re
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+TIMEOUT = 1500
+
+
+def free_port():
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return listener.getsockname()[1]
+
+
+def sparse(path, size):
+    with path.open("wb") as file:
+        file.truncate(size)
+
+
+def until(what, attempt):
+    deadline = time.monotonic() + TIMEOUT
+    while not (result := attempt()):
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(1)
+    return result
+
+
+class Machine:
+    def __init__(self, work: Path):
+        self.work = work
+        self.ports = {port: free_port() for port in (22, 443, 445, 2049)}
+        self.process = None
+        self.disks = [f"DATA{number}" for number in range(6)]
+        sparse(work / "SYSTEM", 8 << 30)
+        for serial in self.disks:
+            sparse(work / serial, 400 << 20)
+
+    def start(self, uefi=False, iso=None, answers=None):
+        forwards = "".join(f",hostfwd=tcp:127.0.0.1:{host}-:{guest}" for guest, host in self.ports.items())
+        (self.work / "serial").write_text("")
+        command = ["qemu-system-x86_64", "-M", "q35", "-accel", "tcg,tb-size=512", "-m", "3072", "-no-reboot"]
+        command += ["-cpu", "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt", "-display", "none", "-nodefaults", "-vga", "std"]
+        command += ["-serial", f"file:{self.work}/serial", "-device", "virtio-rng-pci", "-device", "virtio-scsi-pci"]
+        command += ["-netdev", f"user,id=n,restrict=on,ipv6=off{forwards}", "-device", "virtio-net-pci,netdev=n,romfile="]
+        command += ["-bios", "/usr/share/ovmf/OVMF.fd"] if uefi else []
+        for serial in ["SYSTEM", *self.disks] + (["ANSWERS"] if answers else []):
+            command += ["-drive", f"file={self.work / serial},format=raw,if=none,id={serial},cache=unsafe,discard=unmap"]
+            command += ["-device", f"scsi-hd,drive={serial},serial={serial}" + (",bootindex=2" if serial == "SYSTEM" else "")]
+        if iso:
+            command += ["-drive", f"file={iso},format=raw,if=none,id=cd,readonly=on", "-device", "scsi-cd,drive=cd,bootindex=1"]
+        if answers:
+            sparse(self.work / "ANSWERS", 2 << 20)
+            (self.work / "answers.toml").write_text(answers)
+            subprocess.run(["mformat", "-i", self.work / "ANSWERS", "-T", "4096", "-v", "PLEXUS-AUTO", "::"], check=True)
+            subprocess.run(["mcopy", "-i", self.work / "ANSWERS", self.work / "answers.toml", "::"], check=True)
+        self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
+
+    def screen(self):
+        return (self.work / "serial").read_text(errors="replace")
+
+    def expect(self, pattern):
+        def look():
+            running = self.process.poll() is None
+            found = re.search(pattern, self.screen())
+            assert found or running, f"the machine stopped before {pattern!r}:\n{self.screen()[-3000:]}"
+            return found
+
+        return until(pattern, look)
+
+    def wait(self):
+        self.process.wait(TIMEOUT)
+
+    def kill(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait()
+
+    def ssh(self, script, check=True):
+        options = ["-F", "/dev/null", "-i", self.work / "key", "-p", str(self.ports[22])]
+        for option in ("BatchMode=yes", "StrictHostKeyChecking=accept-new", f"UserKnownHostsFile={self.work}/hosts"):
+            options += ["-o", option]
+        done = subprocess.run(
+            ["ssh", *options, "root@127.0.0.1", "bash -e -o pipefail"],
+            input=script, capture_output=True, text=True, timeout=TIMEOUT, check=False,
+        )
+        assert done.returncode == 0 or not check, f"{script}\n{done.stdout}{done.stderr}"
+        return done.stdout
