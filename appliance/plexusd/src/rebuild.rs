@@ -46,11 +46,14 @@ struct Worker<K> {
     keeper: Arc<K>,
     files: Arc<Files>,
     progress: Arc<Progress>,
+    /// An earlier run or owner was re-encoding.
+    has_resumed: bool,
 }
 
 /// Works whenever there is something to do; ends only when it is stopped, at any moment.
 pub(crate) async fn run(keeper: Arc<impl MapKeeper>, files: Arc<Files>, progress: Arc<Progress>) {
-    let worker = Worker { keeper, files, progress };
+    let has_resumed = !keeper.store().map().former_tables().is_empty();
+    let worker = Worker { keeper, files, progress, has_resumed };
     tokio::join!(worker.work(), worker.take_censuses());
 }
 

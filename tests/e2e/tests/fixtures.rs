@@ -5,10 +5,14 @@ use e2e::{program, repository};
 use std::process::Command;
 
 fn check(name: &str) {
+    run(&["fixture.py", "check"], name);
+}
+
+fn run(script: &[&str], name: &str) {
     let fixtures = repository().join("tests/fixtures");
     let output = Command::new("python3")
-        .arg(fixtures.join("fixture.py"))
-        .arg("check")
+        .arg(fixtures.join(script[0]))
+        .args(&script[1..])
         .arg(program("plexusd").unwrap().parent().unwrap())
         .arg(fixtures.join(format!("{name}.tar.xz")))
         .output()
@@ -45,4 +49,12 @@ fn format_2_cluster_stopped() {
 #[test]
 fn format_2_cluster_killed() {
     check("format-2/cluster-killed");
+}
+
+#[test]
+#[ignore = "run by the twenty-second part of test-full"]
+fn growth_after_finishing_the_upgrade() {
+    for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
+        run(&["grow.py"], name);
+    }
 }

@@ -179,7 +179,7 @@ impl Enroller {
         }
     }
 
-    /// The id of the default filesystem, if that is the only one and is empty.
+    /// The id of the default filesystem, if that is the only one and has neither files nor snapshots.
     async fn check_empty(&self) -> Result<types::FsId, ControlError> {
         let failed = |error| crate::core_admin::failed("filesystems", error);
         let ctx = Ctx::new(Cred::root());
@@ -188,13 +188,14 @@ impl Enroller {
         let first =
             self.files.readdir(&ctx, ReadDir { dir, after: Cookie::START, limit: 1, attrs: false }).await;
         if first.map_err(failed)?.entries.is_empty()
+            && self.files.snapshots(dir.fs).snapshots.is_empty()
             && self.files.filesystems().await.map_err(failed)?.len() == 1
         {
             return Ok(dir.fs);
         }
         Err(ControlError::new(
             ErrorKind::Conflict,
-            "this node holds files or filesystems, and joining a cluster formats its drives: delete them, or use an empty data directory",
+            "this node holds files or filesystems, or has snapshots, and joining a cluster formats its drives: delete them, or use an empty data directory",
         ))
     }
 

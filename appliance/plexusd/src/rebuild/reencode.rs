@@ -116,17 +116,26 @@ impl<K: MapKeeper> Worker<K> {
 
     /// No live stripe is left in them. Dead ones may be, and chunks that a crash has left.
     async fn drop_former_tables(&self, map: &ClusterMap) -> Result<Next, Failure> {
+        // Copies of an abandoned move are on drives that no free reaches.
+        self.delete_strays(map).await;
         let deadline = Instant::now() + GARBAGE_WAIT;
         while Instant::now() < deadline && self.has_former_chunks(map).await? {
             sleep(POLL_INTERVAL).await;
         }
-        // It frees orphans, also those that an interrupted rewrite has left in the current table.
-        self.files.check_accounts().await?;
-        if self.has_former_chunks(map).await? {
-            return Err("chunks of deleted files have yet to be freed".into());
+        let needs_audit = self.has_former_chunks(map).await?;
+        if needs_audit {
+            // It frees orphans.
+            self.files.check_accounts().await?;
+            if self.has_former_chunks(map).await? {
+                return Err("chunks of deleted files have yet to be freed".into());
+            }
         }
         self.keeper.edit(|now| now.drop_tables(map.former_tables())).await?;
         tracing::info!(protection = %map.scheme, "all stripes are re-encoded");
+        if self.has_resumed && !needs_audit {
+            // A crash leaves a few new chunks for good if their stripe dies before it is rewritten.
+            self.files.check_accounts().await?;
+        }
         Ok(Next::Again)
     }
 
