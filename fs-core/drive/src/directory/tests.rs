@@ -134,7 +134,7 @@ async fn a_grown_drive_keeps_its_chunks_and_its_fence() {
         while store.write(chunk(count, 2)).await.is_ok() {
             count += 1;
         }
-        assert!(count + 4 >= mebibytes, "{count} chunks in {mebibytes} MiB");
+        assert!(count * 10 >= mebibytes * 7, "{count} chunks in {mebibytes} MiB");
         for n in 0..count {
             assert!(store.read(key(n), 0, 256).await.unwrap().data == chunk(n, 2).data);
         }

@@ -41,12 +41,12 @@ impl Client {
     fn call(&self, request: S3Request) -> Result<S3Answer, String> {
         let answer = exchange(self.host, &request.signed(self.host, &self.key, &now()))
             .map_err(|it| it.to_string())?;
-        if answer.status >= 500 { Err(answer.code().to_string()) } else { Ok(answer) }
+        if answer.status >= 500 { Err(answer.code()) } else { Ok(answer) }
     }
 
     fn put(&self, number: usize) -> Result<(), String> {
         let answer = self.call(S3Request::new("PUT", &format!("/load/{number}")).body(content(number)))?;
-        if answer.status == 200 { Ok(()) } else { Err(answer.code().to_string()) }
+        if answer.status == 200 { Ok(()) } else { Err(answer.code()) }
     }
 
     fn verify(&self, number: usize) -> Result<(), String> {
