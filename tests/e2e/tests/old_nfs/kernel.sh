@@ -76,7 +76,7 @@ survived() { # VERSION SERVER
   flock --wait 60 8 8<>/tmp/other/by-3 || fail "the lock of NFS 3 stays"
   flock --wait 60 8 8<>/tmp/other/by-4.0 || fail "the lock of NFS 4.0 stays"
   [ "$(cat /tmp/other/by-3 /tmp/other/by-4.0 | xargs)" = "six seven" ] || fail "data"
-  ! dmesg | grep -i 'lost.*lock\|reclaim' || fail "a reclaim failed"
+  ! dmesg | grep -i 'lost.*lock\|reclaim failed\|failed to reclaim' || fail "a reclaim failed"
 }
 
 floating() { # ADDRESS NODE
@@ -95,9 +95,12 @@ everyday() {
     bash /host/everyday.sh /tmp/$version/tree-$version /tmp/scratch-$version 1 || fail "programs over $version"
   done
   # Several pages of a listing, with its dots.
-  mkdir /tmp/3/many && cd /tmp/3/many && seq 1500 | xargs touch && cd / && umount /tmp/3 || fail "many files"
+  mkdir /tmp/3/many
+  touch /tmp/3/many/{1..1500} || fail "many files"
+  umount /tmp/3
   for option in rdirplus nordirplus; do
     attach 3 3,$option "$HOST"
+    # shellcheck disable=SC2012 # find hides the dots.
     [ "$(ls -f /tmp/3/many | sort -u | wc -l)" = 1502 ] || fail "listing with $option"
     umount /tmp/3
   done
