@@ -12,17 +12,20 @@ help:
 
 build:
 	@packaging/prepare build
+	@packaging/prepare console || true
+	@packaging/build-console --optional
 	@cargo build --release -p plexusd -p plexus
 
 run: build
 	@exec packaging/run-here
 
 test:
-	@packaging/prepare build test $(if $(shell command -v apt-get),guest)
+	@packaging/prepare build console test $(if $(shell command -v apt-get),guest)
 	@packaging/test
 
 test-full:
-	@packaging/prepare build test guest
+	@packaging/prepare build console test guest
+	@packaging/build-console
 	@packaging/test-full "$(PART)"
 
 bench:
@@ -31,6 +34,8 @@ bench:
 
 packages:
 	@packaging/prepare build packages $(if $(shell command -v apt-get),image)
+	@packaging/prepare console
+	@packaging/build-console
 	@cargo build --locked --profile dist -p plexusd -p plexus
 	@IMAGE=$(if $(shell command -v apt-get),1) packaging/build-packages "$${CARGO_TARGET_DIR:-target}/dist" dist
 

@@ -2,6 +2,7 @@
 
 use crate::file_store::VfsFileStore;
 use admin::{Access, AdminDoors};
+use config::Config;
 use std::sync::Arc;
 use vfs::Vfs;
 
@@ -14,4 +15,14 @@ pub(crate) fn add<V: Vfs>(
         .with_routes(Access::Public, web_console::routes())
         .with_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))
         .with_openapi(admin::file_openapi())
+}
+
+/// The console's lines of the ready message.
+pub(crate) fn announce(config: &Config) {
+    let secure = config.admin_tls_listen.map(|address| format!(" and https://{address}"));
+    println!("  Web   http://{}{}", config.admin_listen, secure.unwrap_or_default());
+    let password = config.data.join("first-password");
+    if password.exists() {
+        println!("        the first login needs the one-time password in {}", password.display());
+    }
 }

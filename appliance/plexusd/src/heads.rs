@@ -241,6 +241,7 @@ impl<V: Vfs> Heads<V> {
             println!("  S3    {url}, with a key of: plexus --data {data} s3 key create NAME");
         }
         self.smb.into_iter().for_each(|address| crate::smb::announce(&config.data, address));
+        crate::console::announce(config);
     }
 
     /// Handles SIGHUP: looks up the S3 keys' users again, and reads the certificate and the configured exports.

@@ -1,0 +1,80 @@
+// The queue of uploads. It continues while the user is on other pages.
+
+import { createStore } from "../store";
+import { ApiError, cache, errorOf, messageOf, REQUEST_HEADER, session, unreachable } from "./client";
+
+export interface Upload {
+  id: number;
+  file: File;
+  path: string;
+  replace: boolean;
+  state: "waiting" | "sending" | "exists" | "failed";
+  sent: number;
+  error?: string;
+  abort?: () => void;
+}
+
+/** Finished uploads are removed. */
+export const uploads = createStore<Upload[]>([]);
+let lastId = 0;
+
+const isActive = (upload: Upload) => upload.state === "waiting" || upload.state === "sending";
+const update = (id: number, change: Partial<Upload>) => uploads.set(uploads.get().map((it) => (it.id === id ? { ...it, ...change } : it)));
+const forget = (id: number) => uploads.set(uploads.get().filter((it) => it.id !== id));
+
+export const contentUrl = (query: Record<string, string>) => `/v1/files/content?${new URLSearchParams(query).toString()}`;
+
+/** Uses XMLHttpRequest, because fetch reports no progress. */
+function send({ id, file, path, replace }: Upload) {
+  return new Promise<void>((resolve, reject) => {
+    const request = new XMLHttpRequest();
+    request.open("PUT", contentUrl({ path, replace: String(replace) }));
+    Object.entries({ ...REQUEST_HEADER, "Content-Type": "application/octet-stream" }).forEach((header) => request.setRequestHeader(...header));
+    request.responseType = "json";
+    request.upload.onprogress = (event) => update(id, { sent: event.loaded });
+    request.onabort = () => resolve();
+    request.onerror = () => reject(new ApiError(unreachable().kind, "The connection ended before the file was stored."));
+    request.onload = () =>
+      request.status === 200 ? resolve() : reject(errorOf(request.response, request.status, request.getResponseHeader("WWW-Authenticate") !== null));
+    update(id, { state: "sending", abort: () => request.abort() });
+    request.send(file);
+  });
+}
+
+async function sendNext() {
+  const next = uploads.get().find((it) => it.state === "waiting");
+  if (!next || uploads.get().some((it) => it.state === "sending")) return;
+  try {
+    await send(next);
+    forget(next.id);
+  } catch (error) {
+    const exists = messageOf(error).endsWith(": file exists");
+    update(next.id, { state: exists ? "exists" : "failed", error: messageOf(error) });
+  }
+  if (!session.get()) uploads.set([]);
+  void cache.invalidateQueries({ queryKey: ["files"] });
+  void sendNext();
+}
+
+/** A file whose name is `taken` waits for the user's decision. */
+export function upload(directory: string, files: File[], taken: (name: string) => boolean) {
+  const added = files.map((file): Upload => {
+    return { id: ++lastId, file, path: `${directory}/${file.name}`, replace: false, state: taken(file.name) ? "exists" : "waiting", sent: 0 };
+  });
+  uploads.set([...uploads.get(), ...added]);
+  void sendNext();
+}
+
+export function retry({ id, state, replace }: Upload) {
+  update(id, { state: "waiting", sent: 0, replace: replace || state === "exists" });
+  void sendNext();
+}
+
+export function cancel({ id, abort }: Upload) {
+  forget(id);
+  abort?.();
+}
+
+addEventListener("beforeunload", (event) => {
+  if (uploads.get().some(isActive)) event.preventDefault();
+});

@@ -1,0 +1,244 @@
+// The file browser.
+
+import { useInfiniteQuery } from "@tanstack/react-query";
+import { ChevronRight, Database, Download, File, FileQuestionMark, FileSymlink, Folder, FolderOpen, FolderPlus, History, Pencil, Upload, X } from "lucide-react";
+import { Fragment, useRef, useState } from "react";
+import { api, call, useGet } from "../api/client";
+import { cancel, contentUrl, retry, upload, uploads } from "../api/uploads";
+import { link, useRoute } from "../route";
+import { bytes, count, dateTime, fileName, modeText, plural } from "../text/format";
+import { Badge, Button, Card, Empty, LinkButton, Meter, Notice, Page } from "../ui/basics";
+import { Action, Remove } from "../ui/dialog";
+import { Check, Input, TypeToConfirm, type Values } from "../ui/form";
+import { Loaded, Table } from "../ui/table";
+import { Permissions, type Entry } from "./permissions";
+import { useSnapshots } from "./snapshots";
+
+const ICONS = { file: File, directory: Folder, symlink: FileSymlink, special: FileQuestionMark };
+const UPLOADS_SHOWN = 20;
+
+function Breadcrumbs({ path }: { path: string }) {
+  const names = path.split("/");
+  return (
+    <nav className="breadcrumbs" aria-label="Path">
+      <a href={link("files")}>Filesystems</a>
+      {names.map((name, n) => (
+        <Fragment key={n}>
+          <ChevronRight aria-hidden />
+          <a href={link("files", { path: names.slice(0, n + 1).join("/") })} aria-current={n === names.length - 1 ? "page" : undefined}>
+            {fileName(name)}
+          </a>
+        </Fragment>
+      ))}
+    </nav>
+  );
+}
+
+function Uploads() {
+  const all = uploads.useValue();
+  if (all.length === 0) return null;
+  return (
+    <Card title="Uploads" about={`${plural(all.length, "file")} left`}>
+      <Table
+        rows={all.slice(0, UPLOADS_SHOWN)}
+        id={(it) => it.id}
+        columns={[
+          ["File", (it) => fileName(it.path), "wide"],
+          ["Size", (it) => bytes(it.file.size), "number"],
+          [
+            "State",
+            (it) => ({ waiting: "Waiting", sending: <Meter label="Sent" value={it.sent} total={it.file.size} tone="info" />, exists: "A file of this name exists.", failed: it.error })[it.state],
+            "wide",
+          ],
+        ]}
+        actions={(it) => (
+          <>
+            {(it.state === "exists" || it.state === "failed") && <Button label={it.state === "exists" ? "Replace" : "Try again"} look="small" onClick={() => retry(it)} />}
+            <Button label={`Cancel the upload of ${it.file.name}`} icon={X} look="icon" onClick={() => cancel(it)} />
+          </>
+        )}
+      />
+    </Card>
+  );
+}
+
+const NameInput = ({ name }: { name?: string }) => <Input label="Name" name="name" defaultValue={name} pattern="[^\/]+" title="A name cannot contain a slash." />;
+
+const SNAPSHOTS = ".snapshots";
+
+/** Of a path in a snapshot, the same path in the live filesystem. */
+function livePath(path: string) {
+  const names = path.split("/");
+  const at = names.indexOf(SNAPSHOTS, 1);
+  return at < 0 ? undefined : [...names.slice(0, at), ...names.slice(at + 2)].join("/");
+}
+
+function SnapshotEntryActions({ path, live, name }: { path: string; live: string; name: string }) {
+  async function restore(values: Values) {
+    // The field cannot show bytes that are not UTF-8.
+    const to = values.raw("to") === fileName(live) ? live : values.raw("to");
+    await call(api.POST("/v1/files/copy", { params: { query: { path, to, replace: values.flag("replace") } } }));
+    return `Restored ${fileName(to)}`;
+  }
+  return (
+    <>
+      <LinkButton label={`Download ${name}`} icon={Download} look="icon" href={contentUrl({ path })} download />
+      <Action label="Restore" title={`Restore ${name}`} icon={History} look="small" submit="Restore" run={restore}>
+        <Input label="Restore as" name="to" defaultValue={fileName(live)} hint="The directory must exist." />
+        <Check label="Replace the file of that name, if there is one" name="replace" />
+      </Action>
+    </>
+  );
+}
+
+function EntryActions({ directory, entry }: { directory: string; entry: Entry }) {
+  const [path, name] = [`${directory}/${entry.name}`, fileName(entry.name)];
+  const live = livePath(path);
+  if (live !== undefined) return entry.kind === "file" && <SnapshotEntryActions path={path} live={live} name={name} />;
+  const recursive = entry.kind === "directory" && entry.size > 0;
+  async function rename(values: Values) {
+    await call(api.POST("/v1/files/rename", { params: { query: { path, to: `${directory}/${values.raw("name")}` } } }));
+    return `Renamed ${name}`;
+  }
+  return (
+    <>
+      {entry.kind === "file" && <LinkButton label={`Download ${name}`} icon={Download} look="icon" href={contentUrl({ path })} download />}
+      <Action label={`Rename ${name}`} icon={Pencil} look="icon" submit="Rename" run={rename}>
+        <NameInput name={name} />
+      </Action>
+      {entry.kind !== "symlink" && <Permissions label={`Permissions of ${name}`} look="icon" path={path} entry={entry} />}
+      <Remove what={name} run={() => call(api.DELETE("/v1/files", { params: { query: { path, recursive } } }))}>
+        <Notice tone="warning">{recursive ? "The directory and everything in it are deleted." : "It is deleted at once."} There is no recycle bin.</Notice>
+        {recursive && <TypeToConfirm word="delete" />}
+      </Remove>
+    </>
+  );
+}
+
+function EntryName({ directory, entry }: { directory: string; entry: Entry }) {
+  const [Icon, path] = [ICONS[entry.kind], `${directory}/${entry.name}`];
+  const content = <><Icon aria-label={entry.kind} />{fileName(entry.name)}</>;
+  if (entry.kind === "directory") return <a className="file directory" href={link("files", { path })}>{content}</a>;
+  return <span className="file">{content}</span>;
+}
+
+function Directory({ path }: { path: string }) {
+  const query = useInfiniteQuery({
+    queryKey: ["files", path],
+    queryFn: ({ pageParam: after }) => call(api.GET("/v1/files", { params: { query: { path, after } } })),
+    initialPageParam: undefined as string | undefined,
+    getNextPageParam: (page) => page.next,
+  });
+  const users = useGet("/v1/users", { seconds: 60 }).data?.users;
+  const chooser = useRef<HTMLInputElement>(null);
+  const [dropping, setDropping] = useState(false);
+  const self = query.data?.pages[0]?.directory;
+  const entries = query.data?.pages.flatMap((page) => page.entries) ?? [];
+  // Sorting a partial listing would move rows when the next page arrives.
+  if (query.data?.pages.length === 1 && !query.hasNextPage) {
+    entries.sort((a, b) => Number(b.kind === "directory") - Number(a.kind === "directory") || a.name.localeCompare(b.name, undefined, { numeric: true }));
+  }
+  const inSnapshot = livePath(path) !== undefined;
+  const snapshots = useSnapshots(path.split("/")[0] ?? "").data?.snapshots ?? [];
+  const send = (files: FileList | null) => upload(path, [...(files ?? [])], (name) => entries.some((it) => it.name === name));
+  async function mkdir(values: Values) {
+    await call(api.POST("/v1/files/directory", { params: { query: { path: `${path}/${values.raw("name")}` } } }));
+    return `Created ${values.raw("name")}`;
+  }
+  return (
+    <section
+      className={dropping ? "card dropping" : "card"}
+      aria-label="Directory"
+      onDragLeave={() => setDropping(false)}
+      onDragOver={(event) => {
+        event.preventDefault();
+        setDropping(!inSnapshot && event.dataTransfer.types.includes("Files"));
+      }}
+      onDrop={(event) => {
+        event.preventDefault();
+        setDropping(false);
+        if (!inSnapshot) send(event.dataTransfer.files);
+      }}
+    >
+      <header>
+        <Breadcrumbs path={path} />
+        {inSnapshot && <Badge tone="info">Snapshot, read-only</Badge>}
+        {self && !inSnapshot && (
+          <div className="actions">
+            {snapshots.length > 0 && <LinkButton label="Earlier versions" icon={History} href={link("files", { path: `${path}/${SNAPSHOTS}` })} />}
+            <Permissions label="Permissions" path={path} entry={self} />
+            <Action label="New directory" icon={FolderPlus} submit="Create" run={mkdir}>
+              <NameInput />
+            </Action>
+            <Button label="Upload" icon={Upload} look="primary" onClick={() => chooser.current?.click()} />
+            <input
+              ref={chooser}
+              type="file"
+              multiple
+              hidden
+              onChange={(event) => {
+                send(event.target.files);
+                event.target.value = "";
+              }}
+            />
+          </div>
+        )}
+      </header>
+      <Loaded query={query}>
+        {() => (
+          <Table
+            rows={entries}
+            id={(it) => it.name}
+            text={query.hasNextPage ? undefined : (it) => it.name}
+            empty={<Empty icon={FolderOpen} title="This directory is empty">{!inSnapshot && "Drop files here to upload them."}</Empty>}
+            columns={[
+              ["Name", (it) => <EntryName directory={path} entry={it} />, "wide"],
+              ["Size", (it) => (it.kind === "directory" ? plural(it.size, "item") : bytes(it.size)), "number"],
+              ["Modified", (it) => dateTime(it.modified)],
+              ["Owner", (it) => (it.uid === 0 ? "root" : (users?.find((user) => user.uid === it.uid)?.name ?? it.uid))],
+              ["Mode", (it) => <code>{modeText(it.mode)}</code>],
+            ]}
+            actions={(entry) => <EntryActions directory={path} entry={entry} />}
+          />
+        )}
+      </Loaded>
+      {query.hasNextPage && (
+        <div className="padded inline">
+          <Button label="Show more" aria-disabled={query.isFetchingNextPage} onClick={() => void query.fetchNextPage({ cancelRefetch: false })} />
+          <span className="muted">{count(entries.length)} of {count(self?.size)}</span>
+        </div>
+      )}
+    </section>
+  );
+}
+
+function Roots() {
+  const query = useGet("/v1/filesystems");
+  return (
+    <Card>
+      <Loaded query={query}>
+        {({ filesystems }) => (
+          <Table
+            rows={filesystems}
+            id={(it) => it.id}
+            text={(it) => it.name}
+            columns={[
+              ["Filesystem", (it) => <a className="file directory" href={link("files", { path: it.name })}><Database aria-hidden />{it.name}</a>, "name"],
+              ["Used", (it) => bytes(it.used), "number"],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+export function Files() {
+  const path = useRoute().query.get("path");
+  return (
+    <Page title="Files" about="You act as root here. New files belong to the owner of their directory.">
+      <Uploads />
+      {path ? <Directory key={path} path={path} /> : <Roots />}
+    </Page>
+  );
+}

@@ -1,0 +1,77 @@
+// Local groups and their members.
+
+import { Pencil, Plus, UsersRound } from "lucide-react";
+import { api, call, useGet, type Reply } from "../api/client";
+import { NONE } from "../text/format";
+import { Card, Empty } from "../ui/basics";
+import { Action, Remove } from "../ui/dialog";
+import { Check, IdInput, Input, type Values } from "../ui/form";
+import { Loaded, Table } from "../ui/table";
+
+type Group = Reply<"/v1/groups">["groups"][number];
+type User = Reply<"/v1/users">["users"][number];
+
+async function create(values: Values) {
+  await call(api.POST("/v1/groups", { body: { name: values.text("name"), gid: values.number("gid") } }));
+  return `Created group ${values.text("name")}`;
+}
+
+function Members({ group, users }: { group: Group; users: User[] }) {
+  const isPrimary = (user: User) => user.gid === group.gid;
+  async function save(values: Values) {
+    for (const user of users.filter((it) => !isPrimary(it))) {
+      const wanted = values.checked("member").includes(user.name);
+      const params = { path: { name: group.name, user: user.name } };
+      if (wanted === group.members.includes(user.name)) continue;
+      await call(wanted ? api.PUT("/v1/groups/{name}/members/{user}", { params }) : api.DELETE("/v1/groups/{name}/members/{user}", { params }));
+    }
+    return `Saved the members of ${group.name}`;
+  }
+  return (
+    <Action label={`Members of ${group.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+      <div className="stack tight">
+        {users.length === 0 && <p>There are no users yet.</p>}
+        {users.map((it) => (
+          <Check key={it.name} label={it.name} name="member" value={it.name} defaultChecked={group.members.includes(it.name)} disabled={isPrimary(it)} hint={isPrimary(it) && "This is the user's primary group."} />
+        ))}
+      </div>
+    </Action>
+  );
+}
+
+export function Groups({ users, freeId }: { users: User[]; freeId: number }) {
+  const query = useGet("/v1/groups");
+  const add = (
+    <Action label="Create group" icon={Plus} submit="Create" run={create}>
+      <Input label="Name" name="name" />
+      <IdInput label="Group id" name="gid" defaultValue={freeId} />
+    </Action>
+  );
+  return (
+    <Card title="Groups" actions={add}>
+      <Loaded query={query}>
+        {({ groups }) => (
+          <Table
+            rows={groups}
+            id={(it) => it.name}
+            text={(it) => `${it.name} ${it.members.join(" ")}`}
+            empty={<Empty icon={UsersRound} title="No groups">A group gives several users access to the same shares and files.</Empty>}
+            columns={[
+              ["Name", (it) => it.name, "name"],
+              ["Group id", (it) => it.gid],
+              ["Members", (it) => it.members.join(", ") || NONE, "wide"],
+            ]}
+            actions={(group) => (
+              <>
+                <Members group={group} users={users} />
+                <Remove what={`group ${group.name}`} run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}>
+                  <p>Files keep the group id {group.gid}.</p>
+                </Remove>
+              </>
+            )}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -1,0 +1,73 @@
+// The login form, and the first login, which creates the first administrator.
+
+import type { ReactNode } from "react";
+import { api, call, session, useGet } from "../api/client";
+import logo from "../logo.svg";
+import { navigate } from "../route";
+import { Form, Input, NewPassword, type Values } from "../ui/form";
+import { Loaded } from "../ui/table";
+
+export const PASSWORD_LENGTH_MIN = 8;
+
+export function Centered({ roomy, children }: { roomy?: boolean; children: ReactNode }) {
+  return (
+    <main className={roomy ? "centered roomy" : "centered"}>
+      <div className="brand">
+        <img src={logo} alt="" /> Plexus
+      </div>
+      {children}
+    </main>
+  );
+}
+
+async function logIn(values: Values) {
+  session.set(await call(api.POST("/v1/login", { body: { name: values.text("name"), password: values.raw("password") } })));
+}
+
+async function logInFirst(values: Values) {
+  const body = { first_password: values.text("first"), name: values.text("name"), password: values.password() };
+  const created = await call(api.POST("/v1/first-login", { body }));
+  navigate("setup");
+  session.set(created);
+}
+
+export function Login() {
+  const query = useGet("/v1/login");
+  const first = (
+    <Form key="first" submit="Create the administrator" run={logInFirst}>
+      <div>
+        <h1>Welcome to Plexus</h1>
+        <p className="muted">Show that this server is yours, and create its first administrator.</p>
+      </div>
+      <Input
+        label="One-time password"
+        name="first"
+        autoFocus
+        hint={
+          <>
+            It is in the file <code>first-password</code> in the data directory (<code>/var/lib/plexus</code> for a package).
+          </>
+        }
+      />
+      <Input label="Name" name="name" defaultValue="admin" autoComplete="username" />
+      <NewPassword minLength={PASSWORD_LENGTH_MIN} />
+    </Form>
+  );
+  const usual = (
+    <Form key="usual" submit="Log in" run={logIn}>
+      <div>
+        <h1>Log in</h1>
+        <p className="muted">to the console of {location.hostname}</p>
+      </div>
+      <Input label="Name" name="name" autoComplete="username" autoFocus />
+      <Input label="Password" name="password" type="password" autoComplete="current-password" />
+    </Form>
+  );
+  return (
+    <Centered>
+      <div className="card">
+        <Loaded query={query}>{({ first_login }) => (first_login ? first : usual)}</Loaded>
+      </div>
+    </Centered>
+  );
+}

@@ -1,0 +1,130 @@
+// SMB shares.
+
+import { Pencil, Plug, Plus, Share2 } from "lucide-react";
+import { api, call, useGet, type Reply } from "../api/client";
+import { link } from "../route";
+import { smbClient, smbCommands, useEndpoint } from "../text/commands";
+import { Badge, Button, Card, Empty, Notice, Page } from "../ui/basics";
+import { Copyable, Reachability } from "../ui/copy";
+import { Action, Remove, showDialog } from "../ui/dialog";
+import { Check, FilesystemSelect, Input, type Values } from "../ui/form";
+import { Loaded, Table } from "../ui/table";
+
+type Share = Reply<"/v1/shares">["shares"][number];
+
+export const AccessBadge = ({ readOnly }: { readOnly: boolean }) => <Badge tone={readOnly ? "neutral" : "good"}>{readOnly ? "Read-only" : "Read and write"}</Badge>;
+
+export const Location = ({ filesystem, path }: { filesystem: string; path: string }) => (
+  <>
+    {filesystem}
+    <span className="muted">{path !== "/" && path}</span>
+  </>
+);
+
+const OPTIONS = [
+  ["guest", "Allow guests", "Anybody can connect as “guest”, without a password."],
+  ["require_encryption", "Require encryption", ""],
+  ["hidden", "Hide from the list of shares", ""],
+  ["access_based_enumeration", "Hide files that the user cannot read", ""],
+  ["time_machine", "Offer it for Time Machine", ""],
+  ["continuously_available", "Continuously available", "Open files survive the loss of a node."],
+] as const;
+
+function ShareFields({ share }: { share?: Share }) {
+  return (
+    <>
+      <Input label="Name" name="name" defaultValue={share?.name} readOnly={!!share} hint="The name that clients connect to." />
+      <div className="columns">
+        <FilesystemSelect defaultValue={share?.filesystem} />
+        <Input label="Directory" name="path" defaultValue={share?.path ?? "/"} hint="It must exist." />
+      </div>
+      <Check label="Read-only" name="read_only" defaultChecked={share?.read_only} />
+      <details>
+        <summary>Who may connect, and further options</summary>
+        <div className="stack">
+          <div className="columns">
+            <Input label="Users" name="users" optional defaultValue={share?.users?.join(", ")} hint="Without users and groups: every user." />
+            <Input label="Groups" name="groups" optional defaultValue={share?.groups?.join(", ")} hint="Separated by commas." />
+          </div>
+          <Input label="Client addresses or networks" name="clients" optional placeholder="Any" defaultValue={share?.clients?.join(", ")} />
+          <div className="stack tight">
+            {OPTIONS.map(([name, label, hint]) => <Check key={name} name={name} label={label} hint={hint} defaultChecked={share?.[name]} />)}
+          </div>
+        </div>
+      </details>
+    </>
+  );
+}
+
+async function save(values: Values) {
+  const body = { name: values.text("name"), filesystem: values.text("filesystem"), path: values.text("path"), read_only: values.flag("read_only") };
+  const allowed = { users: values.names("users"), groups: values.names("groups"), clients: values.list("clients") };
+  const options = Object.fromEntries(OPTIONS.map(([name]) => [name, values.flag(name)]));
+  await call(api.PUT("/v1/shares", { body: { ...body, ...allowed, ...options } }));
+  return `Saved share ${body.name}`;
+}
+
+export function ShareCommands({ share, user }: { share: string; user?: string }) {
+  const endpoint = useEndpoint("smb");
+  return (
+    <>
+      <Reachability protocol="SMB" endpoint={endpoint} />
+      {endpoint && smbCommands(endpoint, share, user).map(([label, text]) => <Copyable key={label} label={label} text={text} />)}
+    </>
+  );
+}
+
+export function Shares() {
+  const [query, endpoint, users] = [useGet("/v1/shares"), useEndpoint("smb"), useGet("/v1/users").data?.users];
+  // The route also changes a share, which Create must not do.
+  async function create(values: Values) {
+    const taken = query.data?.shares.find((it) => it.name.toLowerCase() === values.text("name").toLowerCase());
+    if (taken) throw new Error(`The share ${taken.name} exists already.`);
+    return save(values);
+  }
+  const add = (
+    <Action label="Create share" icon={Plus} look="primary" submit="Create" run={create}>
+      <ShareFields />
+    </Action>
+  );
+  return (
+    <Page title="SMB shares" about="Directories for Windows, macOS and Linux clients that log on as a user." actions={add}>
+      <Reachability protocol="SMB" endpoint={endpoint} />
+      {users?.length === 0 && (
+        <Notice>
+          Clients log on as a user, and there is no local user yet. See <a href={link("users")}>Users and groups</a>.
+        </Notice>
+      )}
+      <Card>
+        <Loaded query={query}>
+          {({ shares }) => (
+            <Table
+              rows={shares}
+              id={(it) => it.name}
+              text={(it) => `${it.name} ${it.filesystem}`}
+              empty={<Empty icon={Share2} title="No shares">A share makes a filesystem, or a directory in it, available over SMB.</Empty>}
+              columns={[
+                ["Name", (it) => it.name, "name"],
+                ["Directory", (it) => <Location {...it} />],
+                ["Access", (it) => <><AccessBadge readOnly={it.read_only} /><small>{[...(it.users ?? []), ...(it.groups ?? [])].join(", ") || "Every user"}{it.guest && ", guests"}</small></>],
+                ["Client command", (it) => endpoint && <Copyable text={smbClient(endpoint, it.name)} />, "wide"],
+              ]}
+              actions={(share) => (
+                <>
+                  <Button label="Connect" icon={Plug} look="small" onClick={() => showDialog(`Connect to ${share.name}`, <ShareCommands share={share.name} />)} />
+                  <Action label={`Edit share ${share.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
+                    <ShareFields share={share} />
+                    <Notice>Saving disconnects the clients of this share.</Notice>
+                  </Action>
+                  <Remove verb="Remove" what={`share ${share.name}`} run={() => call(api.DELETE("/v1/shares/{name}", { params: { path: { name: share.name } } }))}>
+                    <p>Its clients are disconnected. The files stay.</p>
+                  </Remove>
+                </>
+              )}
+            />
+          )}
+        </Loaded>
+      </Card>
+    </Page>
+  );
+}

@@ -1,0 +1,80 @@
+// Local users, who log on over SMB.
+
+import { KeyRound, Plus, UserRound } from "lucide-react";
+import { api, call, useGet } from "../api/client";
+import { NONE } from "../text/format";
+import { Card, Empty, Page } from "../ui/basics";
+import { Action, Remove } from "../ui/dialog";
+import { IdInput, Input, NewPassword, type Values } from "../ui/form";
+import { Loaded, Table } from "../ui/table";
+import { Groups } from "./groups";
+
+/** The number after all user and group ids in use, so that a new user or group inherits no access. */
+export function nextId(users: { uid: number; gid: number; groups: number[] }[], groups: { gid: number }[]) {
+  const ids = [...users.flatMap((it) => [it.uid, it.gid, ...it.groups]), ...groups.map((it) => it.gid)];
+  return Math.max(999, ...ids.filter((id) => id < 60000)) + 1;
+}
+
+async function create(values: Values) {
+  const groups = values.list("groups").map(Number);
+  const body = { name: values.text("name"), uid: values.number("uid"), gid: values.number("gid"), groups, password: values.password() };
+  await call(api.POST("/v1/users", { body }));
+  return `Created user ${body.name}`;
+}
+
+const setPassword = (name: string) => async (values: Values) => {
+  await call(api.PUT("/v1/users/{name}/password", { params: { path: { name } }, body: { password: values.password() } }));
+  return `Changed the password of ${name}`;
+};
+
+export function Users() {
+  const query = useGet("/v1/users");
+  const [users, groups] = [query.data?.users ?? [], useGet("/v1/groups").data?.groups ?? []];
+  const id = nextId(users, groups);
+  const groupName = (gid: number) => groups.find((it) => it.gid === gid)?.name ?? gid;
+  const add = (
+    <Action label="Create user" icon={Plus} submit="Create" run={create}>
+      <Input label="Name" name="name" />
+      <NewPassword />
+      <div className="columns">
+        <IdInput label="User id" name="uid" defaultValue={id} hint="The user owns all files with this id." />
+        <IdInput label="Group id" name="gid" defaultValue={id} />
+      </div>
+      <Input label="Further group ids" name="groups" optional pattern="[\d, ]*" hint="Separated by commas." />
+    </Action>
+  );
+  return (
+    <Page title="Users and groups" about="The people who log on over SMB. They cannot log in to this console.">
+      <Card title="Users" actions={add}>
+        <Loaded query={query}>
+          {() => (
+            <Table
+              rows={users}
+              id={(it) => it.name}
+              text={(it) => `${it.name} ${it.uid}`}
+              empty={<Empty icon={UserRound} title="No users">A client needs a user's name and password to open a share.</Empty>}
+              columns={[
+                ["Name", (it) => it.name, "name"],
+                ["User id", (it) => it.uid],
+                ["Group", (it) => groupName(it.gid)],
+                ["Further groups", (it) => it.groups.map(groupName).join(", ") || NONE, "wide"],
+              ]}
+              actions={({ name }) => (
+                <>
+                  <Action label={`Set the password of ${name}`} icon={KeyRound} look="icon" submit="Save" run={setPassword(name)}>
+                    <NewPassword />
+                    <p className="muted">The user's sessions end.</p>
+                  </Action>
+                  <Remove what={`user ${name}`} run={() => call(api.DELETE("/v1/users/{name}", { params: { path: { name } } }))}>
+                    <p>The user's sessions end. The files stay, and will belong to the next user with the same id.</p>
+                  </Remove>
+                </>
+              )}
+            />
+          )}
+        </Loaded>
+      </Card>
+      <Groups users={users} freeId={id} />
+    </Page>
+  );
+}

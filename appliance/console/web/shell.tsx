@@ -1,0 +1,162 @@
+// The navigation, and the table of pages.
+
+import * as icons from "lucide-react";
+import { Component, useEffect, useRef, useState, type ComponentType, type ReactNode } from "react";
+import { api, ApiError, call, messageOf, session, useAlerts, useIsAdmin, useStatus } from "./api/client";
+import logo from "./logo.svg";
+import { Administrators, changeOwnPassword } from "./pages/administrators";
+import { Alerts } from "./pages/alerts";
+import { Buckets } from "./pages/buckets";
+import { Clients } from "./pages/clients";
+import { Dashboard } from "./pages/dashboard";
+import { Drives } from "./pages/drives";
+import { Events } from "./pages/events";
+import { Exports } from "./pages/exports";
+import { Files } from "./pages/files";
+import { Filesystems } from "./pages/filesystems";
+import { Maintenance } from "./pages/maintenance";
+import { MountTokens } from "./pages/mount-tokens";
+import { Nodes } from "./pages/nodes";
+import { Shares } from "./pages/shares";
+import { Snapshots } from "./pages/snapshots";
+import { Users } from "./pages/users";
+import { link, useRoute } from "./route";
+import { toggleTheme, useTheme } from "./theme";
+import { Button, Empty, Notice } from "./ui/basics";
+import { showDialog } from "./ui/dialog";
+
+type Entry = [page: string, label: string, icon: icons.LucideIcon, view: ComponentType, role?: "admin"];
+
+const SECTIONS: [string, Entry[]][] = [
+  ["", [["", "Dashboard", icons.Gauge, Dashboard]]],
+  [
+    "Data",
+    [
+      ["filesystems", "Filesystems", icons.Database, Filesystems],
+      ["files", "Files", icons.FolderOpen, Files, "admin"],
+      ["snapshots", "Snapshots", icons.Camera, Snapshots],
+    ],
+  ],
+  [
+    "Access",
+    [
+      ["shares", "SMB shares", icons.Share2, Shares],
+      ["exports", "NFS exports", icons.Network, Exports],
+      ["buckets", "S3 buckets", icons.Archive, Buckets],
+      ["mount-tokens", "Mount tokens", icons.Ticket, MountTokens],
+      ["users", "Users and groups", icons.Users, Users],
+      ["clients", "Clients", icons.MonitorSmartphone, Clients],
+    ],
+  ],
+  [
+    "Hardware",
+    [
+      ["drives", "Drives", icons.HardDrive, Drives],
+      ["nodes", "Nodes", icons.Server, Nodes],
+    ],
+  ],
+  [
+    "System",
+    [
+      ["alerts", "Alerts", icons.Bell, Alerts],
+      ["events", "Events", icons.ScrollText, Events],
+      ["administrators", "Administrators", icons.ShieldCheck, Administrators, "admin"],
+      ["maintenance", "Maintenance", icons.Wrench, Maintenance, "admin"],
+    ],
+  ],
+];
+
+export function logOut() {
+  call(api.POST("/v1/logout")).then(
+    () => session.set(null),
+    (error) => showDialog("You are still logged in", <Notice tone="critical">{messageOf(error)}</Notice>),
+  );
+}
+
+/** Keeps the navigation usable if a page throws. */
+class Boundary extends Component<{ children: ReactNode }, { error?: string }> {
+  override state: { error?: string } = {};
+  static getDerivedStateFromError = (error: unknown) => ({ error: messageOf(error) });
+  override render() {
+    if (this.state.error === undefined) return this.props.children;
+    return (
+      <Empty icon={icons.Bug} title="This page could not be shown">
+        <p>{this.state.error}</p>
+        <Button label="Reload" onClick={() => location.reload()} />
+      </Empty>
+    );
+  }
+}
+
+function AlertCount() {
+  const alerts = useAlerts().data?.alerts ?? [];
+  const tone = alerts.some((alert) => alert.severity === "critical") ? "critical" : "warning";
+  return alerts.length > 0 && <span className={`badge count ${tone}`}>{alerts.length}</span>;
+}
+
+function Account() {
+  const [current, dark] = [session.useValue(), useTheme() === "dark"];
+  return (
+    <div className="account">
+      <div>
+        <strong>{current?.name}</strong>
+        <small>{current?.role === "admin" ? "Administrator" : "Read-only"}</small>
+      </div>
+      <Button label={dark ? "Light theme" : "Dark theme"} icon={dark ? icons.Sun : icons.Moon} look="icon" onClick={toggleTheme} />
+      <Button label="Change your password" icon={icons.KeyRound} look="icon" onClick={changeOwnPassword} />
+      <Button label="Log out" icon={icons.LogOut} look="icon" onClick={logOut} />
+    </div>
+  );
+}
+
+export function Shell() {
+  const [{ page }, isAdmin, { error }] = [useRoute(), useIsAdmin(), useStatus()];
+  const [menuOpen, setMenuOpen] = useState(false);
+  const main = useRef<HTMLElement>(null);
+  useEffect(() => {
+    main.current?.focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }, [page]);
+  const allowed = (entries: Entry[]) => entries.filter((entry) => isAdmin || !entry[4]);
+  const View = SECTIONS.flatMap(([, entries]) => allowed(entries)).find(([name]) => name === page)?.[3];
+  return (
+    <div className="shell">
+      <button type="button" className="button primary skip" onClick={() => main.current?.focus()}>
+        Skip to the page
+      </button>
+      <aside className={menuOpen ? "open" : undefined}>
+        <div className="brand">
+          <img src={logo} alt="" /> Plexus
+          <Button label="Menu" icon={icons.Menu} look="icon" aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)} />
+        </div>
+        <nav aria-label="Pages" onClick={() => setMenuOpen(false)}>
+          {SECTIONS.map(([section, entries]) => (
+            <div key={section}>
+              {section && <p>{section}</p>}
+              {allowed(entries).map(([name, label, Icon]) => (
+                <a key={name} href={link(name)} aria-current={name === page ? "page" : undefined}>
+                  <Icon aria-hidden />
+                  {label}
+                  {name === "alerts" && <AlertCount />}
+                </a>
+              ))}
+            </div>
+          ))}
+        </nav>
+        <Account />
+      </aside>
+      <main ref={main} tabIndex={-1}>
+        {error instanceof ApiError && error.kind === "unreachable" && <Notice tone="critical">The server does not answer. The console keeps trying.</Notice>}
+        <Boundary key={page}>
+          {View ? (
+            <View />
+          ) : (
+            <Empty icon={icons.Compass} title="There is no such page for your role">
+              <a href={link("")}>Go to the dashboard</a>
+            </Empty>
+          )}
+        </Boundary>
+      </main>
+    </div>
+  );
+}

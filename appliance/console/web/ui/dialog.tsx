@@ -1,0 +1,112 @@
+// The one modal dialog, the toasts, and the buttons that open a form. A dialog lives outside the page, so that a
+// secret in it stays on the screen when the page changes below.
+
+import { CircleCheck, Trash2, X } from "lucide-react";
+import { useEffect, useRef, type ReactElement, type ReactNode } from "react";
+import { refresh, useIsAdmin } from "../api/client";
+import { createStore } from "../store";
+import { Button, type ButtonLook } from "./basics";
+import { Form, type Values } from "./form";
+
+const dialog = createStore<{ id: number; title: string; body: ReactNode } | null>(null);
+const toast = createStore<{ text: string } | null>(null);
+let dialogs = 0;
+
+export const closeDialog = () => dialog.set(null);
+
+export function showToast(text: string) {
+  const shown = { text };
+  toast.set(shown);
+  setTimeout(() => toast.get() === shown && toast.set(null), 4000);
+}
+
+export function showDialog(title: string, content: ReactNode) {
+  const body = (
+    <div className="stack">
+      {content}
+      <footer className="actions">
+        <Button label="Done" look="primary" onClick={closeDialog} />
+      </footer>
+    </div>
+  );
+  dialog.set({ id: ++dialogs, title, body });
+}
+
+export interface FormDialog {
+  title: string;
+  submit: string;
+  danger?: boolean;
+  /** Returns the text of a toast, or what the dialog shows next. */
+  run: (values: Values) => Promise<string | ReactElement>;
+  children?: ReactNode;
+}
+
+export function showForm({ title, run, ...form }: FormDialog) {
+  const id = ++dialogs;
+  async function send(values: Values) {
+    // A failure of several steps may have changed something too.
+    const result = await run(values).finally(() => void refresh());
+    if (typeof result !== "string") return showDialog(title, result);
+    if (dialog.get()?.id === id) closeDialog();
+    showToast(result);
+  }
+  dialog.set({ id, title, body: <Form {...form} run={send} buttons={<Button label="Cancel" onClick={closeDialog} />} /> });
+}
+
+/** A button that opens a form. The read-only role does not see it. */
+export function Action({ label, icon, look, title = label, ...form }: ButtonLook & Omit<FormDialog, "title"> & { title?: string }) {
+  return useIsAdmin() && <Button label={label} icon={icon} look={look} onClick={() => showForm({ title, ...form })} />;
+}
+
+/** The button at the end of a row that deletes it after a confirmation. */
+export function Remove(props: { verb?: string; what: string; run: (values: Values) => Promise<unknown>; children: ReactNode }) {
+  const { verb = "Delete", what } = props;
+  const run = (values: Values) => props.run(values).then(() => `${verb}d ${what}`);
+  return (
+    <Action label={`${verb} ${what}`} icon={Trash2} look="icon" submit={verb} danger run={run}>
+      {props.children}
+    </Action>
+  );
+}
+
+function Modal({ title, children }: { title: string; children: ReactNode }) {
+  const element = useRef<HTMLDialogElement>(null);
+  useEffect(() => {
+    const opener = document.activeElement;
+    element.current?.showModal();
+    element.current?.querySelector<HTMLElement>("input:not([readonly]), select, footer button")?.focus();
+    return () => {
+      if (opener instanceof HTMLElement) opener.focus();
+    };
+  }, []);
+  return (
+    <dialog ref={element} aria-label={title} onClose={closeDialog}>
+      <header>
+        <h2>{title}</h2>
+        <Button label="Close" icon={X} look="icon" onClick={closeDialog} />
+      </header>
+      {children}
+    </dialog>
+  );
+}
+
+export function Overlays() {
+  const [shown, said] = [dialog.useValue(), toast.useValue()];
+  return (
+    <>
+      {shown && (
+        <Modal key={shown.id} title={shown.title}>
+          {shown.body}
+        </Modal>
+      )}
+      <div role="status">
+        {said && (
+          <div className="toast">
+            <CircleCheck aria-hidden />
+            {said.text}
+          </div>
+        )}
+      </div>
+    </>
+  );
+}
