@@ -111,6 +111,19 @@ crate::declare::operations! {
     /// Deletes a local user.
     user_delete(path name: String) -> (), DELETE "/v1/users/{name}", Admin;
 
+    /// All local groups.
+    groups() -> Groups, GET "/v1/groups", ReadOnly;
+    /// Creates a local group.
+    group_create(body request: CreateGroup) -> GroupReport, POST "/v1/groups", Admin;
+    /// Deletes a local group and ends its memberships.
+    group_delete(path name: String) -> (), DELETE "/v1/groups/{name}", Admin;
+    /// Adds a local user to a group.
+    group_add_member(path name: String, path user: String) -> (), PUT "/v1/groups/{name}/members/{user}", Admin;
+    /// Removes a local user from a group.
+    group_remove_member(path name: String, path user: String) -> (), DELETE "/v1/groups/{name}/members/{user}", Admin;
+    /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.
+    explain_access(query path: String, query user: String) -> AccessReport, GET "/v1/access", ReadOnly;
+
     /// All floating addresses.
     addresses() -> Addresses, GET "/v1/addresses", ReadOnly;
     /// Adds a floating address.

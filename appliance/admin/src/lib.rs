@@ -26,6 +26,7 @@ mod monitoring;
 mod mount_tokens;
 mod openapi;
 mod operation;
+mod permissions;
 #[cfg(test)]
 mod reference_tests;
 mod report;
@@ -58,6 +59,7 @@ pub use monitoring::*;
 pub use mount_tokens::*;
 pub use openapi::openapi;
 pub use operation::{Download, Operation};
+pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use report::*;
 pub use server::{AdminDoors, AdminError};
 pub use shares::*;

@@ -166,6 +166,9 @@ pub(crate) enum Command {
     /// Manage local users for SMB logon
     #[command(subcommand)]
     User(crate::user::UserCommand),
+    /// Manage local groups
+    #[command(subcommand)]
+    Group(crate::permissions::GroupCommand),
     /// SMB shares
     #[command(subcommand)]
     Share(crate::share::ShareCommand),
@@ -231,6 +234,13 @@ pub(crate) enum DriveCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ExplainCommand {
+    /// Show a user's rights on a file, and the entry that decides each
+    Access {
+        /// The file: FILESYSTEM/PATH
+        path: String,
+        /// A local user's name, root, or UID:GID with further GIDs after commas
+        user: String,
+    },
     /// Show the drive, backing file and offset of each chunk of a file
     Placement {
         /// The file: FILESYSTEM/PATH

@@ -20,6 +20,7 @@ mod layout;
 mod mount;
 mod mount_options;
 mod mount_token;
+mod permissions;
 mod printable;
 mod progress;
 mod reachability;

@@ -145,6 +145,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             client.s3_key_delete(&access_key).await?;
             out.done(&format!("key {access_key} is deleted"))?;
         }
+        Command::Group(command) => crate::permissions::group(command, &client, &out).await?,
+        Command::Explain(ExplainCommand::Access { path, user }) => {
+            out.say(&client.explain_access(&path, &user).await?, crate::permissions::access)?;
+        }
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Audit(command) => crate::audit::run(command, &client, &out).await?,
         Command::Address(command) => crate::address::run(command, &client, &out).await?,

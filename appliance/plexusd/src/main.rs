@@ -19,6 +19,7 @@ mod descriptors;
 mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
+mod explain_access;
 mod exports;
 mod file_store;
 mod fsck;

@@ -1,9 +1,12 @@
 //! Local users: validation, storage in the data directory, and the table that the SMB server reads.
 
+mod groups;
+
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
 use control::documents::Documents;
+use groups::GroupRow;
 use identity::{LocalUser, LocalUsers};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -36,25 +39,32 @@ impl Row {
 /// The stored users.
 pub(crate) struct UserStore {
     rows: Arc<Table<Row>>,
+    groups: Arc<Table<GroupRow>>,
     /// The current users, for protocol servers.
     pub(crate) table: Arc<LocalUsers>,
 }
 
 impl UserStore {
     pub(crate) fn open(data: &Path) -> Result<UserStore, TableError> {
-        table_file::open(data, NAME, Vec::new()).map(UserStore::new)
+        Ok(UserStore::new(
+            table_file::open(data, NAME, Vec::new())?,
+            table_file::open(data, groups::NAME, Vec::new())?,
+        ))
     }
 
     /// The users of a cluster.
     pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
-        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(UserStore::new)
+        let groups = Table::replicated(documents.clone(), table_file::format(groups::NAME), Vec::new())?;
+        Ok(UserStore::new(Table::replicated(documents, table_file::format(NAME), Vec::new())?, groups))
     }
 
-    fn new(rows: Arc<Table<Row>>) -> UserStore {
+    fn new(rows: Arc<Table<Row>>, groups: Arc<Table<GroupRow>>) -> UserStore {
         let table = Arc::new(LocalUsers::default());
         let published = table.clone();
         rows.publish_to(move |rows| published.replace(rows.iter().map(Row::user)));
-        UserStore { rows, table }
+        let published = table.clone();
+        groups.publish_to(move |rows| published.replace_groups(rows.iter().map(GroupRow::group)));
+        UserStore { rows, groups, table }
     }
 
     /// Calls `changed` after each change of the users, from now on.
@@ -69,6 +79,7 @@ impl UserStore {
     /// Puts the changes of other nodes in force.
     pub(crate) fn refresh(&self) {
         self.rows.refresh();
+        self.groups.refresh();
     }
 
     pub(crate) fn list(&self) -> Vec<UserReport> {
@@ -78,7 +89,7 @@ impl UserStore {
 
     pub(crate) async fn create(&self, request: CreateUser) -> Result<UserReport, ControlError> {
         let CreateUser { name, uid, gid, groups, password } = request;
-        check_name(&name)?;
+        check_name("user", &name)?;
         if groups.len() > GROUPS_MAX {
             return Err(invalid(format!("a user has at most {GROUPS_MAX} supplementary groups")));
         }
@@ -124,7 +135,7 @@ fn invalid(message: String) -> ControlError {
     ControlError::new(ErrorKind::Invalid, message)
 }
 
-fn check_name(name: &str) -> Result<(), ControlError> {
+fn check_name(what: &str, name: &str) -> Result<(), ControlError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     if (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.chars().all(allowed)
@@ -133,7 +144,7 @@ fn check_name(name: &str) -> Result<(), ControlError> {
         return Ok(());
     }
     Err(invalid(format!(
-        "a user name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, \".\", \"_\" or \"-\", \
+        "a {what} name has 1 to {NAME_BYTES_MAX} ASCII letters, digits, \".\", \"_\" or \"-\", \
          and does not begin with \".\" or \"-\""
     )))
 }
@@ -201,6 +212,14 @@ mod tests {
             assert_eq!(store.create(bad.clone()).await.unwrap_err().kind, ErrorKind::Invalid, "{bad:?}");
         }
         assert_eq!(store.list(), []);
+    }
+
+    #[test]
+    fn groups_of_version_1_stay_readable() {
+        let data = tempfile::tempdir().unwrap();
+        let file = concat!("plexus-groups 1 4fd27cd0\n", r#"[{"name":"Staff","gid":50}]"#, "\n");
+        std::fs::write(data.path().join("groups"), file).unwrap();
+        assert_eq!(UserStore::open(data.path()).unwrap().table.group_name(50).as_deref(), Some("Staff"));
     }
 
     #[test]

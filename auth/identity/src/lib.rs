@@ -5,7 +5,9 @@
 mod accounts;
 mod files;
 mod local_users;
+mod mapper;
 
 pub use accounts::Accounts;
 pub use files::{IdentityError, LocalFiles};
-pub use local_users::{LocalUser, LocalUsers};
+pub use local_users::{LocalGroup, LocalUser, LocalUsers};
+pub use mapper::{Account, Mapper};

@@ -30,10 +30,20 @@ impl fmt::Debug for LocalUser {
     }
 }
 
-/// The current users, shared between the protocol servers and updated in place.
+/// One group. Its members are the users that have its id.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LocalGroup {
+    /// The name, in the case it was created with.
+    pub name: String,
+    /// The group id.
+    pub gid: u32,
+}
+
+/// The current users and groups, shared between the protocol servers and updated in place.
 #[derive(Debug, Default)]
 pub struct LocalUsers {
     by_lower_name: RwLock<BTreeMap<String, LocalUser>>,
+    groups: RwLock<Vec<LocalGroup>>,
 }
 
 impl LocalUsers {
@@ -56,6 +66,32 @@ impl LocalUsers {
     #[must_use]
     pub fn list(&self) -> Vec<LocalUser> {
         self.by_lower_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// The name of the first user with this id.
+    #[must_use]
+    pub fn user_name(&self, uid: u32) -> Option<String> {
+        let users = self.by_lower_name.read().unwrap_or_else(PoisonError::into_inner);
+        users.values().find(|user| user.uid == uid).map(|user| user.name.clone())
+    }
+
+    /// The group of this name, ignoring case.
+    #[must_use]
+    pub fn group(&self, name: &str) -> Option<LocalGroup> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        groups.iter().find(|group| group.name.eq_ignore_ascii_case(name)).cloned()
+    }
+
+    /// The name of the group with this id.
+    #[must_use]
+    pub fn group_name(&self, gid: u32) -> Option<String> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        groups.iter().find(|group| group.gid == gid).map(|group| group.name.clone())
+    }
+
+    /// Replaces all groups in one step.
+    pub fn replace_groups(&self, groups: impl IntoIterator<Item = LocalGroup>) {
+        *self.groups.write().unwrap_or_else(PoisonError::into_inner) = groups.into_iter().collect();
     }
 
     /// Replaces all users in one step.

@@ -40,6 +40,7 @@ const DATA_FILES: &[&str] = &[
     "s3-keys",
     "s3-certificate-key.pem",
     "users",
+    "groups",
     "shares",
 ];
 /// What a drive keeps in its directory.

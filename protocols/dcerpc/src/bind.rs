@@ -2,7 +2,6 @@
 
 use crate::ndr::{Reader, Writer};
 use crate::pdu::{FRAGMENT_BYTES_MAX, FRAGMENT_BYTES_MIN};
-use crate::srvsvc;
 
 /// A UUID and a version.
 pub(crate) const SYNTAX_BYTES: usize = 20;
@@ -13,7 +12,7 @@ const NDR: &[u8; SYNTAX_BYTES] =
 const FEATURE_NEGOTIATION: &[u8] = b"\x2c\x1c\xb7\x6c\x12\x98\x40\x45";
 /// Per PDU and per association. The reply to that many fits the smallest fragment.
 const CONTEXTS_MAX: usize = 32;
-/// There are no context handles to share, so all associations can be in one group.
+/// Context handles are not shared, so all associations can be in one group.
 const GROUP: u32 = 1;
 
 // Results and reasons.
@@ -31,17 +30,22 @@ pub(crate) const NAK_AUTHENTICATION: &[u8] = &[8, 0, 1, 5, 0, 0, 0, 0];
 pub(crate) struct Association {
     /// The largest fragment that the server sends.
     pub(crate) fragment_bytes: u16,
-    /// The accepted context ids; each means srvsvc in NDR.
+    /// The accepted context ids; each means `interface` in NDR.
     pub(crate) contexts: Vec<u16>,
+    interface: &'static [u8; SYNTAX_BYTES],
 }
 
 impl Association {
     /// Handles the body of a bind; returns the body of the bind_ack.
-    pub(crate) fn bind(body: &[u8]) -> Option<(Association, Vec<u8>)> {
+    pub(crate) fn bind(
+        body: &[u8],
+        interface: &'static [u8; SYNTAX_BYTES],
+        address: &[u8],
+    ) -> Option<(Association, Vec<u8>)> {
         let client_receives = Reader::new(body.get(2..)?).u16()?;
         let fragment_bytes = client_receives.clamp(FRAGMENT_BYTES_MIN, FRAGMENT_BYTES_MAX);
-        let mut association = Association { fragment_bytes, contexts: Vec::new() };
-        let reply = association.negotiate(body, srvsvc::ADDRESS)?;
+        let mut association = Association { fragment_bytes, contexts: Vec::new(), interface };
+        let reply = association.negotiate(body, address)?;
         Some((association, reply))
     }
 
@@ -76,7 +80,7 @@ impl Association {
     fn offer(&mut self, id: u16, interface: &[u8], syntaxes: &[[u8; SYNTAX_BYTES]]) -> (u16, u16) {
         if syntaxes.iter().any(|syntax| syntax.starts_with(FEATURE_NEGOTIATION)) {
             NO_FEATURES
-        } else if interface != srvsvc::INTERFACE {
+        } else if interface != self.interface {
             UNKNOWN_INTERFACE
         } else if !syntaxes.contains(NDR) {
             UNKNOWN_TRANSFER_SYNTAX

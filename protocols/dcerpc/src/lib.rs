@@ -1,16 +1,18 @@
 //! The server side of connection-oriented DCE/RPC (C706 chapter 12, MS-RPCE) on an SMB named pipe; no I/O.
 //!
-//! The only interface is srvsvc (MS-SRVS), as far as clients need it to list shares. The transfer syntax is
+//! The interfaces are srvsvc for the list of shares, and lsarpc for the names of SIDs. The transfer syntax is
 //! little-endian NDR. There is no RPC-level authentication: the SMB session has authenticated the caller.
 
 #![forbid(unsafe_code)]
 
 mod bind;
+mod lsarpc;
 mod ndr;
 mod pdu;
 mod pipe;
 mod srvsvc;
 
+pub use lsarpc::{Account, AccountKind, Accounts};
 pub use pipe::Pipe;
 
 /// Why a pipe is broken. It accepts no more writes afterwards.

@@ -38,6 +38,7 @@ pub(crate) mod flag {
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
     BadStubData = 0x6f7,
+    ContextMismatch = 0x1c00_001a,
     UnknownOperation = 0x1c01_0002,
     UnknownInterface = 0x1c01_0003,
 }

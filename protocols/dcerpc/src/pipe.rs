@@ -1,6 +1,7 @@
 //! One open named pipe: splits written bytes into PDUs, reassembles requests and queues the replies.
 
 use crate::bind::{Association, NAK_AUTHENTICATION};
+use crate::lsarpc::{self, Accounts, Lsa};
 use crate::ndr::Reader;
 use crate::pdu::{self, Fault, HEADER_BYTES, Header, flag, kind};
 use crate::{PipeError, srvsvc};
@@ -24,6 +25,8 @@ struct Call {
 #[derive(Debug)]
 pub struct Pipe {
     server_name: String,
+    /// The service, unless it is srvsvc.
+    lsa: Option<Lsa>,
     association: Option<Association>,
     /// The beginning of the next PDU.
     input: Vec<u8>,
@@ -37,16 +40,26 @@ impl Pipe {
     /// Opens the pipe of this name on `IPC$`, if there is one. Case and a leading `\` or `\PIPE\` are ignored.
     #[must_use]
     pub fn open(name: &str, server_name: &str) -> Option<Pipe> {
-        let name = name.trim_start_matches('\\').to_ascii_lowercase();
-        matches!(name.as_str(), "srvsvc" | "pipe\\srvsvc").then(|| Pipe {
+        (bare_name(name) == "srvsvc").then(|| Pipe::new(server_name, None))
+    }
+
+    /// Like [`Self::open`], for the pipe of the service that translates SIDs and names.
+    #[must_use]
+    pub fn open_lsa(name: &str, accounts: Box<dyn Accounts>) -> Option<Pipe> {
+        matches!(&*bare_name(name), "lsarpc" | "lsass").then(|| Pipe::new("", Some(Lsa::new(accounts))))
+    }
+
+    fn new(server_name: &str, lsa: Option<Lsa>) -> Pipe {
+        Pipe {
             server_name: server_name.to_owned(),
+            lsa,
             association: None,
             input: Vec::new(),
             call: None,
             messages: VecDeque::new(),
             unread_bytes: 0,
             is_broken: false,
-        })
+        }
     }
 
     /// Takes bytes from the client: any number of PDUs, or a part of one. `shares` are the names of the disk
@@ -101,8 +114,12 @@ impl Pipe {
             }
             _ if header.has_auth => return Err(PipeError::Protocol("authentication was not negotiated")),
             (kind::BIND, None) => {
+                let (interface, address) = match self.lsa {
+                    Some(_) => (lsarpc::INTERFACE, lsarpc::ADDRESS),
+                    None => (srvsvc::INTERFACE, srvsvc::ADDRESS),
+                };
                 let (association, reply) =
-                    Association::bind(body).ok_or(PipeError::Protocol("invalid bind"))?;
+                    Association::bind(body, interface, address).ok_or(PipeError::Protocol("invalid bind"))?;
                 self.association = Some(association);
                 self.send(pdu::encode(kind::BIND_ACK, WHOLE, header.call_id, &reply));
             }
@@ -144,7 +161,10 @@ impl Pipe {
         let bound =
             self.association.as_ref().filter(|association| association.contexts.contains(&call.context));
         let fragments = bound.ok_or(Fault::UnknownInterface).and_then(|association| {
-            let stub = srvsvc::call(call.operation, &call.stub, &self.server_name, shares)?;
+            let stub = match &mut self.lsa {
+                Some(lsa) => lsa.call(call.operation, &call.stub)?,
+                None => srvsvc::call(call.operation, &call.stub, &self.server_name, shares)?,
+            };
             Ok(pdu::response(call.id, call.context, &stub, association.fragment_bytes))
         });
         for fragment in fragments.unwrap_or_else(|fault| vec![pdu::fault(call.id, call.context, fault)]) {
@@ -156,6 +176,11 @@ impl Pipe {
         self.unread_bytes += message.len();
         self.messages.push_back(message);
     }
+}
+
+fn bare_name(name: &str) -> String {
+    let name = name.trim_start_matches('\\').to_ascii_lowercase();
+    name.strip_prefix("pipe\\").unwrap_or(&name).to_owned()
 }
 
 /// The context id, operation number and stub data of a request fragment.

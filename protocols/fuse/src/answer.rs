@@ -37,6 +37,7 @@ fails!(
     ReplyDirectory,
     ReplyDirectoryPlus,
     ReplyXattr,
+    ReplyIoctl,
     ReplyLseek
 );
 

@@ -81,7 +81,8 @@ impl<V: Vfs> Head<V> {
 
     /// What may be trusted of names in `dir` that are asked for now.
     pub(crate) fn trusts(&self, dir: FileId) -> Trusts {
-        Trusts::new(self.trusted.clone(), dir, self.names_expire)
+        let trusts = Trusts::new(self.trusted.clone(), dir, self.names_expire);
+        if self.owners.server_decides(dir) { trusts.without_names() } else { trusts }
     }
 
     pub(crate) fn ctx(&self, request: &Request) -> Ctx {
@@ -115,7 +116,9 @@ impl<V: Vfs> Head<V> {
 }
 
 /// What the head asks the kernel for, where the kernel has it.
-const WANTED: [InitFlags; 9] = [
+const WANTED: [InitFlags; 11] = [
+    InitFlags::FUSE_POSIX_ACL,
+    InitFlags::FUSE_DONT_MASK,
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_AUTO_INVAL_DATA,
     InitFlags::FUSE_DO_READDIRPLUS,
@@ -211,12 +214,12 @@ impl<V: Vfs> Filesystem for Head<V> {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         device: u32,
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        ops::names::mknod(self, request, (parent, name), mode, device, reply);
+        ops::names::mknod(self, request, (parent, name), (mode, umask), device, reply);
     }
 
     fn mkdir(
@@ -225,11 +228,11 @@ impl<V: Vfs> Filesystem for Head<V> {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         _owner: Owner,
         reply: ReplyEntry,
     ) {
-        ops::names::mkdir(self, request, (parent, name), mode, reply);
+        ops::names::mkdir(self, request, (parent, name), (mode, umask), reply);
     }
 
     fn symlink(
@@ -280,13 +283,20 @@ impl<V: Vfs> Filesystem for Head<V> {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         kill_setid: bool,
         _owner: Owner,
         reply: ReplyCreate,
     ) {
-        ops::file::create(self, request, (parent, name), mode, (OpenFlags(flags), kill_setid), reply);
+        ops::file::create(
+            self,
+            request,
+            (parent, name),
+            (mode, umask),
+            (OpenFlags(flags), kill_setid),
+            reply,
+        );
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, open: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -473,16 +483,16 @@ impl<V: Vfs> Filesystem for Head<V> {
 
     fn ioctl(
         &self,
-        _request: &Request,
-        _ino: INodeNo,
+        request: &Request,
+        ino: INodeNo,
         _open: FileHandle,
         _flags: IoctlFlags,
-        _command: u32,
-        _in_data: &[u8],
+        command: u32,
+        in_data: &[u8],
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(Errno::ENOTTY);
+        ops::flags::ioctl(self, request, ino, command, in_data, reply);
     }
 
     fn fallocate(

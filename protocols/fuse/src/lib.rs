@@ -33,10 +33,12 @@ mod waiters;
 
 mod ops {
     //! The requests of the kernel, by what they are about.
+    pub(crate) mod acl;
     pub(crate) mod attributes;
     pub(crate) mod data;
     pub(crate) mod directory;
     pub(crate) mod file;
+    pub(crate) mod flags;
     pub(crate) mod lock;
     pub(crate) mod names;
     pub(crate) mod space;

@@ -1,12 +1,12 @@
-//! The owner, group and permission bits that the kernel has cached for each inode.
+//! The owner, group, permission bits and ACL that the kernel has cached for each inode.
 //!
 //! The kernel does not refresh an inode before it checks its owner, and it silently drops a refreshing reply
 //! that overlaps a write. After another client's chown or chmod it may thus decide on the old values, for an
 //! unknown time. This table shows whether a decision was certainly based on the current ones.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use types::{Attr, FileId};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use types::{Acl, Attr, FileId};
 
 /// The bits that decide access. A write may clear the others, setuid and setgid.
 const ACCESS_BITS: u16 = 0o1777;
@@ -15,6 +15,9 @@ struct Cached {
     uid: u32,
     gid: u32,
     mode: u16,
+    acl: Option<Arc<Acl>>,
+    /// Whether the kernel sees the ACL exactly.
+    is_posix: bool,
     /// The change attribute, which orders concurrent replies.
     change: u64,
     /// The kernel's lookup count. The entry lives as long as the kernel's inode.
@@ -26,11 +29,13 @@ struct Cached {
 impl Cached {
     fn of(attr: &Attr) -> Cached {
         let (uid, gid, mode) = (attr.uid, attr.gid, attr.mode.0 & ACCESS_BITS);
-        Cached { uid, gid, mode, change: attr.change, lookups: 0, is_uncertain: false }
+        let (acl, is_posix) = (attr.acl.clone(), crate::ops::acl::is_posix(attr));
+        Cached { uid, gid, mode, acl, is_posix, change: attr.change, lookups: 0, is_uncertain: false }
     }
 
     fn matches(&self, attr: &Attr) -> bool {
         (self.uid, self.gid, self.mode) == (attr.uid, attr.gid, attr.mode.0 & ACCESS_BITS)
+            && self.acl == attr.acl
     }
 
     fn update(&mut self, attr: &Attr) {
@@ -100,6 +105,22 @@ impl Owners {
     /// Whether the kernel checks requests against the owner, group and mode in `current`.
     pub(crate) fn is_current(&self, current: &Attr) -> bool {
         self.inodes().get(&current.file).is_some_and(|cached| cached.matches(current) && !cached.is_uncertain)
+    }
+
+    pub(crate) fn has_no_acl(&self, file: FileId) -> bool {
+        self.inodes().get(&file).is_some_and(|cached| cached.acl.is_none())
+    }
+
+    /// Whether the kernel may have cached another ACL than that in `current`.
+    pub(crate) fn has_other_acl(&self, current: &Attr) -> bool {
+        let differs =
+            |cached: &Cached| cached.acl != current.acl || (cached.acl.is_some() && !cached.matches(current));
+        self.inodes().get(&current.file).is_some_and(differs)
+    }
+
+    /// Whether the kernel's view of the ACL may allow more than the ACL does.
+    pub(crate) fn server_decides(&self, file: FileId) -> bool {
+        self.inodes().get(&file).is_some_and(|cached| !cached.is_posix)
     }
 
     /// The group against which the kernel checks requests, if that is certain.

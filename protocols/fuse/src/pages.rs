@@ -106,12 +106,16 @@ impl Pages {
 
     /// It does want to know: returns when it has no pages that are older than these attributes without its seeing that.
     pub(crate) async fn asked(&self, attr: &Attr) {
-        if !self.is_hidden(attr, true) {
-            return;
+        if self.is_hidden(attr, true) {
+            self.invalidate(attr.file).await;
         }
+    }
+
+    /// Returns when the kernel has dropped the pages, attributes and ACLs of the file.
+    pub(crate) async fn invalidate(&self, file: FileId) {
         let (done, gone) = oneshot::channel();
         // Fails when the mount has ended, with all its pages.
-        if self.orders.send((attr.file, done)).await.is_ok() {
+        if self.orders.send((file, done)).await.is_ok() {
             let _ = gone.await;
         }
     }

@@ -9,13 +9,14 @@
 //!
 //! Both are ordinary credentials. A server that squashes or replaces credentials does so here too, and its
 //! refusal stands. A request is not repeated if the kernel may have judged another owner or mode ([`Owners`]) or
-//! another file.
+//! another file, or only an approximation of the ACL.
 
+use crate::ops::acl::is_posix;
 use crate::owners::Owners;
 use std::future::Future;
 use std::sync::Arc;
 use types::limits::GROUPS_MAX;
-use types::{Attr, Cred, FileId, FileKind, FsError, Mode, Name, SetAttr};
+use types::{Attr, Cred, FileId, FileKind, Flags, FsError, Mode, Name, SetAttr};
 use vfs::*;
 
 const SETUID: u16 = 0o4000;
@@ -76,7 +77,7 @@ impl<V: Vfs> Rights<V> {
     pub(crate) async fn mkdir(&self, request: Mkdir) -> FsResult<CreateReply> {
         let request = &request;
         let attempt = |ctx| async move {
-            let set = self.first_attributes(&ctx, None);
+            let set = self.first_attributes(&ctx, None, &request.set);
             self.vfs.mkdir(&ctx, Mkdir { set, ..request.clone() }).await
         };
         self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
@@ -85,7 +86,7 @@ impl<V: Vfs> Rights<V> {
     pub(crate) async fn symlink(&self, request: Symlink) -> FsResult<CreateReply> {
         let request = &request;
         let attempt = |ctx| async move {
-            let set = self.first_attributes(&ctx, None);
+            let set = self.first_attributes(&ctx, None, &request.set);
             self.vfs.symlink(&ctx, Symlink { set, ..request.clone() }).await
         };
         self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
@@ -94,7 +95,7 @@ impl<V: Vfs> Rights<V> {
     pub(crate) async fn mknod(&self, request: Mknod) -> FsResult<CreateReply> {
         let request = &request;
         let attempt = |ctx| async move {
-            let set = self.first_attributes(&ctx, Some(request.mode));
+            let set = self.first_attributes(&ctx, Some(request.mode), &request.set);
             self.vfs.mknod(&ctx, Mknod { set, ..request.clone() }).await
         };
         self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
@@ -123,7 +124,7 @@ impl<V: Vfs> Rights<V> {
         }
         // The kernel has checked only the directory, not a file that another client has created meanwhile.
         let attempt = |ctx| async move {
-            let set = self.first_attributes(&ctx, Some(create.mode));
+            let set = self.first_attributes(&ctx, Some(create.mode), &create.set);
             let create = Some(Create { how: CreateHow::Guarded, mode: create.mode, set });
             self.vfs.open(&ctx, Open { create, ..request.clone() }).await
         };
@@ -173,12 +174,12 @@ impl<V: Vfs> Rights<V> {
 
     /// Gives the caller an inode that root creates in its place. That chown clears setuid and setgid bits, so
     /// a `mode` with them is set again.
-    fn first_attributes(&self, ctx: &Ctx, mode: Option<Mode>) -> SetAttr {
+    fn first_attributes(&self, ctx: &Ctx, mode: Option<Mode>, set: &SetAttr) -> SetAttr {
         if ctx.cred.uid == self.ctx.cred.uid {
-            return SetAttr::default();
+            return set.clone();
         }
         let mode = mode.filter(|mode| mode.0 & (SETUID | SETGID) != 0);
-        SetAttr { uid: Some(self.ctx.cred.uid), mode, ..SetAttr::default() }
+        SetAttr { uid: Some(self.ctx.cred.uid), mode, ..set.clone() }
     }
 
     /// Root, with the caller's group for new inodes.
@@ -226,6 +227,12 @@ impl<V: Vfs> Rights<V> {
                         Err(error) => *error == FsError::NotFound,
                     };
                     may_be_root &= is_current || parent.mode.0 & STICKY == 0;
+                    if entry
+                        .as_ref()
+                        .is_ok_and(|entry| entry.attr.kind == FileKind::Directory && !is_posix(&entry.attr))
+                    {
+                        return None;
+                    }
                     groups.push(parent.gid);
                     // Moving a directory needs the right to write it.
                     groups.extend(entry.ok().map(|entry| entry.attr.gid));
@@ -248,6 +255,8 @@ impl<V: Vfs> Rights<V> {
     /// The inode's attributes, if the kernel's check was based on them.
     async fn as_checked(&self, file: FileId) -> Option<Attr> {
         let attr = self.vfs.getattr(&self.ctx, GetAttr { file }).await.ok()?.attr;
-        self.owners.is_current(&attr).then_some(attr)
+        // The kernel does not know the read-only attribute.
+        let is_read_only = attr.kind == FileKind::File && attr.flags.has(Flags::READ_ONLY);
+        (self.owners.is_current(&attr) && is_posix(&attr) && !is_read_only).then_some(attr)
     }
 }

@@ -31,7 +31,7 @@ const TOLD_MAX: usize = 1 << 10;
 /// Threads that wait for locks of folders, at most.
 const WAITING_MAX: usize = 32;
 /// How long after an answer the process that asked has surely woken up and taken it.
-const TAKEN: Duration = Duration::from_millis(50);
+pub(crate) const TAKEN: Duration = Duration::from_millis(50);
 
 /// Whether something was told since; to be taken before what is then said is asked for.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +116,11 @@ impl Trusted {
     /// before it gets another owner.
     pub(crate) fn is_bare(&self, file: FileId) -> bool {
         self.said().bare.get(&file).is_some_and(|until| *until > Instant::now())
+    }
+
+    /// Whether the attributes that the kernel got last are still under a lease.
+    pub(crate) fn has_attributes(&self, file: FileId) -> bool {
+        self.said().attributes.get(&file).is_some_and(|term| term.until > Instant::now())
     }
 
     /// The kernel gives it one.
@@ -262,12 +267,18 @@ pub(crate) struct Trusts {
     asked: Asked,
     dir: FileId,
     expires: bool,
+    has_names: bool,
 }
 
 impl Trusts {
     /// To be taken before asking. `expires`: whether the kernel can let go of a name and of nothing else.
     pub(crate) fn new(trusted: Arc<Trusted>, dir: FileId, expires: bool) -> Trusts {
-        Trusts { asked: trusted.asked(), trusted, dir, expires }
+        Trusts { asked: trusted.asked(), trusted, dir, expires, has_names: true }
+    }
+
+    /// For a directory where the server has to check every lookup.
+    pub(crate) fn without_names(self) -> Trusts {
+        Trusts { has_names: false, ..self }
     }
 
     /// How long the kernel may trust these attributes.
@@ -278,7 +289,7 @@ impl Trusts {
     /// How long it may trust that `name` leads to them.
     pub(crate) fn name(&self, name: &OsStr, attr: &Attr, trust: Duration) -> Duration {
         // What is mounted on a folder would go with its name.
-        if attr.kind == FileKind::Directory && !self.expires {
+        if !self.has_names || (attr.kind == FileKind::Directory && !self.expires) {
             return Duration::ZERO;
         }
         self.trusted.name(self.asked, (self.dir, name), Leased::Names(attr.file), trust)
@@ -286,7 +297,7 @@ impl Trusts {
 
     /// How long it may trust that there is no `name`.
     pub(crate) fn missing(&self, name: &Name, trust: Duration) -> Duration {
-        let text = OsStr::from_bytes(name.as_bytes());
+        let (text, trust) = (OsStr::from_bytes(name.as_bytes()), trust * u32::from(self.has_names));
         self.trusted.name(self.asked, (self.dir, text), Leased::missing(self.dir, name), trust)
     }
 

@@ -10,6 +10,19 @@ use xdr::{Decode, Decoder, Encode, Encoder, Opaque, XdrError};
 /// Owner strings and the like.
 type Text = Opaque<1024>;
 
+/// The entries of an ACL.
+type Aces = xdr::List<crate::Ace, 4096>;
+
+xdr::xdr_struct! {
+    /// nfsacl41.
+    pub struct Dacl {
+        /// Flags of automatic inheritance.
+        pub flag: u32,
+        /// The entries.
+        pub aces: Aces,
+    }
+}
+
 /// fattr4: a set of numbers and the values in order of the numbers, not looked into.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fattr {
@@ -107,6 +120,10 @@ attributes! {
     10 lease_time LEASE_TIME: u32,
     /// Why READDIR could not give the attributes of an entry.
     11 rdattr_error RDATTR_ERROR: Status,
+    /// The access control list.
+    12 acl ACL: Aces,
+    /// The kinds of entries that an ACL may have.
+    13 aclsupport ACLSUPPORT: u32,
     /// Whether times can be set.
     15 cansettime CANSETTIME: bool,
     /// Whether names that differ in case only are the same.
@@ -173,6 +190,8 @@ attributes! {
     54 time_modify_set TIME_MODIFY_SET: SetTime,
     /// Inode number of the directory that this one is mounted on.
     55 mounted_on_fileid MOUNTED_ON_FILEID: u64,
+    /// The access control list with its flags.
+    58 dacl DACL: Dacl,
     /// Sets some permission bits.
     74 mode_set_masked MODE_SET_MASKED: ModeMask,
     /// Attributes that an exclusive create takes.
@@ -213,7 +232,7 @@ mod tests {
             let fattr = Fattr { mask, values: Bytes::from_static(values) };
             assert_eq!(Attributes::from_fattr(&fattr), Err(Status::BadXdr));
         }
-        let acl = Fattr { mask: Bitmap::of(&[12]), values: Bytes::new() };
-        assert_eq!(Attributes::from_fattr(&acl), Err(Status::AttrNotSupp));
+        let sacl = Fattr { mask: Bitmap::of(&[59]), values: Bytes::new() };
+        assert_eq!(Attributes::from_fattr(&sacl), Err(Status::AttrNotSupp));
     }
 }

@@ -25,7 +25,7 @@ mod status;
 mod values;
 
 pub use args::*;
-pub use attributes::{Attributes, Fattr, attr};
+pub use attributes::{Attributes, Dacl, Fattr, attr};
 pub use bitmap::Bitmap;
 pub use callback::*;
 pub use compound::{CompoundArgs, CompoundReply};

@@ -37,6 +37,8 @@ const BASE: &[u32] = &[
     attr::UNIQUE_HANDLES,
     attr::LEASE_TIME,
     attr::RDATTR_ERROR,
+    attr::ACL,
+    attr::ACLSUPPORT,
     attr::CANSETTIME,
     attr::CASE_INSENSITIVE,
     attr::CASE_PRESERVING,
@@ -80,6 +82,8 @@ const SINCE_42: &[u32] = &[
 ];
 const SETTABLE: Bitmap = Bitmap::of(&[
     attr::SIZE,
+    attr::ACL,
+    attr::DACL,
     attr::MODE,
     attr::OWNER,
     attr::OWNER_GROUP,
@@ -106,6 +110,9 @@ pub(crate) fn supported(minor: u32) -> Bitmap {
     }
     if minor >= 2 {
         SINCE_42.iter().for_each(|number| set.insert(*number));
+    }
+    if minor > 0 {
+        set.insert(attr::DACL);
     }
     set
 }
@@ -148,6 +155,7 @@ fn common(minor: u32, lease: Duration) -> Attributes {
         unique_handles: Some(true),
         lease_time: Some(u32::try_from(lease.as_secs()).unwrap_or(u32::MAX).max(1)),
         rdattr_error: Some(Status::Ok),
+        aclsupport: Some(crate::acl::SUPPORT),
         cansettime: Some(true),
         case_insensitive: Some(false),
         case_preserving: Some(true),
@@ -265,7 +273,7 @@ fn decimal(id: u32) -> Opaque<1024> {
 }
 
 /// A user or group by its number; names are not mapped (RFC 8881 section 5.9).
-fn id(text: &[u8]) -> Result<u32, Status> {
+pub(crate) fn id(text: &[u8]) -> Result<u32, Status> {
     let digits = !text.is_empty() && text.iter().all(u8::is_ascii_digit);
     let number = std::str::from_utf8(text).ok().filter(|_| digits).and_then(|text| text.parse().ok());
     number.ok_or(Status::BadOwner)
@@ -311,6 +319,7 @@ pub(crate) fn settable(fattr: &Fattr, minor: u32, new: bool) -> Result<SetAttr, 
         atime: wire.time_access_set.map(set_time).transpose()?,
         mtime: wire.time_modify_set.map(set_time).transpose()?,
         btime: wire.time_create.map(checked_time).transpose()?,
+        mode_before_umask: wire.mode_umask.map(|masked| Mode(masked.mode as u16)),
         ..SetAttr::default()
     })
 }

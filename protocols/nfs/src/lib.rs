@@ -2,12 +2,13 @@
 //!
 //! A request comes in by `connection`, `compound` runs its operations one after the other, each a file in
 //! `ops`. What outlives a request is in `clients` (who), `session` (what was answered) and `state` (what is
-//! open). No pNFS and no ACLs are offered.
+//! open). No pNFS is offered.
 //!
 //! NFSv3 is in `v3`, with `mount`, `nlm` and `rpcbind` beside it. All versions share `dispatch` and `auth`.
 
 #![forbid(unsafe_code)]
 
+mod acl;
 mod attrs;
 mod auth;
 mod backchannel;

@@ -56,7 +56,12 @@ impl<V: Vfs> Files<V> {
                 Ok(_) | Err(FsError::NotFound) => {}
                 Err(error) => return Err(error),
             }
-            match self.mkdir(dir, name, mode, SetAttr::default()).await {
+            // A directory of keys takes what its parent's ACL gives.
+            let set = SetAttr {
+                mode_before_umask: (mode == DIR_MODE).then_some(Mode(0o777)),
+                ..SetAttr::default()
+            };
+            match self.mkdir(dir, name, mode, set).await {
                 Ok(attr) => return Ok((attr, true)),
                 Err(FsError::Exists) => {}
                 Err(error) => return Err(error),

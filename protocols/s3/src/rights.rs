@@ -60,7 +60,14 @@ impl<V: Vfs> Files<V> {
             let is_protected = u32::from(reply.attr.mode.0) & STICKY != 0
                 && !self.owns(&reply.attr)
                 && object.is_some_and(|object| !self.owns(&object.attr));
-            return if reply.granted == mask && !is_protected { Ok(()) } else { Err(access_denied()) };
+            let may_delete = |object: &Object| {
+                access::may_delete(&self.ctx.cred, &(&reply.attr).into(), &(&object.attr).into())
+            };
+            return if reply.granted == mask && !is_protected && object.is_none_or(may_delete) {
+                Ok(())
+            } else {
+                Err(access_denied())
+            };
         }
         Err(from_fs(FsError::Delay))
     }

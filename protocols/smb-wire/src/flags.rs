@@ -70,6 +70,19 @@ pub mod access {
     pub const FILE_EXECUTE: u32 = 0x12_00A0;
     pub const ANY_READ: u32 = READ_DATA | EXECUTE;
     pub const ANY_WRITE: u32 = WRITE_DATA | APPEND_DATA;
+
+    /// The mask with the rights that its generic rights stand for.
+    pub fn expand_generic(mask: u32) -> u32 {
+        let generic = [
+            (GENERIC_ALL, FILE_ALL),
+            (GENERIC_READ, FILE_READ),
+            (GENERIC_WRITE, FILE_WRITE),
+            (GENERIC_EXECUTE, FILE_EXECUTE),
+        ];
+        generic
+            .into_iter()
+            .fold(mask, |mask, (bit, rights)| if mask & bit == 0 { mask } else { mask & !bit | rights })
+    }
 }
 
 /// Share access (MS-SMB2 2.2.13).

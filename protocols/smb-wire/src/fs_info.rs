@@ -20,6 +20,7 @@ const DEVICE_IS_MOUNTED: u32 = 0x20;
 const CASE_SENSITIVE_SEARCH: u32 = 0x1;
 const CASE_PRESERVED_NAMES: u32 = 0x2;
 const UNICODE_ON_DISK: u32 = 0x4;
+const PERSISTENT_ACLS: u32 = 0x8;
 const SUPPORTS_SPARSE_FILES: u32 = 0x40;
 const SUPPORTS_REPARSE_POINTS: u32 = 0x80;
 const NAMED_STREAMS: u32 = 0x4_0000;
@@ -67,7 +68,7 @@ pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
         ATTRIBUTE => {
             let read_only = if volume.read_only { READ_ONLY_VOLUME } else { 0 };
             let features =
-                FEATURES | if volume.has_streams { NAMED_STREAMS | SUPPORTS_SPARSE_FILES } else { 0 };
+                FEATURES | if volume.has_streams { NAMED_STREAMS | PERSISTENT_ACLS | SUPPORTS_SPARSE_FILES } else { 0 };
             let out =
                 out.u32(CASE_PRESERVED_NAMES | UNICODE_ON_DISK | SUPPORTS_HARD_LINKS | features | read_only);
             // Applications take any other name for FAT, with its limits; the flags state the features.

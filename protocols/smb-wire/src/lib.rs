@@ -18,6 +18,7 @@ pub mod header;
 pub mod negotiate;
 pub mod reply;
 pub mod request;
+pub mod security;
 pub mod set_info;
 mod status;
 pub mod symlink;

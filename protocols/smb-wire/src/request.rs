@@ -102,6 +102,8 @@ pub struct CreateContexts {
     pub apple: Option<crate::apple::Query>,
     pub maximal_access: bool,
     pub on_disk_id: bool,
+    /// The security descriptor of a new file.
+    pub security: Option<Vec<u8>>,
     pub timewarp: bool,
     pub durable_reconnect: bool,
 }
@@ -164,6 +166,7 @@ pub struct QueryInfo {
 #[derive(Clone, Debug)]
 pub struct SetInfo {
     pub info_type: u8,
+    pub additional: u32,
     pub class: u8,
     pub input: Bytes,
 }
@@ -287,7 +290,15 @@ fn on_handle(code: u16, message: &Bytes, body: Fields<'_>) -> SmbResult<(usize, 
         }
         command::SET_INFO => {
             let input = buffer(message, body.size16(8)?, body.size32(4)?)?;
-            (16, HandleRequest::SetInfo(SetInfo { info_type: body.u8(2)?, class: body.u8(3)?, input }))
+            (
+                16,
+                HandleRequest::SetInfo(SetInfo {
+                    info_type: body.u8(2)?,
+                    additional: body.u32(12)?,
+                    class: body.u8(3)?,
+                    input,
+                }),
+            )
         }
         _ => return Err(Status::INVALID_PARAMETER),
     })
@@ -328,6 +339,7 @@ fn create_contexts(mut rest: &[u8]) -> SmbResult<CreateContexts> {
             b"AAPL" => contexts.apple = crate::apple::Query::decode(data)?,
             b"MxAc" => contexts.maximal_access = true,
             b"QFid" => contexts.on_disk_id = true,
+            b"SecD" => contexts.security = Some(data.to_vec()),
             b"TWrp" => contexts.timewarp = true,
             b"DHnC" | b"DH2C" => contexts.durable_reconnect = true,
             name if name.len() < 4 => return Err(Status::INVALID_PARAMETER),

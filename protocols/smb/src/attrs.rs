@@ -1,17 +1,16 @@
 //! Attributes and rights of an inode, in SMB's terms.
 
 use crate::call::Call;
+pub(crate) use crate::dos::is_read_only;
 use crate::status::status;
+use ::access::{Object, may_delete, sticky_allows};
 use smb_wire::SmbResult;
 use smb_wire::file_info::FileInfo;
 use smb_wire::flags::{access, attribute};
 use types::limits::BLOCK_BYTES;
-use types::{AccessMask, Attr, FileId, FileKind, Mode, Name};
-use vfs::{Access, GetAttr, Vfs};
+use types::{Attr, FileId, FileKind, Name};
+use vfs::{GetAttr, Vfs};
 
-const OWNER_WRITE: u16 = 0o200;
-const ALL_WRITE: u16 = 0o222;
-const STICKY: u16 = 0o1000;
 /// The rights on a read-only share.
 pub(crate) const READ_ONLY_ACCESS: u32 = access::FILE_READ | access::FILE_EXECUTE;
 
@@ -19,29 +18,10 @@ pub(crate) async fn getattr<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResu
     Ok(call.vfs.getattr(call.ctx, GetAttr { file }).await.map_err(status)?.attr)
 }
 
-/// The read-only attribute is the absence of the owner's write bit.
-pub(crate) fn is_read_only(attr: &Attr) -> bool {
-    attr.kind == FileKind::File && attr.mode.0 & OWNER_WRITE == 0
-}
-
-pub(crate) fn with_read_only(mode: Mode, read_only: bool) -> Mode {
-    Mode(if read_only { mode.0 & !ALL_WRITE } else { mode.0 | OWNER_WRITE })
-}
-
-/// Special files appear as empty files. Names that start with a dot are hidden.
+/// Special files appear as empty files.
 pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
     let is_directory = attr.kind == FileKind::Directory;
-    let mut attributes = if is_directory { attribute::DIRECTORY } else { attribute::ARCHIVE };
-    if is_read_only(attr) {
-        attributes |= attribute::READONLY;
-    }
-    if name.is_some_and(|name| name.as_bytes().starts_with(b".")) {
-        attributes |= attribute::HIDDEN;
-    }
-    if attr.kind == FileKind::Symlink {
-        attributes |= attribute::REPARSE_POINT;
-    }
-    attributes |= attr.flags.0 & attribute::SPARSE;
+    let attributes = crate::dos::attributes(attr, name);
     let size = if attr.kind == FileKind::File { attr.size } else { 0 };
     FileInfo {
         creation: attr.btime.into(),
@@ -65,31 +45,33 @@ pub(crate) async fn maximal_access<V: Vfs>(
     attr: &Attr,
     parent: Option<FileId>,
 ) -> SmbResult<u32> {
-    let ask =
-        async |file| call.vfs.access(call.ctx, Access { file, mask: AccessMask::ALL }).await.map_err(status);
-    let granted = ask(attr.file).await?.granted;
-    let has_data = matches!(attr.kind, FileKind::File | FileKind::Directory);
-    let mut rights = access::FILE_ALL;
-    if !has_data || !granted.contains(AccessMask::READ) {
-        rights &= !access::READ_DATA;
-        if !has_data || !granted.contains(AccessMask::EXECUTE) {
-            rights &= !access::EXECUTE;
+    let (cred, object) = (&call.ctx.cred, Object::from(attr));
+    // Whoever can look a name up sees its attributes.
+    let mut rights = ::access::rights(cred, &object) | access::READ_ATTRIBUTES | access::SYNCHRONIZE;
+    if object.unmasked_acl().is_none() {
+        // Windows programs need no execute bit, and ask for all rights when they mean to write a file.
+        if rights & access::READ_DATA != 0 {
+            rights |= access::EXECUTE;
+        }
+        if rights & access::WRITE_DATA != 0 {
+            rights |= access::DELETE_CHILD;
         }
     }
-    if !has_data || !granted.contains(AccessMask::WRITE) || is_read_only(attr) {
+    if !matches!(attr.kind, FileKind::File | FileKind::Directory) {
+        rights &= !(access::ANY_READ | access::ANY_WRITE | access::DELETE_CHILD);
+    }
+    if is_read_only(attr) {
         rights &= !(access::ANY_WRITE | access::DELETE_CHILD);
     }
     // The core decides again when the name is removed; this lets the client hear of a refusal at the open.
-    let may_delete = match parent {
-        Some(parent) => {
-            let parent = ask(parent).await?;
-            let is_owner = [0, attr.uid, parent.attr.uid].contains(&call.ctx.cred.uid);
-            parent.granted.contains(AccessMask::WRITE) && (parent.attr.mode.0 & STICKY == 0 || is_owner)
+    rights &= !access::DELETE;
+    if let Some(parent) = parent {
+        let parent = getattr(call, parent).await?;
+        if may_delete(cred, &(&parent).into(), &object)
+            && sticky_allows(cred, parent.mode, parent.uid, attr.uid)
+        {
+            rights |= access::DELETE;
         }
-        None => false,
-    };
-    if !may_delete {
-        rights &= !access::DELETE;
     }
     Ok(if call.tree.disk()?.share.read_only { rights & READ_ONLY_ACCESS } else { rights })
 }

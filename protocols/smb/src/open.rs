@@ -104,13 +104,19 @@ impl Open {
     /// Changes attributes. On Windows the right to write a file includes setting its times, which POSIX leaves
     /// to the owner; so a user that may write sets times as the owner.
     pub(crate) async fn set_attributes<V: Vfs>(&self, vfs: &V, user: &Ctx, set: SetAttr) -> FsResult<()> {
-        let only_times =
-            set == SetAttr { atime: set.atime, mtime: set.mtime, btime: set.btime, ..SetAttr::default() };
+        let only_times = set
+            == SetAttr {
+                atime: set.atime,
+                mtime: set.mtime,
+                btime: set.btime,
+                flags: set.flags,
+                ..SetAttr::default()
+            };
         let change = SetAttrOf { file: self.file, open: None, set, if_ctime: None };
         match vfs.setattr(user, change.clone()).await {
             Err(FsError::NotPermitted) if only_times => {
                 let rights = vfs.access(user, Access { file: self.file, mask: AccessMask::WRITE }).await?;
-                if rights.granted.is_empty() {
+                if access::rights(&user.cred, &(&rights.attr).into()) & types::right::WRITE_ATTRIBUTES == 0 {
                     return Err(FsError::NotPermitted);
                 }
                 let owner = Ctx { cred: Cred::user(rights.attr.uid, rights.attr.gid), ..user.clone() };

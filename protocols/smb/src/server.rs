@@ -24,6 +24,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Server<V> {
     pub(crate) vfs: Arc<V>,
     pub(crate) config: SmbConfig,
+    pub(crate) mapper: identity::Mapper,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
     pub(crate) watches: crate::watches::Watches,
@@ -40,9 +41,11 @@ impl<V: Vfs> Server<V> {
         // Ids that clients keep from before a restart must not name another client's session.
         let next_id = AtomicU64::new((random.next() >> 16) + 1);
         let released = (0..RELEASE_SIGNALS).map(|_| Arc::default()).collect();
+        let mapper = identity::Mapper::new(&config.name, config.guid, config.users.clone());
         Server {
             vfs,
             config,
+            mapper,
             clock,
             random,
             watches: Default::default(),

@@ -29,7 +29,8 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 6] = ["audits", "buckets", "exports", "s3-keys", "users", "shares"];
+    pub(crate) const NAMES: [&str; 7] =
+        ["audits", "buckets", "exports", "s3-keys", "users", "groups", "shares"];
 
     /// From a single node's data directory.
     pub(crate) fn read(
@@ -194,6 +195,31 @@ impl<V: Vfs> admin::Control for Heads<V> {
 
     async fn bucket_remove(&self, name: String) -> Result<(), ControlError> {
         self.buckets.remove(name).await
+    }
+
+    async fn groups(&self) -> Result<admin::Groups, ControlError> {
+        Ok(admin::Groups { groups: self.users.groups() })
+    }
+
+    async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
+        self.users.create_group(request).await
+    }
+
+    async fn group_delete(&self, name: String) -> Result<(), ControlError> {
+        self.users.delete_group(&name).await
+    }
+
+    async fn group_add_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.set_member(&name, user, true).await
+    }
+
+    async fn group_remove_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.set_member(&name, user, false).await
+    }
+
+    async fn explain_access(&self, path: String, user: String) -> Result<admin::AccessReport, ControlError> {
+        self.users.refresh();
+        crate::explain_access::explain(&*self.files, &self.users.table, &path, &user).await
     }
 
     async fn shares(&self) -> Result<admin::Shares, ControlError> {

@@ -1,6 +1,6 @@
 //! The credentials under which a mount's requests run.
 
-use types::{Attr, Cred};
+use types::{Attr, Cred, Who};
 
 /// The user and group that stand in for root.
 const NOBODY: u32 = 65_534;
@@ -48,6 +48,15 @@ impl MountUser {
         // Root's write would keep the setgid bit of a group that the token may not use.
         if is_owner && (file.mode.0 & SETGID == 0 || owner.gid == file.gid) {
             return Cred::root();
+        }
+        if let Some(acl) = file.acl.as_ref().filter(|_| !is_owner) {
+            let named = acl.effective().filter_map(|ace| match ace.who {
+                Who::User(uid) => Some(Cred::user(uid, NOBODY)),
+                Who::Group(gid) => Some(Cred::user(NOBODY, gid)),
+                _ => None,
+            });
+            let claims = named.chain([Cred::root()]).map(|cred| self.map(cred)).chain([owner.clone()]);
+            return claims.max_by_key(|cred| access::granted(cred, &file.into()).0).unwrap_or(owner);
         }
         let (group, others) = ((file.mode.0 >> 3) & 7, file.mode.0 & 7);
         if is_owner || group & others == others { owner } else { self.map(Cred::root()) }

@@ -17,6 +17,14 @@ impl<V: Vfs> Head<V> {
         let asked = trusted.asked();
         move |reply, (attr, trust)| {
             pages.told(&attr);
+            if owners.has_other_acl(&attr) {
+                // The kernel keeps its ACL over a stat(2). An invalidation now would make it drop this reply.
+                let (pages, file) = (pages.clone(), attr.file);
+                tokio::spawn(async move {
+                    tokio::time::sleep(crate::trusted::TAKEN).await;
+                    pages.invalidate(file).await;
+                });
+            }
             owners.refreshed(&attr);
             let trust = trusted.attributes(asked, attr.file, trust);
             reply.attr(&timeout.max(trust), &numbers.attr(&attr));

@@ -153,6 +153,11 @@ async fn fill<V: Vfs, B: Buffer>(folder: &Folder<V>, offset: u64, buffer: &mut B
 /// Needs nothing of the file system. The kernel keeps the listing, and what it has of an earlier one while that is right.
 pub(crate) fn opendir<V: Vfs>(head: &Head<V>, ino: INodeNo, reply: ReplyOpen) {
     let dir = head.numbers.file(ino);
+    if head.owners.server_decides(dir) {
+        // A cached listing would be shown to callers that the ACL refuses.
+        head.pages.opened_unheard(dir);
+        return reply.opened(FileHandle(0), FopenFlags::empty());
+    }
     let keep = match head.trusted.listing(dir) {
         Some(attr) => {
             head.pages.opened(&attr);

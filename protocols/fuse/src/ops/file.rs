@@ -1,15 +1,19 @@
 //! Requests about opens: their beginning, their durability, their end.
 
 use crate::head::{Head, UNTIL_DONE};
-use crate::translate::{mode, name};
+use crate::rights::Rights;
+use crate::translate::name;
 use fuser::{
     FileHandle, FopenFlags, Generation, INodeNo, LockOwner, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty,
     ReplyOpen, Request,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
-use types::{ByteRange, SetAttr};
-use vfs::{Close, Commit, Create, CreateHow, Open, OpenAccess, OpenId, OpenTarget, ReleaseOwner, Vfs};
+use types::{ByteRange, Flags, FsError};
+use vfs::{
+    Close, Commit, Create, CreateHow, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget,
+    ReleaseOwner, Vfs,
+};
 
 /// Set in the flags of an open by execve(2) (`__FMODE_EXEC` of the Linux kernel).
 const FOR_EXECUTION: i32 = 0x20;
@@ -43,6 +47,21 @@ fn caching<V: Vfs>(head: &Head<V>) -> FopenFlags {
     if head.options.attr_timeout.is_zero() { FopenFlags::empty() } else { FopenFlags::FOPEN_KEEP_CACHE }
 }
 
+/// An append-only file is opened for writing only with `O_APPEND`, which the server does not see.
+async fn checked_open<V: Vfs>(
+    rights: &Rights<V>,
+    request: Open,
+    flags: OpenFlags,
+    kill_setid: bool,
+) -> FsResult<OpenReply> {
+    let opened = rights.open(request, kill_setid).await?;
+    if opened.attr.flags.has(Flags::APPEND_ONLY) && access(flags).write && !has(flags, OFlags::APPEND) {
+        rights.vfs.close(&rights.ctx, Close { open: opened.open }).await?;
+        return Err(FsError::NotPermitted);
+    }
+    Ok(opened)
+}
+
 pub(crate) fn open<V: Vfs>(
     head: &Head<V>,
     request: &Request,
@@ -56,7 +75,7 @@ pub(crate) fn open<V: Vfs>(
     head.serve(
         UNTIL_DONE,
         reply,
-        |_| Ok(async move { rights.open(wanted, kill_setid).await }),
+        |_| Ok(async move { checked_open(&rights, wanted, flags, kill_setid).await }),
         move |reply, opened| {
             pages.opened(&opened.attr);
             reply.opened(FileHandle(opened.open.0), caching);
@@ -68,7 +87,7 @@ pub(crate) fn create<V: Vfs>(
     head: &Head<V>,
     request: &Request,
     (parent, text): (INodeNo, &OsStr),
-    bits: u32,
+    (bits, umask): (u32, u32),
     (flags, kill_setid): (OpenFlags, bool),
     reply: ReplyCreate,
 ) {
@@ -82,9 +101,10 @@ pub(crate) fn create<V: Vfs>(
         |_| {
             let target = OpenTarget::Entry { dir, name: name(text)? };
             let how = if has(flags, OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
-            let create = Create { how, mode: mode(bits), set: SetAttr::default() };
+            let (mode, set) = super::acl::creation_mode(bits, umask);
+            let create = Create { how, mode, set };
             let request = request_of(target, flags, Some(create));
-            Ok(async move { rights.open(request, kill_setid).await })
+            Ok(async move { checked_open(&rights, request, flags, kill_setid).await })
         },
         move |reply, opened| {
             pages.opened(&opened.attr);

@@ -1,8 +1,9 @@
 //! Requests about names: lookup, making, linking, removing, renaming.
 
+use super::acl::creation_mode;
 use crate::entries::Entry;
 use crate::head::{Head, NONSENSE};
-use crate::translate::{mode, name, node_kind, nothing};
+use crate::translate::{name, node_kind, nothing};
 use bytes::Bytes;
 use fuser::{Errno, Generation, INodeNo, RenameFlags, ReplyData, ReplyEmpty, ReplyEntry, Request};
 use std::ffi::OsStr;
@@ -10,10 +11,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use types::{Attr, FileId, Name, SetAttr};
+use types::{AccessMask, Attr, FileId, FsError, Name, SetAttr};
 use vfs::{
-    Find, FindReply, GetAttr, Link, LookupParent, LookupReply, Mkdir, Mknod, ReadLink, Rename, RenameHow,
-    Rmdir, Symlink, Unlink, Vfs,
+    Access, Find, FindReply, GetAttr, Link, LookupParent, LookupReply, Mkdir, Mknod, ReadLink, Rename,
+    RenameHow, Rmdir, Symlink, Unlink, Vfs,
 };
 
 impl<V: Vfs> Head<V> {
@@ -71,12 +72,20 @@ pub(crate) fn lookup<V: Vfs>(
         b".." => return parent_of(head, request, dir, reply),
         _ => {}
     }
+    let server_decides = head.owners.server_decides(dir);
     head.serve(
         request.pid(),
         reply,
         |_| {
             let name = name(text)?;
             Ok(async move {
+                if server_decides {
+                    // The mount's own cache would answer without a check.
+                    let search = Access { file: dir, mask: AccessMask::EXECUTE };
+                    if rights.vfs.access(&rights.ctx, search).await?.granted.is_empty() {
+                        return Err(FsError::AccessDenied);
+                    }
+                }
                 let found = rights.find(Find { dir, name: name.clone() }).await?;
                 Ok((name, found))
             })
@@ -115,7 +124,7 @@ pub(crate) fn mknod<V: Vfs>(
     head: &Head<V>,
     request: &Request,
     (parent, text): (INodeNo, &OsStr),
-    bits: u32,
+    (bits, umask): (u32, u32),
     device: u32,
     reply: ReplyEntry,
 ) {
@@ -125,7 +134,8 @@ pub(crate) fn mknod<V: Vfs>(
         reply,
         |_| {
             let (name, kind) = (name(text)?, node_kind(bits, device)?);
-            let request = Mknod { dir, name, kind, mode: mode(bits), set: SetAttr::default() };
+            let (mode, set) = creation_mode(bits, umask);
+            let request = Mknod { dir, name, kind, mode, set };
             Ok(async move { Ok(rights.mknod(request).await?.attr) })
         },
         head.entry(),
@@ -136,7 +146,7 @@ pub(crate) fn mkdir<V: Vfs>(
     head: &Head<V>,
     request: &Request,
     (parent, text): (INodeNo, &OsStr),
-    bits: u32,
+    (bits, umask): (u32, u32),
     reply: ReplyEntry,
 ) {
     let (rights, dir) = (head.rights(request), head.numbers.file(parent));
@@ -144,7 +154,8 @@ pub(crate) fn mkdir<V: Vfs>(
         request.pid(),
         reply,
         |_| {
-            let request = Mkdir { dir, name: name(text)?, mode: mode(bits), set: SetAttr::default() };
+            let (mode, set) = creation_mode(bits, umask);
+            let request = Mkdir { dir, name: name(text)?, mode, set };
             Ok(async move { Ok(rights.mkdir(request).await?.attr) })
         },
         head.entry(),
@@ -251,9 +262,9 @@ pub(crate) fn rename<V: Vfs>(
                 RenameHow::NoReplace
             } else if flags == RenameFlags::RENAME_EXCHANGE {
                 RenameHow::Exchange
+            } else if flags == RenameFlags::RENAME_WHITEOUT {
+                RenameHow::Whiteout
             } else {
-                // Combinations that renameat2(2) refuses, and RENAME_WHITEOUT: no logged command renames and
-                // creates in one step, and a crash between two would uncover overlayfs's lower file.
                 return Err(NONSENSE);
             };
             let (from_name, to_name) = (name(from)?, name(to)?);
@@ -263,7 +274,9 @@ pub(crate) fn rename<V: Vfs>(
             trusted.renaming(&from, &to, exchange);
             let request = Rename { from_dir, from_name, to_dir, to_name, how };
             Ok(async move {
-                let renamed = rights.rename(request).await?;
+                // Cluster version 1 has no whiteouts, and overlayfs expects EINVAL then.
+                let refusal = |error| if error == FsError::NotSupported { NONSENSE } else { error };
+                let renamed = rights.rename(request).await.map_err(refusal)?;
                 trusted.renamed(from, to, exchange);
                 renamed.gone.into_iter().for_each(|attr| gone.note(attr));
                 Ok(())

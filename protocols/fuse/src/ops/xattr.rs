@@ -1,5 +1,6 @@
 //! Requests about extended attributes.
 
+use super::acl;
 use crate::head::{Head, NONSENSE};
 use crate::translate::xattr_name;
 use bytes::Bytes;
@@ -31,6 +32,16 @@ pub(crate) fn get<V: Vfs>(
     size: u32,
     reply: ReplyXattr,
 ) {
+    if let Some(kind) = acl::kind(text) {
+        let attr = head.attr_with_acl(request, head.numbers.file(ino));
+        let value = async move { acl::value(attr.await?.as_ref(), kind).ok_or(FsError::NoAttribute) };
+        return head.serve(
+            request.pid(),
+            reply,
+            |_| Ok(value),
+            move |reply, value| give(reply, size, &value),
+        );
+    }
     let (mut rights, file) = (head.rights(request), head.numbers.file(ino));
     if text.as_encoded_bytes().starts_with(b"trusted.") {
         // The kernel has checked `CAP_SYS_ADMIN`. The server would hide the attribute, not refuse it.
@@ -52,12 +63,17 @@ pub(crate) fn get<V: Vfs>(
 
 pub(crate) fn list<V: Vfs>(head: &Head<V>, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    let attr = head.attr_with_acl(request, file);
     head.serve(
         request.pid(),
         reply,
-        |vfs| Ok(async move { vfs.listxattr(&ctx, ListXattr { file }).await }),
-        move |reply, listed| {
+        |vfs| Ok(async move { Ok((vfs.listxattr(&ctx, ListXattr { file }).await?, attr.await?)) }),
+        move |reply, (listed, attr)| {
             let mut names = Vec::new();
+            for (name, _) in acl::NAMES.iter().filter(|(_, kind)| acl::value(attr.as_ref(), *kind).is_some())
+            {
+                names.extend(name.bytes().chain([0]));
+            }
             for name in &listed.names {
                 names.extend_from_slice(name.as_bytes());
                 names.push(0);
@@ -76,6 +92,9 @@ pub(crate) fn set<V: Vfs>(
     flags: i32,
     reply: ReplyEmpty,
 ) {
+    if let Some(kind) = acl::kind(text) {
+        return acl::set(head, request, ino, kind, Some(value), reply);
+    }
     let (rights, file) = (head.rights(request), head.numbers.file(ino));
     head.trusted.dresses(file);
     head.serve(
@@ -104,6 +123,9 @@ pub(crate) fn remove<V: Vfs>(
     text: &OsStr,
     reply: ReplyEmpty,
 ) {
+    if let Some(kind) = acl::kind(text) {
+        return acl::set(head, request, ino, kind, None, reply);
+    }
     let (mut rights, file) = (head.rights(request), head.numbers.file(ino));
     if text == CAPABILITY {
         // The kernel has decided (cap_inode_removexattr), also where it does this itself for who changes the file.

@@ -16,6 +16,9 @@ pub(super) async fn create<V: Vfs>(c: &mut Compound<'_, V>, args: CreateArgs) ->
     if set.size.is_some() {
         return Err(Status::Inval);
     }
+    let is_directory = matches!(args.kind, CreateType::Dir(()));
+    let kind = if is_directory { types::FileKind::Directory } else { types::FileKind::File };
+    set.acl = crate::acl::first(&args.attrs, kind, &set)?;
     let mode = set.mode.take().unwrap_or(DEFAULT_MODE);
     let ctx = c.change(&dir, 0)?;
     let node = |kind| Mknod { dir: dir.file, name: name.clone(), kind, mode, set: set.clone() };

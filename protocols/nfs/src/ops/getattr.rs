@@ -33,7 +33,9 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
             } else {
                 None
             };
-            Ok(attrs::of_file(file, &attr, statfs.as_ref(), c.minor, lease))
+            let mut attributes = attrs::of_file(file, &attr, statfs.as_ref(), c.minor, lease);
+            crate::acl::add(&mut attributes, wanted, &ctx.cred, &attr)?;
+            Ok(attributes)
         }
     }
 }

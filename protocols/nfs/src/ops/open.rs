@@ -196,6 +196,7 @@ fn plan<V: Vfs>(
                 WireHow::Exclusive41(both) => (CreateHow::Exclusive(both.verifier), both.attrs.clone()),
             };
             let mut set = attrs::settable(&fattr, c.minor, true)?;
+            set.acl = crate::acl::first(&fattr, types::FileKind::File, &set)?;
             let mode = set.mode.take().unwrap_or(DEFAULT_MODE);
             let set_old = match how {
                 CreateHow::Exclusive(_) => fattr.mask,

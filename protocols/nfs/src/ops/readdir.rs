@@ -85,7 +85,12 @@ async fn list<V: Vfs>(
         for entry in reply.entries {
             let file = dir.sibling(entry.file);
             let attributes = match &entry.attr {
-                Some(attr) => attrs::of_file(&file, attr, statfs.as_ref(), c.minor, lease),
+                Some(attr) => {
+                    let mut attributes = attrs::of_file(&file, attr, statfs.as_ref(), c.minor, lease);
+                    // An ACL that the caller may not read is left out.
+                    let _ = crate::acl::add(&mut attributes, wanted, &ctx.cred, attr);
+                    attributes
+                }
                 None => nfs_wire::Attributes {
                     file_type: Some(attrs::file_type(entry.kind)),
                     fileid: Some(entry.file.number()),

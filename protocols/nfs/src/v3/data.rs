@@ -31,7 +31,11 @@ impl<V: Vfs> Procedure<'_, V> {
             outcome => return outcome,
         }
         let mut ctx = Ctx { origin: None, ..context(file) };
-        if self.vfs().getattr(&ctx, GetAttr { file: file.file }).await?.attr.uid == file.cred.uid {
+        let attr = self.vfs().getattr(&ctx, GetAttr { file: file.file }).await?.attr;
+        // Only the mode is overridden, not an ACL that decides alone or the read-only attribute.
+        let is_by_mode = attr.acl.as_ref().is_none_or(|acl| acl.masked)
+            && !(access.write && attr.flags.has(types::Flags::READ_ONLY));
+        if attr.uid == file.cred.uid && is_by_mode {
             ctx.cred = Cred::root();
         } else if access.write {
             return Err(FsError::AccessDenied);

@@ -3,9 +3,9 @@
 use crate::attrs::{self, maximal_access};
 use crate::call::{Call, Created, Reply};
 use crate::open::{Open, OpenState, check_deletable};
-use crate::path;
 use crate::status::{handle_status, status};
 use crate::tree::Handle;
+use crate::{dos, path, security};
 use parking_lot::Mutex;
 use smb_wire::flags::{access, attribute, option, sharing};
 use smb_wire::reply::{self, CreateAction, CreateContext};
@@ -126,15 +126,7 @@ fn validate(request: &Create) -> SmbResult<()> {
 
 /// The desired access with its generic rights expanded.
 fn wanted(request: &Create) -> u32 {
-    let generic = [
-        (access::GENERIC_ALL, access::FILE_ALL),
-        (access::GENERIC_READ, access::FILE_READ),
-        (access::GENERIC_WRITE, access::FILE_WRITE),
-        (access::GENERIC_EXECUTE, access::FILE_EXECUTE),
-    ];
-    let expand =
-        |mask: u32, (bit, rights): (u32, u32)| if mask & bit == 0 { mask } else { mask & !bit | rights };
-    generic.into_iter().fold(request.desired_access, expand)
+    access::expand_generic(request.desired_access)
 }
 
 pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
@@ -178,9 +170,24 @@ async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
     if read_only && request.options & option::DELETE_ON_CLOSE != 0 {
         return Err(Status::CANNOT_DELETE);
     }
-    let mode = if directory { DIRECTORY_MODE } else { attrs::with_read_only(FILE_MODE, read_only) };
-    let target = HandleTarget::New { entry: entry.clone(), directory, mode, set: SetAttr::default() };
-    let core = open_handle(call, request, access, target).await?;
+    let (kind, mode) = match (directory, read_only) {
+        (true, _) => (FileKind::Directory, DIRECTORY_MODE),
+        (false, true) => (FileKind::File, Mode(FILE_MODE.0 & !0o222)),
+        (false, false) => (FileKind::File, FILE_MODE),
+    };
+    let secured =
+        request.contexts.security.as_ref().map(|bytes| security::first_attributes(call, bytes, kind));
+    let flags = dos::first_flags(kind, request.attributes);
+    let set =
+        SetAttr { flags, mode_before_umask: Some(Mode(0o777)), ..secured.transpose()?.unwrap_or_default() };
+    let target = |set| HandleTarget::New { entry: entry.clone(), directory, mode, set };
+    let core = match open_handle(call, request, access, target(set.clone())).await {
+        // Cluster version 1 stores neither flags nor ACLs.
+        Err(Status::NOT_SUPPORTED) => {
+            Box::pin(open_handle(call, request, access, target(SetAttr { flags: None, ..set }))).await?
+        }
+        result => result?,
+    };
     Ok(Opened { core, entry: Some(entry.clone()), access, action: CreateAction::Created })
 }
 
@@ -244,6 +251,9 @@ async fn check_existing<V: Vfs>(
     if truncate && maximal & access::WRITE_DATA == 0 {
         return Err(Status::ACCESS_DENIED);
     }
+    if truncate {
+        dos::check_overwrite(attr, request.attributes)?;
+    }
     if request.options & option::DELETE_ON_CLOSE != 0 {
         check_deletable(call, attr).await?;
     }
@@ -268,7 +278,12 @@ pub(super) async fn open_handle<V: Vfs>(
 async fn truncate<V: Vfs>(call: &Call<'_, V>, request: &Create, open: &Open) -> SmbResult<Attr> {
     let set = SetAttr { size: Some(0), ..SetAttr::default() };
     let change = SetAttrOf { file: open.file, open: Some(open.core), set, if_ctime: None };
-    let attr = call.vfs.setattr(call.ctx, change).await.map_err(status)?.attr;
+    let mut attr = call.vfs.setattr(call.ctx, change).await.map_err(status)?.attr;
+    let set = dos::change(&call.ctx.cred, &attr, request.attributes | attribute::ARCHIVE);
+    // The file is overwritten even if the user may not set its attributes.
+    if set != SetAttr::default() && open.set_attributes(call.vfs, call.ctx, set).await.is_ok() {
+        attr = attrs::getattr(call, open.file).await?;
+    }
     if open.access & access::ANY_WRITE == 0 {
         let mode = share_mode(open.access, request.share_access);
         open.apply(call.vfs, HandleOp::Reduce(mode)).await.map_err(status)?;

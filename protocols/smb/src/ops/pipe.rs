@@ -1,6 +1,7 @@
-//! Named pipes on IPC$, through which clients ask for the list of shares.
+//! Named pipes on IPC$, through which clients ask for the list of shares and the names of SIDs.
 
 use crate::call::{Call, Created, Reply};
+use crate::security::Names;
 use crate::tree::Handle;
 use parking_lot::Mutex;
 use smb_wire::file_info::{self, FileInfo, OpenInfo};
@@ -15,6 +16,8 @@ use vfs::Vfs;
 
 /// How long a read waits for the write whose answer it is to get.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+const NOBODY: u32 = 65_534;
 
 pub(crate) struct OpenPipe {
     pipe: Mutex<dcerpc::Pipe>,
@@ -43,8 +46,11 @@ fn info() -> FileInfo {
 }
 
 pub(super) fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
-    let pipe =
-        dcerpc::Pipe::open(&request.path, &call.server.config.name).ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
+    // Guests are not told the names of users.
+    let names = (call.ctx.cred.uid != NOBODY).then(|| Box::new(Names(call.server.mapper.clone())));
+    let pipe = dcerpc::Pipe::open(&request.path, &call.server.config.name)
+        .or_else(|| dcerpc::Pipe::open_lsa(&request.path, names?))
+        .ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
     let permit =
         call.connection.pipes.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     let pipe = OpenPipe { pipe: Mutex::new(pipe), written: Notify::new(), _permit: permit };

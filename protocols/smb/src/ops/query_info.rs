@@ -67,7 +67,8 @@ pub(super) async fn query_info<V: Vfs>(
             };
             fs_info::encode(request.class, &volume)?
         }
-        info_type::SECURITY | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        info_type::SECURITY => return Box::pin(crate::security::query(call, open, request)).await,
+        info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     };
     let (status, output) = output.fit(request.output_max)?;

@@ -1,15 +1,16 @@
 //! SET_INFO (MS-SMB2 3.3.5.21, MS-FSA 2.1.5.15).
 
 use super::rename;
-use crate::attrs::{getattr, is_read_only, with_read_only};
+use crate::attrs::getattr;
 use crate::call::{Call, Reply};
+use crate::dos;
 use crate::open::{Open, check_deletable};
 use crate::status::status;
 use smb_wire::flags::{access, attribute, info_type, option};
 use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
-use types::{FileKind, SetAttr, SetTime, Time};
+use types::{FileKind, FsError, SetAttr, SetTime, Time};
 use vfs::{HandleOp, SetAttrOf, Vfs};
 
 pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
@@ -17,7 +18,8 @@ pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &
     let open = if request.info_type == info_type::FILE { open } else { open.of_file() };
     match request.info_type {
         info_type::FILE => {}
-        info_type::FILESYSTEM | info_type::SECURITY | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
+        info_type::SECURITY => return Box::pin(crate::security::set(call, open, request)).await,
+        info_type::FILESYSTEM | info_type::QUOTA => return Err(Status::NOT_SUPPORTED),
         _ => return Err(Status::INVALID_PARAMETER),
     }
     match FileChange::decode(request.class, &request.input)? {
@@ -61,7 +63,7 @@ async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult
     open.restore_mtime(call.vfs).await
 }
 
-/// The change time cannot be set, and of the attributes only read-only is stored.
+/// The change time cannot be set.
 async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> SmbResult<()> {
     open.require(access::WRITE_ATTRIBUTES)?;
     let misfit = if open.kind == FileKind::Directory { attribute::TEMPORARY } else { attribute::DIRECTORY };
@@ -70,18 +72,21 @@ async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> Smb
     }
     let attr = getattr(call, open.file).await?;
     let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
-    let read_only = basic.attributes & attribute::READONLY != 0;
-    let changes_mode =
-        basic.attributes != 0 && attr.kind == FileKind::File && read_only != is_read_only(&attr);
+    let keeps = basic.attributes == 0 || basic.attributes == open.info(&attr).attributes;
     let set = SetAttr {
         btime: time(basic.creation),
         atime: time(basic.last_access).map(SetTime::At),
         mtime: time(basic.last_write).map(SetTime::At),
-        mode: changes_mode.then(|| with_read_only(attr.mode, read_only)),
-        ..SetAttr::default()
+        ..if keeps { SetAttr::default() } else { dos::change(&call.ctx.cred, &attr, basic.attributes) }
     };
     if set != SetAttr::default() {
-        open.set_attributes(call.vfs, call.ctx, set).await.map_err(status)?;
+        match open.set_attributes(call.vfs, call.ctx, set.clone()).await {
+            Err(FsError::NotSupported) => {
+                open.set_attributes(call.vfs, call.ctx, dos::without_flags(&attr, set)).await
+            }
+            result => result,
+        }
+        .map_err(status)?;
     }
     let pinned = &mut open.state.lock().pinned_mtime;
     match basic.last_write {

@@ -144,8 +144,8 @@ async fn create_file<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &Entry
         return Err(Status::ACCESS_DENIED);
     }
     create::grant(request, access::FILE_ALL)?;
-    let (entry, set) = (entry.clone(), Default::default());
-    let target = HandleTarget::New { entry, directory: false, mode: create::FILE_MODE, set };
+    let set = types::SetAttr { mode_before_umask: Some(types::Mode(0o777)), ..Default::default() };
+    let target = HandleTarget::New { entry: entry.clone(), directory: false, mode: create::FILE_MODE, set };
     let created = match open_without_access(call, Rights::NONE, target).await {
         Err(Status::OBJECT_NAME_COLLISION) => return Err(Status::RETRY),
         created => created?,

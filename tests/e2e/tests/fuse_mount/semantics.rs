@@ -458,15 +458,3 @@ for lock in flock, ofd:
 "#,
     );
 }
-
-#[test]
-fn a_rename_with_a_whiteout_is_refused_and_changes_nothing() {
-    Mounted::new().python(
-        r#"
-import ctypes, errno, os
-open("a", "w").close()
-assert ctypes.CDLL(None, use_errno=True).renameat2(-100, b"a", -100, b"b", 4) == -1
-assert ctypes.get_errno() == errno.EINVAL and os.listdir(".") == ["a"]
-"#,
-    );
-}

@@ -12,6 +12,7 @@ mod listen;
 #[expect(dead_code, reason = "the NFS tests use the rest")]
 #[path = "../nfs/client.rs"]
 mod nfs_client;
+mod permissions;
 mod smbclient;
 mod smbprotocol;
 mod snapshots;

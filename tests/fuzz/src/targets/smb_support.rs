@@ -1,7 +1,10 @@
-//! The decoders that SMB clients reach besides SMB itself: SPNEGO, NTLM and DCE/RPC.
+//! The decoders that SMB clients reach besides SMB itself: SPNEGO, NTLM, DCE/RPC and security descriptors.
 
 use crate::parts::{Parts, joined};
+use dcerpc::{Account, AccountKind, Accounts, Pipe};
 use mechs::{Acceptor, Step};
+use smb_wire::security::Descriptor;
+use types::Sid;
 
 /// Each part is one token of a logon. The fuzzer does not know the password, so none may succeed.
 pub(super) fn logon(input: &[u8]) {
@@ -25,14 +28,38 @@ pub(super) fn logon_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Each part is one write to the pipe.
+/// Knows every SID and every name.
+#[derive(Debug)]
+struct AnyAccount;
+
+impl Accounts for AnyAccount {
+    fn domain(&self) -> (&str, Sid) {
+        ("server", Sid::new(5, &[21]))
+    }
+
+    fn by_sid(&self, sid: &Sid) -> Option<Account> {
+        Some(Account { sid: sid.clone(), kind: AccountKind::User, domain: "d".into(), name: "n".into() })
+    }
+
+    fn by_name(&self, _: &str) -> Option<Account> {
+        self.by_sid(&Sid::new(5, &[21, 1]))
+    }
+}
+
+/// Each part is one write to the pipe of each service, and a security descriptor.
 pub(super) fn dcerpc(input: &[u8]) {
-    let Some(mut pipe) = dcerpc::Pipe::open("srvsvc", "server") else { panic!("srvsvc does not open") };
-    for part in Parts(input) {
-        let _ = pipe.write(part, &["a".to_owned()]);
-        while let Some((bytes, _)) = pipe.read(100) {
-            assert!((1..=100).contains(&bytes.len()));
+    for pipe in [Pipe::open("srvsvc", "server"), Pipe::open_lsa("lsarpc", Box::new(AnyAccount))] {
+        let Some(mut pipe) = pipe else { panic!("a pipe does not open") };
+        for part in Parts(input) {
+            let _ = pipe.write(part, &["a".to_owned()]);
+            while let Some((bytes, _)) = pipe.read(100) {
+                assert!((1..=100).contains(&bytes.len()));
+            }
         }
+    }
+    for decoded in Parts(input).filter_map(|part| Descriptor::decode(part).ok()) {
+        let again = decoded.encode().and_then(|bytes| Descriptor::decode(&bytes));
+        assert_eq!(again, Ok(Descriptor { has_sacl: false, ..decoded }));
     }
 }
 
@@ -43,13 +70,26 @@ pub(super) fn dcerpc_seeds() -> Vec<Vec<u8>> {
     let srvsvc = [0x4b32_4fc8, 0x01d3_1670, 0x475a_7812, 0x88e1_6ebf, 3];
     let ndr = [0x8a88_5d04, 0x11c9_1ceb, 0x0008_e89f, 0x6048_102b, 2];
     let bind = [&[4280 << 16 | 4280, 0, 1, 1 << 16][..], &srvsvc, &ndr].concat();
-    vec![joined([
-        pdu(11, &bind),
-        pdu(14, &bind),
-        pdu(0, &[0, 15 << 16, 0, 1, 1, 1, 0, 0, u32::MAX, 1, 0]),
-        pdu(0, &[0, 16 << 16, 0, 2, 0, 2, u32::from(b'a'), 1]),
-        pdu(0, &[0, 21 << 16, 0, 101]),
-    ])]
+    let lsarpc = [0x1234_5778, 0xabcd_1234, 0x2301_00ef, 0xab89_6745, 0];
+    let lookups = joined([
+        pdu(11, &[&[4280 << 16 | 4280, 0, 1, 1 << 16][..], &lsarpc, &ndr].concat()),
+        pdu(0, &[0, 44 << 16]),
+        pdu(0, &[0, 57 << 16, 0, 1, 0, 0, 0, 1, 1, 1, 1, 1, 0x101, 1 << 24, 0]),
+        pdu(0, &[0, 68 << 16, 0, 1, 0, 0, 0, 1, 1, 2 << 16 | 2, 1, 1, 0, 1, u32::from(b'a')]),
+    ]);
+    // An owner, and a DACL with one entry.
+    let descriptor = words(&[0x8004_0001, 36, 0, 0, 20, 28 << 16 | 2, 1, 20 << 16, 1, 0x101, 1 << 24, 0]);
+    vec![
+        lookups,
+        joined([descriptor]),
+        joined([
+            pdu(11, &bind),
+            pdu(14, &bind),
+            pdu(0, &[0, 15 << 16, 0, 1, 1, 1, 0, 0, u32::MAX, 1, 0]),
+            pdu(0, &[0, 16 << 16, 0, 2, 0, 2, u32::from(b'a'), 1]),
+            pdu(0, &[0, 21 << 16, 0, 101]),
+        ]),
+    ]
 }
 
 fn words(words: &[u32]) -> Vec<u8> {

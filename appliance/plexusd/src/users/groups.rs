@@ -1,0 +1,118 @@
+//! Local groups. A group is a name for a group id; memberships are the group ids of the users.
+
+use super::{GROUPS_MAX, Row, UserStore, check_name, invalid, position};
+use admin::{ControlError, CreateGroup, ErrorKind, GroupReport};
+use identity::LocalGroup;
+use serde::{Deserialize, Serialize};
+
+pub(super) const NAME: &str = "groups";
+const ROWS_MAX: usize = 10_000;
+
+/// A group as stored. Format: docs/formats/users-and-shares.md.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GroupRow {
+    name: String,
+    gid: u32,
+}
+
+impl GroupRow {
+    pub(super) fn group(&self) -> LocalGroup {
+        LocalGroup { name: self.name.clone(), gid: self.gid }
+    }
+}
+
+fn conflict<T>(message: String) -> Result<T, ControlError> {
+    Err(ControlError::new(ErrorKind::Conflict, message))
+}
+
+fn refuse_primary(user: &Row, group: &LocalGroup) -> Result<(), ControlError> {
+    if user.gid != group.gid {
+        return Ok(());
+    }
+    conflict(format!("{} is the primary group of user {}", group.name, user.name))
+}
+
+impl UserStore {
+    pub(crate) fn groups(&self) -> Vec<GroupReport> {
+        self.refresh();
+        let (users, mut groups) = (self.table.list(), self.groups.rows());
+        groups.sort_by_key(|group| group.name.to_ascii_lowercase());
+        let report = |GroupRow { name, gid }| {
+            let members = users.iter().filter(|user| user.gid == gid || user.groups.contains(&gid));
+            GroupReport { name, gid, members: members.map(|user| user.name.clone()).collect() }
+        };
+        groups.into_iter().map(report).collect()
+    }
+
+    pub(crate) async fn create_group(&self, request: CreateGroup) -> Result<GroupReport, ControlError> {
+        let CreateGroup { name, gid } = request;
+        check_name("group", &name)?;
+        if gid == u32::MAX {
+            return Err(invalid(format!("{gid} is not a valid group id")));
+        }
+        let row = GroupRow { name: name.clone(), gid };
+        let add = move |rows: &mut Vec<GroupRow>| {
+            if let Some(old) =
+                rows.iter().find(|old| old.gid == gid || old.name.eq_ignore_ascii_case(&row.name))
+            {
+                return conflict(format!("group {} already exists, with id {}", old.name, old.gid));
+            }
+            if rows.len() >= ROWS_MAX {
+                return conflict(format!("the limit of {ROWS_MAX} groups is reached"));
+            }
+            rows.push(row.clone());
+            Ok(())
+        };
+        self.groups.update(add).await?;
+        let created = self.groups().into_iter().find(|group| group.gid == gid);
+        Ok(created.unwrap_or(GroupReport { name, gid, members: Vec::new() }))
+    }
+
+    /// The memberships end first, so that an interrupted deletion leaves nobody with rights of a deleted group.
+    pub(crate) async fn delete_group(&self, name: &str) -> Result<(), ControlError> {
+        let group = self.group(name)?;
+        let gid = group.gid;
+        let leave = move |users: &mut Vec<Row>| {
+            users.iter().try_for_each(|user| refuse_primary(user, &group))?;
+            users.iter_mut().for_each(|user| user.groups.retain(|id| *id != gid));
+            Ok(())
+        };
+        self.rows.update(leave).await?;
+        let remove = move |rows: &mut Vec<GroupRow>| {
+            rows.retain(|row| row.gid != gid);
+            Ok(())
+        };
+        self.groups.update(remove).await
+    }
+
+    pub(crate) async fn set_member(
+        &self,
+        name: &str,
+        user: String,
+        is_member: bool,
+    ) -> Result<(), ControlError> {
+        let group = self.group(name)?;
+        let change = move |users: &mut Vec<Row>| {
+            let at = position(users, &user)?;
+            let user = &mut users[at];
+            if !is_member {
+                refuse_primary(user, &group)?;
+                user.groups.retain(|gid| *gid != group.gid);
+            } else if user.gid != group.gid && !user.groups.contains(&group.gid) {
+                if user.groups.len() >= GROUPS_MAX {
+                    return conflict(format!("a user has at most {GROUPS_MAX} supplementary groups"));
+                }
+                user.groups.push(group.gid);
+            }
+            Ok(())
+        };
+        self.rows.update(change).await
+    }
+
+    fn group(&self, name: &str) -> Result<LocalGroup, ControlError> {
+        self.refresh();
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no group {name:?}"));
+        self.table.group(name).ok_or_else(missing)
+    }
+}
