@@ -37,7 +37,9 @@ impl SmbConfig {
         if user == GUEST && self.users.get(GUEST).is_none() {
             return options.guest;
         }
-        let is_member = |group: &String| group.parse().is_ok_and(|gid| cred.in_group(gid));
+        let gid =
+            |group: &String| group.parse().ok().or_else(|| self.users.group(group).map(|group| group.gid));
+        let is_member = |group| gid(group).is_some_and(|gid| cred.in_group(gid));
         (options.users.is_empty() && options.groups.is_empty())
             || options.users.iter().any(|allowed| allowed.eq_ignore_ascii_case(user))
             || options.groups.iter().any(is_member)

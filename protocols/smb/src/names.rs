@@ -37,6 +37,14 @@ pub(crate) fn stored(component: &str) -> SmbResult<Name> {
     Name::new(name).map_err(|_| Status::OBJECT_NAME_INVALID)
 }
 
+/// macOS and Linux clients send a final space or period as a private-use character. Such names are stored as they
+/// arrive; this is the name that another protocol would have given the file.
+pub(crate) fn with_plain_end(name: &Name) -> Option<Name> {
+    let text = std::str::from_utf8(name.as_bytes()).ok()?;
+    let plain = |(private, plain): (char, char)| Some(format!("{}{plain}", text.strip_suffix(private)?));
+    Name::new([('\u{F028}', ' '), ('\u{F029}', '.')].into_iter().find_map(plain)?).ok()
+}
+
 /// How clients spell a stored name; `None` if no spelling would lead back to it.
 pub(crate) fn spelled(name: &Name) -> Option<String> {
     let text = std::str::from_utf8(name.as_bytes()).ok()?;

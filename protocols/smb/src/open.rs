@@ -180,7 +180,7 @@ impl Open {
         self.forget(vfs).await;
         match removed {
             // A client of another protocol may have renamed or replaced the file.
-            Ok(_) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
+            Ok(_) | Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -21,7 +21,12 @@ pub(crate) async fn find<V: Vfs>(
     call: &Call<'_, V>,
     entry: &EntryPath,
 ) -> SmbResult<Option<(EntryPath, Attr)>> {
-    match call.vfs.lookup_folded(call.ctx, LookupFolded { dir: entry.dir, name: entry.name.clone() }).await {
+    let lookup = |name| call.vfs.lookup_folded(call.ctx, LookupFolded { dir: entry.dir, name });
+    let mut found = lookup(entry.name.clone()).await;
+    if let (Err(FsError::NotFound), Some(plain)) = (&found, names::with_plain_end(&entry.name)) {
+        found = lookup(plain).await;
+    }
+    match found {
         Ok(found) => Ok(Some((EntryPath { name: found.name, ..entry.clone() }, found.attr))),
         Err(FsError::NotFound) => Ok(None),
         Err(FsError::Stale) => Err(Status::OBJECT_PATH_NOT_FOUND),

@@ -1,6 +1,7 @@
 //! What each command means to a watch.
 
 use crate::{Frontend, Shards, Stripes};
+use namespace::snapshots::SnapshotAction;
 use namespace::{Action, Command, Exists, Removed, Reply, Space};
 use types::{FileId, FileKind, FsError, InodeId, Name, SetAttr};
 use vfs::EntryChange::{Added, Modified, Removed as Gone, RenamedFrom, RenamedTo};
@@ -26,6 +27,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     async fn events_of(&self, command: &Command, reply: &Reply) -> Result<(), FsError> {
         let file = |ino: InodeId| FileId { fs: command.fs, ino };
+        if let Action::Snapshot(SnapshotAction::Thaw { complete: true, .. }) = command.action {
+            // A restore may have changed anything.
+            self.0.watches.overflow(command.fs);
+        }
         if let Some((ino, filter)) = modification(&command.action) {
             return self.report_inode(file(ino), filter).await;
         }

@@ -30,6 +30,7 @@ ADDED, REMOVED, MODIFIED, RENAMED_FROM, RENAMED_TO = 1, 2, 3, 4, 5
 NAMES, LAST_WRITE = 0x3, 0x10
 # For the file-like interface of smbprotocol.
 AS_ANN = {"username": "ann", "password": PASSWORD, "port": int(PORT), "auth_protocol": "ntlm"}
+AS_BOB = {**AS_ANN, "username": "bob"}
 
 
 def connect(share="default", user="ann", password=PASSWORD, dialect=None):
@@ -173,6 +174,17 @@ def streams_have_the_permissions_and_the_life_of_their_file():
     for path, access in [("moved:Zone.Identifier", WRITE), ("moved:new", READ), ("absent:new", READ)]:
         with refused(DENIED):
             create(connect("archive"), path, access)
+    (MOUNT / "open").mkdir()
+    (MOUNT / "open").chmod(0o777)
+    for text in [b"a longer text", b"short"]:
+        with smbclient.open_file(unc(r"open\own:stream"), mode="wb", **AS_BOB) as file:
+            file.write(text)
+    stream = create(other, r"open\own:stream", READ | DELETE, OPEN)
+    rename(stream, ":renamed")
+    assert stream.read(0, 99) == b"short"
+    stream.close()
+    smbclient.remove(unc(r"open\own:renamed"), **AS_BOB)
+    assert os.listdir(MOUNT / "open") == ["own"]
     # The check of the store after this case sees a stream of each kind: deleted with its file, and alive.
     (MOUNT / "moved").unlink()
     stream = create(tree, "kept:stream")
@@ -206,9 +218,10 @@ def shares_admit_only_whom_they_name():
     (MOUNT / "public").write_bytes(b"")
     (MOUNT / "private").write_bytes(b"")
     (MOUNT / "private").chmod(0o600)
+    plexus("group", "create", "staff", "--gid", "54321")
     shares = {
         "users": ["--users", "ANN,carl"],
-        "groups": ["--groups", "54321"],
+        "groups": ["--groups", "staff,7"],
         "far": ["--clients", "192.0.2.0/24"],
         "unlisted": ["--hidden", "--clients", "127.0.0.0/8"],
         "sealed": ["--require-encryption"],
@@ -283,6 +296,8 @@ def macos_gets_its_extensions():
         stream.write(data)
         stream.close()
     assert sorted(os.listdir(MOUNT / "renamed")) == ["a:b", "band"]
+    (MOUNT / "from NFS.").write_bytes(b"")
+    create(tree, "from NFS\uf029", READ, OPEN)
     request = SMB2QueryDirectoryRequest()
     request["file_information_class"], request["file_id"], request["output_buffer_length"] = 37, bundle.file_id, 4096
     request["buffer"] = "a*".encode("utf-16-le")

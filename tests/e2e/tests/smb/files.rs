@@ -13,15 +13,13 @@ use tempfile::TempDir;
 
 /// Runs a case, and then checks the store.
 fn run(case: &str) {
-    let mut fixture = Fixture::start("");
+    let fixture = Fixture::start("");
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
     let mut python = Command::new("python3");
     python.arg(repository().join("tests/e2e/tests/smb/files.py")).args([case, &fixture.port, PASSWORD]);
     python.arg(&mount.at).arg(program("plexus").unwrap());
     python.env("PLEXUS_DATA", fixture.daemon.data()).env("PYTHONPATH", repository().join("target/python"));
     fixture.succeed(python.env("PLEXUS_S3", format!("http://{}", fixture.daemon.s3())));
-    drop(mount);
-    fixture.daemon.stop().unwrap();
     let checked = fixture.daemon.plexus(&["fsck"]).unwrap();
     assert!(checked.status.success(), "{}", text(&checked));
 }
@@ -59,7 +57,7 @@ fn smbtorture_on_streams_controls_and_notification() {
         "sparse_qar_multi",
         "dup_extents_simple",
     ];
-    for (suite, tests) in [("streams", &[][..]), ("notify", &notify), ("ioctl", &controls)] {
+    for (suite, tests) in [("streams", &[][..]), ("notify", &notify[..]), ("ioctl", &controls[..])] {
         torture::check(fixture.samba("smbtorture"), suite, tests, || fixture.daemon.log());
     }
 }
