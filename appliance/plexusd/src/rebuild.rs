@@ -24,7 +24,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use types::DriveId;
+use types::{DriveId, GroupId};
 
 /// The pause after a step that failed; it doubles up to the second.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -166,11 +166,20 @@ impl<K: MapKeeper> Worker<K> {
         }
     }
 
+    async fn delete_strays_of(&self, drive: DriveId, group: Option<GroupId>) -> Result<(), data::DataError> {
+        let files = self.files.clone();
+        let is_dead = move |key: drive::ChunkKey| {
+            let files = files.clone();
+            async move { files.live_group(key.chunk.stripe).await.is_ok_and(|live| live != Some(key.group)) }
+        };
+        self.keeper.store().delete_strays(drive, group, is_dead).await
+    }
+
     /// Deletes what interrupted moves have left on any drive. Returns whether all drives answered.
     async fn delete_strays(&self, map: &ClusterMap) -> bool {
         let mut is_complete = true;
         for drive in in_service(map).collect::<Vec<_>>() {
-            is_complete &= self.keeper.store().delete_strays(drive, None).await.is_ok();
+            is_complete &= self.delete_strays_of(drive, None).await.is_ok();
         }
         is_complete
     }

@@ -28,6 +28,15 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         totals.await.map(|(count, data, stored)| StripeTotals { count, data, stored })
     }
 
+    /// The group of a stripe that a file refers to; `None` if none does.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn live_group(&self, stripe: types::StripeId) -> Result<Option<GroupId>, FsError> {
+        let known = self.past(|map| namespace::queries::accounts::find_stripe(map, stripe)).await?;
+        Ok(known.filter(|known| known.live).map(|known| known.record.group))
+    }
+
     /// Records that a stripe of group `from` is at `new` now. Does not return while that is in doubt.
     ///
     /// # Errors

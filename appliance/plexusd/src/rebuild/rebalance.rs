@@ -31,7 +31,7 @@ impl<K: MapKeeper> Worker<K> {
             let sources: BTreeSet<_> =
                 moves.iter().map(|step| (step.from, map.group_of_row(step.row))).collect();
             for (drive, group) in sources {
-                store.delete_strays(drive, group).await?;
+                self.delete_strays_of(drive, group).await?;
             }
             let now = store.map();
             if now.epoch == epoch {

@@ -80,21 +80,35 @@ impl StripeStore {
     /// Deletes a drive's chunks, of one group or of all, whose cells are complete on other drives. It must not run
     /// while cells are being copied or rebuilt: it would delete the copies.
     ///
+    /// A chunk goes only if its cell's drive has it too, or if its stripe `is_dead` in that group. So a map that was
+    /// restored from an old copy cannot make this delete the last one.
+    ///
     /// # Errors
     /// `Unavailable`, `Fenced`.
-    pub async fn delete_strays(&self, id: DriveId, group: Option<GroupId>) -> Result<(), DataError> {
+    pub async fn delete_strays<F: Future<Output = bool>>(
+        &self,
+        id: DriveId,
+        group: Option<GroupId>,
+        is_dead: impl Fn(ChunkKey) -> F,
+    ) -> Result<(), DataError> {
         self.outlive_former_maps().await;
         let groups = group.map_or(0..1 << 16, |group| u32::from(group.0)..u32::from(group.0) + 1);
         let mut listing = Listing::new(self.inner.drive(id)?, groups);
         while let Some(page) = listing.next().await? {
             // After the listing, so that no listed chunk was written under a newer map.
-            let view = self.inner.view();
-            let is_stray = |chunk: &&ChunkInfo| {
-                let cells = place(chunk).and_then(|place| place.cells(&view.map).ok());
+            let (view, mut strays) = (self.inner.view(), Vec::new());
+            for chunk in page {
+                let cells = place(&chunk).and_then(|place| place.cells(&view.map).ok());
                 let cell = cells.and_then(|cells| cells.get(usize::from(chunk.key.chunk.index)).copied());
-                cell.is_some_and(|cell| cell.state == CellState::Serving && cell.drive != id)
-            };
-            let strays: Vec<ChunkKey> = page.iter().filter(is_stray).map(|chunk| chunk.key).collect();
+                let Some(cell) = cell.filter(|cell| cell.state == CellState::Serving && cell.drive != id)
+                else {
+                    continue;
+                };
+                let twin = self.inner.drive(cell.drive)?.list(chunk.key, 1).await?;
+                if twin.first() == Some(&chunk) || is_dead(chunk.key).await {
+                    strays.push(chunk.key);
+                }
+            }
             self.inner.delete(&listing.drive, &strays).await?;
         }
         Ok(())

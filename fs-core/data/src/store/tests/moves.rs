@@ -4,6 +4,7 @@ use super::{Bench, content, peers};
 use crate::{StripeCursor, StripePlace};
 use cluster::{CellMove, ClusterMap, Scheme};
 use drive::Purpose;
+use std::future::ready;
 use std::time::Duration;
 use types::StripeId;
 
@@ -36,7 +37,9 @@ async fn move_cells(bench: &Bench, moves: &[CellMove]) {
 /// Asserts that the drives have exactly the chunks of `places`, each in its cell.
 async fn holds_exactly(bench: &Bench, places: &[StripePlace]) {
     for drive in &bench.map.drives {
-        bench.stripes.delete_strays(drive.id, None).await.unwrap();
+        let is_dead =
+            |key: drive::ChunkKey| ready(places.iter().all(|place| place.stripe != key.chunk.stripe));
+        bench.stripes.delete_strays(drive.id, None, is_dead).await.unwrap();
     }
     let listed = bench.stripes.list_stripes(StripeCursor::START, 4096).await.unwrap();
     assert_eq!((listed.stripes.len(), listed.next), (places.len(), None));
@@ -74,8 +77,14 @@ async fn cells_move_under_writes_and_frees_and_after_an_abandoned_attempt() {
         };
         tokio::join!(move_cells(&bench, &plan.moves), client);
         holds_exactly(&bench, &places).await;
-        assert!(bench.stores[3].stat().chunks > 10);
+        let moved = bench.stores[3].stat().chunks;
+        assert!(moved > 10);
         assert_eq!(bench.stripes.counters().found, 0);
+
+        // Under the map from before the move, the only copies look like strays.
+        adopt(&bench, &ClusterMap { epoch: u64::MAX, ..map });
+        bench.stripes.delete_strays(bench.map.drives[3].id, None, |_| ready(false)).await.unwrap();
+        assert_eq!(bench.stores[3].stat().chunks, moved);
     }
 }
 
