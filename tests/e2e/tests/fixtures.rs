@@ -11,6 +11,7 @@ fn check(name: &str) {
 fn run(script: &[&str], name: &str) {
     let fixtures = repository().join("tests/fixtures");
     let output = Command::new("python3")
+        .arg("-B")
         .arg(fixtures.join(script[0]))
         .args(&script[1..])
         .arg(program("plexusd").unwrap().parent().unwrap())
