@@ -68,11 +68,11 @@ def bearer(token):
 
 
 class Daemon:
-    def __init__(self, directory, options):
+    def __init__(self, directory, options, size):
         self.directory, self.data = directory, directory / "data"
         self.ports = {key: free_port() for key in ["admin.", "admin.tls_", "nfs.", "smb.", "s3.", "cluster."]}
         lines = [f'{key}listen = "127.0.0.1:{port}"' for key, port in self.ports.items()]
-        lines += ['drive_size = "128M"', 'memory.cache = "16M"', 'memory.data = "16M"', 'memory.dirty = "32M"']
+        lines += [f'drive_size = "{size}"', 'memory.cache = "16M"', 'memory.data = "16M"', 'memory.dirty = "32M"']
         directory.mkdir()
         (directory / "plexus.toml").write_text("\n".join([*lines, options, ""]))
 
@@ -140,8 +140,8 @@ class Case(unittest.TestCase):
     def setUp(self):
         self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def daemon(self, options="", name="node"):
-        daemon = Daemon(self.scratch / name, options)
+    def daemon(self, options="", name="node", size="128M"):
+        daemon = Daemon(self.scratch / name, options, size)
         self.addCleanup(daemon.kill)
         daemon.start()
         return daemon

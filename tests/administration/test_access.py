@@ -16,7 +16,7 @@ PUBLIC = {("get", "/v1/login"), ("post", "/v1/login"), ("post", "/v1/first-login
 READ_ONLY_CHANGES = {("post", "/v1/logout"), ("put", "/v1/session/password")}
 SECRET_READS = re.compile("/v1/(backup|support-bundle|administrators|api-tokens|alert-sinks|files)(/|$)")
 # Generated input to these could reach other hosts, devices or directories of the machine.
-OUTSIDE = "^/v1/(alert-sinks|cluster|disks|drives|setup|network|addresses)"
+OUTSIDE = "^/v1/(alert-sinks|audits|cluster|disks|drives|setup|network|addresses)"
 
 
 class Access(Case):
@@ -134,7 +134,7 @@ class Access(Case):
         lists = ["users", "shares", "exports", "filesystems", "administrators", "api-tokens", "alert-sinks"]
 
         def state(daemon):
-            return [re.sub(r'"id": \d+', "", json.dumps(daemon.get(f"/v1/{name}"))) for name in lists]
+            return [re.sub(r'"(id|inodes)": \d+', "", json.dumps(daemon.get(f"/v1/{name}"))) for name in lists]
 
         before, damaged = state(new), json.loads(backup.read_text())
         damaged["content"]["tables"]["users"] += " "

@@ -104,6 +104,28 @@ class Monitoring(Case):
         issue(90)
         wait_for("its end", lambda: not daemon.alerts())
 
+    def test_lack_of_space_and_damage_raise_alerts(self):
+        daemon = self.daemon('drives = 3\nprotection = "2+1"\nscrub.period = 0', size="64M")
+        s3, content = daemon.s3(daemon.s3_key()), os.urandom(MIB)
+        s3.create_bucket(Bucket="bucket")
+        keys = []
+        while (space := daemon.get("/v1/status")["capacity"])["available"] > space["usable"] * 0.09:
+            keys.append(str(len(keys)))
+            s3.put_object(Bucket="bucket", Key=keys[-1], Body=content)
+        wait_for("the alert", lambda: daemon.alerts() == {"nearly_full"})
+        for key in keys[1:]:
+            s3.delete_object(Bucket="bucket", Key=key)
+        wait_for("its end", lambda: not daemon.alerts())
+
+        chunk = next(it for it in daemon.get("/v1/placement?path=default/buckets/bucket/0")["chunks"] if it["index"] == 0)
+        daemon.kill()
+        with open(chunk["file"], "r+b") as file:
+            file.seek(chunk["offset"])
+            file.write(bytes(16))
+        daemon.start()
+        self.assertEqual(s3.get_object(Bucket="bucket", Key="0")["Body"].read(), content)
+        wait_for("the alert", lambda: daemon.alerts() == {"damage_found"})
+
     def test_status_says_lost_after_fsck(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"\nscrub.period = 0')
         s3 = daemon.s3(daemon.s3_key())

@@ -163,6 +163,13 @@ impl Checker {
     }
 }
 
+/// A node that is no longer the owner cannot learn of a later, clean check.
+impl Drop for Checker {
+    fn drop(&mut self) {
+        alerts::clear("damage_found", "fsck");
+    }
+}
+
 /// The map of a shard as it is stored, and what of it was read.
 struct Stored(View, Arc<AtomicU64>);
 

@@ -293,7 +293,7 @@ impl Control for Front {
         request: admin::CreateAdministrator,
     ) -> Result<admin::Administrator, ControlError> {
         let created = self.state.accounts.create(request, false).await?;
-        self.state.logins.keep_first_password();
+        drop(self.state.logins.keep_first_password());
         self.state.logins.unlock(&created.name);
         Ok(created.report())
     }

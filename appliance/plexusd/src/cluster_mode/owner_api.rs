@@ -65,9 +65,11 @@ impl OwnerAdmin {
             faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
             faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
         }
-        for (node, report) in reports.iter().filter(|(_, report)| report.failed_voter.is_some()) {
-            let voters = topology.layout.iter().flat_map(|layout| &layout.voters);
-            for voter in voters.filter(|voter| Some(voter.id) == report.failed_voter) {
+        for voter in topology.layout.iter().flat_map(|layout| &layout.voters) {
+            let node = node_of_drive(voter.drive);
+            let Some(report) = reports.get(&node) else { continue };
+            let can_vote = report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote);
+            if report.failed_voter == Some(voter.id) || !can_vote {
                 let reason =
                     format!("the voter of node {node} has failed, so its metadata replica is out of service");
                 faults.push(DriveFault { drive: drive_number(voter.drive), reason, repaired: false });

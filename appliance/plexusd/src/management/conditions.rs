@@ -19,6 +19,10 @@ const SKEW_US_MAX: u64 = 400_000;
 /// Longer than a fail-over or a restart.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 
+/// The kinds that [`StorageRules`] and [`drives`] raise.
+pub(super) const STORAGE_KINDS: [&str; 7] =
+    ["degraded", "data_lost", "nearly_full", "damage_found", "drive_down", "drive_failing", "drive_slow"];
+
 pub(super) fn alert(kind: &str, subject: &str, is_critical: bool, message: impl Into<String>) -> Alert {
     let severity = if is_critical { Severity::Critical } else { Severity::Warning };
     Alert { kind: kind.to_owned(), subject: subject.to_owned(), severity, message: message.into(), since: 0 }

@@ -81,23 +81,23 @@ impl Logins {
         let (failures, keeping) = (Arc::default(), Mutex::default());
         let logins =
             Logins { accounts, sessions, failures, first_password: data.join(FIRST_PASSWORD), keeping };
-        logins.keep_first_password();
+        if let Err(error) = logins.keep_first_password() {
+            tracing::warn!(%error, "cannot update {}; will retry", logins.first_password.display());
+        }
         Ok(logins)
     }
 
-    /// Makes the file of the first password exist while no administrator has the admin role, and only then.
-    pub(super) fn keep_first_password(&self) {
+    /// Makes the file of the first password exist while no administrator has the admin role, and only then. The
+    /// monitor repeats this, and a file that is left over opens nothing.
+    pub(super) fn keep_first_password(&self) -> std::io::Result<()> {
         let (_keeping, path) = (self.keeping.lock(), &self.first_password);
-        let result = match (self.accounts.has_admin(), path.exists()) {
+        match (self.accounts.has_admin(), path.exists()) {
             (true, true) => std::fs::remove_file(path),
             (false, false) => {
                 let password = [(); 4].map(|()| random_text(5)).join("-");
                 env::durable::replace_secret(path, format!("{password}\n").as_bytes())
             }
             _ => Ok(()),
-        };
-        if let Err(error) = result {
-            tracing::debug!(%error, "cannot update {}", path.display());
         }
     }
 
@@ -114,7 +114,7 @@ impl Logins {
         }
         let account =
             self.accounts.create(CreateAdministrator { name, role: Role::Admin, password }, true).await?;
-        self.keep_first_password();
+        drop(self.keep_first_password());
         self.begin_session(account).await
     }
 

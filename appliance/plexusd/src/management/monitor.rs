@@ -1,7 +1,8 @@
 //! Checks for alerts, and logs and sends their changes.
 //!
 //! One node of a cluster reports: the owner, or without one the lowest node that is up. The others copy its
-//! findings, so whichever reports next knows what has been sent.
+//! findings. A node that begins to report collects these copies, and a former reporter hands over what it sent, so
+//! that an alert is neither repeated nor left without its end.
 
 use super::certificate::expiry_of;
 use super::conditions::{self, StorageRules};
@@ -10,9 +11,11 @@ use super::sinks::Change;
 use super::{Front, State};
 use admin::{Alert, Control, ErrorKind, Event, Health};
 use env::Clock;
+use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -65,6 +68,10 @@ impl Findings {
 #[derive(Default)]
 pub(super) struct Active {
     findings: Mutex<Findings>,
+    /// Whether the findings are this node's own.
+    is_reporting: AtomicBool,
+    /// The alerts of this node's last report, until the next reporter has fetched them.
+    to_hand_over: Mutex<Vec<Alert>>,
     health: Mutex<Option<Health>>,
     wanted: Notify,
 }
@@ -74,8 +81,9 @@ impl Active {
         self.findings.lock().list()
     }
 
-    pub(super) fn findings(&self) -> Findings {
-        self.findings.lock().clone()
+    /// The findings, if they are this node's own.
+    pub(super) fn reported(&self) -> Option<Findings> {
+        self.is_reporting.load(Ordering::Acquire).then(|| self.findings.lock().clone())
     }
 
     pub(super) fn check_soon(&self) {
@@ -90,8 +98,30 @@ impl Active {
     }
 }
 
+/// What a node tells the reporting node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeAlerts {
+    node: u32,
+    local: Vec<Alert>,
+    /// Alerts that an earlier reporter has sent as raised.
+    sent: Vec<Alert>,
+}
+
+fn reporter(node: &ClusterNode) -> Option<u32> {
+    node.owner().or_else(|| node.reports().into_keys().min())
+}
+
+pub(super) fn node_alerts(state: &State, reporter_is_new: bool) -> Option<NodeAlerts> {
+    let node = state.node()?;
+    let mut sent = if reporter_is_new { state.alerts.list() } else { Vec::new() };
+    if reporter(node) != Some(node.id()) {
+        sent.append(&mut state.alerts.to_hand_over.lock());
+    }
+    Some(NodeAlerts { node: node.id(), local: local_alerts(state), sent })
+}
+
 /// The alerts that only this node can see.
-pub(super) fn local_alerts(state: &State) -> Vec<Alert> {
+fn local_alerts(state: &State) -> Vec<Alert> {
     let raised = telemetry::alerts::raised().into_iter().map(|it| {
         conditions::alert(
             it.kind,
@@ -137,7 +167,7 @@ pub(super) async fn run(front: Front) {
     let mut monitor = Monitor { front, rules: StorageRules::default(), last_owner: now, last_status: now };
     loop {
         sleep(PAUSE_MIN).await;
-        state.logins.keep_first_password();
+        drop(state.logins.keep_first_password());
         state.certificate.iter().for_each(|certificate| certificate.reload());
         monitor.check().await;
         drop(timeout(PERIOD - PAUSE_MIN, state.alerts.wanted.notified()).await);
@@ -147,8 +177,8 @@ pub(super) async fn run(front: Front) {
 impl Monitor {
     async fn check(&mut self) {
         let state = self.front.state.clone();
-        let mut findings = state.alerts.findings();
-        let before = findings.list();
+        let mut findings = state.alerts.findings.lock().clone();
+        let mut before = findings.list();
         let (mut own_id, mut has_owner) = (0, true);
         findings.availability.clear();
         if let Some(peers) = &state.peers {
@@ -158,22 +188,52 @@ impl Monitor {
                 self.last_owner = Instant::now();
             }
             let members: Vec<u32> = topology.members().map(|member| member.id).collect();
-            let reporter = owner.or_else(|| members.iter().copied().filter(|id| node.is_up(*id)).min());
-            if let Some(reporter) = reporter.filter(|id| *id != own_id) {
+            if let Some(reporter) = reporter(node).filter(|id| *id != own_id) {
+                state.alerts.is_reporting.store(false, Ordering::Release);
                 self.last_status = Instant::now();
                 if let Some(copy) = peers.ask(reporter, Question::Alerts).await {
                     *state.alerts.findings.lock() = copy;
                 }
                 return;
             }
-            let down = members.iter().filter(|id| !node.is_up(**id));
-            findings.availability.extend(down.filter_map(|id| conditions::node(*id, node.silence_of(*id))));
-            findings.availability.extend(conditions::owner(self.last_owner.elapsed()));
             findings.local.retain(|id, _| members.contains(id));
-            findings.local.extend(peers.ask_all::<(u32, Vec<Alert>)>(Question::LocalAlerts).await.0);
+            let is_new = !state.alerts.is_reporting.load(Ordering::Acquire);
+            for NodeAlerts { node, local, sent } in peers.ask_all(Question::NodeAlerts { is_new }).await.0 {
+                findings.local.insert(node, local);
+                for alert in sent {
+                    if !before.iter().any(|it| it.kind == alert.kind && it.subject == alert.subject) {
+                        before.push(alert);
+                    }
+                }
+            }
+            // An outage that has been reported goes on, however briefly this node has seen it.
+            let seen = |kind: &str, subject: &str, duration| {
+                if before.iter().any(|it| it.kind == kind && it.subject == subject) {
+                    Duration::MAX
+                } else {
+                    duration
+                }
+            };
+            for id in members.into_iter().filter(|id| !node.is_up(*id)) {
+                let silence = seen("node_down", &format!("node {id}"), node.silence_of(id));
+                findings.availability.extend(conditions::node(id, silence));
+            }
+            if !has_owner {
+                findings.availability.extend(conditions::owner(seen(
+                    "no_owner",
+                    "cluster",
+                    self.last_owner.elapsed(),
+                )));
+            }
         }
         findings.local.insert(own_id, local_alerts(&state));
         let failure = if has_owner { self.check_storage(&mut findings).await.err() } else { None };
+        if !has_owner || failure.is_some() {
+            let is_unchecked = |alert: &&Alert| {
+                conditions::STORAGE_KINDS.contains(&alert.kind.as_str()) && alert.subject != "fsck"
+            };
+            findings.storage = before.iter().filter(is_unchecked).cloned().collect();
+        }
         if failure.is_none() {
             self.last_status = Instant::now();
         }
@@ -181,7 +241,9 @@ impl Monitor {
             .availability
             .extend(conditions::status(failure.as_deref().map(|why| (self.last_status.elapsed(), why))));
         let changes = findings.compare(&before, state.now());
+        *state.alerts.to_hand_over.lock() = findings.list();
         *state.alerts.findings.lock() = findings;
+        state.alerts.is_reporting.store(true, Ordering::Release);
         state.sinks.enqueue(&changes);
         for Change { state: change, alert } in changes {
             tracing::info!(kind = alert.kind, "alert {change}: {}", alert.message);

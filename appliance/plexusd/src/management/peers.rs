@@ -21,10 +21,12 @@ pub(super) enum Question {
     Events {
         limit: usize,
     },
-    /// The alerts of the cluster, as the node last determined them.
+    /// The alerts of the cluster, if the node reports them.
     Alerts,
-    /// The alerts that only the node itself can see, with its id.
-    LocalAlerts,
+    /// From the reporting node, which `is_new` in that role: a [`monitor::NodeAlerts`].
+    NodeAlerts {
+        is_new: bool,
+    },
     Performance {
         seconds: u32,
     },
@@ -95,10 +97,9 @@ impl Handler<Question, Reply> for State {
                 let events = self.events.newest(limit.min(event_log::LIMIT_MAX as usize)).await;
                 events.ok().and_then(|events| serde_json::to_string(&events).ok())
             }
-            Question::Alerts => serde_json::to_string(&self.alerts.findings()).ok(),
-            Question::LocalAlerts => {
-                let id = self.node().map_or(0, |node| node.id());
-                serde_json::to_string(&(id, monitor::local_alerts(self))).ok()
+            Question::Alerts => self.alerts.reported().and_then(|it| serde_json::to_string(&it).ok()),
+            Question::NodeAlerts { is_new } => {
+                serde_json::to_string(&monitor::node_alerts(self, is_new)).ok()
             }
             Question::Performance { seconds } => serde_json::to_string(&self.history.recent(seconds)).ok(),
         };
