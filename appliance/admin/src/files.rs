@@ -38,6 +38,8 @@ pub struct FileEntry {
     pub size: u64,
     /// The permission bits, with setuid, setgid and sticky.
     pub mode: u16,
+    /// Whether it has an ACL beside its mode.
+    pub acl: bool,
     /// The owner.
     pub uid: u32,
     /// The group.

@@ -19,18 +19,34 @@ export function variable(name) {
  * @param {(page: Page) => Promise<void>} test
  */
 export async function inBrowser(test) {
-  const candidates = variable("PATH").split(delimiter).flatMap((dir) => [join(dir, "chromium"), join(dir, "chromium-browser")]);
-  const executablePath = process.env.CHROMIUM ?? candidates.find(existsSync) ?? assert.fail("chromium is not installed");
+  const candidates = variable("PATH")
+    .split(delimiter)
+    .flatMap((dir) => [join(dir, "chromium"), join(dir, "chromium-browser")]);
+  const executablePath =
+    process.env.CHROMIUM ?? candidates.find(existsSync) ?? assert.fail("chromium is not installed");
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
-  const context = await browser.newContext({ viewport: { width: 1360, height: 860 }, locale: "en-GB", reducedMotion: "reduce" });
+  const context = await browser.newContext({
+    viewport: { width: 1360, height: 860 },
+    locale: "en-GB",
+    reducedMotion: "reduce",
+  });
   context.setDefaultTimeout(40_000);
   const page = await context.newPage();
   /** @type {string[]} */
   const problems = [];
   page.on("pageerror", (error) => problems.push(error.message));
-  page.on("dialog", (dialog) => void (problems.push(`a script opened a dialog: ${dialog.message()}`), dialog.dismiss()));
-  page.on("console", (message) => void (/Content.Security.Policy|Trusted/i.test(message.text()) && problems.push(message.text())));
-  page.on("request", (request) => void (new URL(request.url()).hostname === "127.0.0.1" || problems.push(`loaded ${request.url()}`)));
+  page.on(
+    "dialog",
+    (dialog) => void (problems.push(`a script opened a dialog: ${dialog.message()}`), dialog.dismiss()),
+  );
+  page.on(
+    "console",
+    (message) => void (/Content.Security.Policy|Trusted/i.test(message.text()) && problems.push(message.text())),
+  );
+  page.on(
+    "request",
+    (request) => void (new URL(request.url()).hostname === "127.0.0.1" || problems.push(`loaded ${request.url()}`)),
+  );
   try {
     await test(page);
     assert.deepEqual(problems, []);
@@ -71,7 +87,10 @@ export const row = (page, text) => page.getByRole("row").filter({ has: page.getB
  * @param {string} name
  */
 export async function visit(page, name) {
-  await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name: new RegExp(`^${name}( ?\\d+)?$`) }).click();
+  await page
+    .getByRole("navigation", { name: "Pages" })
+    .getByRole("link", { name: new RegExp(`^${name}( ?\\d+)?$`) })
+    .click();
   await page.getByRole("heading", { name, level: 1 }).waitFor();
 }
 
@@ -112,6 +131,9 @@ export async function firstLogin(page, url, data) {
   await page.goto(url);
   await page.getByRole("heading", { name: "Welcome to Plexus" }).waitFor();
   await screenshot(page, "first-login");
-  await submit(page, { "One-time password": readFileSync(join(data, "first-password"), "utf8").trim(), ...twice(PASSWORD) });
+  await submit(page, {
+    "One-time password": readFileSync(join(data, "first-password"), "utf8").trim(),
+    ...twice(PASSWORD),
+  });
   await page.getByRole("heading", { name: "How will this server be used?" }).waitFor();
 }

@@ -1,10 +1,25 @@
 // Forms a cluster of three new daemons in their consoles, and uses the pages that only a cluster has.
 
 import assert from "node:assert/strict";
-import { button, confirm, firstLogin, inBrowser, PASSWORD, row, screenshot, submit, variable, visit } from "./browser.js";
+import {
+  button,
+  confirm,
+  firstLogin,
+  inBrowser,
+  PASSWORD,
+  row,
+  screenshot,
+  submit,
+  variable,
+  visit,
+} from "./browser.js";
 
 /** @param {number} id */
-const node = (id) => ({ url: variable(`PLEXUS_URL_${id}`), data: variable(`PLEXUS_DATA_${id}`), address: variable(`PLEXUS_ADDRESS_${id}`) });
+const node = (id) => ({
+  url: variable(`PLEXUS_URL_${id}`),
+  data: variable(`PLEXUS_DATA_${id}`),
+  address: variable(`PLEXUS_ADDRESS_${id}`),
+});
 const ADDRESS = "This server's address (optional)";
 
 await inBrowser(async (page) => {

@@ -7,7 +7,19 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
-import { button, confirm, firstLogin, inBrowser, PASSWORD, row, screenshot, submit, twice, variable, visit } from "./browser.js";
+import {
+  button,
+  confirm,
+  firstLogin,
+  inBrowser,
+  PASSWORD,
+  row,
+  screenshot,
+  submit,
+  twice,
+  variable,
+  visit,
+} from "./browser.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -32,14 +44,18 @@ const otherUrl = `http://127.0.0.1:${/** @type {import("node:net").AddressInfo} 
  * @param {string} name
  * @param {Buffer} buffer
  */
-const upload = (page, name, buffer) => page.locator("input[type=file]").setInputFiles({ name, mimeType: "text/html", buffer });
+const upload = (page, name, buffer) =>
+  page.locator("input[type=file]").setInputFiles({ name, mimeType: "text/html", buffer });
 
 /**
  * @param {Page} page
  * @param {string} name
  */
 async function download(page, name) {
-  const [file] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: `Download ${name}` }).click()]);
+  const [file] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("link", { name: `Download ${name}` }).click(),
+  ]);
   return readFileSync(await file.path());
 }
 
@@ -73,7 +89,8 @@ async function share(page) {
   await button(page, "Copied").waitFor();
   const line = (await page.evaluate(() => navigator.clipboard.readText())).replace("USER", "ann");
   const env = { ...process.env, PASSWD: "ann's password" };
-  return (/** @type {string} */ commands, input = "") => execSync(`${line} -E -c '${commands}'`, { env, input, maxBuffer: 1 << 26, stdio: "pipe" });
+  return (/** @type {string} */ commands, input = "") =>
+    execSync(`${line} -E -c '${commands}'`, { env, input, maxBuffer: 1 << 26, stdio: "pipe" });
 }
 
 /**
@@ -153,7 +170,10 @@ async function namesAndContentsStayInert(page) {
   await upload(page, "page.html", script);
   const address = (await page.getByRole("link", { name: "Download page.html" }).getAttribute("href")) ?? "";
   // Going to the address saves the file, and leaves the console where it is.
-  const [saved] = await Promise.all([page.waitForEvent("download"), page.evaluate((to) => location.assign(to), address)]);
+  const [saved] = await Promise.all([
+    page.waitForEvent("download"),
+    page.evaluate((to) => location.assign(to), address),
+  ]);
   assert.equal(saved.suggestedFilename(), "page.html");
   assert.equal(await page.evaluate(() => localStorage.getItem("ran")), null);
   const headers = (await page.request.get(url + address)).headers();
@@ -168,8 +188,13 @@ async function otherOriginsAreRefused(page) {
   /** @param {string} route @param {string} method */
   async function sendForm(route, method) {
     await stranger.goto(otherUrl);
-    await stranger.setContent(`<form method="${method}" action="${url}${route}"><input name="path" value="projects/notes.txt"><button>Send</button></form>`);
-    const [response] = await Promise.all([stranger.waitForResponse((it) => it.url().startsWith(url)), stranger.getByRole("button").click()]);
+    await stranger.setContent(
+      `<form method="${method}" action="${url}${route}"><input name="path" value="projects/notes.txt"><button>Send</button></form>`,
+    );
+    const [response] = await Promise.all([
+      stranger.waitForResponse((it) => it.url().startsWith(url)),
+      stranger.getByRole("button").click(),
+    ]);
     assert.match((await response.request().headerValue("cookie")) ?? "", /plexus-session/);
     assert.equal(response.status(), 403, route);
   }
@@ -177,7 +202,11 @@ async function otherOriginsAreRefused(page) {
   await sendForm("/v1/drives/0/fail", "POST");
   await sendForm("/v1/files/content", "GET");
   await stranger.goto(otherUrl);
-  const read = (/** @type {string} */ to) => fetch(to, { credentials: "include" }).then(() => "read", () => "blocked");
+  const read = (/** @type {string} */ to) =>
+    fetch(to, { credentials: "include" }).then(
+      () => "read",
+      () => "blocked",
+    );
   assert.equal(await stranger.evaluate(read, `${url}/v1/status`), "blocked");
   await stranger.close();
   assert.equal((await page.request.get(`${url}/v1/files?path=projects/forged`)).status(), 404);
@@ -197,6 +226,7 @@ async function failAndReplaceADrive(page) {
   await row(page, "Drive 1").getByRole("button", { name: "Fail" }).click();
   await confirm(page, { "Type “drive 1” to confirm": "drive 1" });
   await row(page, "Drive 1").getByText("Failed").waitFor();
+  await page.getByRole("region", { name: "Rebuilding" }).waitFor();
   await screenshot(page, "drive-failed");
   await visit(page, "Alerts");
   await row(page, "Drive down").waitFor();
@@ -282,7 +312,9 @@ async function tour(page, prefix) {
     await visit(page, name);
     await page.waitForFunction(() => !document.querySelector(".loading"));
     assert.doesNotMatch(await page.locator("main").innerText(), /could not be|undefined|NaN/, name);
-    buttons.push(...(await page.locator("main button").evaluateAll((all) => all.map((it) => it.ariaLabel ?? it.textContent))));
+    buttons.push(
+      ...(await page.locator("main button").evaluateAll((all) => all.map((it) => it.ariaLabel ?? it.textContent))),
+    );
     await screenshot(page, `${prefix}-${name.toLowerCase().replaceAll(" ", "-")}`);
   }
   return buttons;
@@ -293,7 +325,14 @@ async function logOutAndReadOnly(page) {
   await button(page, "Dark theme").click();
   await button(page, "Log out").click();
   await page.getByRole("heading", { name: "Log in" }).waitFor();
-  for (const route of ["status", "users", "events", "backup", "files?path=projects", "files/content?path=projects/notes.txt"]) {
+  for (const route of [
+    "status",
+    "users",
+    "events",
+    "backup",
+    "files?path=projects",
+    "files/content?path=projects/notes.txt",
+  ]) {
     assert.equal((await page.request.get(`${url}/v1/${route}`)).status(), 403, route);
   }
   await submit(page, { Name: "viewer", Password: "not the password" });
@@ -301,7 +340,9 @@ async function logOutAndReadOnly(page) {
   await screenshot(page, "login");
   await submit(page, { Password: PASSWORD });
   await page.getByText("Read-only", { exact: true }).first().waitFor();
-  const changing = (await tour(page, "viewer")).filter((name) => !/^(Copy|Connect|\d+ (min|hour)|Last [\d,]+)$/.test(name ?? ""));
+  const changing = (await tour(page, "viewer")).filter(
+    (name) => !/^(Copy|Connect|\d+ (min|hour)|Last [\d,]+)$/.test(name ?? ""),
+  );
   assert.deepEqual(changing, []);
 }
 

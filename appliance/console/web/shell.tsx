@@ -102,7 +102,12 @@ function Account() {
         <strong>{current?.name}</strong>
         <small>{current?.role === "admin" ? "Administrator" : "Read-only"}</small>
       </div>
-      <Button label={dark ? "Light theme" : "Dark theme"} icon={dark ? icons.Sun : icons.Moon} look="icon" onClick={toggleTheme} />
+      <Button
+        label={dark ? "Light theme" : "Dark theme"}
+        icon={dark ? icons.Sun : icons.Moon}
+        look="icon"
+        onClick={toggleTheme}
+      />
       <Button label="Change your password" icon={icons.KeyRound} look="icon" onClick={changeOwnPassword} />
       <Button label="Log out" icon={icons.LogOut} look="icon" onClick={logOut} />
     </div>
@@ -127,7 +132,13 @@ export function Shell() {
       <aside className={menuOpen ? "open" : undefined}>
         <div className="brand">
           <img src={logo} alt="" /> Plexus
-          <Button label="Menu" icon={icons.Menu} look="icon" aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)} />
+          <Button
+            label="Menu"
+            icon={icons.Menu}
+            look="icon"
+            aria-expanded={menuOpen}
+            onClick={() => setMenuOpen(!menuOpen)}
+          />
         </div>
         <nav aria-label="Pages" onClick={() => setMenuOpen(false)}>
           {SECTIONS.map(([section, entries]) => (
@@ -146,7 +157,9 @@ export function Shell() {
         <Account />
       </aside>
       <main ref={main} tabIndex={-1}>
-        {error instanceof ApiError && error.kind === "unreachable" && <Notice tone="critical">The server does not answer. The console keeps trying.</Notice>}
+        {error instanceof ApiError && error.kind === "unreachable" && (
+          <Notice tone="critical">The server does not answer. The console keeps trying.</Notice>
+        )}
         <Boundary key={page}>
           {View ? (
             <View />

@@ -55,7 +55,7 @@ fn entry(name: String, attr: &Attr) -> FileEntry {
         _ => FileType::Special,
     };
     let &Attr { size, mode: Mode(mode), uid, gid, .. } = attr;
-    FileEntry { name, kind, size, mode, uid, gid, modified: attr.mtime.seconds }
+    FileEntry { name, kind, size, mode, acl: attr.acl.is_some(), uid, gid, modified: attr.mtime.seconds }
 }
 
 /// A new file belongs to the owner and group of its directory, who could otherwise not change it.

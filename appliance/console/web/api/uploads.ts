@@ -19,24 +19,31 @@ export const uploads = createStore<Upload[]>([]);
 let lastId = 0;
 
 const isActive = (upload: Upload) => upload.state === "waiting" || upload.state === "sending";
-const update = (id: number, change: Partial<Upload>) => uploads.set(uploads.get().map((it) => (it.id === id ? { ...it, ...change } : it)));
+const update = (id: number, change: Partial<Upload>) =>
+  uploads.set(uploads.get().map((it) => (it.id === id ? { ...it, ...change } : it)));
 const forget = (id: number) => uploads.set(uploads.get().filter((it) => it.id !== id));
 
-export const contentUrl = (query: Record<string, string>) => `/v1/files/content?${new URLSearchParams(query).toString()}`;
+export const contentUrl = (query: Record<string, string>) =>
+  `/v1/files/content?${new URLSearchParams(query).toString()}`;
 
 /** Uses XMLHttpRequest, because fetch reports no progress. */
 function send({ id, file, path, replace }: Upload) {
   return new Promise<void>((resolve, reject) => {
     const request = new XMLHttpRequest();
     request.open("PUT", contentUrl({ path, replace: String(replace) }));
-    Object.entries({ ...REQUEST_HEADER, "Content-Type": "application/octet-stream" }).forEach((header) => request.setRequestHeader(...header));
+    Object.entries({ ...REQUEST_HEADER, "Content-Type": "application/octet-stream" }).forEach((header) =>
+      request.setRequestHeader(...header),
+    );
     request.responseType = "json";
     request.upload.onprogress = (event) => update(id, { sent: event.loaded });
     request.onabort = () => resolve();
-    request.onerror = () => reject(new ApiError(unreachable().kind, "The connection ended before the file was stored."));
+    request.onerror = () =>
+      reject(new ApiError(unreachable().kind, "The connection ended before the file was stored."));
     request.onload = () =>
-      request.status === 200 ? resolve() : reject(errorOf(request.response, request.status, request.getResponseHeader("WWW-Authenticate") !== null));
-    update(id, { state: "sending", abort: () => request.abort() });
+      request.status === 200
+        ? resolve()
+        : reject(errorOf(request.response, request.status, request.getResponseHeader("WWW-Authenticate") !== null));
+    update(id, { abort: () => request.abort() });
     request.send(file);
   });
 }
@@ -45,7 +52,11 @@ async function sendNext() {
   const next = uploads.get().find((it) => it.state === "waiting");
   if (!next || uploads.get().some((it) => it.state === "sending")) return;
   try {
-    await send(next);
+    update(next.id, { state: "sending" });
+    // A browser may not read a refusal that comes while it is still sending.
+    const exists = !next.replace && (await fetch(contentUrl({ path: next.path }), { method: "HEAD" })).ok;
+    if (exists) throw new Error(`${next.path}: file exists`);
+    if (uploads.get().some((it) => it.id === next.id)) await send(next);
     forget(next.id);
   } catch (error) {
     const exists = messageOf(error).endsWith(": file exists");
@@ -56,11 +67,16 @@ async function sendNext() {
   void sendNext();
 }
 
-/** A file whose name is `taken` waits for the user's decision. */
-export function upload(directory: string, files: File[], taken: (name: string) => boolean) {
-  const added = files.map((file): Upload => {
-    return { id: ++lastId, file, path: `${directory}/${file.name}`, replace: false, state: taken(file.name) ? "exists" : "waiting", sent: 0 };
-  });
+/** A file whose name is taken waits for the user's decision. */
+export function upload(directory: string, files: File[]) {
+  const added = files.map((file): Upload => ({
+    id: ++lastId,
+    file,
+    path: `${directory}/${file.name}`,
+    replace: false,
+    state: "waiting",
+    sent: 0,
+  }));
   uploads.set([...uploads.get(), ...added]);
   void sendNext();
 }

@@ -14,11 +14,24 @@ import { PASSWORD_LENGTH_MIN } from "./login";
 type Role = Session["role"];
 
 const roleOf = (values: Values): Role => (values.text("role") === "admin" ? "admin" : "read_only");
-const RoleBadge = ({ role }: { role: Role }) => <Badge tone={role === "admin" ? "info" : "neutral"}>{role === "admin" ? "Administrator" : "Read-only"}</Badge>;
+const RoleBadge = ({ role }: { role: Role }) => (
+  <Badge tone={role === "admin" ? "info" : "neutral"}>{role === "admin" ? "Administrator" : "Read-only"}</Badge>
+);
 
 function RoleSelect({ role = "read_only" }: { role?: Role }) {
   const hint = "The read-only role sees the state and the settings, but no files, secrets or backups.";
-  return <Select label="Role" name="role" defaultValue={role} hint={hint} options={[["read_only", "Read-only"], ["admin", "Administrator"]]} />;
+  return (
+    <Select
+      label="Role"
+      name="role"
+      defaultValue={role}
+      hint={hint}
+      options={[
+        ["read_only", "Read-only"],
+        ["admin", "Administrator"],
+      ]}
+    />
+  );
 }
 
 export function changeOwnPassword() {
@@ -26,7 +39,9 @@ export function changeOwnPassword() {
     title: "Change your password",
     submit: "Change and log out",
     run: async (values) => {
-      await call(api.PUT("/v1/session/password", { body: { old_password: values.raw("old"), password: values.password() } }));
+      await call(
+        api.PUT("/v1/session/password", { body: { old_password: values.raw("old"), password: values.password() } }),
+      );
       session.set(null);
       return "Changed your password";
     },
@@ -67,7 +82,17 @@ function Logins() {
             rows={administrators}
             id={(it) => it.name}
             columns={[
-              ["Name", (it) => <span className="inline">{it.name}{it.name === me && <Badge>You</Badge>}{it.locked && <Badge tone="warning">Locked out</Badge>}</span>, "name"],
+              [
+                "Name",
+                (it) => (
+                  <span className="inline">
+                    {it.name}
+                    {it.name === me && <Badge>You</Badge>}
+                    {it.locked && <Badge tone="warning">Locked out</Badge>}
+                  </span>
+                ),
+                "name",
+              ],
               ["Role", (it) => <RoleBadge role={it.role} />],
               ["Created", (it) => dateTime(it.created)],
             ]}
@@ -75,10 +100,21 @@ function Logins() {
               <>
                 <Action label={`Edit login ${name}`} icon={Pencil} look="icon" submit="Save" run={save(name)}>
                   <RoleSelect role={role} />
-                  <Input label="New password" name="password" type="password" autoComplete="new-password" optional minLength={PASSWORD_LENGTH_MIN} hint="Saving also ends a lock-out." />
+                  <Input
+                    label="New password"
+                    name="password"
+                    type="password"
+                    autoComplete="new-password"
+                    optional
+                    minLength={PASSWORD_LENGTH_MIN}
+                    hint="Saving also ends a lock-out."
+                  />
                 </Action>
                 {name !== me && (
-                  <Remove what={`login ${name}`} run={() => call(api.DELETE("/v1/administrators/{name}", { params: { path: { name } } }))}>
+                  <Remove
+                    what={`login ${name}`}
+                    run={() => call(api.DELETE("/v1/administrators/{name}", { params: { path: { name } } }))}
+                  >
                     <p>{name} is logged out and cannot log in again.</p>
                   </Remove>
                 )}
@@ -100,7 +136,10 @@ function Tokens() {
       <>
         <Copyable label="Token" text={token} />
         <ShownOnce />
-        <Copyable label="Example" text={`curl -H ${quote(`Authorization: Bearer ${token}`)} ${quote(`${location.origin}/v1/status`)}`} />
+        <Copyable
+          label="Example"
+          text={`curl -H ${quote(`Authorization: Bearer ${token}`)} ${quote(`${location.origin}/v1/status`)}`}
+        />
       </>
     );
   }
@@ -118,7 +157,11 @@ function Tokens() {
           <Table
             rows={tokens}
             id={(it) => it.name}
-            empty={<Empty icon={Terminal} title="No API tokens">Scripts and Prometheus use a token instead of a password.</Empty>}
+            empty={
+              <Empty icon={Terminal} title="No API tokens">
+                Scripts and Prometheus use a token instead of a password.
+              </Empty>
+            }
             columns={[
               ["Name", (it) => it.name, "name"],
               ["Role", (it) => <RoleBadge role={it.role} />],
@@ -126,7 +169,11 @@ function Tokens() {
               ["Expires", (it) => (it.expires == null ? "Never" : dateTime(it.expires))],
             ]}
             actions={({ name }) => (
-              <Remove verb="Revoke" what={`token ${name}`} run={() => call(api.DELETE("/v1/api-tokens/{name}", { params: { path: { name } } }))}>
+              <Remove
+                verb="Revoke"
+                what={`token ${name}`}
+                run={() => call(api.DELETE("/v1/api-tokens/{name}", { params: { path: { name } } }))}
+              >
                 <p>Requests with this token are refused from now on.</p>
               </Remove>
             )}

@@ -5,7 +5,7 @@ import { useState } from "react";
 import { api, call, messageOf, useAlerts, useGet, useIsAdmin } from "../api/client";
 import { link } from "../route";
 import { ago, dateTime, sentence } from "../text/format";
-import { Badge, Button, Card, Empty, Notice, Page } from "../ui/basics";
+import { Badge, Button, Card, Empty, Message, Notice, Page } from "../ui/basics";
 import { Action, Remove, showDialog } from "../ui/dialog";
 import { Input, Select, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
@@ -14,16 +14,36 @@ function SinkFields() {
   return (
     <div className="columns">
       <Input label="Name" name="name" hint="An existing name replaces that recipient." />
-      <Select label="Send" name="severity" options={[["warning", "All alerts"], ["critical", "Critical alerts only"]]} />
+      <Select
+        label="Send"
+        name="severity"
+        options={[
+          ["warning", "All alerts"],
+          ["critical", "Critical alerts only"],
+        ]}
+      />
     </div>
   );
 }
 
-const common = (values: Values) => ({ name: values.text("name"), min_severity: values.text("severity") as "warning" | "critical" });
+const common = (values: Values) => ({
+  name: values.text("name"),
+  min_severity: values.text("severity") as "warning" | "critical",
+});
 
 async function addMail(values: Values) {
-  const server = { server: values.text("server"), port: values.optionalNumber("port"), security: values.text("security") as "starttls" | "tls" | "none" };
-  const mail = { ...server, user: values.optional("user"), password: values.raw("password") || undefined, from: values.text("from"), to: values.list("to") };
+  const server = {
+    server: values.text("server"),
+    port: values.optionalNumber("port"),
+    security: values.text("security") as "starttls" | "tls" | "none",
+  };
+  const mail = {
+    ...server,
+    user: values.optional("user"),
+    password: values.raw("password") || undefined,
+    from: values.text("from"),
+    to: values.list("to"),
+  };
   await call(api.PUT("/v1/alert-sinks", { body: { ...common(values), mail } }));
   return "Saved. Use Test to check it.";
 }
@@ -38,7 +58,9 @@ function TestButton({ name }: { name: string }) {
   const [busy, setBusy] = useState(false);
   async function test() {
     setBusy(true);
-    const { delivered, reply } = await call(api.POST("/v1/alert-sinks/{name}/test", { params: { path: { name } } })).catch((error) => ({
+    const { delivered, reply } = await call(
+      api.POST("/v1/alert-sinks/{name}/test", { params: { path: { name } } }),
+    ).catch((error) => ({
       delivered: false,
       reply: messageOf(error),
     }));
@@ -46,7 +68,9 @@ function TestButton({ name }: { name: string }) {
     showDialog(
       `Test of ${name}`,
       <Notice tone={delivered ? "good" : "critical"}>
-        <p><strong>{delivered ? "Delivered" : "Not delivered"}</strong></p>
+        <p>
+          <strong>{delivered ? "Delivered" : "Not delivered"}</strong>
+        </p>
         <code>{reply}</code>
       </Notice>,
     );
@@ -62,7 +86,15 @@ function Sinks() {
         <SinkFields />
         <div className="columns">
           <Input label="SMTP server" name="server" placeholder="smtp.example.com" />
-          <Select label="Encryption" name="security" options={[["starttls", "STARTTLS"], ["tls", "TLS"], ["none", "None"]]} />
+          <Select
+            label="Encryption"
+            name="security"
+            options={[
+              ["starttls", "STARTTLS"],
+              ["tls", "TLS"],
+              ["none", "None"],
+            ]}
+          />
           <Input label="Port" name="port" type="number" min={1} max={65535} optional />
         </div>
         <div className="columns">
@@ -88,7 +120,11 @@ function Sinks() {
           <Table
             rows={sinks}
             id={(it) => it.name}
-            empty={<Empty icon={Mail} title="Nobody is notified">Add a mail address or a webhook, so that a failed drive does not go unnoticed.</Empty>}
+            empty={
+              <Empty icon={Mail} title="Nobody is notified">
+                Add a mail address or a webhook, so that a failed drive does not go unnoticed.
+              </Empty>
+            }
             columns={[
               ["Name", (it) => it.name, "name"],
               ["Kind", (it) => sentence(it.kind)],
@@ -98,7 +134,11 @@ function Sinks() {
             actions={({ name }) => (
               <>
                 <TestButton name={name} />
-                <Remove verb="Remove" what={`recipient ${name}`} run={() => call(api.DELETE("/v1/alert-sinks/{name}", { params: { path: { name } } }))}>
+                <Remove
+                  verb="Remove"
+                  what={`recipient ${name}`}
+                  run={() => call(api.DELETE("/v1/alert-sinks/{name}", { params: { path: { name } } }))}
+                >
                   <p>It receives no more alerts.</p>
                 </Remove>
               </>
@@ -120,11 +160,15 @@ export function Alerts() {
             <Table
               rows={alerts}
               id={(it) => `${it.kind} ${it.subject}`}
-              empty={<Empty icon={BellOff} title="No active alerts">Plexus watches drives, nodes, space, clocks and certificates.</Empty>}
+              empty={
+                <Empty icon={BellOff} title="No active alerts">
+                  Plexus watches drives, nodes, space, clocks and certificates.
+                </Empty>
+              }
               columns={[
                 ["Severity", (it) => <Badge tone={it.severity}>{sentence(it.severity)}</Badge>],
                 ["Alert", (it) => sentence(it.kind), "name"],
-                ["Message", (it) => it.message, "wide"],
+                ["Message", (it) => <Message text={it.message} />, "wide"],
                 ["Since", (it) => <span title={dateTime(it.since)}>{ago(it.since)}</span>],
               ]}
             />

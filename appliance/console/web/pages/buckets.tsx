@@ -21,8 +21,13 @@ function BucketList() {
   const [query, endpoint] = [useGet("/v1/buckets"), useEndpoint("s3")];
   async function publish({ text }: Values) {
     // The route also changes a bucket, which this must not do.
-    if (query.data?.buckets.some((it) => it.name === text("name"))) throw new Error(`The bucket ${text("name")} exists already.`);
-    await call(api.PUT("/v1/buckets", { body: { name: text("name"), filesystem: text("filesystem"), path: text("path"), owner: text("owner") } }));
+    if (query.data?.buckets.some((it) => it.name === text("name")))
+      throw new Error(`The bucket ${text("name")} exists already.`);
+    await call(
+      api.PUT("/v1/buckets", {
+        body: { name: text("name"), filesystem: text("filesystem"), path: text("path"), owner: text("owner") },
+      }),
+    );
     return `Published bucket ${text("name")}`;
   }
   const add = (
@@ -43,16 +48,31 @@ function BucketList() {
             rows={buckets}
             id={(it) => it.name}
             text={(it) => `${it.name} ${it.owner ?? ""}`}
-            empty={<Empty icon={Archive} title="No buckets">Publish an existing directory, or create a bucket with an S3 client.</Empty>}
+            empty={
+              <Empty icon={Archive} title="No buckets">
+                Publish an existing directory, or create a bucket with an S3 client.
+              </Empty>
+            }
             columns={[
               ["Name", (it) => it.name, "name"],
               ["Directory", (it) => <Location {...it} />],
               ["Owner", (it) => it.owner ?? "The directory is gone"],
-              ["Client command", (it) => endpoint && <Copyable text={`aws --endpoint-url ${quote(s3Url(endpoint))} s3 ls ${quote(`s3://${it.name}`)}`} />, "wide"],
+              [
+                "Client command",
+                (it) =>
+                  endpoint && (
+                    <Copyable text={`aws --endpoint-url ${quote(s3Url(endpoint))} s3 ls ${quote(`s3://${it.name}`)}`} />
+                  ),
+                "wide",
+              ],
             ]}
             actions={({ name, published }) =>
               published && (
-                <Remove verb="Remove" what={`bucket ${name}`} run={() => call(api.DELETE("/v1/buckets/{name}", { params: { path: { name } } }))}>
+                <Remove
+                  verb="Remove"
+                  what={`bucket ${name}`}
+                  run={() => call(api.DELETE("/v1/buckets/{name}", { params: { path: { name } } }))}
+                >
                   <p>S3 clients no longer reach the directory. The files stay.</p>
                 </Remove>
               )
@@ -75,14 +95,26 @@ function Keys() {
         <Copyable label="Access key" text={access_key} />
         <Copyable label="Secret key" text={secret_key ?? ""} />
         <ShownOnce />
-        {endpoint && <Copyable label="Client commands" text={`${variables}\naws --endpoint-url ${quote(s3Url(endpoint))} s3 ls`} />}
+        {endpoint && (
+          <Copyable label="Client commands" text={`${variables}\naws --endpoint-url ${quote(s3Url(endpoint))} s3 ls`} />
+        )}
       </>
     );
   }
   const add = (
     <Action label="Create key" icon={Plus} submit="Create" run={create}>
-      <Input label="Account" name="name" hint="A new name creates an account. An account owns buckets and can have several keys." />
-      <Input label="File user" name="user" optional placeholder="nobody" hint="The system user, by name or id, as which the account uses files." />
+      <Input
+        label="Account"
+        name="name"
+        hint="A new name creates an account. An account owns buckets and can have several keys."
+      />
+      <Input
+        label="File user"
+        name="user"
+        optional
+        placeholder="nobody"
+        hint="The system user, by name or id, as which the account uses files."
+      />
       <Input label="Mail address" name="email" type="email" optional hint="Grants can name the account by it." />
     </Action>
   );
@@ -94,7 +126,11 @@ function Keys() {
             rows={keys}
             id={(it) => it.access_key}
             text={(it) => `${it.name} ${it.access_key}`}
-            empty={<Empty icon={KeyRound} title="No access keys">An S3 client signs its requests with an access key.</Empty>}
+            empty={
+              <Empty icon={KeyRound} title="No access keys">
+                An S3 client signs its requests with an access key.
+              </Empty>
+            }
             columns={[
               ["Account", (it) => it.name, "name"],
               ["Access key", (it) => <Copyable text={it.access_key} />],
@@ -102,7 +138,10 @@ function Keys() {
               ["Mail address", (it) => it.email ?? NONE],
             ]}
             actions={({ access_key }) => (
-              <Remove what={`key ${access_key}`} run={() => call(api.DELETE("/v1/s3/keys/{access_key}", { params: { path: { access_key } } }))}>
+              <Remove
+                what={`key ${access_key}`}
+                run={() => call(api.DELETE("/v1/s3/keys/{access_key}", { params: { path: { access_key } } }))}
+              >
                 <p>Clients that use this key are refused from now on. The account's buckets stay.</p>
               </Remove>
             )}
@@ -116,7 +155,11 @@ function Keys() {
 export function Buckets() {
   const endpoint = useEndpoint("s3");
   return (
-    <Page title="S3 buckets" about="A bucket is a directory and an object is a file, so other protocols see the same data." actions={endpoint && <Copyable text={s3Url(endpoint)} />}>
+    <Page
+      title="S3 buckets"
+      about="A bucket is a directory and an object is a file, so other protocols see the same data."
+      actions={endpoint && <Copyable text={s3Url(endpoint)} />}
+    >
       <Reachability protocol="S3" endpoint={endpoint} />
       <BucketList />
       <Keys />

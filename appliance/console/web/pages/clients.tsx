@@ -20,22 +20,48 @@ export function Clients() {
         <Loaded query={query}>
           {({ clients, unreachable }) => (
             <>
-              {unreachable.length > 0 && <Notice tone="warning">Not included, for lack of an answer: node {unreachable.join(", ")}.</Notice>}
+              {unreachable.length > 0 && (
+                <Notice tone="warning">Not included, for lack of an answer: node {unreachable.join(", ")}.</Notice>
+              )}
               <Table
                 rows={clients}
                 id={(it) => it.id}
                 text={(it) => `${it.protocol} ${it.address ?? ""} ${it.user ?? ""}`}
-                empty={<Empty icon={MonitorSmartphone} title="No client is connected">Clients appear here when they mount a filesystem or open a share.</Empty>}
+                empty={
+                  <Empty icon={MonitorSmartphone} title="No client is connected">
+                    Clients appear here when they mount a filesystem or open a share.
+                  </Empty>
+                }
                 columns={[
-                  ["Address", (it) => <>{it.address ?? "Disconnected"}{it.node != null && <small>at node {it.node}</small>}</>, "name"],
+                  [
+                    "Address",
+                    (it) => (
+                      <>
+                        {it.address ?? "Disconnected"}
+                        {it.node != null && <small>at node {it.node}</small>}
+                      </>
+                    ),
+                    "name",
+                  ],
                   ["Protocol", (it) => <Badge tone="info">{it.protocol.toUpperCase()}</Badge>],
                   ["User", (it) => it.user ?? NONE],
                   ["Open files", (it) => count(it.open_files), "number"],
                   ["Connected", (it) => <span title={dateTime(it.since)}>{ago(it.since)}</span>],
                 ]}
                 actions={({ id, address }) => (
-                  <Action label="Disconnect" title={`Disconnect ${address ?? id}`} icon={Unplug} look="small" submit="Disconnect" danger run={close(id)}>
-                    <p>Its open files, locks and leases end, and changes that it has not sent yet are lost. It can connect again.</p>
+                  <Action
+                    label="Disconnect"
+                    title={`Disconnect ${address ?? id}`}
+                    icon={Unplug}
+                    look="small"
+                    submit="Disconnect"
+                    danger
+                    run={close(id)}
+                  >
+                    <p>
+                      Its open files, locks and leases end, and changes that it has not sent yet are lost. It can
+                      connect again.
+                    </p>
                   </Action>
                 )}
               />

@@ -5,7 +5,7 @@ import { useState } from "react";
 import { api, call, useAlerts, useGet, useStatus, type Reply, type Status } from "../api/client";
 import { link } from "../route";
 import { ago, bytes, count, duration, plural } from "../text/format";
-import { Card, Facts, Meter, Notice, Page, Segments, TONE_ICONS } from "../ui/basics";
+import { Card, Facts, Message, Meter, Notice, Page, Segments, TONE_ICONS } from "../ui/basics";
 import { Chart } from "../ui/chart";
 import { Loaded } from "../ui/table";
 import { DataMovement } from "./layout";
@@ -47,7 +47,7 @@ function Tiles({ status }: { status: Status }) {
         <small>
           {survives === 0
             ? `Losing a ${cluster ? "node" : "drive"} now can lose data.`
-            : `${plural(survives, cluster ? "more node" : "more drive")} can fail without loss of data.`}
+            : `Any ${plural(survives, cluster ? "node" : "drive")} can fail safely.`}
         </small>
       </a>
       <a className="card tile" href={link("drives")}>
@@ -55,7 +55,10 @@ function Tiles({ status }: { status: Status }) {
         <strong>
           {count(drives?.filter((drive) => drive.state === "serving").length)} of {count(drives?.length)}
         </strong>
-        <small>{cluster ? `${cluster.nodes_up} of ${cluster.nodes} nodes up, protection ${cluster.protection}` : "On a single server."}</small>
+        <small>
+          {cluster ? `${cluster.nodes_up} of ${cluster.nodes} nodes up` : "Single server"}
+          {status.layout && `, protection ${status.layout.protection}`}
+        </small>
       </a>
     </div>
   );
@@ -71,9 +74,16 @@ function Performance() {
     refetchInterval: seconds > 300 ? 10_000 : 2000,
     placeholderData: keepPreviousData,
   });
-  const periods: [number, string][] = [[60, "1 min"], [300, "5 min"], [3600, "1 hour"]];
+  const periods: [number, string][] = [
+    [60, "1 min"],
+    [300, "5 min"],
+    [3600, "1 hour"],
+  ];
   return (
-    <Card title="Performance" actions={<Segments label="Period" value={seconds} options={periods} onChange={setSeconds} />}>
+    <Card
+      title="Performance"
+      actions={<Segments label="Period" value={seconds} options={periods} onChange={setSeconds} />}
+    >
       <Loaded query={query}>
         {({ samples, unreachable }) => {
           const of = (pick: (load: Load) => number | null | undefined) => ({
@@ -87,12 +97,22 @@ function Performance() {
           const rate = (value: number) => `${bytes(value)}/s`;
           return (
             <>
-              {unreachable.length > 0 && <Notice tone="warning">Not included, for lack of an answer: node {unreachable.join(", ")}.</Notice>}
+              {unreachable.length > 0 && (
+                <Notice tone="warning">Not included, for lack of an answer: node {unreachable.join(", ")}.</Notice>
+              )}
               <div className="charts">
                 <Chart title="Read" binary format={rate} {...of((load) => load.read_bytes_per_second)} />
                 <Chart title="Write" binary format={rate} {...of((load) => load.write_bytes_per_second)} />
-                <Chart title="Operations" format={(value) => `${count(value)}/s`} {...of((load) => load.operations_per_second)} />
-                <Chart title="Mean latency" format={(value) => `${count(value)} ms`} {...of((load) => load.latency_ms)} />
+                <Chart
+                  title="Operations"
+                  format={(value) => `${count(value)}/s`}
+                  {...of((load) => load.operations_per_second)}
+                />
+                <Chart
+                  title="Mean latency"
+                  format={(value) => `${count(value)} ms`}
+                  {...of((load) => load.latency_ms)}
+                />
               </div>
             </>
           );
@@ -111,7 +131,7 @@ function Details({ status }: { status: Status }) {
         <Facts
           facts={[
             ["Last full scrub", background.scrubbed.since ? ago(background.scrubbed.since) : "Not finished yet"],
-            ["Damage found and repaired", `${count(integrity.found)} found, ${count(integrity.repaired)} repaired`],
+            ["Damaged blocks found", count(integrity.found)],
             ["Rebuilt since the start", bytes(background.rebuilt.bytes)],
             ["Raw space used", `${bytes(status.capacity.used)} of ${bytes(status.capacity.total)}`],
           ]}
@@ -142,7 +162,7 @@ export function Dashboard() {
         <div className="stack tight">
           {alerts.slice(0, ALERTS_SHOWN).map((alert) => (
             <Notice key={`${alert.kind} ${alert.subject}`} tone={alert.severity}>
-              {alert.message}
+              <Message text={alert.message} />
             </Notice>
           ))}
           {alerts.length > ALERTS_SHOWN && <a href={link("alerts")}>All {alerts.length} alerts</a>}

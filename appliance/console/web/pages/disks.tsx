@@ -25,10 +25,27 @@ function Use({ disk }: { disk: Disk }) {
 }
 
 export const DISK_COLUMNS: Column<Disk>[] = [
-  ["Disk", (it) => <>{it.id}<small>{[it.model, it.path !== it.id && it.path].filter(Boolean).join(", ")}</small></>, "name"],
+  [
+    "Disk",
+    (it) => (
+      <>
+        {it.id}
+        <small>{[it.model, it.path !== it.id && it.path].filter(Boolean).join(", ")}</small>
+      </>
+    ),
+    "name",
+  ],
   ["Size", (it) => bytes(it.bytes), "number"],
   ["Kind", (it) => (it.rotational ? "HDD" : "SSD")],
-  ["SMART", (it) => (it.smart === "unknown" ? NONE : <Badge tone={it.smart === "passed" ? "good" : "critical"}>{it.smart === "passed" ? "Passed" : "Failing"}</Badge>)],
+  [
+    "SMART",
+    (it) =>
+      it.smart === "unknown" ? (
+        NONE
+      ) : (
+        <Badge tone={it.smart === "passed" ? "good" : "critical"}>{it.smart === "passed" ? "Passed" : "Failing"}</Badge>
+      ),
+  ],
   ["Use", (it) => <Use disk={it} />],
 ];
 
@@ -37,13 +54,25 @@ export function DiskSelect({ disks, other }: { disks: Disk[]; other?: string }) 
   const usable = disks.filter(isUsable);
   const [id, setId] = useState("");
   const chosen = usable.find((it) => it.id === id);
-  const options = usable.map((it): [string, string] => [it.id, `${it.id}, ${bytes(it.bytes)}${holdsData(it) ? ", holds data" : ""}`]);
+  const options = usable.map((it): [string, string] => [
+    it.id,
+    `${it.id}, ${bytes(it.bytes)}${holdsData(it) ? ", holds data" : ""}`,
+  ]);
   return (
     <>
-      <Select label="Disk" name="disk" required={!other} value={id} onChange={(event) => setId(event.target.value)} options={[["", other ?? "Choose a disk"], ...options]} />
+      <Select
+        label="Disk"
+        name="disk"
+        required={!other}
+        value={id}
+        onChange={(event) => setId(event.target.value)}
+        options={[["", other ?? "Choose a disk"], ...options]}
+      />
       {chosen && holdsData(chosen) && (
         <div key={id} className="stack">
-          <Notice tone="warning">This erases {chosen.contents ?? "the data"} on {id} for good.</Notice>
+          <Notice tone="warning">
+            This erases {chosen.contents ?? "the data"} on {id} for good.
+          </Notice>
           <TypeToConfirm word={id} />
           <input type="hidden" name="erase" value={id} />
         </div>

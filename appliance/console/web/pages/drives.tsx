@@ -38,21 +38,35 @@ function DriveActions({ drive: { id, state, path }, disks }: { drive: Drive; dis
   if (state === "failed" || state === "missing") {
     const replacement = (
       <Action label="Replace" title={`Replace drive ${id}`} look="small" submit="Replace" run={replace}>
-        {state === "missing" && <Notice>If the disk is intact, reconnect it and restart the server instead: its contents are then used again.</Notice>}
+        {state === "missing" && (
+          <Notice>
+            If the disk is intact, reconnect it and restart the server instead: its contents are then used again.
+          </Notice>
+        )}
         {disks.some(isUsable) ? (
           <DiskSelect disks={disks} other={`What is mounted at ${path}`} />
         ) : (
-          <p>First mount an empty disk at <code>{path}</code>. What the old drive left there is deleted.</p>
+          <p>
+            First mount an empty disk at <code>{path}</code>. What the old drive left there is deleted.
+          </p>
         )}
         <p className="muted">The drive's data are rebuilt from the other drives while clients keep working.</p>
       </Action>
     );
-    return <>{replacement}{remove}</>;
+    return (
+      <>
+        {replacement}
+        {remove}
+      </>
+    );
   }
   return (
     <>
       <Action label="Fail" title={`Fail drive ${id}`} look="small" submit="Fail the drive" danger run={fail}>
-        <Notice tone="warning">The drive is never used again, and protection is reduced until its data are rebuilt. Plexus refuses if data would be lost.</Notice>
+        <Notice tone="warning">
+          The drive is never used again, and protection is reduced until its data are rebuilt. Plexus refuses if data
+          would be lost.
+        </Notice>
         <TypeToConfirm word={`drive ${id}`} />
       </Action>
       {state !== "draining" && remove}
@@ -71,7 +85,11 @@ async function addDisk(values: Values) {
 }
 
 export function Drives() {
-  const [query, status, found] = [useGet("/v1/drives", { seconds: 2 }), useStatus().data, useGet("/v1/disks", { seconds: 60 })];
+  const [query, status, found] = [
+    useGet("/v1/drives", { seconds: 2 }),
+    useStatus().data,
+    useGet("/v1/disks", { seconds: 60 }),
+  ];
   const disks = found.data?.disks ?? [];
   const node: Column<Drive>[] = status?.cluster ? [["Node", (it) => it.node]] : [];
   const add = (
@@ -81,12 +99,29 @@ export function Drives() {
   );
   const addDrive = (
     <Action label="Add drive" icon={Plus} look="primary" submit="Add" run={addDirectory}>
-      <Input label="Directory" name="path" placeholder="/mnt/disk7" hint={`An empty directory on ${location.hostname}, normally the mount point of a disk. To format a new disk, use “Add a disk” below.`} />
-      <Input label="Size in GiB" name="size" type="number" min={0} step="any" optional hint="By default 90 % of the free space at a mount point, otherwise the size of the other drives." />
+      <Input
+        label="Directory"
+        name="path"
+        placeholder="/mnt/disk7"
+        hint={`An empty directory on ${location.hostname}, normally the mount point of a disk. To format a new disk, use “Add a disk” below.`}
+      />
+      <Input
+        label="Size in GiB"
+        name="size"
+        type="number"
+        min={0}
+        step="any"
+        optional
+        hint="By default 90 % of the free space at a mount point, otherwise the size of the other drives."
+      />
     </Action>
   );
   return (
-    <Page title="Drives" about="Each file is spread over several drives, with parity to rebuild those that fail." actions={addDrive}>
+    <Page
+      title="Drives"
+      about="Each file is spread over several drives, with parity to rebuild those that fail."
+      actions={addDrive}
+    >
       <DataMovement />
       {status?.drive_faults?.map((fault, n) => (
         <Notice key={n} tone={fault.repaired ? "info" : "warning"}>
@@ -101,10 +136,29 @@ export function Drives() {
               id={(it) => it.id}
               text={(it) => `drive ${it.id} ${it.state} ${it.path} node ${it.node}`}
               columns={[
-                ["Drive", (it) => <>Drive {it.id}<small>{disks.find((disk) => disk.drive === it.id)?.id}</small></>, "name"],
+                [
+                  "Drive",
+                  (it) => (
+                    <>
+                      Drive {it.id}
+                      <small>{disks.find((disk) => disk.drive === it.id)?.id}</small>
+                    </>
+                  ),
+                  "name",
+                ],
                 ...node,
                 ["State", (it) => <Badge tone={TONES[it.state] ?? "info"}>{sentence(it.state)}</Badge>],
-                ["Used", (it) => <><Meter label={`Space used on drive ${it.id}`} value={it.used} total={it.size} /><small>{bytes(it.used)} of {bytes(it.size)}</small></>],
+                [
+                  "Used",
+                  (it) => (
+                    <>
+                      <Meter label={`Space used on drive ${it.id}`} value={it.used} total={it.size} />
+                      <small>
+                        {bytes(it.used)} of {bytes(it.size)}
+                      </small>
+                    </>
+                  ),
+                ],
                 ["Directory", (it) => <code className="muted">{it.path}</code>, "wide"],
               ]}
               actions={(drive) => <DriveActions drive={drive} disks={disks} />}
@@ -117,7 +171,16 @@ export function Drives() {
         {found.error ? (
           <p className="padded muted">Disks cannot be listed: {found.error.message}</p>
         ) : (
-          <Loaded query={found}>{() => <Table rows={disks} id={(it) => it.id} columns={DISK_COLUMNS} empty={<Empty icon={HardDrive} title="No disks found" />} />}</Loaded>
+          <Loaded query={found}>
+            {() => (
+              <Table
+                rows={disks}
+                id={(it) => it.id}
+                columns={DISK_COLUMNS}
+                empty={<Empty icon={HardDrive} title="No disks found" />}
+              />
+            )}
+          </Loaded>
         )}
       </Card>
     </Page>

@@ -12,14 +12,29 @@ import { AccessBadge } from "./shares";
 
 type Export = Reply<"/v1/exports">["exports"][number];
 
-const SQUASH: [string, string][] = [["root", "Root"], ["all", "All users"], ["none", "Nobody"]];
-const PORTS: [string, string][] = [["any", "Any"], ["privileged", "Below 1024"], ["local-privileged", "Below 1024 on the server, any elsewhere"]];
+const SQUASH: [string, string][] = [
+  ["root", "Root"],
+  ["all", "All users"],
+  ["none", "Nobody"],
+];
+const PORTS: [string, string][] = [
+  ["any", "Any"],
+  ["privileged", "Below 1024"],
+  ["local-privileged", "Below 1024 on the server, any elsewhere"],
+];
 
 function ExportFields({ of }: { of?: Export }) {
   return (
     <>
       <div className="columns">
-        <Input label="Path" name="path" placeholder="/projects" defaultValue={of?.path} readOnly={!!of} hint="The path that clients mount." />
+        <Input
+          label="Path"
+          name="path"
+          placeholder="/projects"
+          defaultValue={of?.path}
+          readOnly={!!of}
+          hint="The path that clients mount."
+        />
         <FilesystemSelect defaultValue={of?.filesystem} />
       </div>
       <Input
@@ -31,7 +46,13 @@ function ExportFields({ of }: { of?: Export }) {
       />
       <div className="columns">
         <Select label="Map to the anonymous user" name="squash" defaultValue={of?.squash} options={SQUASH} />
-        <Input label="Anonymous user" name="anonymous" pattern="\d+:\d+" defaultValue={of?.anonymous ?? "65534:65534"} hint="UID:GID" />
+        <Input
+          label="Anonymous user"
+          name="anonymous"
+          pattern="\d+:\d+"
+          defaultValue={of?.anonymous ?? "65534:65534"}
+          hint="UID:GID"
+        />
       </div>
       <Select label="Source ports of clients" name="ports" defaultValue={of?.ports} options={PORTS} />
       <Check label="Read-only" name="read_only" defaultChecked={of?.access === "ro"} />
@@ -42,7 +63,15 @@ function ExportFields({ of }: { of?: Export }) {
 async function save(values: Values) {
   const { text } = values;
   const access = values.flag("read_only") ? "ro" : "rw";
-  const body = { path: text("path"), filesystem: text("filesystem"), clients: values.list("clients"), squash: text("squash"), anonymous: text("anonymous"), ports: text("ports"), access };
+  const body = {
+    path: text("path"),
+    filesystem: text("filesystem"),
+    clients: values.list("clients"),
+    squash: text("squash"),
+    anonymous: text("anonymous"),
+    ports: text("ports"),
+    access,
+  };
   await call(api.PUT("/v1/exports", { body }));
   return `Saved export ${body.path}`;
 }
@@ -61,7 +90,11 @@ export function Exports() {
     </Action>
   );
   return (
-    <Page title="NFS exports" about="Filesystems that machines mount over NFS, admitted by their address." actions={add}>
+    <Page
+      title="NFS exports"
+      about="Filesystems that machines mount over NFS, admitted by their address."
+      actions={add}
+    >
       <Reachability protocol="NFS" endpoint={endpoint} />
       <Card>
         <Loaded query={query}>
@@ -70,10 +103,34 @@ export function Exports() {
               rows={exports}
               id={(it) => it.path}
               text={(it) => `${it.path} ${it.filesystem}`}
-              empty={<Empty icon={Network} title="No exports">An export lets the machines that you name mount a filesystem.</Empty>}
+              empty={
+                <Empty icon={Network} title="No exports">
+                  An export lets the machines that you name mount a filesystem.
+                </Empty>
+              }
               columns={[
-                ["Path", (it) => <>{it.path}<small>{it.filesystem}{it.source === "configuration" && ", from the configuration"}</small></>, "name"],
-                ["Clients", (it) => it.clients.map((client) => <div key={client}><code>{client}</code></div>)],
+                [
+                  "Path",
+                  (it) => (
+                    <>
+                      {it.path}
+                      <small>
+                        {it.filesystem}
+                        {it.source === "configuration" && ", from the configuration"}
+                      </small>
+                    </>
+                  ),
+                  "name",
+                ],
+                [
+                  "Clients",
+                  (it) =>
+                    it.clients.map((client) => (
+                      <div key={client}>
+                        <code>{client}</code>
+                      </div>
+                    )),
+                ],
                 ["Access", (it) => <AccessBadge readOnly={it.access === "ro"} />],
                 ["Squash", (it) => it.squash],
                 ["Client command", (it) => endpoint && <Copyable text={nfsMount(endpoint, it.path)} />, "wide"],
@@ -84,8 +141,15 @@ export function Exports() {
                     <ExportFields of={it} />
                   </Action>
                   {it.source === "set" && (
-                    <Remove verb="Remove" what={`export ${it.path}`} run={() => call(api.DELETE("/v1/exports", { params: { query: { path: it.path } } }))}>
-                      <p>Its clients lose access, and the files stay. If the configuration has an export of this path, that one applies again.</p>
+                    <Remove
+                      verb="Remove"
+                      what={`export ${it.path}`}
+                      run={() => call(api.DELETE("/v1/exports", { params: { query: { path: it.path } } }))}
+                    >
+                      <p>
+                        Its clients lose access, and the files stay. If the configuration has an export of this path,
+                        that one applies again.
+                      </p>
                     </Remove>
                   )}
                 </>

@@ -1,7 +1,21 @@
 // The file browser.
 
 import { useInfiniteQuery } from "@tanstack/react-query";
-import { ChevronRight, Database, Download, File, FileQuestionMark, FileSymlink, Folder, FolderOpen, FolderPlus, History, Pencil, Upload, X } from "lucide-react";
+import {
+  ChevronRight,
+  Database,
+  Download,
+  File,
+  FileQuestionMark,
+  FileSymlink,
+  Folder,
+  FolderOpen,
+  FolderPlus,
+  History,
+  Pencil,
+  Upload,
+  X,
+} from "lucide-react";
 import { Fragment, useRef, useState } from "react";
 import { api, call, useGet } from "../api/client";
 import { cancel, contentUrl, retry, upload, uploads } from "../api/uploads";
@@ -25,7 +39,10 @@ function Breadcrumbs({ path }: { path: string }) {
       {names.map((name, n) => (
         <Fragment key={n}>
           <ChevronRight aria-hidden />
-          <a href={link("files", { path: names.slice(0, n + 1).join("/") })} aria-current={n === names.length - 1 ? "page" : undefined}>
+          <a
+            href={link("files", { path: names.slice(0, n + 1).join("/") })}
+            aria-current={n === names.length - 1 ? "page" : undefined}
+          >
             {fileName(name)}
           </a>
         </Fragment>
@@ -47,13 +64,21 @@ function Uploads() {
           ["Size", (it) => bytes(it.file.size), "number"],
           [
             "State",
-            (it) => ({ waiting: "Waiting", sending: <Meter label="Sent" value={it.sent} total={it.file.size} tone="info" />, exists: "A file of this name exists.", failed: it.error })[it.state],
+            (it) =>
+              ({
+                waiting: "Waiting",
+                sending: <Meter label="Sent" value={it.sent} total={it.file.size} tone="info" />,
+                exists: "A file of this name exists.",
+                failed: it.error,
+              })[it.state],
             "wide",
           ],
         ]}
         actions={(it) => (
           <>
-            {(it.state === "exists" || it.state === "failed") && <Button label={it.state === "exists" ? "Replace" : "Try again"} look="small" onClick={() => retry(it)} />}
+            {(it.state === "exists" || it.state === "failed") && (
+              <Button label={it.state === "exists" ? "Replace" : "Try again"} look="small" onClick={() => retry(it)} />
+            )}
             <Button label={`Cancel the upload of ${it.file.name}`} icon={X} look="icon" onClick={() => cancel(it)} />
           </>
         )}
@@ -62,7 +87,9 @@ function Uploads() {
   );
 }
 
-const NameInput = ({ name }: { name?: string }) => <Input label="Name" name="name" defaultValue={name} pattern="[^\/]+" title="A name cannot contain a slash." />;
+const NameInput = ({ name }: { name?: string }) => (
+  <Input label="Name" name="name" defaultValue={name} pattern="[^\/]+" title="A name cannot contain a slash." />
+);
 
 const SNAPSHOTS = ".snapshots";
 
@@ -102,13 +129,20 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
   }
   return (
     <>
-      {entry.kind === "file" && <LinkButton label={`Download ${name}`} icon={Download} look="icon" href={contentUrl({ path })} download />}
+      {entry.kind === "file" && (
+        <LinkButton label={`Download ${name}`} icon={Download} look="icon" href={contentUrl({ path })} download />
+      )}
       <Action label={`Rename ${name}`} icon={Pencil} look="icon" submit="Rename" run={rename}>
         <NameInput name={name} />
       </Action>
-      {entry.kind !== "symlink" && <Permissions label={`Permissions of ${name}`} look="icon" path={path} entry={entry} />}
+      {entry.kind !== "symlink" && (
+        <Permissions label={`Permissions of ${name}`} look="icon" path={path} entry={entry} />
+      )}
       <Remove what={name} run={() => call(api.DELETE("/v1/files", { params: { query: { path, recursive } } }))}>
-        <Notice tone="warning">{recursive ? "The directory and everything in it are deleted." : "It is deleted at once."} There is no recycle bin.</Notice>
+        <Notice tone="warning">
+          {recursive ? "The directory and everything in it are deleted." : "It is deleted at once."} There is no recycle
+          bin.
+        </Notice>
         {recursive && <TypeToConfirm word="delete" />}
       </Remove>
     </>
@@ -117,8 +151,18 @@ function EntryActions({ directory, entry }: { directory: string; entry: Entry })
 
 function EntryName({ directory, entry }: { directory: string; entry: Entry }) {
   const [Icon, path] = [ICONS[entry.kind], `${directory}/${entry.name}`];
-  const content = <><Icon aria-label={entry.kind} />{fileName(entry.name)}</>;
-  if (entry.kind === "directory") return <a className="file directory" href={link("files", { path })}>{content}</a>;
+  const content = (
+    <>
+      <Icon aria-label={entry.kind} />
+      {fileName(entry.name)}
+    </>
+  );
+  if (entry.kind === "directory")
+    return (
+      <a className="file directory" href={link("files", { path })}>
+        {content}
+      </a>
+    );
   return <span className="file">{content}</span>;
 }
 
@@ -136,11 +180,15 @@ function Directory({ path }: { path: string }) {
   const entries = query.data?.pages.flatMap((page) => page.entries) ?? [];
   // Sorting a partial listing would move rows when the next page arrives.
   if (query.data?.pages.length === 1 && !query.hasNextPage) {
-    entries.sort((a, b) => Number(b.kind === "directory") - Number(a.kind === "directory") || a.name.localeCompare(b.name, undefined, { numeric: true }));
+    entries.sort(
+      (a, b) =>
+        Number(b.kind === "directory") - Number(a.kind === "directory") ||
+        a.name.localeCompare(b.name, undefined, { numeric: true }),
+    );
   }
   const inSnapshot = livePath(path) !== undefined;
   const snapshots = useSnapshots(path.split("/")[0] ?? "").data?.snapshots ?? [];
-  const send = (files: FileList | null) => upload(path, [...(files ?? [])], (name) => entries.some((it) => it.name === name));
+  const send = (files: FileList | null) => upload(path, [...(files ?? [])]);
   async function mkdir(values: Values) {
     await call(api.POST("/v1/files/directory", { params: { query: { path: `${path}/${values.raw("name")}` } } }));
     return `Created ${values.raw("name")}`;
@@ -165,7 +213,13 @@ function Directory({ path }: { path: string }) {
         {inSnapshot && <Badge tone="info">Snapshot, read-only</Badge>}
         {self && !inSnapshot && (
           <div className="actions">
-            {snapshots.length > 0 && <LinkButton label="Earlier versions" icon={History} href={link("files", { path: `${path}/${SNAPSHOTS}` })} />}
+            {snapshots.length > 0 && (
+              <LinkButton
+                label="Earlier versions"
+                icon={History}
+                href={link("files", { path: `${path}/${SNAPSHOTS}` })}
+              />
+            )}
             <Permissions label="Permissions" path={path} entry={self} />
             <Action label="New directory" icon={FolderPlus} submit="Create" run={mkdir}>
               <NameInput />
@@ -190,13 +244,25 @@ function Directory({ path }: { path: string }) {
             rows={entries}
             id={(it) => it.name}
             text={query.hasNextPage ? undefined : (it) => it.name}
-            empty={<Empty icon={FolderOpen} title="This directory is empty">{!inSnapshot && "Drop files here to upload them."}</Empty>}
+            empty={
+              <Empty icon={FolderOpen} title="This directory is empty">
+                {!inSnapshot && "Drop files here to upload them."}
+              </Empty>
+            }
             columns={[
               ["Name", (it) => <EntryName directory={path} entry={it} />, "wide"],
               ["Size", (it) => (it.kind === "directory" ? plural(it.size, "item") : bytes(it.size)), "number"],
               ["Modified", (it) => dateTime(it.modified)],
               ["Owner", (it) => (it.uid === 0 ? "root" : (users?.find((user) => user.uid === it.uid)?.name ?? it.uid))],
-              ["Mode", (it) => <code>{modeText(it.mode)}</code>],
+              [
+                "Mode",
+                (it) => (
+                  <code>
+                    {modeText(it.mode)}
+                    {it.acl && <abbr title="Has an ACL">+</abbr>}
+                  </code>
+                ),
+              ],
             ]}
             actions={(entry) => <EntryActions directory={path} entry={entry} />}
           />
@@ -204,8 +270,14 @@ function Directory({ path }: { path: string }) {
       </Loaded>
       {query.hasNextPage && (
         <div className="padded inline">
-          <Button label="Show more" aria-disabled={query.isFetchingNextPage} onClick={() => void query.fetchNextPage({ cancelRefetch: false })} />
-          <span className="muted">{count(entries.length)} of {count(self?.size)}</span>
+          <Button
+            label="Show more"
+            aria-disabled={query.isFetchingNextPage}
+            onClick={() => void query.fetchNextPage({ cancelRefetch: false })}
+          />
+          <span className="muted">
+            {count(entries.length)} of {count(self?.size)}
+          </span>
         </div>
       )}
     </section>
@@ -223,7 +295,16 @@ function Roots() {
             id={(it) => it.id}
             text={(it) => it.name}
             columns={[
-              ["Filesystem", (it) => <a className="file directory" href={link("files", { path: it.name })}><Database aria-hidden />{it.name}</a>, "name"],
+              [
+                "Filesystem",
+                (it) => (
+                  <a className="file directory" href={link("files", { path: it.name })}>
+                    <Database aria-hidden />
+                    {it.name}
+                  </a>
+                ),
+                "name",
+              ],
               ["Used", (it) => bytes(it.used), "number"],
             ]}
           />

@@ -35,8 +35,16 @@ function ServedAs({ name }: { name: string }) {
   const exports = useGet("/v1/exports").data?.exports.filter((it) => it.filesystem === name) ?? [];
   return (
     <span className="inline">
-      {shares.length > 0 && <a href={link("shares")}><Badge tone="info">{plural(shares.length, "share")}</Badge></a>}
-      {exports.length > 0 && <a href={link("exports")}><Badge tone="info">{plural(exports.length, "export")}</Badge></a>}
+      {shares.length > 0 && (
+        <a href={link("shares")}>
+          <Badge tone="info">{plural(shares.length, "share")}</Badge>
+        </a>
+      )}
+      {exports.length > 0 && (
+        <a href={link("exports")}>
+          <Badge tone="info">{plural(exports.length, "export")}</Badge>
+        </a>
+      )}
       {shares.length + exports.length === 0 && <span className="muted">Not shared</span>}
     </span>
   );
@@ -51,7 +59,11 @@ export function Filesystems() {
     </Action>
   );
   const remove = (name: string) => (values: Values) =>
-    call(api.DELETE("/v1/filesystems/{name}", { params: { path: { name }, query: { force: values.flag("force"), retained: false } } }));
+    call(
+      api.DELETE("/v1/filesystems/{name}", {
+        params: { path: { name }, query: { force: values.flag("force"), retained: false } },
+      }),
+    );
   return (
     <Page title="Filesystems" about="Separate directory trees that share the space of all drives." actions={add}>
       {removing.map((removal) => (
@@ -75,14 +87,22 @@ export function Filesystems() {
               ]}
               actions={({ name }) => (
                 <>
-                  {name !== "default" && (
+                  {isAdmin && (
+                    <LinkButton label="Browse" icon={FolderOpen} look="small" href={link("files", { path: name })} />
+                  )}
+                  {name === "default" ? (
+                    <span className="no-button" />
+                  ) : (
                     <Remove what={`filesystem ${name}`} run={remove(name)}>
                       <Notice tone="warning">All files in {name} are deleted for good.</Notice>
-                      <Check name="force" label="Also if it is shared, exported or in use" hint="Its shares and exports are removed and its clients disconnected." />
+                      <Check
+                        name="force"
+                        label="Also if it is shared, exported or in use"
+                        hint="Its shares and exports are removed and its clients disconnected."
+                      />
                       <TypeToConfirm word={name} />
                     </Remove>
                   )}
-                  {isAdmin && <LinkButton label="Browse" icon={FolderOpen} look="small" href={link("files", { path: name })} />}
                 </>
               )}
             />

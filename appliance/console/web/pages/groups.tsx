@@ -23,7 +23,11 @@ function Members({ group, users }: { group: Group; users: User[] }) {
       const wanted = values.checked("member").includes(user.name);
       const params = { path: { name: group.name, user: user.name } };
       if (wanted === group.members.includes(user.name)) continue;
-      await call(wanted ? api.PUT("/v1/groups/{name}/members/{user}", { params }) : api.DELETE("/v1/groups/{name}/members/{user}", { params }));
+      await call(
+        wanted
+          ? api.PUT("/v1/groups/{name}/members/{user}", { params })
+          : api.DELETE("/v1/groups/{name}/members/{user}", { params }),
+      );
     }
     return `Saved the members of ${group.name}`;
   }
@@ -32,7 +36,15 @@ function Members({ group, users }: { group: Group; users: User[] }) {
       <div className="stack tight">
         {users.length === 0 && <p>There are no users yet.</p>}
         {users.map((it) => (
-          <Check key={it.name} label={it.name} name="member" value={it.name} defaultChecked={group.members.includes(it.name)} disabled={isPrimary(it)} hint={isPrimary(it) && "This is the user's primary group."} />
+          <Check
+            key={it.name}
+            label={it.name}
+            name="member"
+            value={it.name}
+            defaultChecked={group.members.includes(it.name)}
+            disabled={isPrimary(it)}
+            hint={isPrimary(it) && "This is the user's primary group."}
+          />
         ))}
       </div>
     </Action>
@@ -55,7 +67,11 @@ export function Groups({ users, freeId }: { users: User[]; freeId: number }) {
             rows={groups}
             id={(it) => it.name}
             text={(it) => `${it.name} ${it.members.join(" ")}`}
-            empty={<Empty icon={UsersRound} title="No groups">A group gives several users access to the same shares and files.</Empty>}
+            empty={
+              <Empty icon={UsersRound} title="No groups">
+                A group gives several users access to the same shares and files.
+              </Empty>
+            }
             columns={[
               ["Name", (it) => it.name, "name"],
               ["Group id", (it) => it.gid],
@@ -64,7 +80,10 @@ export function Groups({ users, freeId }: { users: User[]; freeId: number }) {
             actions={(group) => (
               <>
                 <Members group={group} users={users} />
-                <Remove what={`group ${group.name}`} run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}>
+                <Remove
+                  what={`group ${group.name}`}
+                  run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}
+                >
                   <p>Files keep the group id {group.gid}.</p>
                 </Remove>
               </>

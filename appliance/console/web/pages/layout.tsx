@@ -43,15 +43,24 @@ export function Protection() {
   const domains = status.cluster ? "nodes" : "drives";
   const change = (
     <Action label="Change" title="Change the protection" icon={ShieldCheck} submit="Change" run={setProtection}>
-      <Input label="Protection" name="protection" defaultValue={protection} pattern="\d+\+\d+" hint={`D+P survives P failed ${domains} and needs at least D + P of them. P is 1, 2 or 4. D can never be lowered again.`} />
+      <Input
+        label="Protection"
+        name="protection"
+        defaultValue={protection}
+        pattern="\d+\+\d+"
+        hint={`D+P survives P failed ${domains} and needs at least D + P of them. P is 1, 2 or 4. D can never be lowered again.`}
+      />
       <p className="muted">All data are rewritten in the background while clients keep working.</p>
     </Action>
   );
-  const survivals = counted?.flatMap((size, failures) => (size > 0 ? [`${bytes(size)} can lose ${failures} more`] : [])) ?? [];
+  const survivals =
+    counted?.flatMap((size, failures) => (size > 0 ? [`${bytes(size)} can lose ${failures} more`] : [])) ?? [];
   return (
     <Card title={`Protection ${protection}`} actions={change}>
       <p className="padded muted">
-        {Number(parity) > 0 ? `Each stripe has ${data} data and ${parity} parity chunks, on different ${domains}.` : "There is no parity: a failed drive loses data."}
+        {Number(parity) > 0
+          ? `Each stripe has ${data} data and ${parity} parity chunks, on different ${domains}.`
+          : "There is no parity: a failed drive loses data."}
         {survivals.length > 0 && ` Of the data stored, ${survivals.join(", ")}.`}
       </p>
     </Card>

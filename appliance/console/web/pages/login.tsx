@@ -21,7 +21,9 @@ export function Centered({ roomy, children }: { roomy?: boolean; children: React
 }
 
 async function logIn(values: Values) {
-  session.set(await call(api.POST("/v1/login", { body: { name: values.text("name"), password: values.raw("password") } })));
+  session.set(
+    await call(api.POST("/v1/login", { body: { name: values.text("name"), password: values.raw("password") } })),
+  );
 }
 
 async function logInFirst(values: Values) {
@@ -45,7 +47,8 @@ export function Login() {
         autoFocus
         hint={
           <>
-            It is in the file <code>first-password</code> in the data directory (<code>/var/lib/plexus</code> for a package).
+            It is in the file <code>first-password</code> in the data directory (<code>/var/lib/plexus</code> for a
+            package).
           </>
         }
       />

@@ -12,7 +12,9 @@ const DAMAGE_SHOWN = 50;
 async function restore(values: Values) {
   // The file is sent as it is: parsing it here would round large integers.
   const text = await values.file("backup").text();
-  const { restored, created_filesystems } = await call(api.POST("/v1/restore", { body: {} as never, bodySerializer: () => text }));
+  const { restored, created_filesystems } = await call(
+    api.POST("/v1/restore", { body: {} as never, bodySerializer: () => text }),
+  );
   return (
     <Notice tone="good">
       <p>Restored: {restored.join(", ") || "nothing"}.</p>
@@ -26,12 +28,17 @@ async function check() {
   return (
     <>
       <Notice tone={damage.length > 0 ? "critical" : "good"}>
-        Checked {plural(inodes, "inode")} and {plural(chunks, "chunk")}, and found {damage.length > 0 ? plural(damage.length, "problem") : "no damage"}.
+        Checked {plural(inodes, "inode")} and {plural(chunks, "chunk")}, and found{" "}
+        {damage.length > 0 ? plural(damage.length, "problem") : "no damage"}.
       </Notice>
       {damage.slice(0, DAMAGE_SHOWN).map((found, n) => (
         <code key={n}>{found.what}</code>
       ))}
-      {damage.length > DAMAGE_SHOWN && <p><code>plexus fsck</code> lists all of them.</p>}
+      {damage.length > DAMAGE_SHOWN && (
+        <p>
+          <code>plexus fsck</code> lists all of them.
+        </p>
+      )}
     </>
   );
 }
@@ -41,14 +48,24 @@ function Upgrade() {
   const { data } = useGet("/v1/upgrade", { seconds: 30 });
   if (!data || data.version >= data.newest_version) return null;
   const finish = (
-    <Action label="Finish the upgrade" submit="Finish" danger run={() => call(api.POST("/v1/upgrade/finish")).then(() => "Finished the upgrade")}>
-      <Notice tone="warning">Older releases cannot open the data afterwards. Every node must be up and run the new release.</Notice>
+    <Action
+      label="Finish the upgrade"
+      submit="Finish"
+      danger
+      run={() => call(api.POST("/v1/upgrade/finish")).then(() => "Finished the upgrade")}
+    >
+      <Notice tone="warning">
+        Older releases cannot open the data afterwards. Every node must be up and run the new release.
+      </Notice>
     </Action>
   );
   return (
     <Card title="Upgrade" actions={finish}>
       <p className="padded muted">
-        The data have version {data.version}, so the features of version {data.newest_version} are off. {data.nodes.map((node) => `Node ${node.id} ${node.up ? `runs ${node.release ?? "an older release"}` : "is down"}. `)}
+        The data have version {data.version}, so the features of version {data.newest_version} are off.{" "}
+        {data.nodes.map(
+          (node) => `Node ${node.id} ${node.up ? `runs ${node.release ?? "an older release"}` : "is down"}. `,
+        )}
       </p>
     </Card>
   );
@@ -57,30 +74,55 @@ function Upgrade() {
 export function Maintenance() {
   const backup = (
     <>
-      <Action label="Restore" title="Restore the configuration" icon={ArchiveRestore} submit="Restore" danger run={restore}>
+      <Action
+        label="Restore"
+        title="Restore the configuration"
+        icon={ArchiveRestore}
+        submit="Restore"
+        danger
+        run={restore}
+      >
         <Notice tone="warning">The settings in the backup replace the present ones. Files are not changed.</Notice>
         <Input label="Backup file" name="backup" type="file" accept=".json,application/json" />
         <TypeToConfirm word="restore" />
       </Action>
-      <LinkButton label="Download backup" icon={Download} href="/v1/backup" download={`plexus-backup-${new Date().toISOString().slice(0, 10)}.json`} />
+      <LinkButton
+        label="Download backup"
+        icon={Download}
+        href="/v1/backup"
+        download={`plexus-backup-${new Date().toISOString().slice(0, 10)}.json`}
+      />
     </>
   );
   const fsck = (
     <Action label="Run a check" icon={ScanSearch} submit="Start" run={check}>
-      <p>The check reads all metadata while clients keep working. With many files it takes a long time; leave this dialog open for the result.</p>
+      <p>
+        The check reads all metadata while clients keep working. With many files it takes a long time; leave this dialog
+        open for the result.
+      </p>
     </Action>
   );
   return (
     <Page title="Maintenance">
       <Upgrade />
       <Card title="Configuration backup" actions={backup}>
-        <p className="padded muted">One file with the users, shares, exports, keys and other settings, but none of your files. It holds secrets: keep it safe.</p>
+        <p className="padded muted">
+          One file with the users, shares, exports, keys and other settings, but none of your files. It holds secrets:
+          keep it safe.
+        </p>
       </Card>
       <Card title="Consistency check" actions={fsck}>
-        <p className="padded muted">Compares directories, files and chunks with each other and reports damage. It changes nothing.</p>
+        <p className="padded muted">
+          Compares directories, files and chunks with each other and reports damage. It changes nothing.
+        </p>
       </Card>
-      <Card title="Support bundle" actions={<LinkButton label="Download bundle" icon={Download} href="/v1/support-bundle" download />}>
-        <p className="padded muted">The state and recent events of this system, for a bug report. It holds no passwords, keys or file contents.</p>
+      <Card
+        title="Support bundle"
+        actions={<LinkButton label="Download bundle" icon={Download} href="/v1/support-bundle" download />}
+      >
+        <p className="padded muted">
+          The state and recent events of this system, for a bug report. It holds no passwords, keys or file contents.
+        </p>
       </Card>
     </Page>
   );

@@ -16,10 +16,20 @@ import { AccessBadge, Location } from "./shares";
 
 function IdentityFields() {
   const [identity, setIdentity] = useState("squash");
-  const options: [string, string][] = [["squash", "As on the client, but root is anonymous"], ["fixed", "One fixed user"], ["root", "As on the client, root included"]];
+  const options: [string, string][] = [
+    ["squash", "As on the client, but root is anonymous"],
+    ["fixed", "One fixed user"],
+    ["root", "As on the client, root included"],
+  ];
   return (
     <>
-      <Select label="Users" name="identity" options={options} value={identity} onChange={(event) => setIdentity(event.target.value)} />
+      <Select
+        label="Users"
+        name="identity"
+        options={options}
+        value={identity}
+        onChange={(event) => setIdentity(event.target.value)}
+      />
       {identity === "fixed" && (
         <div className="columns">
           <IdInput label="User id" name="uid" />
@@ -39,8 +49,18 @@ export function MountTokens() {
     `plexus mount --cluster ${quote(hosts)} --token-file ${quote(`${name}.token`)} ${quote(filesystem)} /mnt`;
   async function create(values: Values) {
     const { text, optionalNumber } = values;
-    const identity = { uid: optionalNumber("uid"), gid: optionalNumber("gid"), no_root_squash: text("identity") === "root" };
-    const body = { name: text("name"), filesystem: text("filesystem"), path: text("path"), read_only: values.flag("read_only"), ...identity };
+    const identity = {
+      uid: optionalNumber("uid"),
+      gid: optionalNumber("gid"),
+      no_root_squash: text("identity") === "root",
+    };
+    const body = {
+      name: text("name"),
+      filesystem: text("filesystem"),
+      path: text("path"),
+      read_only: values.flag("read_only"),
+      ...identity,
+    };
     const made = await call(api.POST("/v1/mount-tokens", { body }));
     return (
       <>
@@ -75,16 +95,33 @@ export function MountTokens() {
           rows={tokens}
           id={(it) => it.name}
           text={(it) => `${it.name} ${it.filesystem}`}
-          empty={<Empty icon={Ticket} title="No mount tokens">A token lets a machine mount one directory with the plexus program.</Empty>}
+          empty={
+            <Empty icon={Ticket} title="No mount tokens">
+              A token lets a machine mount one directory with the plexus program.
+            </Empty>
+          }
           columns={[
-            ["Name", (it) => <>{it.name}<small>{dateTime(it.created)}</small></>, "name"],
+            [
+              "Name",
+              (it) => (
+                <>
+                  {it.name}
+                  <small>{dateTime(it.created)}</small>
+                </>
+              ),
+              "name",
+            ],
             ["Directory", (it) => <Location {...it} />],
             ["Access", (it) => <AccessBadge readOnly={it.read_only} />],
             ["Users", (it) => (it.uid != null ? `${it.uid}:${it.gid}` : it.root_squash ? "All but root" : "All")],
             ["Client command", (it) => <Copyable text={command(it)} />, "wide"],
           ]}
           actions={({ name }) => (
-            <Remove verb="Revoke" what={`token ${name}`} run={() => call(api.DELETE("/v1/mount-tokens/{name}", { params: { path: { name } } }))}>
+            <Remove
+              verb="Revoke"
+              what={`token ${name}`}
+              run={() => call(api.DELETE("/v1/mount-tokens/{name}", { params: { path: { name } } }))}
+            >
               <p>Its mounts are disconnected, and writes that they have not sent yet are lost.</p>
             </Remove>
           )}
@@ -93,7 +130,11 @@ export function MountTokens() {
     </Loaded>
   );
   return (
-    <Page title="Mount tokens" about="Encrypted FUSE mounts from other machines, which follow a fail-over by themselves." actions={enabled && add}>
+    <Page
+      title="Mount tokens"
+      about="Encrypted FUSE mounts from other machines, which follow a fail-over by themselves."
+      actions={enabled && add}
+    >
       <Card>
         <Loaded query={nodes}>{() => (enabled ? table : single)}</Loaded>
       </Card>

@@ -5,7 +5,7 @@ import { api, call, useGet, useIsAdmin, useStatus, type Reply } from "../api/cli
 import { link } from "../route";
 import { bracketed } from "../text/commands";
 import { dateTime, NONE, sentence } from "../text/format";
-import { Badge, Card, Empty, LinkButton, Notice, Page } from "../ui/basics";
+import { Badge, Card, Empty, LinkButton, Message, Notice, Page } from "../ui/basics";
 import { Copyable } from "../ui/copy";
 import { Action, Remove } from "../ui/dialog";
 import { Input, TypeToConfirm, type Values } from "../ui/form";
@@ -20,7 +20,10 @@ async function joinToken() {
   return (
     <>
       <Copyable label={`Join token, valid for one server until ${dateTime(expires)}`} text={token} />
-      <p>Open the console of the new server, choose “Join a cluster” and paste the token. Or save it there as a file and run:</p>
+      <p>
+        Open the console of the new server, choose “Join a cluster” and paste the token. Or save it there as a file and
+        run:
+      </p>
       <Copyable text="plexus cluster join --token-file token" />
     </>
   );
@@ -36,8 +39,18 @@ function Addresses() {
   const query = useGet("/v1/addresses");
   const add = (
     <Action label="Add address" icon={Plus} submit="Add" run={addAddress}>
-      <Input label="Address" name="address" placeholder="192.0.2.10/24" hint="An unused address in the nodes' subnet, with its prefix length." />
-      <Input label="Interface" name="interface" optional hint="By default each node uses its interface in that subnet." />
+      <Input
+        label="Address"
+        name="address"
+        placeholder="192.0.2.10/24"
+        hint="An unused address in the nodes' subnet, with its prefix length."
+      />
+      <Input
+        label="Interface"
+        name="interface"
+        optional
+        hint="By default each node uses its interface in that subnet."
+      />
     </Action>
   );
   return (
@@ -47,16 +60,35 @@ function Addresses() {
           <Table
             rows={addresses}
             id={(it) => it.address}
-            empty={<Empty icon={Globe} title="No floating addresses">A floating address moves to another node when its node fails, so that clients carry on.</Empty>}
+            empty={
+              <Empty icon={Globe} title="No floating addresses">
+                A floating address moves to another node when its node fails, so that clients carry on.
+              </Empty>
+            }
             columns={[
               ["Address", (it) => it.address, "name"],
               ["State", (it) => <Badge tone={it.state === "serving" ? "good" : "warning"}>{sentence(it.state)}</Badge>],
               ["Node", (it) => it.node ?? NONE],
               ["Interface", (it) => it.interface ?? "Automatic"],
-              ["Problems", (it) => it.problems.map(({ node, reason }) => <small key={node}>Node {node}: {reason}</small>), "wide"],
+              [
+                "Problems",
+                (it) =>
+                  it.problems.map(({ node, reason }) => (
+                    <small key={node}>
+                      Node {node}: {reason}
+                    </small>
+                  )),
+                "wide",
+              ],
             ]}
             actions={({ address }) => (
-              <Remove verb="Remove" what={`address ${address}`} run={() => call(api.DELETE("/v1/addresses/{ip}", { params: { path: { ip: address.split("/")[0] ?? "" } } }))}>
+              <Remove
+                verb="Remove"
+                what={`address ${address}`}
+                run={() =>
+                  call(api.DELETE("/v1/addresses/{ip}", { params: { path: { ip: address.split("/")[0] ?? "" } } }))
+                }
+              >
                 <p>Clients that use this address lose their connection, open files and locks.</p>
               </Remove>
             )}
@@ -68,13 +100,16 @@ function Addresses() {
 }
 
 function NodeActions({ node: { id, state, voter } }: { node: Reply<"/v1/nodes">["nodes"][number] }) {
-  const drained = useGet("/v1/drives").data?.drives.every((drive) => drive.node !== id) && !voter;
+  const drives = useGet("/v1/drives").data?.drives;
+  const drained = drives?.every((drive) => drive.node !== id) && !voter;
   const params = { path: { id } };
   async function drain() {
     await call(api.POST("/v1/nodes/{id}/drain", { params }));
     return `Draining node ${id}`;
   }
   if (state === "up" && !drained) {
+    // A cluster that is forming or has no owner lists no drives.
+    if (!drives) return null;
     return (
       <Action label="Drain" title={`Drain node ${id}`} look="small" submit="Drain" run={drain}>
         <p>Its data move to the other nodes. When it is empty, you can remove it.</p>
@@ -83,7 +118,11 @@ function NodeActions({ node: { id, state, voter } }: { node: Reply<"/v1/nodes">[
   }
   return (
     <Remove verb="Remove" what={`node ${id}`} run={() => call(api.DELETE("/v1/nodes/{id}", { params }))}>
-      <Notice tone="warning">{drained ? "The node leaves the cluster for good." : "The node and the data on its drives are given up for good. If it is only restarting, wait instead."}</Notice>
+      <Notice tone="warning">
+        {drained
+          ? "The node leaves the cluster for good."
+          : "The node and the data on its drives are given up for good. If it is only restarting, wait instead."}
+      </Notice>
       <TypeToConfirm word={`node ${id}`} />
     </Remove>
   );
@@ -105,7 +144,11 @@ export function Nodes() {
   );
   return (
     <Page title="Nodes" about="The servers of this system. Every node serves every protocol." actions={cluster && add}>
-      {cluster && error && <Notice tone="warning">{error.message}</Notice>}
+      {cluster && error && (
+        <Notice tone="warning">
+          <Message text={error.message} />
+        </Notice>
+      )}
       <DataMovement />
       <Card>
         <Loaded query={query}>
@@ -117,7 +160,14 @@ export function Nodes() {
               columns={[
                 ["Node", (it) => `Node ${it.id}`, "name"],
                 ["State", (it) => <Badge tone={it.state === "up" ? "good" : "critical"}>{sentence(it.state)}</Badge>],
-                ["Address", (it) => <code>{bracketed(it.address)}:{it.port}</code>],
+                [
+                  "Address",
+                  (it) => (
+                    <code>
+                      {bracketed(it.address)}:{it.port}
+                    </code>
+                  ),
+                ],
                 ["Role", (it) => (it.owner ? "Owner and voter" : it.voter ? "Voter" : "Storage")],
                 ["Failure domain", (it) => it.domain ?? "Its own"],
               ]}

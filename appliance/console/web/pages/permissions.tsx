@@ -4,7 +4,7 @@ import { Lock } from "lucide-react";
 import { useState } from "react";
 import { api, call, useGet, type Reply } from "../api/client";
 import { fileName } from "../text/format";
-import type { ButtonLook } from "../ui/basics";
+import { Notice, type ButtonLook } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { Check, IdInput, type Values } from "../ui/form";
 
@@ -17,19 +17,37 @@ function Fields({ entry }: { entry: Entry }) {
   const rights = ["Read", "Write", entry.kind === "directory" ? "Enter" : "Execute"];
   return (
     <>
+      {entry.acl && (
+        <Notice tone="warning">
+          It also has an ACL, which is not shown here. Changing the mode limits what the ACL allows.
+        </Notice>
+      )}
       <div className="columns">
-        <IdInput label="Owner id" name="uid" list="user-ids" value={uid} onChange={(event) => setUid(event.target.value)} hint={uid === "0" ? "root" : users.find((it) => String(it.uid) === uid)?.name} />
+        <IdInput
+          label="Owner id"
+          name="uid"
+          list="user-ids"
+          value={uid}
+          onChange={(event) => setUid(event.target.value)}
+          hint={uid === "0" ? "root" : users.find((it) => String(it.uid) === uid)?.name}
+        />
         <IdInput label="Group id" name="gid" defaultValue={entry.gid} />
       </div>
       <datalist id="user-ids">
-        {users.map((user) => <option key={user.name} value={user.uid} label={user.name} />)}
+        {users.map((user) => (
+          <option key={user.name} value={user.uid} label={user.name} />
+        ))}
       </datalist>
       <div className="card">
         <table>
           <thead>
             <tr>
               <th aria-label="Class" />
-              {rights.map((right) => <th key={right} scope="col">{right}</th>)}
+              {rights.map((right) => (
+                <th key={right} scope="col">
+                  {right}
+                </th>
+              ))}
             </tr>
           </thead>
           <tbody>
@@ -62,7 +80,10 @@ export function Permissions({ path, entry, ...button }: { path: string; entry: E
     const [uid, gid] = [changed(values.number("uid"), entry.uid), changed(values.number("gid"), entry.gid)];
     // Bits without a box stay, except that a file with a new owner or group loses setuid and setgid.
     const kept = entry.kind === "directory" ? 0o4000 : (uid ?? gid) === undefined ? 0o7000 : 0o1000;
-    const mode = changed(values.checked("bit").reduce((sum, bit) => sum | Number(bit), entry.mode & kept), entry.mode);
+    const mode = changed(
+      values.checked("bit").reduce((sum, bit) => sum | Number(bit), entry.mode & kept),
+      entry.mode,
+    );
     await call(api.PUT("/v1/files/permissions", { params: { query: { path, mode, uid, gid } } }));
     return `Saved the permissions of ${fileName(entry.name)}`;
   }

@@ -12,7 +12,9 @@ import { Loaded, Table } from "../ui/table";
 
 type Share = Reply<"/v1/shares">["shares"][number];
 
-export const AccessBadge = ({ readOnly }: { readOnly: boolean }) => <Badge tone={readOnly ? "neutral" : "good"}>{readOnly ? "Read-only" : "Read and write"}</Badge>;
+export const AccessBadge = ({ readOnly }: { readOnly: boolean }) => (
+  <Badge tone={readOnly ? "neutral" : "good"}>{readOnly ? "Read-only" : "Read and write"}</Badge>
+);
 
 export const Location = ({ filesystem, path }: { filesystem: string; path: string }) => (
   <>
@@ -33,7 +35,13 @@ const OPTIONS = [
 function ShareFields({ share }: { share?: Share }) {
   return (
     <>
-      <Input label="Name" name="name" defaultValue={share?.name} readOnly={!!share} hint="The name that clients connect to." />
+      <Input
+        label="Name"
+        name="name"
+        defaultValue={share?.name}
+        readOnly={!!share}
+        hint="The name that clients connect to."
+      />
       <div className="columns">
         <FilesystemSelect defaultValue={share?.filesystem} />
         <Input label="Directory" name="path" defaultValue={share?.path ?? "/"} hint="It must exist." />
@@ -43,12 +51,32 @@ function ShareFields({ share }: { share?: Share }) {
         <summary>Who may connect, and further options</summary>
         <div className="stack">
           <div className="columns">
-            <Input label="Users" name="users" optional defaultValue={share?.users?.join(", ")} hint="Without users and groups: every user." />
-            <Input label="Groups" name="groups" optional defaultValue={share?.groups?.join(", ")} hint="Separated by commas." />
+            <Input
+              label="Users"
+              name="users"
+              optional
+              defaultValue={share?.users?.join(", ")}
+              hint="Without users and groups: every user."
+            />
+            <Input
+              label="Groups"
+              name="groups"
+              optional
+              defaultValue={share?.groups?.join(", ")}
+              hint="Separated by commas."
+            />
           </div>
-          <Input label="Client addresses or networks" name="clients" optional placeholder="Any" defaultValue={share?.clients?.join(", ")} />
+          <Input
+            label="Client addresses or networks"
+            name="clients"
+            optional
+            placeholder="Any"
+            defaultValue={share?.clients?.join(", ")}
+          />
           <div className="stack tight">
-            {OPTIONS.map(([name, label, hint]) => <Check key={name} name={name} label={label} hint={hint} defaultChecked={share?.[name]} />)}
+            {OPTIONS.map(([name, label, hint]) => (
+              <Check key={name} name={name} label={label} hint={hint} defaultChecked={share?.[name]} />
+            ))}
           </div>
         </div>
       </details>
@@ -57,7 +85,12 @@ function ShareFields({ share }: { share?: Share }) {
 }
 
 async function save(values: Values) {
-  const body = { name: values.text("name"), filesystem: values.text("filesystem"), path: values.text("path"), read_only: values.flag("read_only") };
+  const body = {
+    name: values.text("name"),
+    filesystem: values.text("filesystem"),
+    path: values.text("path"),
+    read_only: values.flag("read_only"),
+  };
   const allowed = { users: values.names("users"), groups: values.names("groups"), clients: values.list("clients") };
   const options = Object.fromEntries(OPTIONS.map(([name]) => [name, values.flag(name)]));
   await call(api.PUT("/v1/shares", { body: { ...body, ...allowed, ...options } }));
@@ -69,7 +102,8 @@ export function ShareCommands({ share, user }: { share: string; user?: string })
   return (
     <>
       <Reachability protocol="SMB" endpoint={endpoint} />
-      {endpoint && smbCommands(endpoint, share, user).map(([label, text]) => <Copyable key={label} label={label} text={text} />)}
+      {endpoint &&
+        smbCommands(endpoint, share, user).map(([label, text]) => <Copyable key={label} label={label} text={text} />)}
     </>
   );
 }
@@ -88,7 +122,11 @@ export function Shares() {
     </Action>
   );
   return (
-    <Page title="SMB shares" about="Directories for Windows, macOS and Linux clients that log on as a user." actions={add}>
+    <Page
+      title="SMB shares"
+      about="Directories for Windows, macOS and Linux clients that log on as a user."
+      actions={add}
+    >
       <Reachability protocol="SMB" endpoint={endpoint} />
       {users?.length === 0 && (
         <Notice>
@@ -102,21 +140,45 @@ export function Shares() {
               rows={shares}
               id={(it) => it.name}
               text={(it) => `${it.name} ${it.filesystem}`}
-              empty={<Empty icon={Share2} title="No shares">A share makes a filesystem, or a directory in it, available over SMB.</Empty>}
+              empty={
+                <Empty icon={Share2} title="No shares">
+                  A share makes a filesystem, or a directory in it, available over SMB.
+                </Empty>
+              }
               columns={[
                 ["Name", (it) => it.name, "name"],
                 ["Directory", (it) => <Location {...it} />],
-                ["Access", (it) => <><AccessBadge readOnly={it.read_only} /><small>{[...(it.users ?? []), ...(it.groups ?? [])].join(", ") || "Every user"}{it.guest && ", guests"}</small></>],
+                [
+                  "Access",
+                  (it) => (
+                    <>
+                      <AccessBadge readOnly={it.read_only} />
+                      <small>
+                        {[...(it.users ?? []), ...(it.groups ?? [])].join(", ") || "Every user"}
+                        {it.guest && ", guests"}
+                      </small>
+                    </>
+                  ),
+                ],
                 ["Client command", (it) => endpoint && <Copyable text={smbClient(endpoint, it.name)} />, "wide"],
               ]}
               actions={(share) => (
                 <>
-                  <Button label="Connect" icon={Plug} look="small" onClick={() => showDialog(`Connect to ${share.name}`, <ShareCommands share={share.name} />)} />
+                  <Button
+                    label="Connect"
+                    icon={Plug}
+                    look="small"
+                    onClick={() => showDialog(`Connect to ${share.name}`, <ShareCommands share={share.name} />)}
+                  />
                   <Action label={`Edit share ${share.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
                     <ShareFields share={share} />
                     <Notice>Saving disconnects the clients of this share.</Notice>
                   </Action>
-                  <Remove verb="Remove" what={`share ${share.name}`} run={() => call(api.DELETE("/v1/shares/{name}", { params: { path: { name: share.name } } }))}>
+                  <Remove
+                    verb="Remove"
+                    what={`share ${share.name}`}
+                    run={() => call(api.DELETE("/v1/shares/{name}", { params: { path: { name: share.name } } }))}
+                  >
                     <p>Its clients are disconnected. The files stay.</p>
                   </Remove>
                 </>

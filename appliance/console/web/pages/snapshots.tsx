@@ -43,7 +43,11 @@ function Changes({ path }: { path: { name: string; snapshot: string } }) {
                 ["Path", (it) => it.path, "wide"],
               ]}
             />
-            {(more || changes.length > CHANGES_SHOWN) && <p className="padded muted">There are more; <code>plexus snapshot diff</code> lists all.</p>}
+            {(more || changes.length > CHANGES_SHOWN) && (
+              <p className="padded muted">
+                There are more; <code>plexus snapshot diff</code> lists all.
+              </p>
+            )}
           </>
         )}
       </Loaded>
@@ -54,33 +58,66 @@ function Changes({ path }: { path: { name: string; snapshot: string } }) {
 function SnapshotActions({ name, snapshot }: { name: string; snapshot: Snapshot }) {
   const params = { path: { name, snapshot: snapshot.name } };
   async function restore(values: Values) {
-    await call(api.POST("/v1/filesystems/{name}/snapshots/{snapshot}/restore", { params, body: { force: values.flag("force") } }));
+    await call(
+      api.POST("/v1/filesystems/{name}/snapshots/{snapshot}/restore", {
+        params,
+        body: { force: values.flag("force") },
+      }),
+    );
     return `Restored ${name} to ${snapshot.name}`;
   }
   async function lock(values: Values) {
-    await call(api.PUT("/v1/filesystems/{name}/snapshots/{snapshot}/lock", { params, body: { locked_until: now() + DAY * values.number("days") } }));
+    await call(
+      api.PUT("/v1/filesystems/{name}/snapshots/{snapshot}/lock", {
+        params,
+        body: { locked_until: now() + DAY * values.number("days") },
+      }),
+    );
     return `Locked ${snapshot.name}`;
   }
   return (
     useIsAdmin() && (
       <>
-        {!isLocked(snapshot) && (
-          <Remove what={`snapshot ${snapshot.name}`} run={() => call(api.DELETE("/v1/filesystems/{name}/snapshots/{snapshot}", { params }))}>
-            <p>Versions of files that only this snapshot holds are lost.</p>
-          </Remove>
-        )}
+        <LinkButton
+          label="Browse"
+          icon={FolderOpen}
+          look="small"
+          href={link("files", { path: `${name}/.snapshots/${snapshot.name}` })}
+        />
+        <Button
+          label={`Changes since ${snapshot.name}`}
+          icon={GitCompare}
+          look="icon"
+          onClick={() => showDialog(`Changes since ${snapshot.name}`, <Changes {...params} />)}
+        />
         <Action label={`Lock ${snapshot.name}`} icon={Lock} look="icon" submit="Lock" run={lock}>
           <Input label="Days from now" name="days" type="number" min={1} max={36500} hint={LOCK_HINT} />
         </Action>
-        <Action label={`Roll back to ${snapshot.name}`} icon={History} look="icon" submit="Roll back" danger run={restore}>
+        <Action
+          label={`Roll back to ${snapshot.name}`}
+          icon={History}
+          look="icon"
+          submit="Roll back"
+          danger
+          run={restore}
+        >
           <Notice tone="warning">
-            All changes to {name} since {dateTime(snapshot.created)} are undone. To get single files back, browse the snapshot instead.
+            All changes to {name} since {dateTime(snapshot.created)} are undone. To get single files back, browse the
+            snapshot instead.
           </Notice>
           <Check name="force" label="Also if files are open" />
           <TypeToConfirm word={name} />
         </Action>
-        <Button label={`Changes since ${snapshot.name}`} icon={GitCompare} look="icon" onClick={() => showDialog(`Changes since ${snapshot.name}`, <Changes {...params} />)} />
-        <LinkButton label="Browse" icon={FolderOpen} look="small" href={link("files", { path: `${name}/.snapshots/${snapshot.name}` })} />
+        {isLocked(snapshot) ? (
+          <span className="no-button" />
+        ) : (
+          <Remove
+            what={`snapshot ${snapshot.name}`}
+            run={() => call(api.DELETE("/v1/filesystems/{name}/snapshots/{snapshot}", { params }))}
+          >
+            <p>Versions of files that only this snapshot holds are lost.</p>
+          </Remove>
+        )}
       </>
     )
   );
@@ -92,10 +129,31 @@ function ScheduleFields({ of }: { of?: Schedule }) {
     <>
       <Input label="Name" name="name" defaultValue={of?.name} placeholder="daily" readOnly={!!of} />
       <div className="columns">
-        <Select label="Every" name="every" defaultValue={of?.every_seconds ?? DAY} options={periods.map((it) => [String(it), duration(it)])} />
-        <Input label="Snapshots to keep" name="keep" type="number" min={1} defaultValue={of?.keep ?? 14} hint="Older ones are deleted." />
+        <Select
+          label="Every"
+          name="every"
+          defaultValue={of?.every_seconds ?? DAY}
+          options={periods.map((it) => [String(it), duration(it)])}
+        />
+        <Input
+          label="Snapshots to keep"
+          name="keep"
+          type="number"
+          min={1}
+          defaultValue={of?.keep ?? 14}
+          hint="Older ones are deleted."
+        />
       </div>
-      <Input label="Days to lock each snapshot" name="days" type="number" min={0} step="any" optional defaultValue={of?.lock_seconds ? of.lock_seconds / DAY : undefined} hint={LOCK_HINT} />
+      <Input
+        label="Days to lock each snapshot"
+        name="days"
+        type="number"
+        min={0}
+        step="any"
+        optional
+        defaultValue={of?.lock_seconds ? of.lock_seconds / DAY : undefined}
+        hint={LOCK_HINT}
+      />
     </>
   );
 }
@@ -103,13 +161,18 @@ function ScheduleFields({ of }: { of?: Schedule }) {
 function Schedules({ name, schedules }: { name: string; schedules: Schedule[] }) {
   const route = "/v1/filesystems/{name}/snapshot-schedules/{schedule}";
   async function save(values: Values) {
-    const body = { every_seconds: values.number("every"), keep: values.number("keep"), lock_seconds: Math.round(DAY * values.number("days")) };
+    const body = {
+      every_seconds: values.number("every"),
+      keep: values.number("keep"),
+      lock_seconds: Math.round(DAY * values.number("days")),
+    };
     await call(api.PUT(route, { params: { path: { name, schedule: values.text("name") } }, body }));
     return `Saved schedule ${values.text("name")}`;
   }
   // The route also changes a schedule, and a smaller `keep` would delete its snapshots.
   async function create(values: Values) {
-    if (schedules.some((it) => it.name === values.text("name"))) throw new Error("A schedule of this name exists already.");
+    if (schedules.some((it) => it.name === values.text("name")))
+      throw new Error("A schedule of this name exists already.");
     return save(values);
   }
   const add = (
@@ -122,7 +185,11 @@ function Schedules({ name, schedules }: { name: string; schedules: Schedule[] })
       <Table
         rows={schedules}
         id={(it) => it.name}
-        empty={<Empty icon={CalendarClock} title="No schedules">A schedule takes snapshots regularly and deletes the oldest.</Empty>}
+        empty={
+          <Empty icon={CalendarClock} title="No schedules">
+            A schedule takes snapshots regularly and deletes the oldest.
+          </Empty>
+        }
         columns={[
           ["Name", (it) => it.name, "name"],
           ["Every", (it) => duration(it.every_seconds)],
@@ -134,7 +201,11 @@ function Schedules({ name, schedules }: { name: string; schedules: Schedule[] })
             <Action label={`Edit schedule ${it.name}`} icon={Pencil} look="icon" submit="Save" run={save}>
               <ScheduleFields of={it} />
             </Action>
-            <Remove verb="Remove" what={`schedule ${it.name}`} run={() => call(api.DELETE(route, { params: { path: { name, schedule: it.name } } }))}>
+            <Remove
+              verb="Remove"
+              what={`schedule ${it.name}`}
+              run={() => call(api.DELETE(route, { params: { path: { name, schedule: it.name } } }))}
+            >
               <p>It takes no more snapshots. Those that it has taken stay.</p>
             </Remove>
           </>
@@ -148,39 +219,69 @@ export function Snapshots() {
   const name = useRoute().query.get("filesystem") ?? "default";
   const [query, filesystems] = [useSnapshots(name), useGet("/v1/filesystems").data?.filesystems ?? [{ name }]];
   async function take(values: Values) {
-    const body = { name: values.text("name"), locked_until: values.optional("days") ? now() + DAY * values.number("days") : undefined };
+    const body = {
+      name: values.text("name"),
+      locked_until: values.optional("days") ? now() + DAY * values.number("days") : undefined,
+    };
     await call(api.POST("/v1/filesystems/{name}/snapshots", { params: { path: { name } }, body }));
     return `Took snapshot ${body.name}`;
   }
   const actions = (
     <>
-      <select aria-label="Filesystem" value={name} onChange={(event) => navigate("snapshots", { filesystem: event.target.value })}>
-        {filesystems.map((it) => <option key={it.name}>{it.name}</option>)}
+      <select
+        aria-label="Filesystem"
+        value={name}
+        onChange={(event) => navigate("snapshots", { filesystem: event.target.value })}
+      >
+        {filesystems.map((it) => (
+          <option key={it.name}>{it.name}</option>
+        ))}
       </select>
-      <Action label="Take snapshot" title={`Take a snapshot of ${name}`} icon={Camera} look="primary" submit="Take" run={take}>
+      <Action
+        label="Take snapshot"
+        title={`Take a snapshot of ${name}`}
+        icon={Camera}
+        look="primary"
+        submit="Take"
+        run={take}
+      >
         <Input label="Name" name="name" defaultValue={new Date().toISOString().slice(0, 16).replace(":", "")} />
         <Input label="Days to lock it" name="days" type="number" min={1} max={36500} optional hint={LOCK_HINT} />
       </Action>
     </>
   );
   return (
-    <Page title="Snapshots" about="Read-only states of a filesystem. Clients find them in the hidden directory .snapshots." actions={actions}>
+    <Page
+      title="Snapshots"
+      about="Read-only states of a filesystem. Clients find them in the hidden directory .snapshots."
+      actions={actions}
+    >
       <Loaded query={query}>
         {({ snapshots, schedules, restoring, deleting, preserved_bytes }) => (
           <>
             {restoring && <Notice tone="warning">Rolling back to {restoring}.</Notice>}
             {deleting > 0 && <Notice>Freeing the space of {plural(deleting, "deleted snapshot")}.</Notice>}
-            <Card title={`Snapshots of ${name}`} about={snapshots.length > 0 && `They keep up to ${bytes(preserved_bytes)} of changed and deleted data.`}>
+            <Card
+              title={`Snapshots of ${name}`}
+              about={preserved_bytes > 0 && `They keep up to ${bytes(preserved_bytes)} of changed and deleted data.`}
+            >
               <Table
                 rows={snapshots.toReversed()}
                 id={(it) => it.id}
                 text={(it) => it.name}
-                empty={<Empty icon={Camera} title="No snapshots">A snapshot takes no space until files change. It shares the drives, so it is not a backup.</Empty>}
+                empty={
+                  <Empty icon={Camera} title="No snapshots">
+                    A snapshot takes no space until files change. It shares the drives, so it is not a backup.
+                  </Empty>
+                }
                 columns={[
                   ["Name", (it) => it.name, "name"],
                   ["Taken", (it) => dateTime(it.created)],
                   ["Schedule", (it) => it.schedule ?? NONE],
-                  ["Locked until", (it) => (isLocked(it) ? <Badge tone="info">{dateTime(it.locked_until)}</Badge> : NONE)],
+                  [
+                    "Locked until",
+                    (it) => (isLocked(it) ? <Badge tone="info">{dateTime(it.locked_until)}</Badge> : NONE),
+                  ],
                 ]}
                 actions={(snapshot) => <SnapshotActions name={name} snapshot={snapshot} />}
               />

@@ -17,13 +17,21 @@ export function nextId(users: { uid: number; gid: number; groups: number[] }[], 
 
 async function create(values: Values) {
   const groups = values.list("groups").map(Number);
-  const body = { name: values.text("name"), uid: values.number("uid"), gid: values.number("gid"), groups, password: values.password() };
+  const body = {
+    name: values.text("name"),
+    uid: values.number("uid"),
+    gid: values.number("gid"),
+    groups,
+    password: values.password(),
+  };
   await call(api.POST("/v1/users", { body }));
   return `Created user ${body.name}`;
 }
 
 const setPassword = (name: string) => async (values: Values) => {
-  await call(api.PUT("/v1/users/{name}/password", { params: { path: { name } }, body: { password: values.password() } }));
+  await call(
+    api.PUT("/v1/users/{name}/password", { params: { path: { name } }, body: { password: values.password() } }),
+  );
   return `Changed the password of ${name}`;
 };
 
@@ -52,7 +60,11 @@ export function Users() {
               rows={users}
               id={(it) => it.name}
               text={(it) => `${it.name} ${it.uid}`}
-              empty={<Empty icon={UserRound} title="No users">A client needs a user's name and password to open a share.</Empty>}
+              empty={
+                <Empty icon={UserRound} title="No users">
+                  A client needs a user's name and password to open a share.
+                </Empty>
+              }
               columns={[
                 ["Name", (it) => it.name, "name"],
                 ["User id", (it) => it.uid],
@@ -61,11 +73,20 @@ export function Users() {
               ]}
               actions={({ name }) => (
                 <>
-                  <Action label={`Set the password of ${name}`} icon={KeyRound} look="icon" submit="Save" run={setPassword(name)}>
+                  <Action
+                    label={`Set the password of ${name}`}
+                    icon={KeyRound}
+                    look="icon"
+                    submit="Save"
+                    run={setPassword(name)}
+                  >
                     <NewPassword />
                     <p className="muted">The user's sessions end.</p>
                   </Action>
-                  <Remove what={`user ${name}`} run={() => call(api.DELETE("/v1/users/{name}", { params: { path: { name } } }))}>
+                  <Remove
+                    what={`user ${name}`}
+                    run={() => call(api.DELETE("/v1/users/{name}", { params: { path: { name } } }))}
+                  >
                     <p>The user's sessions end. The files stay, and will belong to the next user with the same id.</p>
                   </Remove>
                 </>

@@ -32,22 +32,49 @@ function KindStep({ kind, next }: { kind: Kind; next: (kind: Kind) => void }) {
   const choice = (value: Kind) => ({ type: "radio", name: "kind", value, defaultChecked: value === kind });
   return (
     <Form submit="Continue" run={(values) => Promise.resolve(next(values.text("kind") as Kind))}>
-      <Heading title="How will this server be used?">A single server can become the first node of a cluster later. Only a server without files can join one.</Heading>
+      <Heading title="How will this server be used?">
+        A single server can become the first node of a cluster later. Only a server without files can join one.
+      </Heading>
       <div className="stack tight" role="radiogroup" aria-label="Use of this server">
-        <Check {...choice("single")} label="A single server" hint="With parity over its disks, it survives the loss of disks." />
-        <Check {...choice("create")} label="The first node of a new cluster" hint="Three or more servers survive the loss of a whole server." />
-        <Check {...choice("join")} label="Join a cluster" hint="You need a join token from the Nodes page of the cluster." />
+        <Check
+          {...choice("single")}
+          label="A single server"
+          hint="With parity over its disks, it survives the loss of disks."
+        />
+        <Check
+          {...choice("create")}
+          label="The first node of a new cluster"
+          hint="Three or more servers survive the loss of a whole server."
+        />
+        <Check
+          {...choice("join")}
+          label="Join a cluster"
+          hint="You need a join token from the Nodes page of the cluster."
+        />
       </div>
     </Form>
   );
 }
 
-const SCHEMES = [[8, 2], [6, 2], [4, 2], [3, 2], [4, 1], [3, 1], [2, 1], [1, 1], [16, 4], [8, 4]] as const;
+const SCHEMES = [
+  [8, 2],
+  [6, 2],
+  [4, 2],
+  [3, 2],
+  [4, 1],
+  [3, 1],
+  [2, 1],
+  [1, 1],
+  [16, 4],
+  [8, 4],
+] as const;
 
 /** The protections that fit, the recommended one first. */
 function protections(disks: Disk[]): [string, string][] {
   const raw = disks.length * Math.min(...disks.map((disk) => disk.bytes));
-  const fitting = SCHEMES.filter(([data, parity]) => (data === 1 ? 2 : Math.max(data + parity, 2 * parity + 1)) <= disks.length);
+  const fitting = SCHEMES.filter(
+    ([data, parity]) => (data === 1 ? 2 : Math.max(data + parity, 2 * parity + 1)) <= disks.length,
+  );
   const describe = ([data, parity]: readonly [number, number]): [string, string] => [
     `${data}+${parity}`,
     `${data}+${parity}: survives ${plural(parity, "failed disk")}, up to ${bytes((raw * data) / (data + parity))} usable`,
@@ -58,8 +85,9 @@ function protections(disks: Disk[]): [string, string][] {
 function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: () => void }) {
   const query = useGet("/v1/disks", { seconds: 10 });
   const [ids, setIds] = useState<string[]>([]);
+  const [systemDisk, setSystemDisk] = useState(false);
   const disks = query.data?.disks ?? [];
-  const chosen = disks.filter((disk) => isUsable(disk) && ids.includes(disk.id));
+  const chosen = disks.filter((disk) => !systemDisk && isUsable(disk) && ids.includes(disk.id));
   const erase = chosen.filter(holdsData).map((disk) => disk.id);
   const sets = [...new Set(disks.flatMap((disk) => (disk.state === "plexus" && disk.set ? [disk.set] : [])))];
   async function started() {
@@ -68,8 +96,12 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
     cache.setQueryData(["/v1/setup"], { configured: true });
   }
   async function setUp(values: Values) {
+    if (chosen.length === 0 && !systemDisk) throw new Error("Choose at least one disk, or the system disk.");
     const protection = kind === "single" ? values.optional("protection") : "none";
-    const body = chosen.length > 0 ? { disks: chosen.map((disk) => disk.id), erase, protection } : { disks: [], size: `${values.number("size")}G` };
+    const body =
+      chosen.length > 0
+        ? { disks: chosen.map((disk) => disk.id), erase, protection }
+        : { disks: [], size: `${Math.round(1024 * values.number("size"))}M` };
     await call(api.POST("/v1/setup", { body }));
     await started();
     next();
@@ -84,31 +116,68 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
     <input
       type="checkbox"
       aria-label={`Use ${disk.id}`}
-      disabled={!isUsable(disk)}
-      checked={ids.includes(disk.id)}
+      disabled={systemDisk || !isUsable(disk)}
+      checked={chosen.includes(disk)}
       onChange={(event) => setIds(event.target.checked ? [...ids, disk.id] : ids.filter((id) => id !== disk.id))}
     />
   );
   const empty = disks.filter((disk) => disk.state === "empty").map((disk) => disk.id);
   return (
-    <Form submit={chosen.length > 0 ? `Format ${plural(chosen.length, "disk")}` : "Use the system disk"} danger={erase.length > 0} run={setUp} buttons={back}>
-      <Heading title="Choose the disks">Each is formatted and used as a whole. Disks of the same size waste no space.</Heading>
+    <Form
+      submit={chosen.length > 0 ? `Format ${plural(chosen.length, "disk")}` : "Continue"}
+      danger={erase.length > 0}
+      run={setUp}
+      buttons={back}
+    >
+      <Heading title="Choose the disks">
+        Each is formatted and used as a whole. Disks of the same size waste no space.
+      </Heading>
       {sets.map((set) => (
         <Notice key={set}>
-          <p>{plural(disks.filter((disk) => disk.set === set).length, "disk")} belong to an earlier installation, {set}.</p>
+          <p>
+            Found {plural(disks.filter((disk) => disk.set === set).length, "disk")} of an earlier installation, {set}.
+          </p>
           <Action label="Take over these drives" look="small" submit="Take over" run={recover(set)}>
             <p>This server serves the files on these drives again. Nothing is erased.</p>
           </Action>
         </Notice>
       ))}
       <div className="card">
-        <Table rows={disks} id={(it) => it.id} columns={[["", box], ...DISK_COLUMNS]} empty={<Empty icon={HardDrive} title={query.isFetched ? "No disks to choose from" : "Looking for disks"}>{query.error?.message}</Empty>} />
+        <Table
+          rows={disks}
+          id={(it) => it.id}
+          columns={[["", box], ...DISK_COLUMNS]}
+          empty={
+            <Empty icon={HardDrive} title={query.isFetched ? "No disks to choose from" : "Looking for disks"}>
+              {query.error?.message}
+            </Empty>
+          }
+        />
       </div>
-      {empty.length > 1 && <div><Button label="Select all empty disks" look="small" onClick={() => setIds(empty)} /></div>}
-      {chosen.length === 0 && <Input label="Without disks: GiB to use on the system disk" name="size" type="number" min={1} defaultValue={8} hint="For a trial. The data have no protection." />}
-      {chosen.length > 0 && kind === "single" && <Select label="Protection" name="protection" options={protections(chosen)} hint="Data chunks + parity chunks per stripe." />}
+      {empty.length > 1 && !systemDisk && (
+        <div>
+          <Button label="Select all empty disks" look="small" onClick={() => setIds(empty)} />
+        </div>
+      )}
+      <Check
+        label="Use the system disk instead"
+        hint="For a trial: the data have no protection."
+        checked={systemDisk}
+        onChange={(event) => setSystemDisk(event.target.checked)}
+      />
+      {systemDisk && <Input label="Size in GiB" name="size" type="number" min={0.25} step="any" defaultValue={8} />}
+      {chosen.length > 0 && kind === "single" && (
+        <Select
+          label="Protection"
+          name="protection"
+          options={protections(chosen)}
+          hint="Data chunks + parity chunks per stripe."
+        />
+      )}
       {erase.length > 0 && <Notice tone="warning">Everything on {erase.join(", ")} is erased for good.</Notice>}
-      {erase.map((id) => <TypeToConfirm key={id} word={id} />)}
+      {erase.map((id) => (
+        <TypeToConfirm key={id} word={id} />
+      ))}
     </Form>
   );
 }
@@ -117,32 +186,60 @@ function ClusterStep({ kind, back }: { kind: Kind; back: ReactNode }) {
   async function run(values: Values) {
     const node = { address: values.optional("address"), domain: values.optional("domain") };
     if (kind === "join") await call(api.POST("/v1/cluster/join", { body: { ...node, token: values.text("token") } }));
-    else await call(api.POST("/v1/cluster", { body: { ...node, nodes: values.number("nodes"), protection: values.optional("protection") } }));
+    else
+      await call(
+        api.POST("/v1/cluster", {
+          body: { ...node, nodes: values.number("nodes"), protection: values.optional("protection") },
+        }),
+      );
     // A joined node has the cluster's administrators, so the next page may follow a new login.
     history.replaceState(null, "", link("nodes"));
     await waitFor(() => get("/v1/nodes").then(isCluster)).finally(() => navigate("nodes"));
     await refresh();
   }
-  const ownAddress = /^[\d.]+$/.test(location.hostname) && !location.hostname.startsWith("127.") ? location.hostname : undefined;
+  const ownAddress =
+    /^[\d.]+$/.test(location.hostname) && !location.hostname.startsWith("127.") ? location.hostname : undefined;
   return (
     <Form submit={kind === "join" ? "Join the cluster" : "Create the cluster"} run={run} buttons={back}>
       {kind === "join" ? (
         <>
-          <Heading title="Join a cluster">The server restarts as a node. From then on, log in as one of the cluster's administrators.</Heading>
+          <Heading title="Join a cluster">
+            The server restarts as a node. From then on, log in as one of the cluster's administrators.
+          </Heading>
           <Input label="Join token" name="token" hint="From “Add node” on the Nodes page of the cluster." />
         </>
       ) : (
         <>
-          <Heading title="Create a cluster">It serves files once all its nodes have joined. You get their join tokens on the next page.</Heading>
+          <Heading title="Create a cluster">
+            It serves files once all its nodes have joined. You get their join tokens on the next page.
+          </Heading>
           <div className="columns">
             <Input label="Number of nodes" name="nodes" type="number" min={3} defaultValue={3} />
-            <Input label="Protection" name="protection" optional pattern="\d+\+\d+" placeholder="2+1, or 4+2 from six nodes" hint="With D+P, any P nodes may fail." />
+            <Input
+              label="Protection"
+              name="protection"
+              optional
+              pattern="\d+\+\d+"
+              placeholder="2+1, or 4+2 from six nodes"
+              hint="With D+P, any P nodes may fail."
+            />
           </div>
         </>
       )}
       <div className="columns">
-        <Input label="This server's address" name="address" optional defaultValue={ownAddress} hint="The IP address at which the other nodes reach it." />
-        <Input label="Failure domain" name="domain" optional hint="A label, such as a rack, for nodes that can fail together." />
+        <Input
+          label="This server's address"
+          name="address"
+          optional
+          defaultValue={ownAddress}
+          hint="The IP address at which the other nodes reach it."
+        />
+        <Input
+          label="Failure domain"
+          name="domain"
+          optional
+          hint="A label, such as a rack, for nodes that can fail together."
+        />
       </div>
     </Form>
   );
@@ -158,10 +255,16 @@ function ShareStep({ back, next }: { back: ReactNode; next: (made: FirstShare) =
   const made = useRef({ users: new Map<string, number>(), filesystems: new Set<string>() }).current;
   async function run(values: Values) {
     const [name, user, password] = [values.text("name"), values.text("user"), values.password()];
-    const [{ shares }, { users }, { groups }] = await Promise.all([get("/v1/shares"), get("/v1/users"), get("/v1/groups")]);
-    if (shares.some((it) => it.name.toLowerCase() === name.toLowerCase())) throw new Error(`The share ${name} exists already.`);
+    const [{ shares }, { users }, { groups }] = await Promise.all([
+      get("/v1/shares"),
+      get("/v1/users"),
+      get("/v1/groups"),
+    ]);
+    if (shares.some((it) => it.name.toLowerCase() === name.toLowerCase()))
+      throw new Error(`The share ${name} exists already.`);
     const uid = made.users.get(user) ?? nextId(users, groups);
-    if (made.users.has(user)) await call(api.PUT("/v1/users/{name}/password", { params: { path: { name: user } }, body: { password } }));
+    if (made.users.has(user))
+      await call(api.PUT("/v1/users/{name}/password", { params: { path: { name: user } }, body: { password } }));
     else await call(api.POST("/v1/users", { body: { name: user, uid, gid: uid, groups: [], password } }));
     made.users.set(user, uid);
     if (!made.filesystems.has(name)) await call(api.POST("/v1/filesystems", { body: { name } }));
@@ -188,7 +291,11 @@ export function Wizard({ configured }: { configured: boolean }) {
   const [step, setStep] = useState(0);
   const [made, setMade] = useState<FirstShare>();
   const [needsDisks] = useState(!configured);
-  const steps = ["Use", ...(needsDisks ? ["Disks"] : []), ...(kind === "single" ? ["First share", "Connect"] : ["Cluster"])];
+  const steps = [
+    "Use",
+    ...(needsDisks ? ["Disks"] : []),
+    ...(kind === "single" ? ["First share", "Connect"] : ["Cluster"]),
+  ];
   const back = <Button label="Back" onClick={() => setStep(0)} />;
   const next = () => setStep(step + 1);
   const views: Record<string, ReactNode> = {
@@ -214,7 +321,9 @@ export function Wizard({ configured }: { configured: boolean }) {
     ),
     Connect: made && (
       <div className="stack">
-        <Heading title={`The share ${made.share} is ready`}>Connect as {made.user}, with the password that you chose.</Heading>
+        <Heading title={`The share ${made.share} is ready`}>
+          Connect as {made.user}, with the password that you chose.
+        </Heading>
         <ShareCommands {...made} />
         <footer className="actions">
           <LinkButton label="Go to the dashboard" look="primary" href={link("")} />
@@ -227,12 +336,24 @@ export function Wizard({ configured }: { configured: boolean }) {
       {isAdmin && (
         <ol className="steps">
           {steps.map((name, n) => (
-            <li key={name} aria-current={n === step ? "step" : undefined}>{name}</li>
+            <li key={name} aria-current={n === step ? "step" : undefined}>
+              {name}
+            </li>
           ))}
         </ol>
       )}
-      <div className="card">{isAdmin ? views[steps[step] ?? ""] : <Heading title="Setup needs an administrator">Your role is read-only.</Heading>}</div>
-      {configured ? !made && <a href={link("")}>Skip the setup</a> : <Button label="Log out" look="small" onClick={logOut} />}
+      <div className="card">
+        {isAdmin ? (
+          views[steps[step] ?? ""]
+        ) : (
+          <Heading title="Setup needs an administrator">Your role is read-only.</Heading>
+        )}
+      </div>
+      {configured ? (
+        !made && <a href={link("")}>Skip the setup</a>
+      ) : (
+        <Button label="Log out" look="small" onClick={logOut} />
+      )}
     </Centered>
   );
 }

@@ -3,7 +3,8 @@
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 export const NONE = "–";
 
-const rounded = (value: number) => value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 2 : value < 100 ? 1 : 0 });
+const rounded = (value: number) =>
+  value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 2 : value < 100 ? 1 : 0 });
 
 export function bytes(value: number | null | undefined) {
   if (value == null) return NONE;
@@ -38,7 +39,11 @@ export const fileName = (name: string) => name.replace(/\0../g, "\ufffd");
 /** 0o750 becomes `rwxr-x---`. */
 export function modeText(mode: number) {
   const letters = [..."rwxrwxrwx"].map((letter, n) => (mode & (0o400 >> n) ? letter : "-"));
-  for (const [bit, at, letter] of [[0o4000, 2, "s"], [0o2000, 5, "s"], [0o1000, 8, "t"]] as const) {
+  for (const [bit, at, letter] of [
+    [0o4000, 2, "s"],
+    [0o2000, 5, "s"],
+    [0o1000, 8, "t"],
+  ] as const) {
     if (mode & bit) letters[at] = letters[at] === "x" ? letter : letter.toUpperCase();
   }
   return letters.join("");

@@ -5,7 +5,13 @@ import { useEffect, type ComponentProps, type ReactNode } from "react";
 
 export type Tone = "good" | "warning" | "critical" | "info" | "neutral";
 
-export const TONE_ICONS = { good: CircleCheck, warning: TriangleAlert, critical: CircleAlert, info: Info, neutral: Info };
+export const TONE_ICONS = {
+  good: CircleCheck,
+  warning: TriangleAlert,
+  critical: CircleAlert,
+  info: Info,
+  neutral: Info,
+};
 
 interface Section {
   title: string;
@@ -84,7 +90,12 @@ export function Meter({ label, value, total, tone }: { label: string; value: num
   const percent = total > 0 ? Math.min(100, (100 * value) / total) : 0;
   const fullness = percent >= 95 ? "critical" : percent >= 85 ? "warning" : "info";
   return (
-    <div className={`meter ${tone ?? fullness}`} role="progressbar" aria-label={label} aria-valuenow={Math.round(percent)}>
+    <div
+      className={`meter ${tone ?? fullness}`}
+      role="progressbar"
+      aria-label={label}
+      aria-valuenow={Math.round(percent)}
+    >
       <div style={{ width: `${percent}%` }} />
     </div>
   );
@@ -98,6 +109,12 @@ export function Notice({ tone = "info", children }: { tone?: Tone; children: Rea
       <div>{children}</div>
     </div>
   );
+}
+
+/** A message of the daemon as a sentence, with its `commands` set as code. */
+export function Message({ text }: { text: string }) {
+  const parts = (text.charAt(0).toUpperCase() + text.slice(1)).split("`");
+  return parts.map((part, n) => (n % 2 === 1 ? <code key={n}>{part}</code> : part));
 }
 
 export function Empty({ icon: Icon, title, children }: { icon: LucideIcon; title: string; children?: ReactNode }) {

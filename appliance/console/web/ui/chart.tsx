@@ -37,7 +37,11 @@ export function Chart({ title, times, seconds, series, format, binary }: Props) 
   // `h0` makes a lone sample visible as a dot.
   const path = (values: Series["values"]) =>
     values
-      .map((value, n) => (value === null || x(n) < 0 ? "" : `${values[n - 1] == null || x(n - 1) < 0 ? "M" : "L"}${x(n).toFixed(2)} ${(100 - (100 * value) / top).toFixed(2)}h0`))
+      .map((value, n) =>
+        value === null || x(n) < 0
+          ? ""
+          : `${values[n - 1] == null || x(n - 1) < 0 ? "M" : "L"}${x(n).toFixed(2)} ${(100 - (100 * value) / top).toFixed(2)}h0`,
+      )
       .join("");
   return (
     <figure className="chart">

@@ -39,6 +39,18 @@ export const ShownOnce = () => <Notice tone="warning">Copy it now. It cannot be 
 /** Says why clients on other machines cannot connect, if they cannot. */
 export function Reachability({ protocol, endpoint }: { protocol: string; endpoint: Endpoint | null | undefined }) {
   const option = <code>{protocol.toLowerCase()}.listen</code>;
-  if (endpoint === null) return <Notice tone="warning">This server does not serve {protocol}. Set {option} in its configuration and restart it.</Notice>;
-  return endpoint?.loopback && <Notice>{protocol} accepts connections from the server itself only. To serve other machines, set {option} in its configuration.</Notice>;
+  if (endpoint === null)
+    return (
+      <Notice tone="warning">
+        This server does not serve {protocol}. Set {option} in its configuration and restart it.
+      </Notice>
+    );
+  return (
+    endpoint?.loopback && (
+      <Notice>
+        {protocol} accepts connections from the server itself only. To serve other machines, set {option} in its
+        configuration.
+      </Notice>
+    )
+  );
 }

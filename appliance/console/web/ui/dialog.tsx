@@ -50,16 +50,31 @@ export function showForm({ title, run, ...form }: FormDialog) {
     if (dialog.get()?.id === id) closeDialog();
     showToast(result);
   }
-  dialog.set({ id, title, body: <Form {...form} run={send} buttons={<Button label="Cancel" onClick={closeDialog} />} /> });
+  dialog.set({
+    id,
+    title,
+    body: <Form {...form} run={send} buttons={<Button label="Cancel" onClick={closeDialog} />} />,
+  });
 }
 
 /** A button that opens a form. The read-only role does not see it. */
-export function Action({ label, icon, look, title = label, ...form }: ButtonLook & Omit<FormDialog, "title"> & { title?: string }) {
+export function Action({
+  label,
+  icon,
+  look,
+  title = label,
+  ...form
+}: ButtonLook & Omit<FormDialog, "title"> & { title?: string }) {
   return useIsAdmin() && <Button label={label} icon={icon} look={look} onClick={() => showForm({ title, ...form })} />;
 }
 
 /** The button at the end of a row that deletes it after a confirmation. */
-export function Remove(props: { verb?: string; what: string; run: (values: Values) => Promise<unknown>; children: ReactNode }) {
+export function Remove(props: {
+  verb?: string;
+  what: string;
+  run: (values: Values) => Promise<unknown>;
+  children: ReactNode;
+}) {
   const { verb = "Delete", what } = props;
   const run = (values: Values) => props.run(values).then(() => `${verb}d ${what}`);
   return (

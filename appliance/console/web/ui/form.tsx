@@ -19,9 +19,15 @@ export class Values {
   optionalNumber = (name: string) => (this.text(name) ? this.number(name) : undefined);
   flag = (name: string) => this.data.has(name);
   /** Separated by commas or spaces. */
-  list = (name: string) => this.text(name).split(/[\s,]+/).filter(Boolean);
+  list = (name: string) =>
+    this.text(name)
+      .split(/[\s,]+/)
+      .filter(Boolean);
   /** Separated by commas, since a name may contain spaces. */
-  names = (name: string) => this.text(name).split(/\s*,\s*/).filter(Boolean);
+  names = (name: string) =>
+    this.text(name)
+      .split(/\s*,\s*/)
+      .filter(Boolean);
   /** The values of the checked boxes of this name. */
   checked = (name: string) => this.data.getAll(name).filter((value) => typeof value === "string");
   file(name: string) {
@@ -82,7 +88,11 @@ interface Labelled {
   hint?: ReactNode;
 }
 
-function Field({ label, hint, control }: Labelled & { control: (ids: { id: string; "aria-describedby"?: string }) => ReactNode }) {
+function Field({
+  label,
+  hint,
+  control,
+}: Labelled & { control: (ids: { id: string; "aria-describedby"?: string }) => ReactNode }) {
   const id = useId();
   return (
     <div className="field">
@@ -95,11 +105,19 @@ function Field({ label, hint, control }: Labelled & { control: (ids: { id: strin
 
 export function Input({ label, hint, optional, ...rest }: Labelled & { optional?: boolean } & ComponentProps<"input">) {
   const plain = { autoComplete: "off", autoCapitalize: "off", spellCheck: false, required: !optional };
-  return <Field label={optional ? `${label} (optional)` : label} hint={hint} control={(ids) => <input {...ids} {...plain} {...rest} />} />;
+  return (
+    <Field
+      label={optional ? `${label} (optional)` : label}
+      hint={hint}
+      control={(ids) => <input {...ids} {...plain} {...rest} />}
+    />
+  );
 }
 
 /** A user or group id. */
-export const IdInput = (props: ComponentProps<typeof Input>) => <Input type="number" min={0} max={4294967294} {...props} />;
+export const IdInput = (props: ComponentProps<typeof Input>) => (
+  <Input type="number" min={0} max={4294967294} {...props} />
+);
 
 export function NewPassword({ minLength }: { minLength?: number }) {
   const shared = { type: "password", autoComplete: "new-password", minLength };
@@ -111,7 +129,12 @@ export function NewPassword({ minLength }: { minLength?: number }) {
   );
 }
 
-export function Select({ label, hint, options, ...rest }: Labelled & { options: [string, string][] } & ComponentProps<"select">) {
+export function Select({
+  label,
+  hint,
+  options,
+  ...rest
+}: Labelled & { options: [string, string][] } & ComponentProps<"select">) {
   const control = (ids: object) => (
     // The key applies the default value again when options arrive late.
     <select key={options.length} {...ids} {...rest}>

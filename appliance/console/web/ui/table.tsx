@@ -49,7 +49,13 @@ export function Table<Row>({ rows, id, columns, actions, empty, text }: Props<Ro
     <>
       {text && (rows.length >= FILTER_FROM_ROWS || filter) && (
         <div className="filter">
-          <input type="search" aria-label="Filter" placeholder="Filter" value={filter} onChange={(event) => setFilter(event.target.value)} />
+          <input
+            type="search"
+            aria-label="Filter"
+            placeholder="Filter"
+            value={filter}
+            onChange={(event) => setFilter(event.target.value)}
+          />
           <span className="muted">
             {shown.length} of {rows.length}
           </span>

@@ -162,8 +162,14 @@ impl<V: Vfs> FileUpload<V> {
             Ok(()) => {}
             Err(FsError::CrossFilesystem | FsError::NotSupported) => {
                 while let Some(data) = source.next().await? {
-                    self.write(data).await?;
+                    // Holes stay holes: a sparse file may be larger than the drives.
+                    if self.buffer.is_empty() && data.iter().all(|byte| *byte == 0) {
+                        self.offset += data.len() as u64;
+                    } else {
+                        self.write(data).await?;
+                    }
                 }
+                self.set.size = Some(source.entry.size);
             }
             Err(error) => return Err(self.error(error)),
         }

@@ -37,3 +37,12 @@ fn an_administrator_forms_a_cluster() {
     }
     assert!(test.status().expect("node is installed").success());
 }
+
+#[test]
+fn an_administrator_chooses_the_drives_of_an_unconfigured_daemon() {
+    let directory = tempfile::tempdir().unwrap();
+    let daemon = Daemon::unconfigured(directory.path()).unwrap();
+    let mut test = playwright("setup.js");
+    test.env("PLEXUS_URL", format!("http://{}", daemon.admin())).env("PLEXUS_DATA", daemon.data());
+    assert!(test.status().expect("node is installed").success(), "{}", daemon.log());
+}

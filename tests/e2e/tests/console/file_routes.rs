@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::Path;
 
 struct Routes<'a>(&'a Daemon);
@@ -130,10 +130,28 @@ fn links_and_dots_lead_nowhere(routes: &Routes, root: &Path) {
     assert!(root.join("copy").exists());
 }
 
+fn a_file_is_restored_from_a_snapshot_with_its_holes(routes: &Routes, root: &Path) {
+    let file = fs::File::create(root.join("sparse")).unwrap();
+    file.write_all_at(b"middle", 5 << 20).unwrap();
+    file.set_len(16 << 20).unwrap();
+    file.sync_all().unwrap();
+    let (content, before) = (fs::read(root.join("sparse")).unwrap(), file.metadata().unwrap());
+    drop(file);
+    assert!(routes.0.plexus(&["snapshot", "create", "default", "monday"]).unwrap().status.success());
+    routes.ok("PUT /content?path=default/sparse&replace=true", b"a mistake");
+    routes.ok("POST /copy?path=default/.snapshots/monday/sparse&to=default/sparse&replace=true", b"");
+    assert!(fs::read(root.join("sparse")).unwrap() == content);
+    let restored = fs::metadata(root.join("sparse")).unwrap();
+    assert!(restored.blocks() * 512 < 4 << 20, "{} blocks", restored.blocks());
+    assert_eq!(restored.mtime(), before.mtime());
+    assert_eq!(routes.status("DELETE ?path=default/.snapshots/monday/sparse"), 409);
+}
+
 fn exercise(daemon: &Daemon, root: &Path) {
     uploads_appear_whole_or_not_at_all(&Routes(daemon), root);
     pages_hold_each_name_once(&Routes(daemon), root);
     links_and_dots_lead_nowhere(&Routes(daemon), root);
+    a_file_is_restored_from_a_snapshot_with_its_holes(&Routes(daemon), root);
 }
 
 #[test]
