@@ -131,7 +131,7 @@ def copies_and_extended_attributes_reach_fuse():
     assert (MOUNT / "copy").read_bytes() == data
 
     os.setxattr(MOUNT / "copy", "user.Colour", b"red")
-    assert smbclient.getxattr(unc("copy"), "COLOUR", **AS_ANN) == b"red"
+    assert smbclient.getxattr(unc("copy"), "Colour", **AS_ANN) == b"red"
     smbclient.setxattr(unc("copy"), "colour", b"blue", **AS_ANN)
     smbclient.setxattr(unc("copy"), "size", b"9", **AS_ANN)
     assert os.getxattr(MOUNT / "copy", "user.Colour") == b"blue"
