@@ -343,6 +343,12 @@ pub struct FilesystemReport {
     pub used: Option<u64>,
     /// Its inodes.
     pub inodes: Option<u64>,
+    /// The number of its snapshots.
+    #[serde(default)]
+    pub snapshots: u64,
+    /// When its newest snapshot was taken, in seconds since 1970.
+    #[serde(default)]
+    pub newest_snapshot: Option<i64>,
 }
 
 /// `plexus filesystem list`.

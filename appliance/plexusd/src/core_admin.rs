@@ -200,7 +200,9 @@ impl CoreAdmin {
         for (name, id) in found {
             let usage = self.files.usage_of(id).await.ok();
             let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
-            filesystems.push(FilesystemReport { id: id.0, name, used, inodes });
+            let all = self.files.snapshots(id).snapshots;
+            let (snapshots, newest_snapshot) = (all.len() as u64, all.last().map(|it| it.created.seconds));
+            filesystems.push(FilesystemReport { id: id.0, name, used, inodes, snapshots, newest_snapshot });
         }
         Ok(Filesystems { filesystems })
     }
@@ -225,7 +227,14 @@ impl CoreAdmin {
             .await
             .map_err(|e| failed(&name, e))?;
         // Its root is all there is.
-        Ok(FilesystemReport { id: fs.0, name, used: Some(0), inodes: Some(1) })
+        Ok(FilesystemReport {
+            id: fs.0,
+            name,
+            used: Some(0),
+            inodes: Some(1),
+            snapshots: 0,
+            newest_snapshot: None,
+        })
     }
 
     /// Deletes a filesystem. The caller deals with its exports and shares.

@@ -8,7 +8,9 @@ use admin::{
 };
 use env::{Clock, SystemClock};
 use server::{ChangeKind, PathChange, RestoreError, SnapshotInfo};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use telemetry::alerts::{self, Severity};
 use types::{FileKind, FsError, FsId};
 
 const NAME_RULE: &str =
@@ -21,6 +23,9 @@ const KEEP_MAX: u32 = 4000;
 const LOCK_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 /// Approximate bytes in one reply to a diff. JSON may need six times as many.
 const DIFF_BYTES: usize = 2 << 20;
+
+const ALERT: &str = "snapshot_failed";
+const ALERT_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct SnapshotAdmin {
     files: Arc<Files>,
@@ -85,10 +90,48 @@ fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
     }
 }
 
+/// An alert about a filesystem. It ends when this is dropped, so also with the owner's tenure.
+struct Raised(String);
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        alerts::clear(ALERT, &self.0);
+    }
+}
+
+/// Keeps an alert raised for each filesystem whose schedule fails.
+async fn report_failures(files: Weak<Files>) {
+    let mut raised: Vec<Raised> = Vec::new();
+    loop {
+        tokio::time::sleep(ALERT_PERIOD).await;
+        let Some(files) = files.upgrade() else { return };
+        let Ok(filesystems) = files.filesystems().await else { continue };
+        let mut failing = Vec::new();
+        for (name, fs) in filesystems {
+            let why = match files.snapshots(fs).schedule_error {
+                None => continue,
+                Some(FsError::QuotaExceeded) => "it has too many snapshots".to_owned(),
+                Some(error) => error.to_string(),
+            };
+            let subject = format!("filesystem {name}");
+            alerts::raise(
+                ALERT,
+                &subject,
+                Severity::Warning,
+                format!("a snapshot schedule of {name} fails: {why}"),
+            );
+            let known = raised.iter().position(|it| it.0 == subject);
+            failing.push(known.map_or_else(|| Raised(subject), |at| raised.swap_remove(at)));
+        }
+        raised = failing;
+    }
+}
+
 impl SnapshotAdmin {
     /// Also starts following the schedules, until the server is dropped.
     pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> SnapshotAdmin {
         tokio::spawn(Shared::run_snapshot_schedules(Arc::downgrade(shared)));
+        tokio::spawn(report_failures(Arc::downgrade(files)));
         SnapshotAdmin { files: files.clone(), shared: shared.clone() }
     }
 

@@ -58,6 +58,12 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
             for (name, help, value) in [
                 ("plexus_filesystem_used_bytes", "File data, before protection.", filesystem.used),
                 ("plexus_filesystem_inodes", "Files and directories.", filesystem.inodes),
+                ("plexus_filesystem_snapshots", "Snapshots.", Some(filesystem.snapshots)),
+                (
+                    "plexus_filesystem_newest_snapshot_timestamp_seconds",
+                    "When the newest snapshot was taken.",
+                    filesystem.newest_snapshot.map(i64::unsigned_abs),
+                ),
             ] {
                 value.into_iter().for_each(|value| scrape.add(name, help, &labels, value as f64));
             }
