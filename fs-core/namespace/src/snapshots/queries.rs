@@ -186,3 +186,23 @@ pub fn entries_in(
         Ok((dir, Entry::decode(value)?, [key, &[0]].concat()))
     })?)
 }
+
+/// A named stream's hidden file, the file that it belongs to, and the position that follows it.
+pub type SlotStream = (InodeId, InodeId, Vec<u8>);
+
+/// Up to `limit` named streams of a slot, from the position `from` on.
+///
+/// # Errors
+/// Those of the map.
+pub fn streams_in(
+    map: &dyn OrderedMap,
+    (fs, slot): (FsId, Slot),
+    from: &[u8],
+    limit: usize,
+) -> Answer<Vec<SlotStream>> {
+    let (first, end) = all_of(fs, slot, live::STREAM);
+    Ok(collect(map, (from.max(&first), &end), limit, |key, value| {
+        let hidden = crate::queries::stream::Stream::decode(value)?.ino;
+        Ok((hidden, parse_inode(key).ok_or_else(broken)?.ino, [key, &[0]].concat()))
+    })?)
+}

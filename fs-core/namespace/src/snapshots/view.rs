@@ -40,11 +40,6 @@ fn in_filesystem(key: &[u8], fs: FsId) -> Vec<u8> {
     key
 }
 
-/// Whether a `.snapshots` directory shares this key with its directory: those that decide access.
-fn is_of_listing(key: &[u8]) -> bool {
-    matches!(kind_of(key), kind::XATTR..kind::ORPHAN)
-}
-
 impl<'a> SnapshotView<'a> {
     /// `origin` returns `None` for a snapshot that does not exist.
     #[must_use]
@@ -82,10 +77,10 @@ impl<'a> SnapshotView<'a> {
         Ok(found)
     }
 
-    /// A `.snapshots` directory is its directory without entries and write permissions.
+    /// A `.snapshots` directory is its directory without entries, extended attributes and write permissions.
     fn get_in_listing(&self, key: &[u8], changed: Time) -> Result<Option<Bytes>, MapError> {
         if kind_of(key) != kind::INODE {
-            return if is_of_listing(key) { self.map.get(key) } else { Ok(None) };
+            return Ok(None);
         }
         let Some(value) = self.map.get(key)? else { return Ok(None) };
         let mut inode = Inode::decode(&value)?;
@@ -93,7 +88,7 @@ impl<'a> SnapshotView<'a> {
         directory.split = None;
         inode.mode.0 &= 0o555;
         // One link says that the number of subdirectories is unknown.
-        (inode.links, inode.size) = (inode.links.min(1), 0);
+        (inode.links, inode.size, inode.xattrs) = (inode.links.min(1), 0, 0);
         (inode.mtime, inode.ctime) = (changed, inode.ctime.max(changed));
         inode.change = inode.change.saturating_add(changed.next_change(0));
         Ok(Some(inode.encode()))
@@ -111,7 +106,6 @@ impl<'a> SnapshotView<'a> {
         let mut visit = |key: &[u8], value: &[u8]| visit(&in_filesystem(key, fs), value);
         match fs.snapshot_number() {
             Some(number) => self.merge(number, (from, to), ascending, &mut visit),
-            None if is_of_listing(&from) => scan(self.map, &from, &to, ascending, &mut visit),
             None => Ok(()),
         }
     }

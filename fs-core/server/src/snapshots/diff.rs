@@ -11,7 +11,7 @@ use bytes::Bytes;
 use map::OrderedMap;
 use namespace::queries::{Answer, directory, inode};
 use namespace::records::{Body, Inode};
-use namespace::snapshots::queries::{Subject, changed_keys, entries_in, value_in};
+use namespace::snapshots::queries::{Subject, changed_keys, entries_in, streams_in, value_in};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use types::{Attr, Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, Name, Slot, Time};
 
@@ -181,6 +181,7 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
                 self.modified.insert(ino, (new.kind, new.links, new.parent()));
             }
         }
+        self.attribute_streams().await?;
         for (dir, name) in entries {
             if let Some(path) = self.path(dir).await? {
                 let old = self.target(self.old, dir, &name).await?;
@@ -191,6 +192,27 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
             }
         }
         self.report_modified().await
+    }
+
+    /// Takes a modified named stream for a modification of its file. Both are in one slot.
+    async fn attribute_streams(&mut self) -> Result<(), FsError> {
+        let parentless = self.modified.iter().filter(|(_, (.., parent))| parent.is_none());
+        for slot in parentless.map(|(ino, _)| ino.slot()).collect::<BTreeSet<Slot>>() {
+            let mut position = Some(Vec::new());
+            while let Some(from) = position {
+                let page = self.query(|map| streams_in(map, (self.new, slot), &from, PAGE)).await?;
+                let page = page.unwrap_or_default();
+                position = page.get(PAGE - 1).map(|(.., next)| next.clone());
+                for (hidden, file, _) in page {
+                    if self.modified.remove(&hidden).is_some()
+                        && let Some(inode) = self.inode(self.new, file).await?
+                    {
+                        self.modified.insert(file, (inode.kind, inode.links, inode.parent()));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The entries and inodes that have a copy with a number in `first..end`.
