@@ -97,9 +97,16 @@ pub fn ioctl(code: u32, handle: HandleId, output: &[u8]) -> Vec<u8> {
     out.size32(BUFFER_AT).u32(0).size32(BUFFER_AT).size32(output.len()).zeros(8).bytes(output).0
 }
 
-/// The output of FSCTL_SRV_ENUMERATE_SNAPSHOTS (MS-SMB2 2.2.32.2) for a volume without snapshots.
-pub fn no_snapshots() -> Vec<u8> {
-    Writer::new().u32(0).u32(0).u32(2).zeros(4).0
+/// The output of FSCTL_SRV_ENUMERATE_SNAPSHOTS (MS-SMB2 2.2.32.2). If the tokens do not all fit, it has only their
+/// number and size.
+pub fn snapshots(tokens: &[String], output_max: usize) -> Vec<u8> {
+    let units = tokens.iter().flat_map(|token| token.encode_utf16().chain([0])).chain([0]);
+    let array: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+    let head = Writer::new().size32(tokens.len());
+    if tokens.is_empty() || 12 + array.len() > output_max {
+        return head.u32(0).size32(array.len()).zeros(4).0;
+    }
+    head.size32(tokens.len()).size32(array.len()).bytes(&array).0
 }
 
 /// QUERY_DIRECTORY and QUERY_INFO.

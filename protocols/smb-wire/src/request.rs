@@ -104,7 +104,8 @@ pub struct CreateContexts {
     pub on_disk_id: bool,
     /// The security descriptor of a new file.
     pub security: Option<Vec<u8>>,
-    pub timewarp: bool,
+    /// The time of the snapshot to open the file in, as a FILETIME.
+    pub timewarp: Option<u64>,
     pub durable_reconnect: bool,
 }
 
@@ -340,7 +341,7 @@ fn create_contexts(mut rest: &[u8]) -> SmbResult<CreateContexts> {
             b"MxAc" => contexts.maximal_access = true,
             b"QFid" => contexts.on_disk_id = true,
             b"SecD" => contexts.security = Some(data.to_vec()),
-            b"TWrp" => contexts.timewarp = true,
+            b"TWrp" => contexts.timewarp = Some(Fields(data).u64(0)?),
             b"DHnC" | b"DH2C" => contexts.durable_reconnect = true,
             name if name.len() < 4 => return Err(Status::INVALID_PARAMETER),
             _ => {}

@@ -35,7 +35,7 @@ pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
         end_of_file: size,
         attributes,
         links: if is_directory { 1 } else { attr.links },
-        id: attr.file.ino.0,
+        id: attr.file.number(),
     }
 }
 
@@ -73,5 +73,6 @@ pub(crate) async fn maximal_access<V: Vfs>(
             rights |= access::DELETE;
         }
     }
-    Ok(if call.tree.disk()?.share.read_only { rights & READ_ONLY_ACCESS } else { rights })
+    let is_writable = attr.file.fs.is_live() && !call.tree.disk()?.share.read_only;
+    Ok(if is_writable { rights } else { rights & READ_ONLY_ACCESS })
 }

@@ -13,6 +13,7 @@ mod ioctl;
 mod lock;
 pub(crate) mod negotiate;
 pub(crate) mod pipe;
+mod previous_versions;
 pub(crate) mod query_directory;
 mod query_info;
 mod read;

@@ -37,15 +37,24 @@ pub(crate) async fn find<V: Vfs>(
 /// Walks to the directory of the last component, which need not exist. `None` is the root of the share. The
 /// entry's prefix is empty or ends in a backslash.
 pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult<Option<EntryPath>> {
+    resolve_from(call, call.tree.disk()?.root, path).await
+}
+
+/// Like [`resolve`], from the share's root in a snapshot or the live one.
+pub(crate) async fn resolve_from<V: Vfs>(
+    call: &Call<'_, V>,
+    root: types::FileId,
+    path: &str,
+) -> SmbResult<Option<EntryPath>> {
     let mut entry: Option<EntryPath> = None;
     for name in components(path)? {
         entry = Some(match entry {
-            None => {
-                EntryPath { ancestors: Vec::new(), prefix: String::new(), dir: call.tree.disk()?.root, name }
-            }
+            None => EntryPath { ancestors: Vec::new(), prefix: String::new(), dir: root, name },
             Some(parent) => {
                 let found = find(call, &parent).await?;
-                if found.as_ref().is_some_and(|(_, attr)| attr.kind == FileKind::Symlink) {
+                if found.as_ref().is_some_and(|(_, attr)| attr.kind == FileKind::Symlink)
+                    && root == call.tree.disk()?.root
+                {
                     return Err(Status::STOPPED_ON_SYMLINK);
                 }
                 let found = found.filter(|(_, attr)| attr.kind == FileKind::Directory);

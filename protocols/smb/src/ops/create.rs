@@ -32,24 +32,26 @@ pub(super) struct Opened {
 }
 
 pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+    let previous = super::previous_versions::locate(call, request).await?;
+    let (root, request) =
+        previous.as_ref().map_or((call.tree.disk()?.root, request), |(root, it)| (*root, it));
     let (request, stream) = &super::stream::split(request)?;
     let request: &Create = request;
     validate(request)?;
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let entry = path::resolve(call, &request.path).await?;
+    let entry = path::resolve_from(call, root, &request.path).await?;
     let parent = entry.as_ref().map(|entry| entry.dir);
     let mut extra = crate::extra::Extra::default();
     let Opened { core, entry, access, action } = match (entry, stream) {
+        (None, Some(_)) if previous.is_some() => return Err(Status::OBJECT_NAME_NOT_FOUND),
         (entry, Some(name)) => {
             let (opened, base) = Box::pin(super::stream::open(call, request, entry, name)).await?;
             extra.base = Some(base);
             opened
         }
         (Some(entry), None) => open_entry(call, request, &entry).await?,
-        (None, None) => {
-            open_existing(call, request, None, &attrs::getattr(call, call.tree.disk()?.root).await?).await?
-        }
+        (None, None) => open_existing(call, request, None, &attrs::getattr(call, root).await?).await?,
     };
     let mut attr = core.attr;
     let open = Arc::new(Open {
@@ -117,7 +119,7 @@ fn validate(request: &Create) -> SmbResult<()> {
         Err(Status::PRIVILEGE_NOT_HELD)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)
-    } else if request.contexts.timewarp || request.contexts.durable_reconnect {
+    } else if request.contexts.durable_reconnect {
         Err(Status::OBJECT_NAME_NOT_FOUND)
     } else {
         Ok(())

@@ -29,7 +29,9 @@ pub(super) async fn ioctl<V: vfs::Vfs>(
         fsctl::QUERY_NETWORK_INTERFACE_INFO | fsctl::PIPE_WAIT => return Err(Status::NOT_SUPPORTED),
         code => match (code, call.tree.handle(id)?) {
             (fsctl::PIPE_TRANSCEIVE, Handle::Pipe(pipe)) => pipe::transceive(call, &pipe, request)?,
-            (fsctl::ENUMERATE_SNAPSHOTS, Handle::File(_)) => (Status::SUCCESS, reply::no_snapshots()),
+            (fsctl::ENUMERATE_SNAPSHOTS, Handle::File(_)) => {
+                (Status::SUCCESS, super::previous_versions::enumerate(call, request).await?)
+            }
             (_, Handle::File(open)) => super::file_control::run(call, &open, request).await?,
             _ => return Err(Status::INVALID_DEVICE_REQUEST),
         },

@@ -132,6 +132,41 @@ fn a_diff_equals_rsyncs_and_a_restore_undoes_it() {
 }
 
 #[test]
+fn smbclient_lists_and_reads_previous_versions() {
+    let fixture = Fixture::start("");
+    let smbclient = |commands: &str| {
+        text(&fixture.samba("smbclient").args(["//127.0.0.1/default", "-c", commands]).output().unwrap())
+    };
+    let local = |name: &str| fixture.scratch.path().join(name);
+    smbclient("mkdir dir");
+    for version in ["first", "second"] {
+        fs::write(local("sent"), version).unwrap();
+        smbclient("put sent dir/report");
+        plexus(&fixture, &format!("snapshot create default {version}"));
+        // Previous Versions are named by the second.
+        std::thread::sleep(Duration::from_millis(1100));
+    }
+    let info = smbclient("allinfo dir/report; del dir/report");
+    let tokens: Vec<&str> = info.lines().filter(|line| line.starts_with("@GMT-")).collect();
+    assert!(tokens.len() == 2 && info.contains("size: 5") && info.contains("size: 6"), "{info}");
+    for (token, version) in tokens.iter().zip(["second", "first"]) {
+        for path in [format!("{token}/dir/report"), format!(".snapshots/{version}/dir/report")] {
+            let output = smbclient(&format!("get {path} received"));
+            assert_eq!(
+                fs::read_to_string(local("received")).ok().as_deref(),
+                Some(version),
+                "{path}: {output}"
+            );
+            fs::remove_file(local("received")).unwrap();
+            assert!(smbclient(&format!("put sent {path}")).contains("NT_STATUS"), "{path}");
+        }
+    }
+    let missing = smbclient("get @GMT-2001.01.01-00.00.00/dir/report received");
+    assert!(missing.contains("NOT_FOUND"), "{missing}");
+    assert!(!smbclient("ls").contains(".snapshots"));
+}
+
+#[test]
 fn locks_schedules_and_bad_input() {
     let fixture = Fixture::start("");
     plexus(&fixture, "filesystem create home");
