@@ -195,8 +195,8 @@ async fn handle(client: &mut Client, path: &str) -> Result<FileHandle, Status> {
     Ok(found.object)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_export_reaches_only_the_snapshots_of_its_own_subtree() {
+#[test]
+fn an_export_reaches_only_the_snapshots_of_its_own_subtree() {
     let fixture = Fixture::start("");
     let (_mount, at) = mounted(&fixture);
     for dir in ["team/sub", "private/moved/secret"] {
@@ -208,6 +208,10 @@ async fn an_export_reaches_only_the_snapshots_of_its_own_subtree() {
     plexus(&fixture, "snapshot create other one");
     plexus(&fixture, "export set /team --filesystem default/team");
     plexus(&fixture, "export set /other --filesystem other");
+    tokio::runtime::Runtime::new().unwrap().block_on(try_exports(&fixture));
+}
+
+async fn try_exports(fixture: &Fixture) {
     let mut client = Client::new(fixture.daemon.nfs(), "a").await;
     let inside = handle(&mut client, "team/.snapshots/one/sub").await.unwrap();
     client.on(&inside, getattr(&[attr::CHANGE])).await.unwrap();
@@ -226,7 +230,7 @@ fn a_cluster_keeps_its_snapshots_when_the_owner_dies() {
     let scratch = tempfile::TempDir::new().unwrap();
     let mut cluster = Cluster::start(scratch.path(), &ClusterOptions::default()).unwrap();
     let owner = cluster.owner().unwrap();
-    let (other, at) = ((owner + 1) % 3, scratch.path().join("mount"));
+    let (other, at) = (owner % 3 + 1, scratch.path().join("mount"));
     fs::create_dir(&at).unwrap();
     let _mount = cluster.mount(other, &at).unwrap();
     script("make", &at);
