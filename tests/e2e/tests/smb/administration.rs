@@ -59,7 +59,11 @@ fn a_share_serves_its_directory_and_keeps_its_settings_over_a_crash() {
     assert!(smbclient(&fixture, "default", &["-c", "ls"]).contains("NT_STATUS_BAD_NETWORK_NAME"));
 
     fixture.daemon.revive().unwrap();
-    let docs = json!({ "name": "Docs", "filesystem": "default", "path": "/top", "read_only": true });
+    let docs = json!({
+        "name": "Docs", "filesystem": "default", "path": "/top", "read_only": true,
+        "users": [], "groups": [], "clients": [], "hidden": false, "require_encryption": false,
+        "access_based_enumeration": false, "guest": false, "time_machine": false, "continuously_available": false,
+    });
     assert_eq!(plexus(&fixture, "share list"), json!({ "shares": [docs] }));
 }
 

@@ -320,8 +320,10 @@ def a_path_stays_inside_its_share():
         ("link", NtStatus.STATUS_STOPPED_ON_SYMLINK),
         ("secret", NtStatus.STATUS_OBJECT_NAME_NOT_FOUND),
     ]:
+        request, _ = Open(tree, path).create(2, READ, 0, SHARE_ALL, CreateDisposition.FILE_OPEN, 0, send=False)
+        sent = tree.session.connection.send(request, tree.session.session_id, tree.tree_connect_id)
         with refused(status):
-            existing(tree, path)
+            tree.session.connection.receive(sent, resolve_symlinks=False)
     options = CreateOptions.FILE_DELETE_ON_CLOSE | CreateOptions.FILE_OPEN_REPARSE_POINT
     create(tree, "link", DELETE, options=options).close()
     assert not (MOUNT / "inner/link").is_symlink() and (MOUNT / "secret").exists()
