@@ -112,7 +112,9 @@ class Daemon:
     def plexus(self, *arguments, stdin=PASSWORD, status=0):
         """Returns the standard output, or the standard error of an expected failure."""
         command = [PROGRAMS / "plexus", "--data", self.data, *map(str, arguments)]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        done = subprocess.run(
+            command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
         assert done.returncode == status, (arguments, done.stdout, done.stderr)
         return done.stdout + done.stderr if status else done.stdout
 
@@ -161,8 +163,13 @@ class Webhook(http.server.BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         is_known = self.path.startswith("/hook")
         if is_known:
-            self.server.received.extend((it["state"], it["kind"], self.headers["Authorization"]) for it in body["alerts"])
+            self.server.received.extend(
+                (it["state"], it["kind"], self.headers["Authorization"]) for it in body["alerts"]
+            )
         self.send_response(200 if is_known else 404)
+        if is_known:
+            # The body is cut short, as by servers that close TLS abruptly. The status must count all the same.
+            self.send_header("Content-Length", "99")
         self.end_headers()
         self.wfile.write(b"thanks" if is_known else b"no such channel")
 

@@ -53,7 +53,11 @@ class Access(Case):
         self.assertEqual(path.stat().st_mode & 0o777, 0o600)
         self.assertTrue(daemon.get("/v1/login")["first_login"])
         first = {"first_password": path.read_text(), "name": "ada", "password": PASSWORD}
-        for change, status in [({"first_password": "wrong"}, 403), ({"password": "short"}, 400), ({"name": "<b>"}, 400)]:
+        for change, status in [
+            ({"first_password": "wrong"}, 403),
+            ({"password": "short"}, 400),
+            ({"name": "<b>"}, 400),
+        ]:
             self.assertEqual(daemon.request("POST", "/v1/first-login", first | change, {}).status, status)
         reply = daemon.request("POST", "/v1/first-login", first, {})
         self.assertEqual(set(reply.json()), {"name", "role", "expires"})
@@ -80,9 +84,13 @@ class Access(Case):
         daemon.plexus("admin", "set", "ada")
         second = daemon.login("ADA").session()
         daemon.request("POST", "/v1/logout", headers=second).json()
-        self.assertEqual([daemon.request("GET", "/v1/session", headers=it).status for it in [session, second]], [200, 403])
+        self.assertEqual(
+            [daemon.request("GET", "/v1/session", headers=it).status for it in [session, second]], [200, 403]
+        )
         change = {"old_password": PASSWORD, "password": "another password"}
-        self.assertEqual(daemon.request("PUT", "/v1/session/password", change | {"old_password": "x"}, session).status, 403)
+        self.assertEqual(
+            daemon.request("PUT", "/v1/session/password", change | {"old_password": "x"}, session).status, 403
+        )
         daemon.request("PUT", "/v1/session/password", change, session).json()
         self.assertEqual(daemon.request("GET", "/v1/session", headers=session).status, 403)
         daemon.login("ada", "another password").json()
@@ -107,7 +115,9 @@ class Access(Case):
         self.assertIn(b"; Secure", subprocess.check_output(curl))
 
     def test_backup_restore_and_no_secrets_elsewhere(self):
-        old = self.daemon('[[s3.webhook]]\nname = "w"\nurl = "http://127.0.0.1:1/url-secret"\ntoken = "option-secret"', "old")
+        old = self.daemon(
+            '[[s3.webhook]]\nname = "w"\nurl = "http://127.0.0.1:1/url-secret"\ntoken = "option-secret"', "old"
+        )
         old.plexus("admin", "create", "ada", "--password-stdin")
         old.plexus("user", "create", "ann", "--uid", 1000, "--gid", 1000, "--password-stdin")
         old.plexus("filesystem", "create", "home")
@@ -124,7 +134,9 @@ class Access(Case):
         old.plexus("support-bundle", bundle)
         with tarfile.open(bundle) as archive:
             self.assertEqual(json.load(archive.extractfile("plexus-support/status.json"))["health"], "healthy")
-            actions = [event["action"] for event in json.load(archive.extractfile("plexus-support/events.json"))["events"]]
+            actions = [
+                event["action"] for event in json.load(archive.extractfile("plexus-support/events.json"))["events"]
+            ]
         self.assertEqual(actions[:4], ["backup", "api_token_create", "s3_key_create", "login"])
         visible = bundle.read_text() + (old.directory / "log").read_text() + old.plexus("alert", "sink", "list")
         for secret in [PASSWORD, "-secret", "$argon2", token, key["secret_key"], old.root()["Authorization"][7:]]:
@@ -138,9 +150,16 @@ class Access(Case):
 
         before, damaged = state(new), json.loads(backup.read_text())
         damaged["content"]["tables"]["users"] += " "
-        for text, reason in [(json.dumps(good | {"version": 2}), "version 2"), (json.dumps(damaged), "users"), ("{", "not a")]:
+        for text, reason in [
+            (json.dumps(good | {"version": 2}), "version 2"),
+            (json.dumps(damaged), "users"),
+            ("{", "not a"),
+        ]:
             (self.scratch / "bad").write_text(text)
-            self.assertRegex(new.plexus("backup", "restore", self.scratch / "bad", "--yes", status=1), f"{reason}.*nothing was changed")
+            self.assertRegex(
+                new.plexus("backup", "restore", self.scratch / "bad", "--yes", status=1),
+                f"{reason}.*nothing was changed",
+            )
             self.assertEqual(state(new), before)
         self.assertIn("created filesystem home", new.plexus("backup", "restore", backup, "--yes"))
         self.assertNotIn("argon2", new.plexus("events"))

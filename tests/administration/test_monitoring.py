@@ -20,7 +20,15 @@ def metrics(daemon):
 
 
 def has_written(daemon, protocol):
-    return any(it["protocols"][protocol]["write_bytes_per_second"] > 0 for it in daemon.get("/v1/performance")["samples"])
+    return any(
+        it["protocols"][protocol]["write_bytes_per_second"] > 0 for it in daemon.get("/v1/performance")["samples"]
+    )
+
+
+def assert_documented(names):
+    page = (REPOSITORY / "docs/reference/metrics.md").read_text()
+    for name in names:
+        assert f"`{re.sub('_(bucket|sum|count)$', '', name.split('{')[0])}`" in page, name
 
 
 class Monitoring(Case):
@@ -34,16 +42,29 @@ class Monitoring(Case):
         (self.scratch / "file").write_bytes(b"x" * MIB)
         keys = ["lock directory", "state directory", "cache directory", "private dir"]
         (self.scratch / "smb.conf").write_text("[global]\n" + "".join(f"{key} = {self.scratch}\n" for key in keys))
-        smb = ["smbclient", "--configfile=smb.conf", "--use-kerberos=off", "-U", f"ann%{PASSWORD}", "//127.0.0.1/default"]
-        subprocess.run([*smb, "-p", str(daemon.ports["smb."]), "-c", "put file; get file copy"], cwd=self.scratch, check=True)
+        smb = [
+            "smbclient",
+            "--configfile=smb.conf",
+            "--use-kerberos=off",
+            "-U",
+            f"ann%{PASSWORD}",
+            "//127.0.0.1/default",
+        ]
+        subprocess.run(
+            [*smb, "-p", str(daemon.ports["smb."]), "-c", "put file; get file copy"], cwd=self.scratch, check=True
+        )
         url = f"nfs://127.0.0.1/default/other?version=4&nfsport={daemon.ports['nfs.']}"
         for ends in [["file", url], [url, "second-copy"]]:
             subprocess.run(["nfs-cp", *ends], cwd=self.scratch, check=True)
         found = metrics(daemon)
         for protocol, operation, size in [("s3", "put_object", 3 * MIB), ("smb", "write", MIB), ("nfs", "write", MIB)]:
-            self.assertGreater(found[f'plexus_operation_duration_seconds_count{{protocol="{protocol}",operation="{operation}"}}'], 0)
+            self.assertGreater(
+                found[f'plexus_operation_duration_seconds_count{{protocol="{protocol}",operation="{operation}"}}'], 0
+            )
             for direction in ["read", "write"]:
-                self.assertEqual(found[f'plexus_protocol_bytes_total{{protocol="{protocol}",direction="{direction}"}}'], size)
+                self.assertEqual(
+                    found[f'plexus_protocol_bytes_total{{protocol="{protocol}",direction="{direction}"}}'], size
+                )
             wait_for("a sample", lambda protocol=protocol: has_written(daemon, protocol))
         self.assertRegex(daemon.plexus("top"), r"PROTOCOL +OPS/S +READ +WRITE +LATENCY\nnfs ")
 
@@ -55,12 +76,7 @@ class Monitoring(Case):
         (self.scratch / "queries.yml").write_text(json.dumps({"groups": [{"name": "queries", "rules": rules}]}))
         subprocess.run(["promtool", "check", "rules", self.scratch / "queries.yml"], check=True)
         used = re.findall(r"plexus_\w+", " ".join(queries) + (MONITORING / "plexus-rules.yml").read_text())
-        self.assert_documented(used)
-
-    def assert_documented(self, names):
-        page = (REPOSITORY / "docs/reference/metrics.md").read_text()
-        for name in names:
-            self.assertIn(f"`{re.sub('_(bucket|sum|count)$', '', name.split('{')[0])}`", page)
+        assert_documented(used)
 
     def test_a_failed_drive_is_sent_by_mail_and_webhook_and_cleared(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"')
@@ -104,6 +120,8 @@ class Monitoring(Case):
         issue(90)
         wait_for("its end", lambda: not daemon.alerts())
 
+
+class Damage(Case):
     def test_lack_of_space_and_damage_raise_alerts(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"\nscrub.period = 0', size="64M")
         s3, content = daemon.s3(daemon.s3_key()), os.urandom(MIB)
@@ -117,7 +135,9 @@ class Monitoring(Case):
             s3.delete_object(Bucket="bucket", Key=key)
         wait_for("its end", lambda: not daemon.alerts())
 
-        chunk = next(it for it in daemon.get("/v1/placement?path=default/buckets/bucket/0")["chunks"] if it["index"] == 0)
+        chunk = next(
+            it for it in daemon.get("/v1/placement?path=default/buckets/bucket/0")["chunks"] if it["index"] == 0
+        )
         daemon.kill()
         with open(chunk["file"], "r+b") as file:
             file.seek(chunk["offset"])
@@ -140,6 +160,8 @@ class Monitoring(Case):
         self.assertEqual(daemon.get("/v1/status")["health"], "lost")
         wait_for("the alert", lambda: "data_lost" in daemon.alerts())
 
+
+class Cluster(Case):
     def test_a_cluster_shares_logins_events_load_and_alerts(self):
         nodes = [self.daemon(name=f"node-{number}") for number in [1, 2, 3]]
         first, (port, posts) = nodes[0], self.serve(Webhook)
@@ -162,7 +184,7 @@ class Monitoring(Case):
         s3.put_object(Bucket="bucket", Key="a", Body=bytes(MIB))
         wait_for("another node's load", lambda: has_written(first, "s3"))
         self.assertEqual(metrics(first)["plexus_raft_voters_up"], 3)
-        self.assert_documented(metrics(first))
+        assert_documented(metrics(first))
         backup = first.get("/v1/backup")
         nodes[1].plexus("share", "remove", "default")
         nodes[2].request("POST", "/v1/restore", backup).json()

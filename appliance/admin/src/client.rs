@@ -109,6 +109,7 @@ impl Client {
         let request = request.map_err(ClientError::Broken)?;
         let (status, bytes) =
             exchange(stream, request, REPLY_BYTES_MAX).await.map_err(ClientError::Broken)?;
+        let bytes = bytes.map_err(ClientError::Broken)?;
         if !status.is_success() {
             let error = serde_json::from_slice::<ControlError>(&bytes).unwrap_or_else(|_| {
                 let text = String::from_utf8_lossy(&bytes[..bytes.len().min(200)]);

@@ -91,10 +91,11 @@ impl Endpoint {
         self.url.authority().map_or("", |authority| authority.as_str())
     }
 
-    /// Posts JSON to the URL, and returns the reply's status and body.
+    /// Posts JSON to the URL, and returns the reply's status and body. A body that is broken or longer than
+    /// `reply_bytes_max` is returned empty, since the status alone says whether the server took the request.
     ///
     /// # Errors
-    /// If there is no reply, or one longer than `reply_bytes_max`.
+    /// If there is no reply.
     pub async fn post(
         &self,
         token: Option<&str>,
@@ -102,7 +103,9 @@ impl Endpoint {
         reply_bytes_max: usize,
     ) -> Result<(StatusCode, Bytes), String> {
         let request = request("POST", self.authority(), &self.target(), token, body)?;
-        exchange(self.connect().await.map_err(|error| error.to_string())?, request, reply_bytes_max).await
+        let stream = self.connect().await.map_err(|error| error.to_string())?;
+        let (status, body) = exchange(stream, request, reply_bytes_max).await?;
+        Ok((status, body.unwrap_or_default()))
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Box<dyn Stream>> {
@@ -137,22 +140,27 @@ pub(crate) fn request(
         .map_err(|it| it.to_string())
 }
 
+/// Returns the reply's status, and its body unless that is broken or too long.
 pub(crate) async fn exchange(
     stream: Box<dyn Stream>,
     request: Request<Full<Bytes>>,
     reply_bytes_max: usize,
-) -> Result<(StatusCode, Bytes), String> {
+) -> Result<(StatusCode, Result<Bytes, String>), String> {
     let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|it| it.to_string())?;
     let reply = async {
         let reply = sender.send_request(request).await.map_err(|it| it.to_string())?;
         let status = reply.status();
         let body = Limited::new(reply.into_body(), reply_bytes_max).collect().await;
-        Ok((status, body.map_err(|it| it.to_string())?.to_bytes()))
+        Ok((status, body.map(|body| body.to_bytes()).map_err(|it| it.to_string())))
+    };
+    // The connection's failure reaches the request or the body.
+    let driven = async {
+        drop(connection.await);
+        std::future::pending::<std::convert::Infallible>().await
     };
     tokio::select! {
-        biased;
         reply = reply => reply,
-        Err(error) = connection => Err(error.to_string()),
+        never = driven => match never {},
     }
 }
 

@@ -27,6 +27,17 @@ fn monitoring() {
 }
 
 #[test]
+fn cluster() {
+    run("test_monitoring.Cluster", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn damage() {
+    run("test_monitoring.Damage", &[]);
+}
+
+#[test]
 #[ignore = "run by the full tests"]
 fn schemathesis() {
     let modules = repository().join("target/peers/schemathesis");
