@@ -4,7 +4,7 @@
 //! Clients name their handles and locks, so that repeating a request changes nothing.
 
 use crate::mandatory::{HandleLock, Mandatory};
-use crate::{Client, OpenKey, Owner, ShareAccess};
+use crate::{CacheState, Caching, Client, OpenKey, Owner, ShareAccess};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{Cred, FileId, FsError, Name};
@@ -36,6 +36,12 @@ impl Rights {
             write: self.write && other.write,
             delete: self.delete && other.delete,
         }
+    }
+}
+
+impl From<ShareAccess> for Rights {
+    fn from(ShareAccess { read, write }: ShareAccess) -> Rights {
+        Rights { read, write, delete: false }
     }
 }
 
@@ -125,6 +131,8 @@ pub enum HandleOp {
     Close,
     /// Ends the handle in any case, without its delete-on-close.
     Forget,
+    /// Lowers the handle's lease to at most this, which answers a break.
+    Acknowledge(Caching),
 }
 
 impl HandleOp {
@@ -143,6 +151,8 @@ pub struct HandleState {
     /// The last handle of a delete-pending name has closed. It has no share mode or locks any more, but keeps
     /// new handles out until its client has removed the name and sent [`HandleOp::Forget`].
     pub must_delete: bool,
+    /// The handle's lease, if it has one.
+    pub cache: Option<CacheState>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -286,7 +296,7 @@ impl Handles {
         if let Some(opened) = self.opens.get_mut(&open) {
             opened.is_deleting = must_delete;
         }
-        HandleState { name, must_delete }
+        HandleState { name, must_delete, cache: None }
     }
 
     /// Drops a handle, if `open` is one. Returns whether it held locks.

@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod caching;
 mod delegations;
 mod event;
 mod grace;
@@ -21,6 +22,9 @@ mod owner;
 mod share;
 mod waits;
 
+pub use caching::{
+    BREAK_TIMEOUT_MS, CacheBreak, CacheConflict, CacheKey, CacheRequest, CacheState, Caching, OpenIntent,
+};
 pub use delegations::{Delegated, Delegations, Ends, InWay, Need, Refusal, Use};
 pub use event::{Answer, Conflict, Event, Outcome, Request};
 pub use grace::{Grace, Holds};

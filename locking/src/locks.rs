@@ -1,7 +1,9 @@
 //! The locks, waits and opens of one inode.
 
+mod cache_ops;
 mod handle_ops;
 
+use crate::caching::Caches;
 use crate::handles::Handles;
 use crate::held::Held;
 use crate::limits::WAITERS_MAX;
@@ -44,6 +46,7 @@ pub struct Locks {
     shares: Shares,
     /// Each handle also has an entry in `shares`.
     handles: Handles,
+    caches: Caches,
 }
 
 impl Locks {
@@ -56,7 +59,11 @@ impl Locks {
     /// Whether nothing is held, waited for or open, so that the state can be forgotten.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.range.len() == 0 && self.flock.len() == 0 && self.waiters.is_empty() && self.shares.is_empty()
+        self.range.len() == 0
+            && self.flock.len() == 0
+            && self.waiters.is_empty()
+            && self.shares.is_empty()
+            && self.caches.changes == 0
     }
 
     /// Applies one event. `waits` is the same for all inodes of whoever holds this state.
@@ -79,6 +86,7 @@ impl Locks {
             }
             Event::Close { open } => {
                 self.shares.remove(open);
+                self.caches.leave(open);
                 let freed = self.handles.remove(open);
                 self.freed(freed, waits)
             }
@@ -254,6 +262,7 @@ impl Locks {
         self.shares.remove_client(client);
         let mut freed = self.range.remove_client(client) | self.flock.remove_client(client);
         for open in self.handles.of_client(client) {
+            self.caches.leave(open);
             freed |= self.handles.remove(open);
         }
         self.freed(freed, waits)

@@ -68,6 +68,10 @@ impl Mandatory {
         self.0.len() != before
     }
 
+    pub(crate) fn any(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Exclusive locks block other handles; shared locks block all writes, also their owner's.
     pub(crate) fn blocks_io(&self, owner: Owner, range: ByteRange, write: bool) -> bool {
         let blocks = |(holder, held): &(Owner, HandleLock)| {

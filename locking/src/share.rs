@@ -77,6 +77,10 @@ impl Shares {
         self.opens.get(&open)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (OpenKey, &Share)> {
+        self.opens.iter().map(|(open, share)| (*open, share))
+    }
+
     /// What the opens of others may do together, and what they deny.
     pub(crate) fn others(&self, client: Client) -> (ShareAccess, ShareAccess) {
         let others = self.opens.values().filter(|share| share.client != client);

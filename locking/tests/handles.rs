@@ -87,3 +87,6 @@ fn the_delete_of_an_ended_client_falls_to_the_last_handle() {
     assert!(!apply(&mut locks, 2, HandleOp::Forget).unwrap().must_delete);
     assert_eq!(locks, Locks::new());
 }
+
+#[path = "handles/caching.rs"]
+mod caching;

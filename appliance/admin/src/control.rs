@@ -123,6 +123,12 @@ crate::declare::operations! {
     group_remove_member(path name: String, path user: String) -> (), DELETE "/v1/groups/{name}/members/{user}", Admin;
     /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.
     explain_access(query path: String, query user: String) -> AccessReport, GET "/v1/access", ReadOnly;
+    /// The NFSv4, SMB and FUSE clients of all nodes.
+    clients() -> Clients, GET "/v1/clients", ReadOnly;
+    /// Ends a client's opens, locks and leases.
+    client_close(path id: String) -> (), DELETE "/v1/clients/{id}", Admin;
+    /// The opens, leases and locks of a file; the path begins with the filesystem's name.
+    locks(query path: String) -> FileLocks, GET "/v1/locks", ReadOnly;
 
     /// All floating addresses.
     addresses() -> Addresses, GET "/v1/addresses", ReadOnly;

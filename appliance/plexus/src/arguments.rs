@@ -154,6 +154,9 @@ pub(crate) enum Command {
     /// Show diagnostic details
     #[command(subcommand)]
     Explain(ExplainCommand),
+    /// List and close the clients of NFS, SMB and FUSE
+    #[command(subcommand)]
+    Client(crate::clients::ClientCommand),
     /// Manage filesystems
     #[command(subcommand)]
     Filesystem(FilesystemCommand),
@@ -240,6 +243,11 @@ pub(crate) enum ExplainCommand {
         path: String,
         /// A local user's name, root, or UID:GID with further GIDs after commas
         user: String,
+    },
+    /// Show who has a file open, and its leases, delegations and locks
+    Locks {
+        /// The file or directory: FILESYSTEM/PATH
+        path: String,
     },
     /// Show the drive, backing file and offset of each chunk of a file
     Placement {

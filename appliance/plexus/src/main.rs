@@ -10,6 +10,7 @@ mod audit;
 mod backup;
 mod bucket;
 mod called_by_mount;
+mod clients;
 mod cluster;
 mod delete;
 mod demo;

@@ -93,6 +93,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Explain(ExplainCommand::Placement { path }) => {
             out.say(&client.placement(&path).await?, text::placement)?;
         }
+        Command::Explain(ExplainCommand::Locks { path }) => {
+            out.say(&client.locks(&path).await?, crate::clients::locks)?
+        }
+        Command::Client(command) => crate::clients::run(command, &client, &out).await?,
         Command::Filesystem(FilesystemCommand::Create { name }) => {
             let made = client.filesystem_create(&CreateFilesystem { name }).await?;
             out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;

@@ -46,6 +46,7 @@ struct Context {
     config: Config,
     node: Arc<ClusterNode>,
     addresses: Arc<AddressStore>,
+    clients: Arc<crate::clients::ClientDirectory>,
     random: Arc<dyn Random>,
     mount_tokens: Arc<MountTokenStore>,
     /// `None` until the cluster has had an owner.
@@ -57,6 +58,7 @@ impl Context {
     fn identity(&self, server_id: u32) -> ServerIdentity {
         ServerIdentity {
             cluster: self.node.cluster(),
+            clients: self.clients.clone(),
             node: Some(server_id),
             addresses: Some(self.addresses.clone()),
             clock: Arc::new(self.node.clock()),
@@ -84,7 +86,9 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let addresses = Arc::new(AddressStore::new(node.clone()));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone())?);
     let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
+    let (clients, _client_service) = crate::clients::ClientDirectory::for_cluster(&node);
     let context = Arc::new(Context {
+        clients,
         addresses,
         config,
         mount_tokens,

@@ -69,7 +69,10 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         async move { shared.outlive().await }
     });
     let clock = Arc::new(SystemClock::new());
-    let identity = ServerIdentity { cluster, node: None, addresses: None, clock, random: random.clone() };
+    let clients = Arc::new(crate::clients::ClientDirectory::default());
+    let _mounts = clients.add(Arc::new(crate::clients::Mounts(core.files.clone(), shared.clone())));
+    let identity =
+        ServerIdentity { cluster, clients, node: None, addresses: None, clock, random: random.clone() };
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let management = crate::management::Management::open(&config, None).await?;
     data_dir.mark_complete()?;

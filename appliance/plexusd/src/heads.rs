@@ -8,6 +8,7 @@ pub(crate) use floating::AddressServers;
 pub(crate) use settings::Settings;
 
 use crate::args::Options;
+use crate::clients::{ClientDirectory, Source};
 use crate::cluster_mode::AddressStore;
 use crate::core::DEFAULT_FILESYSTEM;
 use crate::descriptors;
@@ -47,6 +48,7 @@ pub(crate) struct ServerIdentity {
     pub(crate) node: Option<u32>,
     /// `None` on a single node.
     pub(crate) addresses: Option<Arc<AddressStore>>,
+    pub(crate) clients: Arc<ClientDirectory>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
 }
@@ -60,6 +62,8 @@ pub(crate) struct Heads<V: Vfs> {
     pub(crate) shares: Arc<ShareStore>,
     buckets: crate::buckets::BucketStore,
     audits: crate::audit::AuditStore,
+    clients: Arc<ClientDirectory>,
+    _nfs_clients: Arc<dyn Source>,
     nfs_server: nfs::Server<V>,
     s3_server: s3::Server<V>,
     certificate: Option<S3Certificate>,
@@ -120,6 +124,8 @@ impl Listeners {
             audits,
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
+            clients: identity.clients.clone(),
+            _nfs_clients: identity.clients.add(Arc::new(nfs_server.clone())),
             nfs_server: nfs_server.clone(),
             s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
             certificate: self.s3_tls.as_ref().map(|(_, certificate)| certificate.clone()),

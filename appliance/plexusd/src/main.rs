@@ -10,6 +10,7 @@ mod args;
 mod audit;
 mod buckets;
 mod capacity;
+mod clients;
 mod cluster_mode;
 mod console;
 mod core;

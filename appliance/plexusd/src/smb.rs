@@ -69,7 +69,9 @@ impl SmbListener {
                 connections: descriptors::connections(CONNECTIONS, descriptors::raise()),
             };
             let server = smb::Server::new(files, config, identity.clock.clone(), identity.random.clone());
-            tokio::spawn(server.serve(listener, stopped))
+            let server = Arc::new(server);
+            identity.clients.add(server.clone());
+            tokio::spawn(server.serve_shared(listener, stopped))
         });
         SmbService { stop, task }
     }

@@ -19,6 +19,12 @@ pub fn initial_token() -> Vec<u8> {
     der::element(APPLICATION_0, &[der::element(OID, SPNEGO_OID), init].concat())
 }
 
+/// The token that ends a logon without a key.
+#[must_use]
+pub fn accepted_token() -> Vec<u8> {
+    NegTokenResp { state: Some(NegState::AcceptCompleted), ..NegTokenResp::default() }.encode()
+}
+
 /// The client's first token, which offers NTLM.
 pub(crate) struct NegTokenInit<'a> {
     /// The encoded mechanism list, which a mechListMIC covers.

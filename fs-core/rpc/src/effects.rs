@@ -63,6 +63,16 @@ pub trait Modifies {
     fn replaces(&self) -> Overwrite {
         Overwrite::None
     }
+
+    /// The open that the change is made through. Its own SMB lease is not broken.
+    fn through(&self) -> Option<OpenId> {
+        None
+    }
+
+    /// The SMB lease of a directory that the change does not break.
+    fn parent_lease(&self) -> Option<CacheKey> {
+        None
+    }
 }
 
 /// Everything from `offset` on.
@@ -71,12 +81,16 @@ fn from(offset: u64) -> Overwrite {
 }
 
 macro_rules! touch {
-    ($($request:ident { $($field:ident),* } => [$($place:expr),*] $(, $replaced:expr)?;)*) => {
+    ($($request:ident { $($field:ident),* } $(through $open:ident)? => [$($place:expr),*] $(, $replaced:expr)?;)*) => {
         $(impl Modifies for $request {
             fn touches(&self) -> Vec<Target> {
                 let $request { $($field,)* .. } = self;
                 vec![$($place),*]
             }
+
+            $(fn through(&self) -> Option<OpenId> {
+                self.$open
+            })?
 
             $(fn replaces(&self) -> Overwrite {
                 let replaced: fn(&$request) -> Overwrite = $replaced;
@@ -87,16 +101,16 @@ macro_rules! touch {
 }
 
 touch! {
-    SetAttrOf { file } => [Target::File(*file)], |request| request.set.size.map_or(Overwrite::None, from);
-    Write { file } => [Target::File(*file)], |request| match request.offset {
+    SetAttrOf { file } through open => [Target::File(*file)], |request| request.set.size.map_or(Overwrite::None, from);
+    Write { file } through open => [Target::File(*file)], |request| match request.offset {
         WriteOffset::At(offset) => Overwrite::Of(ByteRange::new(offset, request.data.len() as u64)),
         WriteOffset::End => Overwrite::AtEnd,
     };
-    Allocate { file } => [Target::File(*file)], |request| match request.how {
+    Allocate { file } through open => [Target::File(*file)], |request| match request.how {
         AllocateHow::Reserve | AllocateHow::ReserveKeepSize => Overwrite::None,
         _ => Overwrite::Of(request.range),
     };
-    CloneRange { to } => [Target::File(*to)], |request| match request.length {
+    CloneRange { to } through to_open => [Target::File(*to)], |request| match request.length {
         0 => from(request.to_offset),
         length => Overwrite::Of(ByteRange::new(request.to_offset, length)),
     };
@@ -175,6 +189,8 @@ pub fn is_read_only(request: &Request) -> bool {
             | Request::GetSystem(_)
             | Request::TestLock(_)
             | Request::KeptClients(_)
+            | Request::PollBreaks(_)
+            | Request::ListHolders(_)
             | Request::CheckName(_)
             | Request::UseHandle(UseHandle { op: HandleOp::Query, .. })
     )
@@ -236,8 +252,14 @@ impl Modifies for OpenHandle {
             HandleTarget::New { entry, .. } => {
                 vec![Target::Directory(entry.dir), Target::New(entry.dir, entry.name.clone())]
             }
-            HandleTarget::Existing { .. } | HandleTarget::Reclaim { .. } => Vec::new(),
+            HandleTarget::Existing { .. } | HandleTarget::Reclaim { .. } | HandleTarget::Resume { .. } => {
+                Vec::new()
+            }
         }
+    }
+
+    fn parent_lease(&self) -> Option<CacheKey> {
+        self.cache.parent
     }
 
     fn need(&self) -> Need {
@@ -249,6 +271,10 @@ impl Modifies for OpenHandle {
 impl Modifies for NameHandle {
     fn touches(&self) -> Vec<Target> {
         self.rename().map_or_else(|| self.link().touches(), |rename| rename.touches())
+    }
+
+    fn through(&self) -> Option<OpenId> {
+        Some(self.open)
     }
 }
 

@@ -53,6 +53,7 @@ pub use parts::{
 };
 pub use read_cache::ReadCacheUse;
 pub use recall::coherent::Coherent;
+pub use recall::coherent::mount_list::MountClient;
 pub use recall::delegation_file::DelegationFile;
 pub use recall::lease_marker::LeaseMarker;
 pub use removals::{FilesystemRemoval, RemoveError};
@@ -370,6 +371,15 @@ macro_rules! implement {
                 self.0.clients.in_grace() && client.is_none_or(|client| self.0.clients.owes(client))
             }
 
+            async fn break_caching(&self, ctx: &vfs::Ctx, file: types::FileId, used: vfs::CacheUse)
+                -> vfs::FsResult<Option<vfs::CacheGuard>> {
+                ops::break_caching(self, ctx, file, used).await
+            }
+
+            fn caches_writes(&self, asker: vfs::ClientId, file: types::FileId) -> bool {
+                ops::caches_writes(self, asker, file)
+            }
+
             fn reclaiming(&self) -> Vec<vfs::ClientId> {
                 self.0.clients.owed()
             }
@@ -418,6 +428,8 @@ implement! {
     whole open(Open) -> vfs::OpenReply;
     unremembered_whole open_handle(OpenHandle) -> vfs::OpenHandleReply;
     unremembered_whole use_handle(UseHandle) -> vfs::HandleState;
+    may_end_early poll_breaks(PollBreaks) -> vfs::PollBreaksReply;
+    may_end_early list_holders(ListHolders) -> vfs::ListHoldersReply;
     whole name_handle(NameHandle) -> vfs::HandleState;
     may_end_early check_name(CheckName) -> ();
     unremembered reopen(Reopen) -> ();

@@ -8,6 +8,11 @@ use types::{Cred, RequestId};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ClientId(pub u128);
 
+impl ClientId {
+    /// The SMB server of a single node. Like 0 it is not recorded, so no restart waits for it.
+    pub const LOCAL_SMB: ClientId = ClientId(u128::MAX - 1);
+}
+
 /// On whose behalf, and as which change of which client.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ctx {

@@ -121,6 +121,23 @@ macro_rules! contract {
                 false
             }
 
+            /// Breaks the SMB oplocks and leases of `file` that are in the way of what the client of `ctx` is about to
+            /// do, and waits for their holders where that is needed. For a change, returns a guard.
+            ///
+            /// # Errors
+            /// [`FsError::Delay`] for clients that retry by themselves.
+            fn break_caching(&self, ctx: &Ctx, file: FileId, used: CacheUse)
+                -> impl Future<Output = FsResult<Option<CacheGuard>>> + Send {
+                let _ = (ctx, file, used);
+                async { Ok(None) }
+            }
+
+            /// Whether an SMB client may have unsent writes to `file`, and `asker` is of another protocol.
+            fn caches_writes(&self, asker: ClientId, file: FileId) -> bool {
+                let _ = (asker, file);
+                false
+            }
+
             /// The clients that may still reclaim what they had before a restart.
             fn reclaiming(&self) -> Vec<ClientId> {
                 Vec::new()
@@ -169,6 +186,8 @@ macro_rules! contract {
                         | Request::UseWatcher(_)
                         | Request::OpenHandle(_)
                         | Request::UseHandle(_)
+                        | Request::PollBreaks(_)
+                        | Request::ListHolders(_)
                         | Request::NameHandle(_)
                         | Request::CheckName(_)
                         | Request::Retain(_)
@@ -295,6 +314,10 @@ contract! {
     open_handle(OpenHandle) -> OpenHandleReply;
     /// Queries, locks, marks for deletion or closes a handle.
     use_handle(UseHandle) -> HandleState;
+    /// Waits for breaks of an SMB head's oplocks and leases.
+    poll_breaks(PollBreaks) -> PollBreaksReply;
+    /// Lists the opens, locks, leases and delegations of an inode.
+    list_holders(ListHolders) -> ListHoldersReply;
     /// Renames or links the inode of a handle.
     name_handle(NameHandle) -> HandleState;
     /// Checks that a name is not delete-pending.

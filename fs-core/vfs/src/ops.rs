@@ -3,6 +3,7 @@
 mod access;
 mod adopt_clients;
 mod allocate;
+mod caching;
 mod clone_range;
 mod close;
 mod commit;
@@ -11,6 +12,7 @@ mod filesystem;
 mod find;
 mod getattr;
 mod handle;
+mod holders;
 mod kept_client;
 mod link;
 mod list;
@@ -43,6 +45,10 @@ mod xattr;
 pub use access::{Access, AccessReply};
 pub use adopt_clients::AdoptClients;
 pub use allocate::{Allocate, AllocateHow};
+pub use caching::{
+    BREAK_TIMEOUT_MS, BreakCursor, CacheBreak, CacheGuard, CacheKey, CacheRequest, CacheState, CacheUse,
+    Caching, OpenIntent, PollBreaks, PollBreaksReply,
+};
 pub use clone_range::CloneRange;
 pub use close::Close;
 pub use commit::{Commit, CommitReply};
@@ -54,6 +60,7 @@ pub use handle::{
     CheckName, EntryPath, Handle, HandleLock, HandleMode, HandleOp, HandleState, HandleTarget, NameHandle,
     OpenHandle, OpenHandleReply, OpenName, Rights, UseHandle,
 };
+pub use holders::{HeldDelegation, HeldLock, HeldOpen, ListHolders, ListHoldersReply};
 pub use kept_client::{ForgetRequests, Head, KeepClient, KeptClients, KeptClientsReply, Reclaimed};
 pub use link::{Link, LinkReply};
 pub use list::{List, ListEntry, ListReply};

@@ -59,7 +59,9 @@ impl Locks {
             HandleOp::Lock(locks) => self.lock_handle(owner, &locks)?,
             HandleOp::Unlock(ids) => freed = self.handles.locks.release(owner, |lock| ids.contains(&lock.id)),
             HandleOp::SetDeletePending(deleter) => self.handles.set_deleter(open, deleter),
+            HandleOp::Acknowledge(kept) => self.caches.acknowledge(open, kept),
             HandleOp::Close | HandleOp::Forget => {
+                self.caches.leave(open);
                 if op == HandleOp::Forget {
                     self.handles.cancel_delete_on_close(open);
                 }
@@ -75,8 +77,25 @@ impl Locks {
                 return Ok((state, self.freed(freed, waits).woken));
             }
         }
-        let state = HandleState { name: self.handle_name(open).cloned(), must_delete: false };
-        Ok((state, self.freed(freed, waits).woken))
+        Ok((self.handle_state(open), self.freed(freed, waits).woken))
+    }
+
+    /// The name and lease of a handle.
+    #[must_use]
+    pub fn handle_state(&self, open: OpenKey) -> HandleState {
+        HandleState { name: self.handle_name(open).cloned(), must_delete: false, cache: self.caching(open) }
+    }
+
+    /// Ends the handle that another client has under this id, and gives its name to the caller, who opens it again.
+    /// Its locks go without waking their waiters, so the caller must take them again at once.
+    pub fn take_over_handle(&mut self, client: Client, id: u64) -> Option<(OpenKey, Option<OpenName>)> {
+        let (open, ..) = self.opens().find(|(_, of, _, handle)| *of != client && *handle == Some(id))?;
+        let name = self.handle_name(open).cloned();
+        self.handles.cancel_delete_on_close(open);
+        self.caches.leave(open);
+        self.shares.remove(open);
+        self.handles.remove(open);
+        Some((open, name))
     }
 
     fn reduce(&mut self, open: OpenKey, client: Client, mode: HandleMode) {

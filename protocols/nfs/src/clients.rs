@@ -2,6 +2,7 @@
 
 mod former;
 mod minor0;
+pub(crate) mod listing;
 mod peers;
 mod record;
 
@@ -62,6 +63,9 @@ pub(crate) struct ClientState {
     former_sessions: Vec<SessionId>,
     next_ordinal: u32,
     peers: Peers,
+    /// For administrators: its latest connection, and when this server first saw it.
+    address: Option<std::net::SocketAddr>,
+    since: Instant,
     pub(crate) reclaimed: bool,
     pub(crate) table: StateTable,
     /// `None` for a client that uses sessions.
@@ -175,6 +179,8 @@ impl ClientState {
             former_sessions: Vec::new(),
             next_ordinal: 0,
             peers: Peers::default(),
+            address: None,
+            since: now,
             reclaimed: false,
             table,
             minor0: None,

@@ -42,6 +42,7 @@ mod subtree;
 mod v3;
 mod version3;
 
+pub use clients::listing::NfsClient;
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};
 pub use rpcbind::Registration;

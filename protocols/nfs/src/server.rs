@@ -187,6 +187,20 @@ impl<V: Vfs> Server<V> {
         self.shared.end_all_hosts().await;
     }
 
+    /// The confirmed NFSv4 clients.
+    #[must_use]
+    pub fn clients(&self) -> Vec<crate::NfsClient> {
+        self.shared.clients.list()
+    }
+
+    /// Ends a client as if its lease had expired. Returns whether there was one.
+    pub async fn close_client(&self, id: vfs::ClientId) -> bool {
+        let ended = self.shared.clients.expel(id);
+        let was_known = !ended.is_empty();
+        self.shared.end_clients(ended).await;
+        was_known
+    }
+
     /// Replaces the exports. Handles of exports that are gone become stale.
     pub fn set_exports(&self, exports: ExportTable) {
         *self.shared.exports.write().unwrap_or_else(PoisonError::into_inner) = exports;

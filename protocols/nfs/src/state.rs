@@ -160,6 +160,10 @@ impl StateTable {
         }
     }
 
+    pub(crate) fn open_count(&self) -> usize {
+        self.opens.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.states.is_empty()
     }

@@ -29,6 +29,7 @@ pub mod header {
     pub const ASYNC: u32 = 0x2;
     pub const RELATED: u32 = 0x4;
     pub const SIGNED: u32 = 0x8;
+    pub const REPLAY: u32 = 0x2000_0000;
 }
 
 /// Security modes (MS-SMB2 2.2.3).
@@ -39,7 +40,11 @@ pub mod security_mode {
 
 /// Global capabilities (MS-SMB2 2.2.4).
 pub mod capability {
+    pub const LEASING: u32 = 0x2;
     pub const LARGE_MTU: u32 = 0x4;
+    pub const MULTI_CHANNEL: u32 = 0x8;
+    pub const PERSISTENT_HANDLES: u32 = 0x10;
+    pub const DIRECTORY_LEASING: u32 = 0x20;
     pub const ENCRYPTION: u32 = 0x40;
 }
 

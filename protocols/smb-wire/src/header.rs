@@ -73,6 +73,11 @@ impl Header {
         self.flags & flag != 0
     }
 
+    /// In a request of SMB 3, the low half of the status field.
+    pub fn channel_sequence(&self) -> u16 {
+        self.status as u16
+    }
+
     /// The message ids that the request uses up.
     pub fn charge(&self) -> u16 {
         self.credit_charge.max(1)

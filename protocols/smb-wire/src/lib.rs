@@ -8,6 +8,7 @@
 
 pub mod apple;
 pub mod chain;
+pub mod continuity;
 pub mod directory;
 mod fields;
 pub mod file_info;

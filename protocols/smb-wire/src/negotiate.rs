@@ -15,6 +15,7 @@ const SHA_512: u16 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Dialect {
+    Smb202 = 0x0202,
     Smb210 = 0x0210,
     Smb300 = 0x0300,
     Smb302 = 0x0302,
@@ -24,7 +25,8 @@ pub enum Dialect {
 impl Dialect {
     /// The newest of the offered dialects.
     pub fn best(offered: &[u16]) -> Option<Dialect> {
-        let newest_first = [Dialect::Smb311, Dialect::Smb302, Dialect::Smb300, Dialect::Smb210];
+        let newest_first =
+            [Dialect::Smb311, Dialect::Smb302, Dialect::Smb300, Dialect::Smb210, Dialect::Smb202];
         newest_first.into_iter().find(|dialect| offered.contains(&(*dialect as u16)))
     }
 }
@@ -62,12 +64,21 @@ impl SigningAlgorithm {
 
 /// Whether an SMB1 message is a NEGOTIATE that offers a dialect after 2.0.2 (MS-SMB2 3.3.5.3.1).
 pub fn smb1_offers_smb2(message: &[u8]) -> bool {
+    smb1_offers(message, b"\x02SMB 2.???")
+}
+
+/// Whether an SMB1 message is a NEGOTIATE that offers 2.0.2 (MS-SMB2 3.3.5.3.2).
+pub fn smb1_offers_202(message: &[u8]) -> bool {
+    smb1_offers(message, b"\x02SMB 2.002")
+}
+
+fn smb1_offers(message: &[u8], wanted: &[u8]) -> bool {
     const SMB1_NEGOTIATE: u8 = 0x72;
     let fields = Fields(message);
     let dialects = fields.size16(33).and_then(|length| fields.slice(35, length)).unwrap_or_default();
     message.starts_with(&SMB1_MAGIC)
         && fields.u8(4) == Ok(SMB1_NEGOTIATE)
-        && dialects.split(|byte| *byte == 0).any(|dialect| dialect == b"\x02SMB 2.???")
+        && dialects.split(|byte| *byte == 0).any(|dialect| dialect == wanted)
 }
 
 /// What a client states in NEGOTIATE and repeats in FSCTL_VALIDATE_NEGOTIATE_INFO.

@@ -41,11 +41,12 @@ pub enum CreateAction {
 #[derive(Clone, Copy, Debug)]
 pub enum CreateContext {
     Apple { query: crate::apple::Query, full_sync: bool },
+    Continuity(crate::continuity::Granted),
     MaximalAccess(u32),
     OnDiskId { file: u64, volume: u64 },
 }
 
-/// No oplock is granted.
+/// [`crate::continuity::set_oplock_level`] adds an oplock.
 pub fn create(
     action: CreateAction,
     info: &FileInfo,
@@ -56,13 +57,15 @@ pub fn create(
     for (index, context) in contexts.iter().enumerate() {
         let (name, data) = match *context {
             CreateContext::Apple { query, full_sync } => (b"AAPL", query.reply(full_sync)),
+            CreateContext::Continuity(granted) => granted.encode(),
             CreateContext::MaximalAccess(mask) => (b"MxAc", Writer::new().u32(0).u32(mask).0),
             CreateContext::OnDiskId { file, volume } => {
                 (b"QFid", Writer::new().u64(file).u64(volume).zeros(16).0)
             }
         };
-        let next = if index + 1 == contexts.len() { 0 } else { 24 + data.len() };
+        let next = if index + 1 == contexts.len() { 0 } else { 24 + data.len().next_multiple_of(8) };
         list = list
+            .align()
             .size32(next)
             .u16(16)
             .u16(4)

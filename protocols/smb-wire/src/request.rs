@@ -1,5 +1,6 @@
 //! Requests (MS-SMB2 2.2.3 to 2.2.39).
 
+use crate::continuity::{Acknowledgement, Wishes};
 use crate::fields::{Fields, buffer};
 use crate::flags::command;
 use crate::header::HEADER_BYTES;
@@ -21,12 +22,13 @@ impl HandleId {
     /// No open; in a related request, the open of the request before.
     pub const NONE: HandleId = HandleId { persistent: u64::MAX, volatile: u64::MAX };
 
-    fn decode(body: Fields<'_>, at: usize) -> SmbResult<HandleId> {
+    pub(crate) fn decode(body: Fields<'_>, at: usize) -> SmbResult<HandleId> {
         Ok(HandleId { persistent: body.u64(at)?, volatile: body.u64(at + 8)? })
     }
 }
 
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost an allocation for each CREATE")]
 pub enum Request {
     Negotiate(Negotiate),
     SessionSetup(SessionSetup),
@@ -34,6 +36,7 @@ pub enum Request {
     TreeConnect { path: String },
     TreeDisconnect,
     Create(Create),
+    Acknowledge(Acknowledgement),
     Cancel,
     Echo,
     Ioctl(HandleId, Ioctl),
@@ -43,11 +46,14 @@ pub enum Request {
 /// A request that always names an open.
 #[derive(Clone, Debug)]
 pub enum HandleRequest {
-    Close { query_attributes: bool },
+    Close {
+        query_attributes: bool,
+    },
     Flush,
     Read(Read),
     Write(Write),
-    Lock(Vec<LockElement>),
+    /// With its sequence: an index in the upper 28 bits, a number in the lower 4.
+    Lock(Vec<LockElement>, u32),
     QueryDirectory(QueryDirectory),
     ChangeNotify(ChangeNotify),
     QueryInfo(QueryInfo),
@@ -106,7 +112,7 @@ pub struct CreateContexts {
     pub security: Option<Vec<u8>>,
     /// The time of the snapshot to open the file in, as a FILETIME.
     pub timewarp: Option<u64>,
-    pub durable_reconnect: bool,
+    pub wishes: Wishes,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -177,6 +183,9 @@ impl Request {
     pub fn decode(code: u16, message: &Bytes) -> SmbResult<Request> {
         let whole = Fields(message);
         let body = Fields(whole.rest(HEADER_BYTES)?);
+        if code == command::OPLOCK_BREAK {
+            return Acknowledgement::decode(body).map(Request::Acknowledge);
+        }
         let size = *STRUCTURE_SIZES.get(usize::from(code)).ok_or(Status::INVALID_PARAMETER)?;
         // An odd size counts the first byte of a buffer that may be empty.
         if body.size16(0)? != size || body.0.len() < size & !1 {
@@ -258,7 +267,7 @@ fn on_handle(code: u16, message: &Bytes, body: Fields<'_>) -> SmbResult<(usize, 
             if elements.is_empty() {
                 return Err(Status::INVALID_PARAMETER);
             }
-            (8, HandleRequest::Lock(elements))
+            (8, HandleRequest::Lock(elements, body.u32(4)?))
         }
         command::QUERY_DIRECTORY => {
             let query = QueryDirectory {
@@ -307,7 +316,11 @@ fn on_handle(code: u16, message: &Bytes, body: Fields<'_>) -> SmbResult<(usize, 
 
 fn create(message: Fields<'_>, body: Fields<'_>) -> SmbResult<Create> {
     const IMPERSONATION_MAX: u32 = 3;
-    if body.u32(4)? > IMPERSONATION_MAX {
+    let mut contexts = create_contexts(message.slice(body.size32(48)?, body.size32(52)?)?)?;
+    contexts.wishes.oplock_level = body.u8(3)?;
+    // Of a reconnect, only the path and the contexts count.
+    let reconnects = contexts.wishes.reconnect.is_some();
+    if body.u32(4)? > IMPERSONATION_MAX && !reconnects {
         return Err(Status::BAD_IMPERSONATION_LEVEL);
     }
     Ok(Create {
@@ -321,11 +334,12 @@ fn create(message: Fields<'_>, body: Fields<'_>) -> SmbResult<Create> {
             3 => Disposition::OpenIf,
             4 => Disposition::Overwrite,
             5 => Disposition::OverwriteIf,
+            _ if reconnects => Disposition::Open,
             _ => return Err(Status::INVALID_PARAMETER),
         },
         options: body.u32(40)?,
         path: message.text(body.size16(44)?, body.size16(46)?)?,
-        contexts: create_contexts(message.slice(body.size32(48)?, body.size32(52)?)?)?,
+        contexts,
     })
 }
 
@@ -342,9 +356,8 @@ fn create_contexts(mut rest: &[u8]) -> SmbResult<CreateContexts> {
             b"QFid" => contexts.on_disk_id = true,
             b"SecD" => contexts.security = Some(data.to_vec()),
             b"TWrp" => contexts.timewarp = Some(Fields(data).u64(0)?),
-            b"DHnC" | b"DH2C" => contexts.durable_reconnect = true,
             name if name.len() < 4 => return Err(Status::INVALID_PARAMETER),
-            _ => {}
+            name => contexts.wishes.add(name, data)?,
         }
         rest = &rest[context.0.len()..];
     }

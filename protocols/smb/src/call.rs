@@ -1,13 +1,17 @@
 //! What a command runs with, and what it returns.
 
 use crate::connection::Connection;
+use crate::ops::opening::Opening;
 use crate::server::Server;
+use crate::session::Session;
 use crate::tree::Tree;
 use smb_wire::request::HandleId;
-use smb_wire::{SmbResult, Status};
+use smb_wire::{Header, SmbResult, Status};
 use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedRwLockReadGuard, watch};
 use vfs::Ctx;
 
 /// A request on a tree.
@@ -21,6 +25,10 @@ pub(crate) struct Call<'a, V> {
     pub(crate) waiter: &'a Waiter,
     /// The credits that the request's compound holds while it runs.
     pub(crate) weight: usize,
+    pub(crate) session: &'a Arc<Session>,
+    pub(crate) head: &'a Header,
+    /// Set in a CREATE whose open the client gets.
+    pub(crate) opening: Option<&'a Opening>,
 }
 
 pub(crate) struct Reply {
@@ -28,6 +36,8 @@ pub(crate) struct Reply {
     pub(crate) body: Vec<u8>,
     /// What the request created, for the header and for related requests.
     pub(crate) created: Option<Created>,
+    /// Holds back the breaks of a lease until the reply is sent.
+    pub(crate) order: Option<OwnedRwLockReadGuard<()>>,
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +53,7 @@ impl Reply {
     }
 
     pub(crate) fn with_status(status: Status, body: Vec<u8>) -> Reply {
-        Reply { status, body, created: None }
+        Reply { status, body, created: None, order: None }
     }
 
     pub(crate) fn creating(self, created: Created) -> Reply {
@@ -55,15 +65,29 @@ impl Reply {
 pub(crate) struct Waiter {
     cancelled: watch::Sender<bool>,
     blocked: Notify,
+    outlives_connection: AtomicBool,
 }
 
 impl Waiter {
     pub(crate) fn new() -> Waiter {
-        Waiter { cancelled: watch::Sender::new(false), blocked: Notify::new() }
+        Waiter {
+            cancelled: watch::Sender::new(false),
+            blocked: Notify::new(),
+            outlives_connection: false.into(),
+        }
     }
 
     pub(crate) fn cancel(&self) {
         self.cancelled.send_replace(true);
+    }
+
+    /// Lets the request go on without its connection, as long as its session has another.
+    pub(crate) fn outlive_connection(&self) {
+        self.outlives_connection.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn outlives_connection(&self) -> bool {
+        self.outlives_connection.load(Ordering::Relaxed)
     }
 
     /// Waits for `event`, at most for `limit`. The client gets an interim reply.

@@ -3,6 +3,7 @@
 use crate::call::{Created, Reply, Waiter};
 use crate::config::{CREDIT_BYTES, FRAME_BYTES_MAX, IO_BYTES_MAX};
 use crate::connection::Connection;
+use crate::crypto::Keys;
 use crate::ops;
 use crate::server::Server;
 use crate::session::Session;
@@ -15,6 +16,7 @@ use smb_wire::request::HandleId;
 use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedRwLockReadGuard;
 use vfs::Vfs;
 
 /// A request that takes longer gets an interim reply, so that the client does not time out.
@@ -46,7 +48,8 @@ struct Inherited {
 pub(crate) struct Outgoing {
     header: Header,
     body: Vec<u8>,
-    signer: Option<Arc<Session>>,
+    signer: Option<Arc<Keys>>,
+    order: Option<OwnedRwLockReadGuard<()>>,
 }
 
 impl Compound {
@@ -59,7 +62,7 @@ impl Compound {
             if let Some(inherited) = inherited {
                 (head.session_id, head.tree_id) = (inherited.session_id, inherited.tree_id);
             }
-            let session = connection.session(head.session_id);
+            let session = connection.session(head.session_id).or_else(|| to_bind(server, &head, member));
             let mut handle = inherited.map_or(Ok(None), |inherited| inherited.handle);
             let mut out =
                 Header { flags: header::REPLY | head.flags & header::RELATED, next_command: 0, ..head };
@@ -68,6 +71,9 @@ impl Compound {
                 let work = async {
                     self.verify(connection, &head, &member.message, session.as_deref())?;
                     if head.has(header::RELATED) && (inherited.is_none() || session.is_none()) {
+                        if inherited.is_none() {
+                            handle = Err(Status::INVALID_PARAMETER);
+                        }
                         return Err(Status::INVALID_PARAMETER);
                     }
                     let request = decode(&head, &member.message, &mut handle)?;
@@ -90,7 +96,7 @@ impl Compound {
                         out.flags |= header::ASYNC;
                         out.async_id = head.message_id;
                         let interim = Header { status: Status::PENDING.0, ..out };
-                        replies.push(Outgoing { header: interim, body: reply::error(), signer: None });
+                        replies.push(Outgoing { header: interim, body: reply::error(), signer: None, order: None });
                         tokio::join!(self.send(connection, std::mem::take(&mut replies)), work).1
                     }
                 }
@@ -107,7 +113,9 @@ impl Compound {
                 head.has(header::SIGNED) || session.signing_required || head.command == command::SESSION_SETUP
             });
             match reply.created {
-                Some(Created::Session(id)) => (out.session_id, signer) = (id, connection.session(id)),
+                Some(Created::Session(id)) => {
+                    (out.session_id, signer) = (id, connection.session(id).or(signer))
+                }
                 Some(Created::Tree(id)) => out.tree_id = id,
                 Some(Created::Handle(id)) => handle = Ok(Some(id)),
                 None if head.command == command::CREATE => handle = Err(reply.status),
@@ -115,7 +123,8 @@ impl Compound {
             }
             before = Some(Inherited { session_id: out.session_id, tree_id: out.tree_id, handle });
             out.status = reply.status.0;
-            replies.push(Outgoing { header: out, body: reply.body, signer });
+            let signer = signer.map(|session| connection.signer(&session));
+            replies.push(Outgoing { header: out, body: reply.body, signer, order: reply.order });
             if replies.iter().map(|reply| reply.body.len()).sum::<usize>() > FRAME_BYTES_MAX {
                 self.send(connection, std::mem::take(&mut replies)).await;
             }
@@ -151,7 +160,9 @@ impl Compound {
             None if session.encryption_required && head.command != command::SESSION_SETUP => {
                 "it is not encrypted"
             }
-            None if head.has(header::SIGNED) && session.keys.verify(head, message) => return Ok(()),
+            None if head.has(header::SIGNED) && connection.signer(session).verify(head, message) => {
+                return Ok(());
+            }
             None if head.has(header::SIGNED) => "its signature is wrong",
             None if session.signing_required || (is_311 && head.command == command::TREE_CONNECT) => {
                 "it is not signed"
@@ -164,10 +175,11 @@ impl Compound {
         Err(Status::ACCESS_DENIED)
     }
 
-    async fn send(&self, connection: &Connection, replies: Vec<Outgoing>) {
+    async fn send(&self, connection: &Connection, mut replies: Vec<Outgoing>) {
         if replies.is_empty() {
             return;
         }
+        let _order: Vec<_> = replies.iter_mut().filter_map(|reply| reply.order.take()).collect();
         match self.encode(connection, replies) {
             Ok((transform, messages)) => connection.send(&transform, &messages).await,
             Err(Unspecified) => connection.disconnect("a reply could not be signed or encrypted"),
@@ -183,7 +195,7 @@ impl Compound {
         let mut frame =
             Vec::with_capacity(replies.iter().map(|reply| HEADER_BYTES + reply.body.len() + 8).sum());
         let count = replies.len();
-        for (index, Outgoing { header: mut head, body, signer }) in replies.into_iter().enumerate() {
+        for (index, Outgoing { header: mut head, body, signer, .. }) in replies.into_iter().enumerate() {
             let signer = signer.filter(|_| self.encrypted_by.is_none());
             let length = (HEADER_BYTES + body.len()).next_multiple_of(if count > 1 { 8 } else { 1 });
             head.next_command = if index + 1 < count { length as u32 } else { 0 };
@@ -197,8 +209,8 @@ impl Compound {
             head.encode(&mut frame);
             frame.extend_from_slice(&body);
             frame.resize(start + length, 0);
-            if let Some(session) = signer {
-                session.keys.sign(&head, &mut frame[start..])?;
+            if let Some(keys) = signer {
+                keys.sign(&head, &mut frame[start..])?;
             }
             add_to_preauth_hash(connection, &head, &frame[start..]);
         }
@@ -206,6 +218,13 @@ impl Compound {
             self.encrypted_by.as_ref().map(|session| session.keys.encrypt(session.id, &mut frame));
         Ok((transform.transpose()?.unwrap_or_default(), frame))
     }
+}
+
+/// The session of another connection that a SESSION_SETUP names, if the request is signed with that session's key.
+fn to_bind<V: Vfs>(server: &Server<V>, head: &Header, member: &Member) -> Option<Arc<Session>> {
+    let is_candidate = head.command == command::SESSION_SETUP && head.has(header::SIGNED);
+    let session = is_candidate.then(|| server.session(head.session_id))?;
+    session.filter(|session| session.keys.verify(head, &member.message))
 }
 
 /// Decodes a request and checks its size. `handle` replaces a missing handle, and becomes the request's.

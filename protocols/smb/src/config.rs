@@ -14,6 +14,8 @@ pub(crate) const FRAME_BYTES_MAX: usize = 2 * IO_BYTES_MAX;
 /// The payload that one credit pays for.
 pub(crate) const CREDIT_BYTES: usize = 64 * 1024;
 /// Message ids in a connection's window.
+pub(crate) const WINDOW_MAX: u64 = 8192;
+/// The credits that one compound counts for at most. Twice as many are in progress on a connection.
 pub(crate) const CREDITS_MAX: u64 = 512;
 /// Per connection.
 pub(crate) const SESSIONS_MAX: usize = 64;

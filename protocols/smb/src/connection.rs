@@ -7,7 +7,7 @@ use crate::config::{
     OPENS_MAX, PIPES_MAX,
 };
 use crate::credits::Credits;
-use crate::crypto::{PreauthHash, Suite};
+use crate::crypto::{Keys, PreauthHash, Suite};
 use crate::refused_writes::RefusedWrites;
 use crate::server::Server;
 use crate::session::{PendingLogon, Session};
@@ -18,7 +18,7 @@ use serve::Shutdown;
 use smb_wire::Header;
 use smb_wire::flags::{command, header};
 use smb_wire::header::{Transform, split_compound};
-use smb_wire::negotiate::{Offer, SMB1_MAGIC, Terms, smb1_offers_smb2};
+use smb_wire::negotiate::{Dialect, Offer, SMB1_MAGIC, Terms, smb1_offers_202, smb1_offers_smb2};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -47,11 +47,14 @@ pub(crate) struct Negotiated {
 
 pub(crate) struct Connection {
     pub(crate) peer: SocketAddr,
+    pub(crate) local: Option<SocketAddr>,
     pub(crate) negotiated: OnceLock<Negotiated>,
     pub(crate) preauth: Mutex<PreauthHash>,
     pub(crate) credits: Mutex<Credits>,
     pub(crate) logons: Mutex<HashMap<u64, PendingLogon>>,
     pub(crate) sessions: Mutex<HashMap<u64, Arc<Session>>>,
+    /// The signing keys of the sessions that were bound to this connection as a further channel.
+    pub(crate) channel_keys: Mutex<HashMap<u64, Arc<Keys>>>,
     /// The requests in progress, by message id, which is also their async id.
     pub(crate) requests: Mutex<HashMap<u64, Arc<Waiter>>>,
     pub(crate) opens: Arc<Semaphore>,
@@ -68,6 +71,33 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn session(&self, id: u64) -> Option<Arc<Session>> {
         self.sessions.lock().get(&id).cloned()
+    }
+
+    pub(crate) fn live_sessions(&self) -> Vec<Arc<Session>> {
+        self.sessions.lock().values().filter(|session| !session.is_ended()).cloned().collect()
+    }
+
+    /// The keys that sign a session's messages on this connection.
+    pub(crate) fn signer(&self, session: &Session) -> Arc<Keys> {
+        self.channel_keys.lock().get(&session.id).unwrap_or(&session.keys).clone()
+    }
+
+    /// The oldest dialect until one is negotiated.
+    pub(crate) fn dialect(&self) -> Dialect {
+        self.negotiated.get().map_or(Dialect::Smb202, |negotiated| negotiated.suite.dialect)
+    }
+
+    pub(crate) fn client_guid(&self) -> u128 {
+        self.negotiated.get().map_or(0, |negotiated| u128::from_le_bytes(negotiated.offer.guid))
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.is_fired()
+    }
+
+    /// Returns once the connection is dropped.
+    pub(crate) async fn closed(&self) {
+        self.closed.clone().fired().await;
     }
 
     /// Whether no request is arriving or in progress.
@@ -99,6 +129,7 @@ impl Connection {
     fn has_session(&self) -> bool {
         let mut sessions = self.sessions.lock();
         sessions.retain(|_, session| !session.is_ended());
+        self.channel_keys.lock().retain(|id, _| sessions.contains_key(id));
         !sessions.is_empty()
     }
 }
@@ -112,10 +143,13 @@ pub(crate) async fn serve<V: Vfs>(
     if let Err(error) = transport::keep_alive(&stream) {
         tracing::debug!(%peer, %error, "no TCP keep-alive");
     }
+    let local = stream.local_addr().ok();
     let (reader, writer) = stream.into_split();
     let (close, mut closed) = serve::shutdown();
     let connection = Arc::new(Connection {
         peer,
+        local,
+        channel_keys: Mutex::default(),
         negotiated: OnceLock::new(),
         preauth: Mutex::new(PreauthHash::START),
         credits: Mutex::new(Credits::new()),
@@ -131,7 +165,8 @@ pub(crate) async fn serve<V: Vfs>(
         close,
         closed: closed.clone(),
     });
-    let mut tasks = JoinSet::new();
+    let (id, mut tasks) = (server.next_id(), JoinSet::new());
+    server.connections.lock().insert(id, connection.clone());
     let reading = async {
         tokio::select! {
             () = shutdown.fired() => {}
@@ -146,11 +181,16 @@ pub(crate) async fn serve<V: Vfs>(
     };
     tokio::join!(reading, supervise(&server, &connection));
     // Requests run to their end: one that was dropped half-way could leave an open or a lock in the core.
-    connection.requests.lock().values().for_each(|waiter| waiter.cancel());
+    server.connections.lock().remove(&id);
+    let has_channel = |session: &Arc<Session>| !server.channels_of(session).is_empty();
+    let goes_on = connection.live_sessions().iter().any(has_channel);
+    for waiter in connection.requests.lock().values().filter(|it| !(goes_on && it.outlives_connection())) {
+        waiter.cancel();
+    }
     while tasks.join_next().await.is_some() {}
     let sessions = std::mem::take(&mut *connection.sessions.lock());
-    for session in sessions.values() {
-        session.end(&server).await;
+    for session in sessions.values().filter(|session| !has_channel(session)) {
+        session.disconnect(&server).await;
     }
 }
 
@@ -215,13 +255,14 @@ fn is_setup(head: &Header) -> bool {
 
 /// Answers the SMB1 NEGOTIATE that clients may open with. It is no part of the pre-authentication hash.
 async fn answer_smb1<V: Vfs>(server: &Server<V>, connection: &Connection, frame: &[u8]) -> io::Result<()> {
-    if !smb1_offers_smb2(frame) || !connection.credits.lock().consume(0, 1) {
-        return Err(io::Error::other("the client speaks only SMB1 or SMB 2.0.2, which are not supported"));
+    let is_newer = smb1_offers_smb2(frame);
+    if !(is_newer || smb1_offers_202(frame)) || !connection.credits.lock().consume(0, 1) {
+        return Err(io::Error::other("the client speaks only SMB1, which is not supported"));
     }
     let credits = connection.credits.lock().grant(1);
     let mut message = Vec::new();
     Header { credits, flags: header::REPLY, ..Header::default() }.encode(&mut message);
-    message.extend(ops::negotiate::wildcard_reply(server));
+    message.extend(ops::negotiate::smb1_reply(server, connection, is_newer));
     connection.send(&[], &message).await;
     Ok(())
 }

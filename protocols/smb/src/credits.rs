@@ -1,6 +1,6 @@
 //! The window of message ids that a client may use (MS-SMB2 3.3.1.1).
 
-use crate::config::CREDITS_MAX;
+use crate::config::WINDOW_MAX;
 use std::collections::BTreeSet;
 
 /// The ids in `low..high` that are not in `used` are the client's credits.
@@ -30,7 +30,7 @@ impl Credits {
 
     /// Grants what was requested, and at least one, as far as the window has space.
     pub(crate) fn grant(&mut self, requested: u16) -> u16 {
-        let granted = u64::from(requested.max(1)).min(CREDITS_MAX - (self.high - self.low));
+        let granted = u64::from(requested.max(1)).min(WINDOW_MAX - (self.high - self.low));
         self.high += granted;
         granted as u16
     }
@@ -56,8 +56,8 @@ mod tests {
     #[test]
     fn the_window_is_bounded_and_never_stays_empty() {
         let mut credits = Credits::new();
-        assert_eq!(credits.grant(u16::MAX), 511);
-        assert!(credits.consume(1, 511));
+        assert_eq!(credits.grant(u16::MAX), 8191);
+        assert!(credits.consume(1, 8191));
         assert_eq!(credits.grant(1), 0, "id 0 is still unused");
         assert!(credits.consume(0, 1));
         assert_eq!(credits.grant(0), 1);

@@ -78,7 +78,7 @@ impl Keys {
             _ => kdf(session_key, label, context.as_bytes(), bits),
         };
         let derived = key(128, "SMBSigningKey", "SMB2AESCMAC", "SmbSign\0");
-        let signing = if suite.dialect == Dialect::Smb210 { session_key } else { &derived[..16] };
+        let signing = if suite.dialect <= Dialect::Smb210 { session_key } else { &derived[..16] };
         let signer = match suite.signing {
             SigningAlgorithm::HmacSha256 => {
                 Signer::Hmac(Box::new(hmac::Key::new(hmac::HMAC_SHA256, signing)))

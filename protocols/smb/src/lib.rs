@@ -1,4 +1,4 @@
-//! The SMB 2.1 to 3.1.1 server (MS-SMB2), over any [`vfs::Vfs`].
+//! The SMB 2.0.2 to 3.1.1 server (MS-SMB2), over any [`vfs::Vfs`].
 //!
 //! `connection` reads frames, checks credits and starts one task per compound. `compound` verifies, runs and
 //! answers its requests, and `ops` has one file per command. A connection has sessions, a session has trees,
@@ -11,20 +11,27 @@ mod admission;
 mod apple;
 mod attrs;
 mod audit;
+mod breaks;
 mod call;
 mod ccm;
+mod channels;
+mod clients;
 mod compound;
 mod config;
 mod connection;
+mod continuity;
 mod credits;
 mod crypto;
 mod dos;
+mod durable;
 mod extra;
+mod leases;
 mod metered;
 mod names;
 mod open;
 mod ops;
 mod path;
+mod persistent;
 mod refused_writes;
 mod security;
 mod server;
@@ -35,5 +42,6 @@ mod tree;
 mod watches;
 mod wildcard;
 
+pub use clients::SmbClient;
 pub use config::{SmbConfig, node_guid};
 pub use server::Server;

@@ -31,6 +31,7 @@ pub(crate) struct Open {
     pub(crate) released: Arc<Notify>,
     pub(crate) scan: AsyncMutex<Option<Scan>>,
     pub(crate) extra: crate::extra::Extra,
+    pub(crate) continuity: crate::continuity::Continuity,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
@@ -144,6 +145,9 @@ impl Open {
     pub(crate) async fn close<V: Vfs>(&self, server: &Server<V>) -> SmbResult<()> {
         let vfs = &*server.vfs;
         self.mark_closed();
+        if !server.durables.end(self) {
+            return Ok(());
+        }
         let has_written = self.state.lock().verifier.is_some();
         let mut result = if has_written { self.restore_mtime(vfs).await } else { Ok(()) };
         result = result.and(self.release(server).await.map_err(status));
@@ -169,8 +173,11 @@ impl Open {
         if !locks.is_empty() {
             self.released.notify_waiters();
         }
-        let HandleState { name: Some(OpenName { entry, deleter: Some(user), .. }), must_delete: true } =
-            closed
+        drop(locks);
+        crate::persistent::erase(server, self).await;
+        let HandleState {
+            name: Some(OpenName { entry, deleter: Some(user), .. }), must_delete: true, ..
+        } = closed
         else {
             return Ok(());
         };

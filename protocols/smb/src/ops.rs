@@ -1,5 +1,6 @@
 //! Finds the session, tree and open of a request, and runs its command.
 
+mod acknowledge;
 pub(crate) mod cancel;
 mod change_notify;
 mod close;
@@ -12,11 +13,13 @@ mod flush;
 mod ioctl;
 mod lock;
 pub(crate) mod negotiate;
+pub(crate) mod opening;
 pub(crate) mod pipe;
 mod previous_versions;
 pub(crate) mod query_directory;
 mod query_info;
 mod read;
+mod reconnect;
 mod rename;
 mod session_setup;
 mod set_info;
@@ -32,9 +35,11 @@ use crate::connection::Connection;
 use crate::server::Server;
 use crate::session::Session;
 use crate::tree::Handle;
+use smb_wire::negotiate::Dialect;
 use smb_wire::request::{HandleId, HandleRequest};
 use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 use vfs::Vfs;
@@ -83,8 +88,14 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     };
     match request {
         Request::Logoff => {
-            session.end(server).await;
+            session.disconnect(server).await;
             return Ok(Reply::ok(reply::empty()));
+        }
+        Request::Acknowledge(request) => {
+            return acknowledge::acknowledge(server, (connection, session), head, *request).await;
+        }
+        Request::Create(_) | Request::TreeConnect { .. } if session.is_anonymous.load(Ordering::Relaxed) => {
+            return Err(Status::ACCESS_DENIED);
         }
         Request::TreeConnect { path } => {
             return tree_connect::tree_connect(scope, session, &cred, path).await;
@@ -100,15 +111,31 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     tree_connect::check_request(scope, session, &cred, &tree)?;
     let ctx =
         &vfs::Ctx { origin: Some(crate::audit::origin(connection.peer, &session.user)), ..server.ctx(cred) };
-    let call =
-        &Call { server, vfs: &*server.vfs, connection, tree: &tree, ctx, waiter: &member.waiter, weight };
+    let call = &Call {
+        server,
+        vfs: &*server.vfs,
+        connection,
+        tree: &tree,
+        ctx,
+        waiter: &member.waiter,
+        weight,
+        session,
+        head,
+        opening: None,
+    };
+    let mut _running = None;
+    if let Request::OnHandle(id, _) | Request::Ioctl(id, _) = request
+        && let Ok(Handle::File(open)) = tree.handle(*id)
+    {
+        _running = open.continuity.admit(head, connection.dialect() >= Dialect::Smb300)?;
+    }
     match request {
         Request::TreeDisconnect => {
             session.end_tree(server, head.tree_id).await;
             Ok(Reply::ok(reply::empty()))
         }
         Request::Create(request) if tree.disk.is_none() => pipe::create(call, request),
-        Request::Create(request) => match Box::pin(create::create(call, request)).await {
+        Request::Create(request) => match Box::pin(opening::create(call, request)).await {
             Err(Status::STOPPED_ON_SYMLINK) => Box::pin(symlink::stopped(call, &request.path)).await,
             result => {
                 result.inspect_err(|status| crate::audit::open_failed(ctx, &tree, &request.path, *status))
@@ -132,14 +159,19 @@ async fn on_handle<V: Vfs>(call: &Call<'_, V>, id: HandleId, request: &HandleReq
         HandleRequest::Flush => Box::pin(flush::flush(call, open)).await,
         HandleRequest::Read(request) => Box::pin(read::read(call, open, request)).await,
         HandleRequest::Write(request) => Box::pin(write::write(call, open, request)).await,
-        HandleRequest::Lock(elements) => Box::pin(lock::lock(call, open, elements)).await,
+        HandleRequest::Lock(elements, sequence) => {
+            Box::pin(lock::once(call, open, elements, *sequence)).await
+        }
         HandleRequest::QueryDirectory(request) => {
             Box::pin(query_directory::query_directory(call, open, request)).await
         }
         HandleRequest::QueryInfo(request) => Box::pin(query_info::query_info(call, open, request)).await,
-        HandleRequest::SetInfo(request) => Box::pin(set_info::set_info(call, open, request)).await,
         HandleRequest::ChangeNotify(request) => {
             Box::pin(change_notify::change_notify(call, open, request)).await
+        }
+        HandleRequest::SetInfo(request) => {
+            let reply = Box::pin(set_info::set_info(call, open, request)).await?;
+            Box::pin(crate::persistent::record(call.server, open)).await.map(|()| reply)
         }
     }
 }

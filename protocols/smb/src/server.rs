@@ -1,12 +1,15 @@
 //! The state that all connections share, and the listener.
 
 use crate::config::SmbConfig;
-use crate::connection;
+use crate::connection::{self, Connection};
+use crate::durable::{self, Durables};
+use crate::leases::Leases;
+use crate::persistent::{self, Restoration};
 use crate::session::Session;
 use env::{Clock, Random};
 use parking_lot::Mutex;
 use serve::{Limits, Shutdown};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -32,6 +35,11 @@ pub struct Server<V> {
     released: Vec<Arc<Notify>>,
     /// The logged-on sessions of all connections, so that a client that reconnects can end its old one.
     pub(crate) sessions: Mutex<HashMap<u64, Weak<Session>>>,
+    /// By an id that grows.
+    pub(crate) connections: Mutex<BTreeMap<u64, Arc<Connection>>>,
+    pub(crate) leases: Leases,
+    pub(crate) durables: Durables,
+    pub(crate) restoration: Restoration,
     next_id: AtomicU64,
 }
 
@@ -52,14 +60,27 @@ impl<V: Vfs> Server<V> {
             copy_sources: Arc::default(),
             released,
             sessions: Mutex::default(),
+            connections: Mutex::default(),
+            leases: Leases::default(),
+            durables: Durables::default(),
+            restoration: Restoration::default(),
             next_id,
         }
     }
 
     /// Serves until `shutdown` fires, then closes all opens.
     pub async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
+        Arc::new(self).serve_shared(listener, shutdown).await;
+    }
+
+    /// As [`Server::serve`], for a server whose clients the caller wants to list.
+    pub async fn serve_shared(self: Arc<Self>, listener: TcpListener, shutdown: Shutdown) {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
-        let server = Arc::new(self);
+        let server = self;
+        let mut background = tokio::task::JoinSet::new();
+        background.spawn(crate::breaks::relay(server.clone()));
+        background.spawn(durable::expire(server.clone()));
+        background.spawn(persistent::restore(server.clone()));
         let serving = server.clone();
         let watching = server.clone();
         let watches = tokio::spawn(async move { watching.serve_watches().await });
@@ -68,6 +89,10 @@ impl<V: Vfs> Server<V> {
         })
         .await;
         watches.abort();
+        background.shutdown().await;
+        if tokio::time::timeout(END_TIMEOUT, durable::stop(&server)).await.is_err() {
+            tracing::warn!("cannot close the SMB opens that wait for their clients");
+        }
         let Some(client) = server.config.cluster_client else { return };
         let ctx = server.ctx(Cred::root());
         let ended =
@@ -77,9 +102,9 @@ impl<V: Vfs> Server<V> {
         }
     }
 
-    /// The context of a user's requests. The core does not record client 0.
+    /// The context of a user's requests. The core does not record the client of a single node.
     pub(crate) fn ctx(&self, cred: Cred) -> Ctx {
-        Ctx { client: self.config.cluster_client.unwrap_or(ClientId(0)), ..Ctx::new(cred) }
+        Ctx { client: self.config.cluster_client.unwrap_or(ClientId::LOCAL_SMB), ..Ctx::new(cred) }
     }
 
     /// The signal that wakes the blocked locks of a file when this server releases a lock.

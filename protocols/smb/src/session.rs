@@ -1,7 +1,7 @@
-//! A logged-on user of one connection.
+//! A logged-on user of one connection, or of several with multichannel.
 
 use crate::config::{SmbConfig, TREES_MAX};
-use crate::crypto::{Keys, PreauthHash};
+use crate::crypto::{Keys, PreauthHash, Suite};
 use crate::server::Server;
 use crate::tree::Tree;
 use parking_lot::Mutex;
@@ -23,7 +23,12 @@ pub(crate) struct Session {
     pub(crate) user: String,
     /// The user's password hash at logon.
     pub(crate) nt_hash: [u8; 16],
-    pub(crate) keys: Keys,
+    /// What its first connection has negotiated.
+    pub(crate) suite: Suite,
+    pub(crate) since: tokio::time::Instant,
+    pub(crate) keys: Arc<Keys>,
+    /// The client has authenticated again without a user: it can use its opens, and nothing else.
+    pub(crate) is_anonymous: AtomicBool,
     pub(crate) signing_required: bool,
     pub(crate) encryption_required: bool,
     /// `None` once the session has ended.
@@ -85,6 +90,15 @@ impl Session {
                 self.end_tree(server, id).await;
             }
         }
+    }
+
+    /// Ends the session. Its durable opens wait for their client; the others are closed.
+    pub(crate) async fn disconnect<V: Vfs>(&self, server: &Server<V>) {
+        let trees = self.trees.lock().clone().unwrap_or_default();
+        for tree in trees.values() {
+            tree.release(|open| server.durables.preserve(open));
+        }
+        self.end(server).await;
     }
 
     /// Closes all trees and their opens.

@@ -73,6 +73,18 @@ impl Tree {
         self.handles.lock().as_mut().and_then(|handles| handles.remove(&id)).ok_or(Status::FILE_CLOSED)
     }
 
+    pub(crate) fn opens(&self) -> Vec<Arc<Open>> {
+        let file = |handle: &Handle| if let Handle::File(open) = handle { Some(open.clone()) } else { None };
+        self.handles.lock().iter().flat_map(HashMap::values).filter_map(file).collect()
+    }
+
+    /// Gives up the opens that `takes` has taken over.
+    pub(crate) fn release(&self, takes: impl Fn(&Arc<Open>) -> bool) {
+        if let Some(handles) = self.handles.lock().as_mut() {
+            handles.retain(|_, handle| !matches!(handle, Handle::File(open) if takes(open)));
+        }
+    }
+
     pub(crate) async fn close<V: Vfs>(&self, server: &Server<V>) {
         let handles = self.handles.lock().take().unwrap_or_default();
         let opens: Vec<Arc<Open>> = handles

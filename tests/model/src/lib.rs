@@ -298,6 +298,14 @@ impl Vfs for Model {
         Err(FsError::NotSupported)
     }
 
+    async fn poll_breaks(&self, _ctx: &Ctx, _request: PollBreaks) -> FsResult<PollBreaksReply> {
+        Err(FsError::NotSupported)
+    }
+
+    async fn list_holders(&self, _ctx: &Ctx, _request: ListHolders) -> FsResult<ListHoldersReply> {
+        Err(FsError::NotSupported)
+    }
+
     async fn name_handle(&self, _ctx: &Ctx, _request: NameHandle) -> FsResult<HandleState> {
         Err(FsError::NotSupported)
     }

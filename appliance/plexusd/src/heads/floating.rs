@@ -27,6 +27,7 @@ pub(crate) struct AddressServers<V> {
     stop: serve::Trigger,
     listeners: JoinSet<()>,
     smb: SmbService,
+    _nfs_clients: Arc<dyn crate::clients::Source>,
 }
 
 /// Lets floating addresses use the port of a listener on the wildcard address. Because the listener is bound
@@ -127,7 +128,13 @@ impl<V: Vfs> Heads<V> {
             listeners.spawn(async move { nfs.serve(listener, stopped).await });
         }
         let smb = SmbListener(for_smb).start(config, identity, self.files.clone(), &self.users, &self.shares);
-        Ok(AddressServers { nfs, stop, listeners, smb })
+        Ok(AddressServers {
+            _nfs_clients: identity.clients.add(Arc::new(nfs.clone())),
+            nfs,
+            stop,
+            listeners,
+            smb,
+        })
     }
 }
 

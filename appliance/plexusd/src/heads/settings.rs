@@ -152,6 +152,18 @@ impl<V: Vfs> admin::Control for Heads<V> {
         self.audits.remove(filesystem).await
     }
 
+    async fn clients(&self) -> Result<admin::Clients, ControlError> {
+        Ok(self.clients.list().await)
+    }
+
+    async fn client_close(&self, id: String) -> Result<(), ControlError> {
+        self.clients.close(id).await
+    }
+
+    async fn locks(&self, path: String) -> Result<admin::FileLocks, ControlError> {
+        crate::clients::file_locks(&*self.files, &self.clients, &path).await
+    }
+
     async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {
         Ok(admin::S3Keys { keys: self.keys.list().await })
     }

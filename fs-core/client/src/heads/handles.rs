@@ -17,12 +17,13 @@ pub(crate) struct HandleRecord {
     handle: Handle,
     name: Option<OpenName>,
     locks: Vec<HandleLock>,
+    cache: CacheRequest,
 }
 
 impl HandleRecord {
     pub(crate) fn reclaim(self, file: FileId) -> Request {
-        let HandleRecord { handle, name, locks } = self;
-        OpenHandle { handle, target: HandleTarget::Reclaim { file, name, locks } }.into()
+        let HandleRecord { handle, name, locks, cache } = self;
+        OpenHandle { handle, target: HandleTarget::Reclaim { file, name, locks }, cache }.into()
     }
 
     /// Records the name at the new owner, which other handles may have reclaimed in a newer version.
@@ -35,7 +36,10 @@ impl HandleRecord {
             HandleOp::Reduce(mode) => self.handle.mode = self.handle.mode.and(*mode),
             HandleOp::Unlock(ids) => self.locks.retain(|lock| !ids.contains(&lock.id)),
             HandleOp::Close | HandleOp::Forget => (self.handle.mode, self.locks) = Default::default(),
-            HandleOp::Query | HandleOp::Lock(_) | HandleOp::SetDeletePending(_) => {}
+            HandleOp::Query
+            | HandleOp::Lock(_)
+            | HandleOp::SetDeletePending(_)
+            | HandleOp::Acknowledge(_) => {}
         }
     }
 
@@ -52,7 +56,11 @@ impl HandleRecord {
 
 impl Shared {
     pub(crate) async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
-        let handle = request.handle.clone();
+        let (handle, cache) = (request.handle.clone(), request.cache);
+        let locks = match &request.target {
+            HandleTarget::Resume { locks, .. } => locks.clone(),
+            _ => Vec::new(),
+        };
         let (Reply::OpenHandle(reply), _guard) = self.change(ctx, request.into()).await? else {
             return Err(FsError::Io);
         };
@@ -64,7 +72,7 @@ impl Shared {
             there: Some(reply.open),
             is_lost: false,
             loss: None,
-            handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks: Vec::new() })),
+            handle: Some(Box::new(HandleRecord { handle, name: reply.name.clone(), locks, cache })),
         });
         if let Some(name) = reply.name.as_ref().filter(|name| name.version > 0) {
             self.share_name(reply.attr.file, name);

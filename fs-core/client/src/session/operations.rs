@@ -46,6 +46,8 @@ impl Vfs for VfsClient {
         ask list_streams(ListStreams) -> Vec<NamedStream>;
         change removexattr(RemoveXattr) -> SetXattrReply;
         ask keep_client(KeepClient) -> ();
+        ask poll_breaks(PollBreaks) -> PollBreaksReply;
+        ask list_holders(ListHolders) -> ListHoldersReply;
         ask kept_clients(KeptClients) -> KeptClientsReply;
         ask reclaimed(Reclaimed) -> ();
         ask forget_requests(ForgetRequests) -> ();

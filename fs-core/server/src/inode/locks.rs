@@ -1,7 +1,9 @@
 //! The locks of all inodes, and the requests that wait for them.
 
+use crate::inode::breaks::Breaks;
 use locking::{
-    Answer, Client, Event, Locks, OpenKey, Others, Owner, Request, Share, ShareAccess, Space, WaitId, Waits,
+    Answer, CacheConflict, Client, Event, Locks, OpenKey, Others, Owner, Request, Share, ShareAccess, Space,
+    WaitId, Waits,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -25,6 +27,7 @@ struct Table {
     waits: Waits,
     waiting: HashMap<WaitId, Waiting>,
     next_wait: u64,
+    breaks: Breaks,
 }
 
 /// The lock state machine of every inode that has locks.
@@ -40,8 +43,11 @@ impl Table {
     }
 
     fn applied(&mut self, file: FileId, woken: Vec<(WaitId, Answer)>) {
-        if self.inodes.get(&file).is_some_and(Locks::is_empty) {
-            self.inodes.remove(&file);
+        if let Some(locks) = self.inodes.get_mut(&file) {
+            self.breaks.collect(file, locks);
+            if locks.is_empty() {
+                self.inodes.remove(&file);
+            }
         }
         for (wait, answer) in woken {
             if let Some(waiting) = self.waiting.remove(&wait) {
@@ -137,6 +143,7 @@ impl LockTable {
         for file in files {
             table.apply(file, Event::ReleaseClient { client: Client(client.0) });
         }
+        table.breaks.end_client(client);
         // Their requests end as interrupted.
         table.waiting.retain(|_, waiting| waiting.owner.client != Client(client.0));
     }
@@ -218,9 +225,46 @@ impl LockTable {
         let mut guard = self.0.lock();
         let table = &mut *guard;
         let locks = table.inodes.get_mut(&file).ok_or(FsError::BadOpen)?;
+        locks.expire_caching(table.breaks.now());
         let (state, woken) = locks.use_handle(OpenKey(open.0), op, &mut table.waits)?;
         table.applied(file, woken);
         Ok(state)
+    }
+
+    /// Uses the queues of lease breaks.
+    pub(crate) fn breaks<T>(&self, work: impl FnOnce(&mut Breaks) -> T) -> T {
+        work(&mut self.0.lock().breaks)
+    }
+
+    /// [`Locks::break_caching`].
+    pub(crate) fn break_caching(&self, file: FileId, conflict: CacheConflict) -> Option<u64> {
+        let Table { inodes, breaks, .. } = &mut *self.0.lock();
+        let locks = inodes.get_mut(&file).filter(|locks| locks.is_cached())?;
+        let deadline = locks.break_caching(conflict, breaks.now());
+        breaks.collect(file, locks);
+        deadline
+    }
+
+    /// Breaks all leases in a filesystem.
+    pub(crate) fn break_filesystem(&self, fs: types::FsId) -> Option<u64> {
+        let files: Vec<FileId> = self.0.lock().inodes.keys().filter(|file| file.fs == fs).copied().collect();
+        files.into_iter().filter_map(|file| self.break_caching(file, CacheConflict::Change)).min()
+    }
+
+    /// Breaks the caching of the handles that were opened by a path through `dir`.
+    pub(crate) fn break_handles_below(&self, dir: FileId) -> Option<u64> {
+        let Table { inodes, breaks, .. } = &mut *self.0.lock();
+        let below = inodes.iter_mut().filter(|(_, locks)| locks.is_cached() && locks.has_handles_below(dir));
+        let deadlines = below.filter_map(|(file, locks)| {
+            let deadline = locks.break_caching(CacheConflict::Unlink(None), breaks.now());
+            breaks.collect(*file, locks);
+            deadline
+        });
+        deadlines.min()
+    }
+
+    pub(crate) fn handle_state(&self, file: FileId, open: OpenId) -> HandleState {
+        self.read(file, |locks| locks.handle_state(OpenKey(open.0)))
     }
 
     pub(crate) fn handle_name(&self, file: FileId, open: OpenId) -> Option<OpenName> {

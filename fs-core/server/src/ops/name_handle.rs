@@ -1,10 +1,11 @@
 //! Renaming and linking through handles, and the locks that keep names unique regardless of case.
 
+use super::caching::{Attempt, after_breaks};
 use super::refusal::Checked;
 use super::rename::{Mover, move_entry};
 use crate::recall::name_locks::NameGuard;
 use crate::{Frontend, Shards, Stripes};
-use locking::{Locks, OpenKey};
+use locking::{CacheConflict, Locks, OpenKey};
 use std::hash::{DefaultHasher, Hasher};
 use types::{FileId, FileKind, FsError, Leased, Name};
 use vfs::{Ctx, HandleMode, HandleState, Lookup, LookupFolded, LookupFoldedReply, NameHandle, Rights};
@@ -23,6 +24,9 @@ pub(crate) async fn name_handle<S: Shards, D: Stripes>(
     let (file, open, to) = (request.file, request.open, &request.to);
     fe.0.opens.of(open, file)?;
     let from = request.from.as_ref().map(|(dir, name)| (*dir, name));
+    if from.is_some_and(|(dir, name)| !to.is(dir, name)) && !ctx.again {
+        Box::pin(close_cached_handles(fe, ctx, &request)).await?;
+    }
     let _names = lock_names(fe, [from, Some((to.dir, &to.name))].into_iter().flatten()).await;
     if let Some(from) = from
         && super::stream::is_stream(fe, from, file).await?
@@ -31,7 +35,7 @@ pub(crate) async fn name_handle<S: Shards, D: Stripes>(
     }
     let check = Box::pin(check(fe, ctx, &request)).await;
     if from.is_some_and(|(dir, name)| to.is(dir, name)) {
-        return check.map(|()| HandleState { name: fe.0.locks.handle_name(file, open), must_delete: false });
+        return check.map(|()| fe.0.locks.handle_state(file, open));
     }
     let checked = Checked::new(ctx, check)?;
     if let Some(rename) = request.rename() {
@@ -40,7 +44,28 @@ pub(crate) async fn name_handle<S: Shards, D: Stripes>(
     } else {
         checked.result(Box::pin(super::link(fe, &checked.ctx, request.link())).await)?;
     }
-    Ok(HandleState { name: fe.0.locks.handle_name(file, open), must_delete: false })
+    Ok(fe.0.locks.handle_state(file, open))
+}
+
+/// Has other clients close the handles that they only cache and that a rename concerns: those of the inode, those
+/// below it, and those of the file that it replaces.
+async fn close_cached_handles<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: &NameHandle,
+) -> Result<(), FsError> {
+    let NameHandle { file, open, to, replace, .. } = request;
+    let (locks, own) = (&fe.0.locks, CacheConflict::Unlink(Some(OpenKey(open.0))));
+    let is_directory = fe.inode(*file).await?.kind == FileKind::Directory;
+    let replaced = if *replace { find_folded(fe, ctx, to.dir, &to.name).await.ok().flatten() } else { None };
+    let refuses_target = locks.read(to.dir, |locks| locks.refuses_handle(TARGET_DIRECTORY));
+    let concerned = [Some(*file), replaced.map(|found| found.attr.file), refuses_target.then_some(to.dir)];
+    let attempt = |_| {
+        let below = if is_directory { locks.break_handles_below(*file) } else { None };
+        let deadlines = concerned.iter().flatten().filter_map(|file| locks.break_caching(*file, own));
+        std::future::ready(Ok(Attempt::from(deadlines.chain(below).min())))
+    };
+    after_breaks(fe, ctx, attempt).await
 }
 
 /// The rules of MS-FSA 2.1.5.15 that involve other handles or case.

@@ -193,6 +193,9 @@ pub(crate) async fn reopen<S: Shards, D: Stripes>(
     if more.read || more.write {
         answer(inode::require(&ctx.cred, &fe.inode(opened.file).await?, rights(more)))?;
     }
+    if more.write || request.deny != OpenAccess::default() {
+        super::caching::clear(fe, ctx, opened.file, locking::CacheConflict::Change).await?;
+    }
     let (deny, denied) = (share(request.deny), fe.0.locks.denied_by(opened.file, request.open));
     let more = ShareAccess { read: deny.read && !denied.read, write: deny.write && !denied.write };
     if more != ShareAccess::NONE {

@@ -1,6 +1,7 @@
 //! Opening handles.
 
-use super::close::close_open;
+use super::caching::{Attempt, after_breaks, subscribe};
+use super::close::{close_open, release_inode};
 use super::may_use::rights;
 use super::name_handle::{find_folded, leads_to, lock_names};
 use super::refusal::Checked;
@@ -12,8 +13,8 @@ use namespace::queries::inode;
 use namespace::records::Inode;
 use types::{AccessMask, Cred, FileId, FileKind, FsError, Mode, SetAttr};
 use vfs::{
-    Ctx, EntryPath, Handle, HandleLock, HandleMode, HandleTarget, Mkdir, Mknod, NodeKind, OpenAccess,
-    OpenHandle, OpenHandleReply, OpenId, OpenName, Rights,
+    CacheRequest, Caching, Ctx, EntryPath, Handle, HandleLock, HandleMode, HandleTarget, Mkdir, Mknod,
+    NodeKind, OpenAccess, OpenHandle, OpenHandleReply, OpenId, OpenName, Rights,
 };
 
 pub(crate) async fn open_handle<S: Shards, D: Stripes>(
@@ -22,16 +23,36 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
     request: OpenHandle,
 ) -> Result<OpenHandleReply, FsError> {
     crate::snapshots::check_handle(&request)?;
-    let OpenHandle { handle, target } = request;
+    let OpenHandle { handle, target, mut cache } = request;
+    if cache.key.is_some() {
+        subscribe(fe, ctx.client);
+    }
+    // Clients of other protocols may yet reclaim opens that exclude caching.
+    if fe.0.clients.in_grace() {
+        cache.wanted = Caching::NONE;
+    }
+    // Snapshots come and go without a break.
+    if matches!(&target, HandleTarget::Existing { file, .. } if !file.fs.is_live()) {
+        cache.wanted = Caching::NONE;
+    }
+    let again = |has_waited: bool| CacheRequest { has_waited: has_waited || cache.has_waited, ..cache };
     let (file, open) = match target {
         HandleTarget::Existing { file, entry, for_execution } => {
-            (file, existing(fe, ctx, handle, file, entry, for_execution).await?)
+            let attempt = |has_waited| {
+                existing(fe, ctx, (handle.clone(), again(has_waited)), file, entry.clone(), for_execution)
+            };
+            (file, after_breaks(fe, ctx, attempt).await?)
         }
         HandleTarget::New { entry, directory, mode, set } => {
-            Box::pin(create(fe, ctx, handle, entry, directory, (mode, set))).await?
+            Box::pin(create(fe, ctx, (handle, cache), entry, directory, (mode, set))).await?
         }
         HandleTarget::Reclaim { file, name, locks } => {
-            (file, Box::pin(reclaim(fe, ctx, handle, file, name, &locks)).await?)
+            (file, Box::pin(reclaim(fe, ctx, (handle, cache), file, name, &locks)).await?)
+        }
+        HandleTarget::Resume { file, name, locks } => {
+            let attempt =
+                |has_waited| resume(fe, ctx, (handle.clone(), again(has_waited)), file, name.clone(), &locks);
+            (file, Box::pin(after_breaks(fe, ctx, attempt)).await?)
         }
     };
     // Either the filesystem's removal has seen this open, or this check sees the removal.
@@ -40,7 +61,13 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
         Err(error) => Err(error),
     };
     match attr {
-        Ok(attr) => Ok(OpenHandleReply { open, attr, name: fe.0.locks.handle_name(file, open) }),
+        Ok(attr) => {
+            let state = fe.0.locks.handle_state(file, open);
+            if attr.kind == FileKind::Directory && state.cache.is_some() {
+                fe.0.locks.breaks(|breaks| breaks.directories.insert(file));
+            }
+            Ok(OpenHandleReply { open, attr, name: state.name, cache: state.cache })
+        }
         Err(error) => Box::pin(close_open(fe, open)).await.and(Err(error)),
     }
 }
@@ -48,17 +75,17 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
 async fn existing<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
-    handle: Handle,
+    (handle, cache): (Handle, CacheRequest),
     file: FileId,
     entry: Option<EntryPath>,
     for_execution: bool,
-) -> Result<OpenId, FsError> {
+) -> Result<Attempt<OpenId>, FsError> {
     let role = role(fe.inode(file).await?.kind, handle.mode);
     admit(fe, ctx, role, handle.mode).await?;
     // No handle creates or renames this name meanwhile.
     let _names = lock_names(fe, entry.iter().map(|entry| (entry.dir, &entry.name))).await;
     if let Some(open) = fe.0.locks.read(file, |locks| locks.find_handle(Client(ctx.client.0), handle.id)) {
-        return Ok(OpenId(open.0));
+        return Ok(Attempt::Done(OpenId(open.0)));
     }
     let node = fe.0.nodes.get(file);
     // While the gate is held, no link of a file can be removed.
@@ -76,13 +103,13 @@ async fn existing<S: Shards, D: Stripes>(
         }
     }
     let name = entry.map(|entry| first_name(&handle, entry));
-    register(fe, ctx, Grant { file, role, handle, name, reclaimed: None })
+    register(fe, ctx, Grant { file, role, handle, cache, name, origin: Origin::Existing })
 }
 
 async fn create<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
-    handle: Handle,
+    (handle, cache): (Handle, CacheRequest),
     entry: EntryPath,
     directory: bool,
     (mode, set): (Mode, SetAttr),
@@ -107,13 +134,16 @@ async fn create<S: Shards, D: Stripes>(
     let node = fe.0.nodes.get(file);
     let _pass = node.gate.read().await;
     let name = Some(first_name(&handle, entry));
-    Ok((file, register(fe, ctx, Grant { file, role, handle, name, reclaimed: None })?))
+    Ok((
+        file,
+        at_once(register(fe, ctx, Grant { file, role, handle, cache, name, origin: Origin::Created })?)?,
+    ))
 }
 
 async fn reclaim<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
-    handle: Handle,
+    (handle, cache): (Handle, CacheRequest),
     file: FileId,
     name: Option<OpenName>,
     locks: &[HandleLock],
@@ -124,10 +154,51 @@ async fn reclaim<S: Shards, D: Stripes>(
     let node = fe.0.nodes.get(file);
     let _pass = node.gate.read().await;
     let is_orphan = fe.inode(file).await?.links == 0;
-    let open = register(fe, ctx, Grant { file, role, handle, name, reclaimed: Some(locks) })?;
+    let open = at_once(register(
+        fe,
+        ctx,
+        Grant { file, role, handle, cache, name, origin: Origin::Reclaimed(locks) },
+    )?)?;
     // The scan for unclaimed orphans may reach it only after its last close.
     node.state.lock().orphan |= is_orphan && role == Role::Handle;
     Ok(open)
+}
+
+async fn resume<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    (handle, cache): (Handle, CacheRequest),
+    file: FileId,
+    name: Option<OpenName>,
+    locks: &[HandleLock],
+) -> Result<Attempt<OpenId>, FsError> {
+    let role = role(fe.inode(file).await?.kind, handle.mode);
+    admit(fe, ctx, role, handle.mode).await?;
+    if !locks.is_empty() {
+        fe.0.clients.may_lock(ctx.client, false)?;
+        fe.note_holds(ctx.client, Holds::LOCK).await?;
+    }
+    let (node, mut replaced) = (fe.0.nodes.get(file), None);
+    let registered = {
+        let _pass = node.gate.read().await;
+        let is_orphan = fe.inode(file).await?.links == 0;
+        let origin = Origin::Resumed(locks, &mut replaced);
+        let registered = register(fe, ctx, Grant { file, role, handle, cache, name, origin });
+        node.state.lock().orphan |= is_orphan && role == Role::Handle;
+        registered
+    };
+    let replaced = replaced.and_then(|open| fe.0.opens.remove(open).ok());
+    if replaced.is_some_and(|replaced| replaced.role == Role::Handle) {
+        release_inode(fe, file).await;
+    }
+    registered
+}
+
+fn at_once(attempt: Attempt<OpenId>) -> Result<OpenId, FsError> {
+    match attempt {
+        Attempt::Done(open) => Ok(open),
+        Attempt::Breaking(_) => Err(FsError::Delay),
+    }
 }
 
 fn role(kind: FileKind, mode: HandleMode) -> Role {
@@ -166,28 +237,63 @@ struct Grant<'a> {
     file: FileId,
     role: Role,
     handle: Handle,
+    cache: CacheRequest,
     name: Option<OpenName>,
-    /// The locks of a reclaimed handle.
-    reclaimed: Option<&'a [HandleLock]>,
+    origin: Origin<'a>,
 }
 
-/// Decides on delete-pending and share modes, and enters the handle in all tables. Needs the inode's gate.
+enum Origin<'a> {
+    Existing,
+    Created,
+    /// With its locks.
+    Reclaimed(&'a [HandleLock]),
+    /// With its locks, and a place for the open that it replaces.
+    Resumed(&'a [HandleLock], &'a mut Option<OpenId>),
+}
+
+/// Decides on delete-pending, breaks, share modes and the lease, and enters the handle in all tables. Needs the
+/// inode's gate.
 fn register<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
     ctx: &Ctx,
     grant: Grant<'_>,
-) -> Result<OpenId, FsError> {
-    let Grant { file, role, handle, name, reclaimed } = grant;
+) -> Result<Attempt<OpenId>, FsError> {
+    let Grant { file, role, handle, mut cache, mut name, origin } = grant;
     let (client, new, rights) = (Client(ctx.client.0), fe.0.opens.next(), handle.mode.access);
-    let open = fe.0.locks.edit(file, |locks| {
+    let now = fe.0.locks.breaks(|breaks| breaks.now());
+    let attempt = fe.0.locks.edit(file, |locks| -> Result<Attempt<OpenId>, FsError> {
         if let Some(open) = locks.find_handle(client, handle.id) {
-            return Ok(OpenId(open.0));
+            return Ok(Attempt::Done(OpenId(open.0)));
         }
-        if let (Some(OpenName { entry, .. }), None) = (&name, reclaimed) {
+        if let (Some(OpenName { entry, .. }), Origin::Existing | Origin::Created) = (&name, &origin) {
             locks.check_name(entry.dir, &entry.name)?;
         }
-        locks.open_handle(OpenKey(new.0), client, handle, name, reclaimed.unwrap_or_default()).map(|()| new)
+        let (held, may_wait) = match origin {
+            Origin::Existing => (&[][..], true),
+            Origin::Created => (&[][..], false),
+            Origin::Reclaimed(held) => {
+                locks.open_handle(OpenKey(new.0), client, handle, name, held)?;
+                locks.restore_caching(OpenKey(new.0), cache, now);
+                return Ok(Attempt::Done(new));
+            }
+            Origin::Resumed(held, replaced) => {
+                if let Some((open, current)) = locks.take_over_handle(client, handle.id) {
+                    (*replaced, name) = (Some(OpenId(open.0)), current);
+                }
+                (held, replaced.is_none())
+            }
+        };
+        if let Some(deadline) = locks.break_for_handle(client, &handle, &cache, now) {
+            if may_wait {
+                return Ok(Attempt::Breaking(deadline));
+            }
+            cache.wanted = Caching::NONE;
+        }
+        locks.open_handle(OpenKey(new.0), client, handle, name, held)?;
+        locks.grant_caching(OpenKey(new.0), cache);
+        Ok(Attempt::Done(new))
     })?;
+    let Attempt::Done(open) = attempt else { return Ok(attempt) };
     if open == new {
         let mut access = OpenAccess::default();
         if role == Role::Handle {
@@ -196,5 +302,5 @@ fn register<S: Shards, D: Stripes>(
         }
         fe.0.opens.add(open, Opened { file, client: ctx.client, access, role });
     }
-    Ok(open)
+    Ok(Attempt::Done(open))
 }

@@ -1,25 +1,29 @@
 //! Requests on open handles: locks, delete-pending and closing.
 
+use super::caching::clear;
 use super::close::{close_open, release_inode};
 use crate::inode::opens::Role;
 use crate::{Frontend, Shards, Stripes};
-use locking::Holds;
+use locking::{CacheConflict, Holds, OpenKey};
 use types::{ByteRange, FileId, FsError};
 use vfs::{CheckName, Ctx, HandleOp, HandleState, OpenAccess, OpenId, UseHandle};
 
 pub(crate) async fn use_handle<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
-    _: &Ctx,
+    ctx: &Ctx,
     request: UseHandle,
 ) -> Result<HandleState, FsError> {
     let UseHandle { file, open, op } = request;
     let opened = fe.0.opens.of(open, file)?;
-    let closes = op.closes();
+    let (closes, locks) = (op.closes(), matches!(op, HandleOp::Lock(_)));
+    let key = Some(OpenKey(open.0));
     match &op {
         HandleOp::Lock(_) => {
             fe.0.clients.may_lock(opened.client, false)?;
             fe.note_holds(opened.client, Holds::LOCK).await?;
         }
+        // A handle that another client only caches would put the deletion off.
+        HandleOp::SetDeletePending(Some(_)) => clear(fe, ctx, file, CacheConflict::Unlink(key)).await?,
         HandleOp::Reduce(mode) => {
             let OpenAccess { read, write } = opened.access;
             let access = OpenAccess { read: read && mode.access.read, write: write && mode.access.write };
@@ -27,9 +31,20 @@ pub(crate) async fn use_handle<S: Shards, D: Stripes>(
         }
         _ => {}
     }
+    let writer = (closes && opened.access.write).then(|| {
+        fe.0.locks.read(file, |locks| locks.cache_request(OpenKey(open.0)).and_then(|it| it.parent))
+    });
     let state = fe.0.locks.use_handle(file, open, op)?;
     if state.name.as_ref().is_some_and(|name| name.deleter.is_some()) {
         fe.0.watches.deleted(file);
+    }
+    if let (Some(spared), Some(name)) = (writer, &state.name) {
+        // The directory's listing has the size and the times.
+        fe.0.locks.break_caching(name.entry.dir, CacheConflict::Listing(spared));
+    }
+    if locks {
+        // Reads from a cache would ignore the lock.
+        fe.0.locks.break_caching(file, CacheConflict::Write(key));
     }
     if state.must_delete {
         // The removal then deletes the inode at once, rather than leaving an orphan.

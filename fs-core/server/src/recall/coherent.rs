@@ -3,8 +3,10 @@
 
 mod extended_leases;
 mod head_sessions;
+pub(crate) mod mount_list;
 mod operations;
 mod overwrites;
+mod smb_leases;
 mod snapshots;
 mod subscribers;
 
@@ -70,6 +72,7 @@ pub struct Coherent<V> {
     back: Notify,
     delegating: DelegationTable,
     unsynced: Arc<Unsynced>,
+    mount_list: mount_list::MountList,
 }
 
 /// The objects that a request is about to change.
@@ -92,6 +95,8 @@ struct Changing<'a, V> {
     using: Option<UseGuard<'a>>,
     replacing: Vec<OverwriteGuard<'a>>,
     names: Vec<NameGuard<'a>>,
+    /// Keep SMB leases away.
+    uncached: Vec<CacheGuard>,
 }
 
 impl<'a, V> Changing<'a, V> {
@@ -165,6 +170,7 @@ impl<V: Vfs> Coherent<V> {
             back,
             delegating,
             unsynced,
+            mount_list: Default::default(),
         }
     }
 
@@ -283,7 +289,9 @@ impl<V: Vfs> Coherent<V> {
         }
         // Granting a delegation checks the file's leases afterwards, so check delegations under this lock.
         let mut leases = self.leases.lock();
-        if self.delegating.may_be_written(client, what.file()) {
+        if self.delegating.may_be_written(client, what.file())
+            || self.inner.caches_writes(client, what.file())
+        {
             return None;
         }
         leases.grant(self.now(), client, what, mark, lasts)
@@ -448,11 +456,13 @@ impl<V: Vfs> Coherent<V> {
         let (mut names, mut tries) = (hold_names().await, 1);
         loop {
             let Touched { leased, used, dirs, led } = self.touched(ctx.client, &places, request.need()).await;
+            let cached = smb_leases::cache_uses(request, &used, &led);
             let mut asking = pin!(async {
+                let uncached = self.break_all(ctx, &cached).await?;
                 let using = self.delegating.begin(ctx, &used).await?;
                 let replacing = self.replace(ctx, &used, request.replaces()).await?;
                 let mut changing = self.change(ctx.client, leased, &dirs).await;
-                (changing.using, changing.replacing) = (Some(using), replacing);
+                (changing.using, changing.replacing, changing.uncached) = (Some(using), replacing, uncached);
                 FsResult::Ok(changing)
             });
             if let Some(changing) = poll_immediate(&mut asking).await {
@@ -549,7 +559,9 @@ impl<V: Vfs> Coherent<V> {
             }
         }
         let (change, using, replacing, names) = (Some(change), None, Vec::new(), Vec::new());
-        let changing = Changing { coherent: self, change, is_in_doubt: false, using, replacing, names };
+        let uncached = Vec::new();
+        let changing =
+            Changing { coherent: self, change, is_in_doubt: false, using, replacing, names, uncached };
         if may_be_trusted {
             Box::pin(tokio::time::sleep_until(former)).await;
         }

@@ -251,6 +251,17 @@ impl DelegationTable {
         Box::pin(self.clear(ctx, &[(file, need)])).await
     }
 
+    /// The holders of delegations of `file`.
+    pub(crate) fn of_file(&self, file: FileId) -> Vec<(ClientId, vfs::HeldDelegation)> {
+        let kind = |held: &Held| match held.kind {
+            Delegation::Read | Delegation::Directory => vfs::HeldDelegation::Read,
+            Delegation::Write => vfs::HeldDelegation::Write,
+            Delegation::Behind => vfs::HeldDelegation::WriteBehind,
+        };
+        let all = self.table.lock().all();
+        all.iter().filter(|held| held.file == file).map(|held| (held.client, kind(held))).collect()
+    }
+
     pub(crate) fn ends(&self) -> Ends {
         self.table.lock().ends()
     }

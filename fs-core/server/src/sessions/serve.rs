@@ -219,6 +219,8 @@ impl<V: Vfs> Service<V> {
 
     fn hello(&self, peer: &Peer, client: ClientId, mounted: Option<FsId>) -> Answer {
         self.vfs.mounts(peer.connection, mounted);
+        let all = self.clients.clone();
+        self.vfs.mount_connected(client, peer, move || drop(all.lock().of.remove(&client)));
         let mut clients = self.clients.lock();
         let known = clients.of.contains_key(&client);
         clients.of.entry(client).or_default().insert(peer.connection);
@@ -331,6 +333,7 @@ impl<V: Vfs> Handler<Call, Answer> for Service<V> {
 
     fn gone(&self, peer: &Peer) {
         self.vfs.mounts(peer.connection, None);
+        self.vfs.mount_disconnected(peer);
         let mut clients = self.clients.lock();
         let lonely: Vec<ClientId> = clients
             .of

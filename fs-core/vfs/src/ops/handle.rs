@@ -8,7 +8,7 @@
 //!
 //! In these requests, [`types::FsError::Busy`] means that a name is delete-pending.
 
-use crate::{Link, OpenId, Rename, RenameHow};
+use crate::{CacheRequest, CacheState, Link, OpenId, Rename, RenameHow};
 pub use locking::{EntryPath, Handle, HandleLock, HandleMode, HandleOp, HandleState, OpenName, Rights};
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Mode, Name};
@@ -45,6 +45,16 @@ pub enum HandleTarget {
         /// The locks, in the order in which they were granted.
         locks: Vec<HandleLock>,
     },
+    /// A persistent handle whose head has restarted or moved. It replaces the handle that another client still has
+    /// under its id. Permissions are not checked again; share modes and locks are.
+    Resume {
+        /// The inode.
+        file: FileId,
+        /// Its name as the head has stored it.
+        name: Option<OpenName>,
+        /// The locks, in the order in which they were granted.
+        locks: Vec<HandleLock>,
+    },
 }
 
 /// Checks permissions, delete-pending and share modes, and opens a handle, in one decision. If the client
@@ -55,6 +65,8 @@ pub struct OpenHandle {
     pub handle: Handle,
     /// What to open.
     pub target: HandleTarget,
+    /// The lease to grant. The open first waits for the breaks of the leases in its way.
+    pub cache: CacheRequest,
 }
 
 /// The handle that was opened.
@@ -66,6 +78,8 @@ pub struct OpenHandleReply {
     pub attr: Attr,
     /// Its name.
     pub name: Option<OpenName>,
+    /// Its lease, if it asked for one.
+    pub cache: Option<CacheState>,
 }
 
 /// Reads or changes the state of a handle. Never waits for a lock.

@@ -50,6 +50,7 @@ impl Clients {
 impl<V: Vfs> Shared<V> {
     /// Notes a connection of `client`, whose record the caller is about to store.
     pub(crate) fn note_peer(&self, client: &Client, peer: SocketAddr) {
+        client.state().address = Some(peer);
         if self.config.records_peers {
             client.state().peers.add(peer);
         }

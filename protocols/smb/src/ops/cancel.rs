@@ -9,7 +9,9 @@ use smb_wire::flags::header;
 pub(crate) fn cancel(connection: &Connection, head: &Header, message: &[u8], encrypted_by: Option<&Session>) {
     if encrypted_by.is_none()
         && head.has(header::SIGNED)
-        && !connection.session(head.session_id).is_some_and(|session| session.keys.verify(head, message))
+        && !connection
+            .session(head.session_id)
+            .is_some_and(|session| connection.signer(&session).verify(head, message))
     {
         return;
     }

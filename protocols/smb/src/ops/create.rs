@@ -14,8 +14,7 @@ use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use types::{Attr, FileKind, Mode, SetAttr};
 use vfs::{
-    CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandle, OpenHandleReply, Rights, SetAttrOf,
-    Vfs,
+    CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandleReply, Rights, SetAttrOf, Vfs,
 };
 
 pub(super) const FILE_MODE: Mode = Mode(0o644);
@@ -65,6 +64,7 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
         released: call.server.released(attr.file),
         scan: None.into(),
         extra,
+        continuity: Default::default(),
         _permit: permit,
     });
     if matches!(action, CreateAction::Superseded | CreateAction::Overwritten) {
@@ -84,7 +84,7 @@ pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbR
         Ok(handle) => handle,
         Err(status) => return open.close(call.server).await.and(Err(status)),
     };
-    let mut contexts = Vec::new();
+    let mut contexts = super::opening::complete(call, &open, handle, action).await?;
     if request.contexts.maximal_access {
         if let Some(base) = &open.extra.base {
             attr = attrs::getattr(call, base.file).await.unwrap_or(attr);
@@ -119,8 +119,6 @@ fn validate(request: &Create) -> SmbResult<()> {
         Err(Status::PRIVILEGE_NOT_HELD)
     } else if let Err(refusal) = super::ea::validate(&request.contexts.extended_attributes) {
         Err(refusal)
-    } else if request.contexts.durable_reconnect {
-        Err(Status::OBJECT_NAME_NOT_FOUND)
     } else {
         Ok(())
     }
@@ -273,7 +271,7 @@ pub(super) async fn open_handle<V: Vfs>(
         mode: share_mode(access, request.share_access),
         delete_on_close: (request.options & option::DELETE_ON_CLOSE != 0).then(|| call.ctx.cred.clone()),
     };
-    call.vfs.open_handle(call.ctx, OpenHandle { handle, target }).await.map_err(handle_status)
+    super::opening::open_handle(call, request, access, (handle, target)).await
 }
 
 /// Empties the file, and gives up the write access if the open had it only for that.

@@ -26,7 +26,11 @@ pub(super) async fn ioctl<V: vfs::Vfs>(
             (Status::SUCCESS, output)
         }
         fsctl::DFS_GET_REFERRALS | fsctl::DFS_GET_REFERRALS_EX => return Err(Status::FS_DRIVER_REQUIRED),
-        fsctl::QUERY_NETWORK_INTERFACE_INFO | fsctl::PIPE_WAIT => return Err(Status::NOT_SUPPORTED),
+        fsctl::QUERY_NETWORK_INTERFACE_INFO => (Status::SUCCESS, crate::channels::interfaces(call)?),
+        smb_wire::continuity::FSCTL_REQUEST_RESILIENCY => {
+            (Status::SUCCESS, super::reconnect::make_resilient(call, id, &request.input)?)
+        }
+        fsctl::PIPE_WAIT => return Err(Status::NOT_SUPPORTED),
         code => match (code, call.tree.handle(id)?) {
             (fsctl::PIPE_TRANSCEIVE, Handle::Pipe(pipe)) => pipe::transceive(call, &pipe, request)?,
             (fsctl::ENUMERATE_SNAPSHOTS, Handle::File(_)) => {

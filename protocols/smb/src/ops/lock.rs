@@ -4,7 +4,7 @@ use crate::call::{Call, Reply};
 use crate::config::{BLOCKED_LOCKS_MAX, CREDITS_MAX};
 use crate::open::Open;
 use crate::status::status;
-use smb_wire::flags::{access, lock};
+use smb_wire::flags::{access, capability, lock};
 use smb_wire::request::LockElement;
 use smb_wire::{SmbResult, Status, reply};
 use std::time::Duration;
@@ -16,11 +16,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The credits that a compound may hold while it is blocked, so that a CANCEL or an unlock can always be read.
 const BLOCKED_WEIGHT_MAX: usize = CREDITS_MAX as usize / BLOCKED_LOCKS_MAX;
 
-pub(super) async fn lock<V: Vfs>(
+/// Runs a request unless it is the replay of one that has succeeded. Only clients that can replay send a sequence.
+pub(super) async fn once<V: Vfs>(
     call: &Call<'_, V>,
     open: &Open,
     elements: &[LockElement],
+    sequence: u32,
 ) -> SmbResult<Reply> {
+    let terms = call.connection.negotiated.get().map_or(0, |negotiated| negotiated.terms.capabilities);
+    let is_sequenced = terms & capability::MULTI_CHANNEL != 0
+        || terms & capability::LEASING != 0 && open.continuity.survival().is_some();
+    if is_sequenced && open.continuity.is_lock_replay(sequence) {
+        return Ok(Reply::ok(reply::empty()));
+    }
+    let reply = lock(call, open, elements).await?;
+    if is_sequenced {
+        open.continuity.note_lock(sequence);
+    }
+    crate::persistent::record(call.server, open).await.map(|()| reply)
+}
+
+async fn lock<V: Vfs>(call: &Call<'_, V>, open: &Open, elements: &[LockElement]) -> SmbResult<Reply> {
     open.for_data(access::ANY_READ | access::ANY_WRITE)?;
     if elements[0].flags & lock::UNLOCK != 0 {
         unlock(call, open, elements).await?;

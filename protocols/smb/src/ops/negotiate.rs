@@ -2,13 +2,13 @@
 
 use super::Scope;
 use crate::call::Reply;
-use crate::config::IO_BYTES_MAX;
-use crate::connection::Negotiated;
+use crate::config::{CREDIT_BYTES, IO_BYTES_MAX};
+use crate::connection::{Connection, Negotiated};
 use crate::crypto::Suite;
 use crate::server::Server;
 use smb_wire::flags::{capability, security_mode};
 use smb_wire::negotiate::{
-    Cipher, Dialect, Negotiate, ReplyContext, SigningAlgorithm, Terms, WILDCARD_DIALECT,
+    Cipher, Dialect, Negotiate, Offer, ReplyContext, SigningAlgorithm, Terms, WILDCARD_DIALECT,
 };
 use smb_wire::{SmbResult, Status};
 
@@ -16,9 +16,14 @@ pub(super) fn negotiate<V>(scope: &Scope<'_, V>, request: &Negotiate) -> SmbResu
     let dialect = Dialect::best(&request.offer.dialects).ok_or(Status::NOT_SUPPORTED)?;
     let mut terms = terms(scope.server, dialect as u16);
     let mut suite = Suite { dialect, signing: SigningAlgorithm::AesCmac, cipher: None };
+    if dialect >= Dialect::Smb300 {
+        let optional =
+            capability::MULTI_CHANNEL | capability::DIRECTORY_LEASING | capability::PERSISTENT_HANDLES;
+        terms.capabilities |= request.offer.capabilities & optional;
+    }
     let mut contexts = Vec::new();
     match dialect {
-        Dialect::Smb210 => suite.signing = SigningAlgorithm::HmacSha256,
+        Dialect::Smb202 | Dialect::Smb210 => suite.signing = SigningAlgorithm::HmacSha256,
         Dialect::Smb300 | Dialect::Smb302 => {
             if request.offer.capabilities & capability::ENCRYPTION != 0 {
                 terms.capabilities |= capability::ENCRYPTION;
@@ -45,17 +50,26 @@ pub(super) fn negotiate<V>(scope: &Scope<'_, V>, request: &Negotiate) -> SmbResu
     Ok(Reply::ok(encode(scope.server, terms, &contexts)))
 }
 
-/// The body of the reply to an SMB1 NEGOTIATE.
-pub(crate) fn wildcard_reply<V>(server: &Server<V>) -> Vec<u8> {
-    encode(server, terms(server, WILDCARD_DIALECT), &[])
+/// The body of the reply to an SMB1 NEGOTIATE. A client that knows a dialect after 2.0.2 negotiates again.
+pub(crate) fn smb1_reply<V>(server: &Server<V>, connection: &Connection, knows_newer: bool) -> Vec<u8> {
+    if knows_newer {
+        return encode(server, terms(server, WILDCARD_DIALECT), &[]);
+    }
+    let suite = Suite { dialect: Dialect::Smb202, signing: SigningAlgorithm::HmacSha256, cipher: None };
+    let terms = terms(server, suite.dialect as u16);
+    let offer = Offer { security_mode: 0, capabilities: 0, guid: [0; 16], dialects: vec![terms.dialect] };
+    encode(server, connection.negotiated.get_or_init(|| Negotiated { suite, offer, terms }).terms, &[])
 }
 
 fn terms<V>(server: &Server<V>, dialect: u16) -> Terms {
     let required = if server.config.require_signing { security_mode::SIGNING_REQUIRED } else { 0 };
     let security_mode = security_mode::SIGNING_ENABLED | required;
-    Terms { security_mode, capabilities: capability::LARGE_MTU, guid: server.config.guid, dialect }
+    let is_oldest = dialect == Dialect::Smb202 as u16;
+    let capabilities = if is_oldest { 0 } else { capability::LARGE_MTU | capability::LEASING };
+    Terms { security_mode, capabilities, guid: server.config.guid, dialect }
 }
 
 fn encode<V>(server: &Server<V>, terms: Terms, contexts: &[ReplyContext]) -> Vec<u8> {
-    terms.encode(IO_BYTES_MAX as u32, server.clock.now().into(), &mechs::spnego::initial_token(), contexts)
+    let io_bytes = if terms.capabilities & capability::LARGE_MTU == 0 { CREDIT_BYTES } else { IO_BYTES_MAX };
+    terms.encode(io_bytes as u32, server.clock.now().into(), &mechs::spnego::initial_token(), contexts)
 }

@@ -73,7 +73,9 @@ async fn give_name<V: Vfs>(
     let despite_opens = call.tree.apple.is_client.load(std::sync::atomic::Ordering::Relaxed);
     let request =
         NameHandle { file: open.file, open: open.core, from, to: to.clone(), replace, despite_opens };
-    call.vfs.name_handle(call.ctx, request).await.map(|now| open.follow(&now))
+    // While other clients close their cached handles, the request waits in a way that can be cancelled.
+    let ctx = vfs::Ctx { impatient: true, ..call.ctx.clone() };
+    call.vfs.name_handle(&ctx, request).await.map(|now| open.follow(&now))
 }
 
 async fn destination<V: Vfs>(call: &Call<'_, V>, target: &Target) -> SmbResult<EntryPath> {

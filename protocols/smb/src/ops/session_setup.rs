@@ -1,18 +1,20 @@
-//! SESSION_SETUP (MS-SMB2 3.3.5.5): logon, and re-authentication of a session.
+//! SESSION_SETUP (MS-SMB2 3.3.5.5): logon, re-authentication, and the binding of a session to a further connection.
 
 use super::Scope;
 use crate::call::{Created, Reply};
+use crate::channels::check_binding;
 use crate::config::{PENDING_LOGONS_MAX, SESSIONS_MAX};
 use crate::crypto::Keys;
 use crate::session::{PendingLogon, Session};
-use mechs::{Acceptor, Step};
+use mechs::{Acceptor, AuthError, Step};
 use parking_lot::Mutex;
 use smb_wire::flags::security_mode;
 use smb_wire::request::SessionSetup;
 use smb_wire::{FileTime, SmbResult, Status, reply};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use vfs::Vfs;
 
 /// NTLM tokens are a few hundred bytes; the acceptor keeps a copy between the steps.
@@ -26,8 +28,18 @@ pub(super) async fn session_setup<V: Vfs>(
     let Scope { server, connection, session, .. } = *scope;
     let (config, peer) = (&server.config, connection.peer);
     let suite = connection.negotiated.get().ok_or(Status::INVALID_PARAMETER)?.suite;
-    if request.binding {
-        return Err(Status::REQUEST_NOT_ACCEPTED);
+    let is_own = connection.session(id).is_some();
+    match (request.binding, session) {
+        (true, Some(_)) if is_own => return Err(Status::REQUEST_NOT_ACCEPTED),
+        (true, Some(session)) => check_binding(server, session, suite)?,
+        (true, None) if suite.dialect < smb_wire::negotiate::Dialect::Smb300 => {
+            return Err(Status::REQUEST_NOT_ACCEPTED);
+        }
+        // The request lacks the session's signature.
+        (true, None) if server.session(id).is_some() => return Err(Status::ACCESS_DENIED),
+        (true, None) => return Err(Status::USER_SESSION_DELETED),
+        (false, Some(_)) if !is_own => return Err(Status::USER_SESSION_DELETED),
+        (false, _) => {}
     }
     if request.token.len() > TOKEN_BYTES_MAX {
         return Err(Status::INVALID_PARAMETER);
@@ -60,6 +72,12 @@ pub(super) async fn session_setup<V: Vfs>(
         {
             Ok((token, session_key, user))
         }
+        (Ok(Step::Done { .. }), _) if request.binding => return Err(Status::ACCESS_DENIED),
+        (Err(AuthError::Anonymous), _) if is_own => {
+            session.iter().for_each(|session| session.is_anonymous.store(true, Ordering::Relaxed));
+            let body = reply::session_setup(config.require_encryption, &mechs::spnego::accepted_token());
+            return Ok(Reply::ok(body).creating(Created::Session(id)));
+        }
         (Ok(Step::Done { .. }), _) => Err("a session cannot change its user".to_owned()),
         (Err(error), _) => Err(error.to_string()),
     };
@@ -67,24 +85,40 @@ pub(super) async fn session_setup<V: Vfs>(
         Ok(done) => done,
         Err(reason) => {
             tracing::warn!(%peer, reason, "SMB logon refused");
-            if let Some(session) = session {
+            if let Some(session) = session.filter(|_| is_own) {
                 session.end(server).await;
             }
             return Err(Status::LOGON_FAILURE);
         }
     };
 
-    // Re-authentication keeps the session's keys.
-    if session.is_none() {
-        let previous = server.sessions.lock().get(&request.previous_session_id).and_then(Weak::upgrade);
+    let keys = || {
+        Keys::derive(suite, &session_key, &logon.preauth).map(Arc::new).map_err(|_| Status::INTERNAL_ERROR)
+    };
+    if let Some(session) = session.filter(|_| request.binding) {
+        if connection.sessions.lock().len() >= SESSIONS_MAX {
+            return Err(Status::INSUFFICIENT_RESOURCES);
+        }
+        let (keys, mut sessions) = (keys()?, connection.sessions.lock());
+        sessions.insert(id, session.clone());
+        connection.channel_keys.lock().insert(id, keys);
+    } else if let Some(session) = session {
+        // Re-authentication keeps the session's keys.
+        session.is_anonymous.store(false, Ordering::Relaxed);
+    } else {
+        let keys = keys()?;
+        let previous = server.session(request.previous_session_id);
         if let Some(previous) = previous.filter(|previous| previous.user == user.name) {
-            previous.end(server).await;
+            previous.disconnect(server).await;
         }
         let session = Arc::new(Session {
             id,
             user: user.name,
             nt_hash: user.nt_hash,
-            keys: Keys::derive(suite, &session_key, &logon.preauth).map_err(|_| Status::INTERNAL_ERROR)?,
+            suite,
+            since: tokio::time::Instant::now(),
+            keys,
+            is_anonymous: false.into(),
             signing_required: config.require_signing
                 || request.security_mode & security_mode::SIGNING_REQUIRED != 0,
             encryption_required: config.require_encryption,
@@ -117,6 +151,6 @@ fn pending_logon<V: Vfs>(scope: &Scope<'_, V>, id: u64) -> SmbResult<(u64, Pendi
     }
     let now = FileTime::from(server.clock.now());
     let acceptor = Acceptor::new(&server.config.name, server.random.next().to_le_bytes(), now.0);
-    let id = if id == 0 { server.next_id() } else { id };
+    let id = if id == 0 { server.next_session_id() } else { id };
     Ok((id, PendingLogon { acceptor, preauth: *connection.preauth.lock() }))
 }

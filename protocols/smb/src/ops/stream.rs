@@ -127,6 +127,7 @@ async fn open_file<V: Vfs>(
         released: call.server.released(attr.file),
         scan: None.into(),
         extra: Default::default(),
+        continuity: Default::default(),
         _permit: permit,
     };
     Ok((open, maximal))
@@ -162,7 +163,8 @@ async fn open_without_access<V: Vfs>(
 ) -> SmbResult<vfs::OpenHandleReply> {
     let mode = HandleMode { access: Rights::NONE, deny };
     let handle = Handle { id: call.server.next_id(), mode, delete_on_close: None };
-    call.vfs.open_handle(call.ctx, OpenHandle { handle, target }).await.map_err(handle_status)
+    let cache = vfs::CacheRequest { intent: vfs::OpenIntent::Attributes, ..Default::default() };
+    call.vfs.open_handle(call.ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status)
 }
 
 async fn open_stream<V: Vfs>(

@@ -8,10 +8,14 @@ use crate::session::Session;
 use crate::tree::{Disk, Tree};
 use serve::Share;
 use smb_wire::flags::access;
+use smb_wire::negotiate::Dialect;
 use smb_wire::reply::{self, ShareType};
 use smb_wire::{SmbResult, Status};
 use types::{Cred, FileId, FileKind, FsError, Name};
 use vfs::{Filesystem, FsResult, Lookup, Vfs};
+
+/// A capability of a share (MS-SMB2 2.2.10).
+const CONTINUOUS_AVAILABILITY: u32 = 0x10;
 
 /// `path` is `\\server\share`.
 pub(super) async fn tree_connect<V: Vfs>(
@@ -44,7 +48,10 @@ pub(super) async fn tree_connect<V: Vfs>(
             Status::BAD_NETWORK_NAME
         })?;
         let rights = if share.read_only { READ_ONLY_ACCESS } else { access::FILE_ALL };
-        let body = reply::tree_connect(ShareType::Disk, flags(&share), 0, rights);
+        let is_continuous =
+            share.options.continuously_available && scope.connection.dialect() >= Dialect::Smb300;
+        let capabilities = if is_continuous { CONTINUOUS_AVAILABILITY } else { 0 };
+        let body = reply::tree_connect(ShareType::Disk, flags(&share), capabilities, rights);
         (Tree::new(Some(Disk { share, root })), body)
     };
     // 0 and all ones are reserved.

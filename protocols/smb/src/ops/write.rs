@@ -17,7 +17,9 @@ pub(super) async fn write<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Wri
     if open.access & access::WRITE_DATA == 0 && offset < getattr(call, open.file).await?.size {
         return Err(Status::ACCESS_DENIED);
     }
-    let write_through = request.write_through || open.state.lock().mode & option::WRITE_THROUGH != 0;
+    let write_through = request.write_through
+        || open.state.lock().mode & option::WRITE_THROUGH != 0
+        || crate::persistent::is_available(call);
     let write = vfs::Write {
         file: open.file,
         open: Some(core),

@@ -3,5 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod commands;
+#[path = "../smb/copying.rs"]
+mod copying;
 mod fail_over;
+mod persistent;
 mod site;

@@ -5,11 +5,14 @@ array: the NT status and the function's result.
 """
 
 import json
+import queue
+import struct
 import sys
 import uuid
 
 from smbprotocol.change_notify import SMB2ChangeNotifyRequest, SMB2ChangeNotifyResponse
 from smbprotocol.connection import Connection
+from smbprotocol.create_contexts import CreateContextName, SMB2CreateContextRequest
 from smbprotocol.exceptions import SMBResponseException
 from smbprotocol.file_info import FileInformationClass
 from smbprotocol.open import (
@@ -25,6 +28,18 @@ from smbprotocol.tree import TreeConnect
 HOST, PORT, USER, PASSWORD = sys.argv[1:]
 CONNECTION = Connection(uuid.uuid4(), HOST, int(PORT))
 CONNECTION.connect()
+BREAKS = queue.Queue()
+RECEIVE = CONNECTION.transport.recv
+
+
+def receive_replies(timeout):
+    """smbprotocol knows no lease breaks, so they are taken out before it sees them."""
+    while (message := RECEIVE(timeout))[:4] == b"\xfeSMB" and message[24:32] == b"\xff" * 8:
+        BREAKS.put(struct.unpack_from("<16sII", message, 72))
+    return message
+
+
+CONNECTION.transport.recv = receive_replies
 SESSION = Session(CONNECTION, USER, PASSWORD, require_encryption=False, auth_protocol="ntlm")
 SESSION.connect()
 TREE = TreeConnect(SESSION, rf"\\{HOST}\default")
@@ -41,6 +56,36 @@ def create(path, access, sharing, disposition, options):
     handle.create(2, access, 0, sharing, disposition, options)
     HANDLES.append(handle)
     return len(HANDLES) - 1
+
+
+def lease(path, access, sharing, disposition):
+    """Opens with a new lease; returns the handle and what it may cache."""
+    context = SMB2CreateContextRequest()
+    context["buffer_name"] = CreateContextName.SMB2_CREATE_REQUEST_LEASE_V2
+    context["buffer_data"] = struct.pack("<16sI32x", uuid.uuid4().bytes, 7)
+    handle = Open(TREE, path)
+    (granted,) = handle.create(2, access, 0, sharing, disposition, 0, [context], 0xFF)
+    HANDLES.append(handle)
+    return [len(HANDLES) - 1, granted["lease_state"].get_value()]
+
+
+def next_break():
+    key, _, kept = BREAKS.get(timeout=120)
+    return [key.hex(), kept]
+
+
+class Acknowledgement:
+    COMMAND = 18
+
+    def __init__(self, key, kept):
+        self.body = struct.pack("<H6x16sI8x", 36, bytes.fromhex(key), kept)
+
+    def pack(self):
+        return self.body
+
+
+def acknowledge(key, kept):
+    exchange(Acknowledgement(key, kept))
 
 
 def close(handle):

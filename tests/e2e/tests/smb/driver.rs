@@ -80,6 +80,20 @@ impl Smb {
         self.create(path, access, sharing, OPEN_IF, 0)
     }
 
+    /// Opens or creates a file with a new lease, and returns what that may cache too.
+    pub(crate) fn lease(&mut self, path: &str, access: u32, sharing: u32) -> (Handle, u8) {
+        serde_json::from_value(self.call(&json!(["lease", path, access, sharing, OPEN_IF])).unwrap()).unwrap()
+    }
+
+    /// Waits for a break, and returns the lease's key and what it may keep.
+    pub(crate) fn next_break(&mut self) -> (String, u8) {
+        serde_json::from_value(self.call(&json!(["next_break"])).unwrap()).unwrap()
+    }
+
+    pub(crate) fn acknowledge(&mut self, key: &str, kept: u8) -> SmbResult<()> {
+        self.call(&json!(["acknowledge", key, kept])).map(drop)
+    }
+
     /// Opens a name for its attributes and closes it.
     pub(crate) fn probe(&mut self, path: &str) -> SmbResult<()> {
         let handle = self.create(path, access::READ_ATTRIBUTES, sharing::ALL, OPEN, 0)?;

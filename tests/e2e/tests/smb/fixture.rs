@@ -21,9 +21,14 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn start(configuration: &str) -> Fixture {
+        Fixture::with_drive(configuration, "256M")
+    }
+
+    pub(crate) fn with_drive(configuration: &str, size: &str) -> Fixture {
+        let flags = ["--drive-size", size].map(str::to_owned).into();
         let scratch = TempDir::new().unwrap();
         let configuration = format!("smb.listen = \"127.0.0.1:0\"\n{configuration}");
-        let options = DaemonOptions { configuration, flags: small_drive(), ..DaemonOptions::default() };
+        let options = DaemonOptions { configuration, flags, ..DaemonOptions::default() };
         let daemon = Daemon::start(scratch.path(), &options).unwrap();
         let address: SocketAddr = daemon.status().unwrap().smb.unwrap().parse().unwrap();
         create_users(&daemon);
@@ -47,7 +52,10 @@ impl Fixture {
 pub(crate) fn samba(tool: &str, scratch: &Path, port: &str) -> Command {
     let directories = ["lock directory", "state directory", "cache directory", "private dir"];
     let lines = directories.map(|key| format!("{key} = {}\n", scratch.display())).concat();
-    std::fs::write(scratch.join("smb.conf"), format!("[global]\n{lines}")).unwrap();
+    // Once, because another tool may be reading it.
+    if !scratch.join("smb.conf").exists() {
+        std::fs::write(scratch.join("smb.conf"), format!("[global]\n{lines}")).unwrap();
+    }
     let mut command = Command::new(tool);
     command.current_dir(scratch).arg("--configfile=smb.conf");
     command.args(["-p", port, "-U", &format!("{USER}%{PASSWORD}"), "--use-kerberos=off"]);

@@ -3,8 +3,16 @@
 use crate::fixture::{Fixture, text};
 use std::collections::BTreeSet;
 use std::process::Command;
+use std::sync::Mutex;
 
 const KNOWN_FAILURES: &str = include_str!("../../known-failures/smbtorture");
+/// All tests that are compared with Samba, without the prefix `smb2.`.
+const ALL_TESTS: &str = include_str!("torture-tests.txt");
+/// Most tests mostly sleep.
+const CONCURRENT_TESTS: usize = 8;
+const TRIES: usize = 3;
+const TIMEOUT_SECONDS: &str = "180";
+const PASSES_MIN: usize = 390;
 
 /// Runs the named tests of a suite, or all of them if none is named.
 fn run(suite: &str, tests: &[&str]) {
@@ -52,7 +60,67 @@ fn small_directories() {
 }
 
 #[test]
-#[ignore = "lists thousands of files one by one; run by the twentieth part of test-full"]
-fn all_directories() {
-    run("dir", &[]);
+fn leases_and_oplocks() {
+    run("lease", &["upgrade2", "breaking3", "v2_epoch2"]);
+    run("oplock", &["exclusive2", "batch2"]);
+}
+
+#[test]
+fn durable_handles_and_replay() {
+    run("durable-v2-open", &["reopen1a-lease", "reopen2", "app-instance"]);
+    run("replay", &["replay-dhv2-lease1", "replay3"]);
+}
+
+#[test]
+fn channels_and_reauthentication() {
+    run("session", &["reauth2", "bind1", "bind_invalid_auth", "bind_negative_smb3to3s"]);
+}
+
+/// Runs one test on a new share. Returns its outcome and its output.
+fn run_alone(fixture: &Fixture, share: &str, test: &str) -> (&'static str, String) {
+    fixture.succeed(fixture.samba("smbclient").args([
+        "//127.0.0.1/default",
+        "-c",
+        &format!("mkdir {share}"),
+    ]));
+    let set = ["share", "set", share, "--filesystem", "default", "--path", share];
+    assert!(fixture.daemon.plexus(&set).unwrap().status.success());
+    let torture = fixture.samba("smbtorture");
+    let mut limited = Command::new("timeout");
+    limited
+        .current_dir(fixture.scratch.path())
+        .args([TIMEOUT_SECONDS, "smbtorture"])
+        .args(torture.get_args());
+    let output =
+        text(&limited.args([format!("//127.0.0.1/{share}"), format!("smb2.{test}")]).output().unwrap());
+    let is_reported = |outcome: &&str| output.lines().any(|line| line.starts_with(&format!("{outcome}: ")));
+    (["success", "skip"].into_iter().find(is_reported).unwrap_or("failure"), output)
+}
+
+#[test]
+#[ignore = "takes about a quarter of an hour; run by the twentieth part of test-full"]
+fn all_tests() {
+    let fixture = Fixture::with_drive("", "2G");
+    let known: BTreeSet<&str> = KNOWN_FAILURES.lines().filter_map(|line| line.split(' ').next()).collect();
+    let (queue, outcomes) = (Mutex::new(ALL_TESTS.lines().enumerate()), Mutex::new(Vec::new()));
+    let next = || queue.lock().unwrap().next();
+    let work = || {
+        while let Some((number, test)) = next() {
+            let attempt = |turn: usize| run_alone(&fixture, &format!("t{number}-{turn}"), test);
+            let mut outcome = attempt(0);
+            for turn in 1..TRIES {
+                if outcome.0 == "failure" && !known.contains(test) {
+                    outcome = attempt(turn);
+                }
+            }
+            outcomes.lock().unwrap().push((test, outcome.0, outcome.1));
+        }
+    };
+    std::thread::scope(|scope| (0..CONCURRENT_TESTS).for_each(|_| drop(scope.spawn(work))));
+    let mut outcomes = outcomes.into_inner().unwrap();
+    let passes = outcomes.iter().filter(|(_, outcome, _)| *outcome == "success").count();
+    println!("{passes} of {} tests pass", outcomes.len());
+    outcomes.retain(|(test, outcome, _)| (*outcome == "failure") != known.contains(test));
+    outcomes.iter().for_each(|(test, outcome, output)| println!("unexpected {outcome} of {test}:\n{output}"));
+    assert!(outcomes.is_empty() && passes >= PASSES_MIN);
 }

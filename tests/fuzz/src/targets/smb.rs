@@ -22,7 +22,7 @@ pub(super) fn frame(input: &[u8]) {
                 drop(FileChange::decode(set.class, &set.input))
             }
             // The server indexes the first element.
-            Ok(Request::OnHandle(_, HandleRequest::Lock(elements))) => assert!(!elements.is_empty()),
+            Ok(Request::OnHandle(_, HandleRequest::Lock(elements, _))) => assert!(!elements.is_empty()),
             _ => {}
         }
     }

@@ -22,7 +22,9 @@ async fn handle(vfs: &impl Vfs, id: u64, dir: FileId, text: &str, deny: Rights) 
         Err(_) => HandleTarget::New { entry, directory: false, mode: Mode(0o644), set: Default::default() },
     };
     let handle = Handle { id, mode: HandleMode { access: ALL_RIGHTS, deny }, delete_on_close: None };
-    let reply = vfs.open_handle(&of(client), OpenHandle { handle, target }).await?;
+    let reply = vfs
+        .open_handle(&of(client), OpenHandle { handle, target, cache: vfs::CacheRequest::default() })
+        .await?;
     Ok(File { id: reply.attr.file, open: reply.open, client })
 }
 

@@ -2,6 +2,7 @@
 //! recalled.
 
 use super::Coherent;
+use super::smb_leases::cache_use;
 use locking::{Ends, Need};
 use rpc::effects::Modifies;
 use std::future::Future;
@@ -13,7 +14,9 @@ impl<V: Vfs> Coherent<V> {
     /// Refreshes `attr` if another client may have held newer state of the file, under a delegation, after
     /// `since`.
     async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
-        if !self.delegating.was_written(since, ctx.client, attr.file) {
+        if self.inner.caches_writes(ctx.client, attr.file) {
+            Box::pin(self.inner.break_caching(ctx, attr.file, CacheUse::Stat)).await?;
+        } else if !self.delegating.was_written(since, ctx.client, attr.file) {
             return Ok(());
         }
         self.delegating.look(ctx, attr.file).await?;
@@ -31,10 +34,24 @@ impl<V: Vfs> Coherent<V> {
     async fn open_by_name(&self, ctx: &Ctx, request: Open) -> FsResult<OpenReply> {
         let need = request.need();
         let since = self.delegating.ends();
-        let mut reply = self.inner.open(ctx, request).await?;
+        let again = request.clone();
+        let mut reply = match self.inner.open(ctx, request).await {
+            // The conflict may be with a handle that an SMB client only caches.
+            Err(FsError::ShareConflict) => {
+                if let OpenTarget::Entry { dir, name } = &again.target
+                    && let Some(found) = Box::pin(self.found(*dir, name.clone())).await
+                {
+                    Box::pin(self.inner.break_caching(ctx, found.file, cache_use(need))).await?;
+                }
+                Box::pin(self.inner.open(ctx, again)).await?
+            }
+            reply => reply?,
+        };
         let outcome = async {
+            let was_cached = self.inner.caches_writes(ctx.client, reply.attr.file);
+            self.inner.break_caching(ctx, reply.attr.file, cache_use(need)).await?;
             self.delegating.see(ctx, reply.attr.file, need).await?;
-            if self.delegating.was_written(since, ctx.client, reply.attr.file) {
+            if was_cached || self.delegating.was_written(since, ctx.client, reply.attr.file) {
                 reply.attr = self.inner.getattr(ctx, GetAttr { file: reply.attr.file }).await?.attr;
             }
             Ok(())
@@ -102,6 +119,7 @@ macro_rules! operations {
             $(async fn $look(&self, ctx: &Ctx, request: $look_request) -> FsResult<$look_reply> {
                 self.all_are_back(ctx).await?;
                 let (file, need) = request.looks();
+                self.inner.break_caching(ctx, file, cache_use(need)).await?;
                 self.delegating.see(ctx, file, need).await?;
                 self.inner.$look(ctx, request).await
             })*
@@ -136,6 +154,7 @@ operations! {
         getsystem(GetSystem) -> GetSystemReply;
         release_owner(ReleaseOwner) -> ();
         keep_client(KeepClient) -> ();
+        poll_breaks(PollBreaks) -> PollBreaksReply;
         kept_clients(KeptClients) -> KeptClientsReply;
         adopt_clients(AdoptClients) -> ();
         forget_requests(ForgetRequests) -> ();
@@ -171,6 +190,7 @@ operations! {
         if ctx.restores && self.is_too_late(ctx.client) {
             return Err(FsError::Io);
         }
+        let _uncached = self.inner.break_caching(ctx, request.file, cache_use(of_lock(request.kind))).await?;
         // Prevents a new delegation, whose holder would grant locks locally, during this request.
         let _using = self.delegating.begin(ctx, &[(request.file, of_lock(request.kind))]).await?;
         // No client can reclaim a conflicting lock, and a holder that had to wait for the end of the grace
@@ -207,6 +227,7 @@ operations! {
 
     async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
         self.all_are_back(ctx).await?;
+        self.inner.break_caching(ctx, request.file, CacheUse::Stat).await?;
         self.delegating.look(ctx, request.file).await?;
         self.inner.getattr(ctx, request).await
     }
@@ -242,6 +263,10 @@ operations! {
             return Box::pin(self.open_by_name(ctx, request)).await;
         }
         let of: Vec<_> = known.map(|file| (file, request.need())).into_iter().collect();
+        let _uncached = match known {
+            Some(file) => self.inner.break_caching(ctx, file, cache_use(request.need())).await?,
+            None => None,
+        };
         let _using = self.delegating.begin(ctx, &of).await?;
         if let Some(file) = known
             && request.need() == Need::Look
@@ -256,20 +281,28 @@ operations! {
 
     async fn open_handle(&self, ctx: &Ctx, request: OpenHandle) -> FsResult<OpenHandleReply> {
         self.all_are_back(ctx).await?;
-        let (HandleTarget::Existing { file, .. } | HandleTarget::Reclaim { file, .. }) = request.target else {
+        let (HandleTarget::Existing { file, .. }
+        | HandleTarget::Reclaim { file, .. }
+        | HandleTarget::Resume { file, .. }) = request.target
+        else {
             let mut alone = self.alone(ctx, &request).await?;
-            return alone.make(|| self.inner.open_handle(ctx, request)).await;
+            return alone.make(|| self.open_caching(ctx, request)).await;
         };
         // A handle for attributes only conflicts with no delegation.
         if request.handle.mode == HandleMode::default() {
             self.delegating.look(ctx, file).await?;
-            return self.inner.open_handle(ctx, request).await;
+            return self.open_caching(ctx, request).await;
         }
         let _using = self.delegating.begin(ctx, &[(file, request.need())]).await?;
         if request.need() == Need::Look {
             self.delegating.see(ctx, file, Need::Look).await?;
         }
-        self.inner.open_handle(ctx, request).await
+        self.open_caching(ctx, request).await
+    }
+
+    async fn list_holders(&self, ctx: &Ctx, request: ListHolders) -> FsResult<ListHoldersReply> {
+        let delegations = self.delegating.of_file(request.file);
+        Ok(ListHoldersReply { delegations, ..self.inner.list_holders(ctx, request).await? })
     }
 
     async fn use_handle(&self, ctx: &Ctx, request: UseHandle) -> FsResult<HandleState> {
@@ -283,6 +316,7 @@ operations! {
 
     async fn clone_range(&self, ctx: &Ctx, request: CloneRange) -> FsResult<()> {
         self.all_are_back(ctx).await?;
+        self.inner.break_caching(ctx, request.from, CacheUse::Read).await?;
         self.delegating.see(ctx, request.from, Need::Look).await?;
         let mut alone = self.alone(ctx, &request).await?;
         alone.make(|| self.inner.clone_range(ctx, request)).await?;

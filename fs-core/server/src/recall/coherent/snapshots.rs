@@ -101,6 +101,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     async fn recall_everything(&self, fs: FsId) -> Result<(), FsError> {
         let ctx = nobody();
         self.all_are_back(&ctx).await?;
+        self.inner.break_leases_in(&ctx, fs).await?;
         self.take_back(fs).await;
         self.gone(fs).await;
         for file in self.unsynced.files_in(fs) {

@@ -1,0 +1,184 @@
+//! Breaking SMB oplocks and leases, waiting for their holders, and handing the breaks to the heads.
+
+use crate::inode::opens::Role;
+use crate::recall::delegations::BRIEF_WAIT;
+use crate::{Frontend, Shards, Stripes};
+use env::awake;
+use locking::{CacheConflict, Locks, OpenKey};
+use std::future::Future;
+use std::time::Duration;
+use tokio::time::Instant;
+use types::{FileId, FsError};
+use vfs::{CacheGuard, CacheKey, CacheUse, ClientId, Ctx, OpenId, PollBreaks, PollBreaksReply};
+
+/// How long a poll waits. Heads take a much longer silence for the loss of the owner.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The outcome of an attempt that leases may hold up.
+pub(super) enum Attempt<T> {
+    Done(T),
+    /// Breaks are in progress; the first of them expires at this time of the lock table.
+    Breaking(u64),
+}
+
+impl From<Option<u64>> for Attempt<()> {
+    fn from(deadline: Option<u64>) -> Attempt<()> {
+        deadline.map_or(Attempt::Done(()), Attempt::Breaking)
+    }
+}
+
+pub(crate) async fn poll_breaks<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: PollBreaks,
+) -> Result<PollBreaksReply, FsError> {
+    let signal = subscribe(fe, ctx.client);
+    let filled = signal.notified();
+    let next = || fe.0.locks.breaks(|breaks| breaks.next(ctx.client, request.after));
+    if next().cursor == request.after {
+        let _ = tokio::time::timeout(POLL_TIMEOUT, filled).await;
+    }
+    Ok(next())
+}
+
+pub(super) fn subscribe<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    head: ClientId,
+) -> std::sync::Arc<tokio::sync::Notify> {
+    fe.0.locks.breaks(|breaks| breaks.subscribe(head, u64::from_be_bytes(fe.0.verifier.0)))
+}
+
+/// Repeats `attempt` until no break holds it up. Its argument is whether it has waited before.
+///
+/// # Errors
+/// Also [`FsError::Delay`] for clients that retry by themselves.
+pub(super) async fn after_breaks<S: Shards, D: Stripes, T, F>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    attempt: impl Fn(bool) -> F,
+) -> Result<T, FsError>
+where
+    F: Future<Output = Result<Attempt<T>, FsError>>,
+{
+    let signal = fe.0.locks.breaks(|breaks| breaks.yielded.clone());
+    let mut waiting_since: Option<Instant> = None;
+    loop {
+        let yielded = signal.notified();
+        let deadline = match attempt(waiting_since.is_some()).await? {
+            Attempt::Done(done) => return Ok(done),
+            Attempt::Breaking(deadline) => fe.0.locks.breaks(|breaks| breaks.instant(deadline)),
+        };
+        let give_up = *waiting_since.get_or_insert_with(awake::now) + BRIEF_WAIT;
+        if ctx.impatient && awake::now() >= give_up {
+            return Err(FsError::Delay);
+        }
+        let until = if ctx.impatient { deadline.min(give_up) } else { deadline };
+        let _ = Box::pin(awake::timeout_at(until, yielded)).await;
+    }
+}
+
+/// Breaks the leases of `file` that are in the way of `conflict`, and waits if that conflict does.
+pub(super) async fn clear<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    file: FileId,
+    conflict: CacheConflict,
+) -> Result<(), FsError> {
+    if fe.0.locks.break_caching(file, conflict).is_none() {
+        return Ok(());
+    }
+    let attempt = |_| std::future::ready(Ok(Attempt::from(fe.0.locks.break_caching(file, conflict))));
+    Box::pin(after_breaks(fe, ctx, attempt)).await
+}
+
+/// A change in progress.
+struct Changing<S: Shards, D: Stripes>(Frontend<S, D>, FileId);
+
+impl<S: Shards, D: Stripes> Drop for Changing<S, D> {
+    fn drop(&mut self) {
+        self.0.0.locks.edit(self.1, Locks::end_change);
+    }
+}
+
+/// [`vfs::Vfs::break_caching`].
+pub(crate) async fn break_caching<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    file: FileId,
+    used: CacheUse,
+) -> Result<Option<CacheGuard>, FsError> {
+    // What is restored after a restart coexisted with all leases, and a cached reply changes nothing.
+    if ctx.restores || ctx.again {
+        return Ok(None);
+    }
+    let open = match used {
+        CacheUse::Write(open) | CacheUse::Change(open) | CacheUse::Entries(open, _) => open,
+        CacheUse::Stat | CacheUse::Read | CacheUse::Move => None,
+    };
+    // The writes of a head on another node arrive in the name of its session, so the open has to tell.
+    let handle = open.and_then(|open| fe.0.opens.find(open).ok()).filter(|opened| opened.role != Role::Posix);
+    let is_smb = handle.is_some() || fe.0.locks.breaks(|breaks| breaks.is_head(ctx.client));
+    let key = open.map(|OpenId(open)| OpenKey(open));
+    let parent_key = || fe.0.locks.read(handle?.file, |locks| locks.cache_request(key?)?.parent);
+    // As on Windows, the writes of a handle show in its directory when it closes.
+    if matches!((used, is_smb), (CacheUse::Change(_), _) | (CacheUse::Write(_), false))
+        && fe.0.locks.breaks(|breaks| !breaks.directories.is_empty())
+    {
+        Box::pin(break_parent(fe, file, parent_key())).await;
+    }
+    if used == CacheUse::Move && !is_smb {
+        let attempt = |_| std::future::ready(Ok(Attempt::from(fe.0.locks.break_handles_below(file))));
+        Box::pin(after_breaks(fe, ctx, attempt)).await?;
+    }
+    let conflict = match (used, is_smb) {
+        (CacheUse::Move, true) => CacheConflict::Listing(None),
+        // Opening the handle has broken what was in the way.
+        (CacheUse::Stat | CacheUse::Read | CacheUse::Change(_), true) => return Ok(None),
+        (CacheUse::Write(_), true) => CacheConflict::Write(key),
+        (CacheUse::Entries(_, spared), true) => CacheConflict::Listing(spared.or_else(parent_key)),
+        (CacheUse::Stat, false) => CacheConflict::Stat,
+        (CacheUse::Read, false) => CacheConflict::Read,
+        (_, false) => CacheConflict::Change,
+    };
+    let mut guard: Option<CacheGuard> = None;
+    if !matches!(conflict, CacheConflict::Stat | CacheConflict::Read) {
+        fe.0.locks.edit(file, Locks::begin_change);
+        guard = Some(Box::new(Changing(fe.clone(), file)));
+    }
+    clear(fe, ctx, file, conflict).await?;
+    Ok(guard)
+}
+
+/// Breaks the leases of the directory that lists the attributes of `file`. If the inode does not name its parent,
+/// that may be any.
+async fn break_parent<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId, spared: Option<CacheKey>) {
+    let Ok(inode) = fe.inode(file).await else { return };
+    let directories: Vec<FileId> = match inode.parent() {
+        Some(ino) => vec![FileId { ino, ..file }],
+        None if inode.links == 0 => Vec::new(),
+        None => {
+            fe.0.locks
+                .breaks(|breaks| breaks.directories.iter().filter(|dir| dir.fs == file.fs).copied().collect())
+        }
+    };
+    for dir in directories {
+        fe.0.locks.break_caching(dir, CacheConflict::Listing(spared));
+    }
+}
+
+/// [`vfs::Vfs::caches_writes`].
+pub(crate) fn caches_writes<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    asker: ClientId,
+    file: FileId,
+) -> bool {
+    fe.0.locks.read(file, Locks::caches_writes) && !fe.0.locks.breaks(|breaks| breaks.is_head(asker))
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Breaks all leases in a filesystem, and waits for their holders.
+    pub(crate) async fn break_leases_in(&self, ctx: &Ctx, fs: types::FsId) -> Result<(), FsError> {
+        after_breaks(self, ctx, |_| std::future::ready(Ok(Attempt::from(self.0.locks.break_filesystem(fs)))))
+            .await
+    }
+}

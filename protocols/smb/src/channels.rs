@@ -1,0 +1,70 @@
+//! Multichannel (MS-SMB2 3.3.5.5): the connections of a session, and the binding of a further one.
+
+use crate::call::Call;
+use crate::connection::Connection;
+use crate::crypto::Suite;
+use crate::server::Server;
+use crate::session::Session;
+use smb_wire::negotiate::{Dialect, SigningAlgorithm};
+use smb_wire::{SmbResult, Status, continuity};
+use std::sync::{Arc, Weak};
+use vfs::Vfs;
+
+/// Per session, as on Windows.
+const CHANNELS_MAX: usize = 32;
+/// Clients use the speed only to choose between interfaces, and there is one.
+const NOMINAL_BITS_PER_SECOND: u64 = 1_000_000_000;
+
+impl<V: Vfs> Server<V> {
+    /// The live connections, oldest first.
+    pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
+        self.connections.lock().values().filter(|connection| !connection.is_closed()).cloned().collect()
+    }
+
+    /// The live connections of a session, oldest first.
+    pub(crate) fn channels_of(&self, session: &Session) -> Vec<Arc<Connection>> {
+        let mut connections = self.connections();
+        connections.retain(|connection| connection.session(session.id).is_some());
+        connections
+    }
+
+    /// An id that no session has. Some clients keep only 32 bits of it.
+    pub(crate) fn next_session_id(&self) -> u64 {
+        loop {
+            let id = self.next_id() % u64::from(u32::MAX - 1) + 1;
+            if !self.sessions.lock().contains_key(&id) {
+                return id;
+            }
+        }
+    }
+
+    /// A session of any connection.
+    pub(crate) fn session(&self, id: u64) -> Option<Arc<Session>> {
+        self.sessions.lock().get(&id).and_then(Weak::upgrade)
+    }
+}
+
+/// Checks that a connection with `suite` may become a channel of `session`.
+pub(crate) fn check_binding<V: Vfs>(server: &Server<V>, session: &Session, suite: Suite) -> SmbResult<()> {
+    let (own, gmac) = (session.suite, SigningAlgorithm::AesGmac);
+    if own.signing == gmac && suite.signing != gmac {
+        Err(Status::REQUEST_OUT_OF_SEQUENCE)
+    } else if own.signing != gmac && suite.signing == gmac {
+        Err(Status::NOT_SUPPORTED)
+    } else if suite.dialect < Dialect::Smb300 {
+        Err(Status::REQUEST_NOT_ACCEPTED)
+    } else if (own.dialect, own.cipher) != (suite.dialect, suite.cipher) {
+        Err(Status::INVALID_PARAMETER)
+    } else if server.channels_of(session).len() >= CHANNELS_MAX {
+        Err(Status::INSUFFICIENT_RESOURCES)
+    } else {
+        Ok(())
+    }
+}
+
+/// FSCTL_QUERY_NETWORK_INTERFACE_INFO. Names only the address that the client has reached: another one may belong
+/// to another server of this node, or move to another node.
+pub(crate) fn interfaces<V>(call: &Call<'_, V>) -> SmbResult<Vec<u8>> {
+    let local = call.connection.local.filter(|_| call.connection.dialect() >= Dialect::Smb300);
+    Ok(continuity::network_interface(local.ok_or(Status::NOT_SUPPORTED)?.ip(), NOMINAL_BITS_PER_SECOND))
+}
