@@ -72,6 +72,10 @@ pub(super) async fn change_notify<V: Vfs>(
         if open.state.lock().closed {
             return Ok(Reply::with_status(Status::NOTIFY_CLEANUP, reply::query(&[])));
         }
+        // The rest of its compound would wait with it, for ever (MS-SMB2 3.3.5.2.7).
+        if call.head.next_command != 0 {
+            return Err(Status::INTERNAL_ERROR);
+        }
         let either = async {
             tokio::select! {
                 () = changed => {}

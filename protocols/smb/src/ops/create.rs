@@ -281,7 +281,11 @@ async fn truncate<V: Vfs>(call: &Call<'_, V>, request: &Create, open: &Open) -> 
     let mut attr = call.vfs.setattr(call.ctx, change).await.map_err(status)?.attr;
     let set = dos::change(&call.ctx.cred, &attr, request.attributes | attribute::ARCHIVE);
     // The file is overwritten even if the user may not set its attributes.
-    if set != SetAttr::default() && open.set_attributes(call.vfs, call.ctx, set).await.is_ok() {
+    // A stream has no attributes of its own.
+    if set != SetAttr::default()
+        && open.extra.base.is_none()
+        && open.set_attributes(call.vfs, call.ctx, set).await.is_ok()
+    {
         attr = attrs::getattr(call, open.file).await?;
     }
     if open.access & access::ANY_WRITE == 0 {

@@ -185,6 +185,12 @@ def streams_have_the_permissions_and_the_life_of_their_file():
     stream.close()
     smbclient.remove(unc(r"open\own:renamed"), **AS_BOB)
     assert os.listdir(MOUNT / "open") == ["own"]
+    # Attributes that come with the overwrite of a stream must not keep it from being deleted.
+    for _ in range(2):
+        stream = Open(tree, r"open\own:again")
+        stream.create(2, WRITE, 1, 7, 5, 0)
+        stream.close()
+    smbclient.remove(unc(r"open\own:again"), **AS_ANN)
     # The check of the store after this case sees a stream of each kind: deleted with its file, and alive.
     (MOUNT / "moved").unlink()
     stream = create(tree, "kept:stream")

@@ -57,6 +57,9 @@ fn smbtorture_on_streams_controls_and_notification() {
         "sparse_qar_multi",
         "dup_extents_simple",
     ];
+    torture::check(fixture.samba("smbtorture"), "compound", &["interim1", "interim2"], || {
+        fixture.daemon.log()
+    });
     for (suite, tests) in [("streams", &[][..]), ("notify", &notify[..]), ("ioctl", &controls[..])] {
         torture::check(fixture.samba("smbtorture"), suite, tests, || fixture.daemon.log());
     }
