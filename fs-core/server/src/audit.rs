@@ -157,6 +157,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     async fn name_of_filesystem(&self, fs: FsId) -> Option<Arc<str>> {
+        if !fs.is_live() {
+            return None;
+        }
         let cache = &self.0.audit.0.filesystems;
         if let Some(name) = cache.get(&fs) {
             return Some(name);
