@@ -96,8 +96,12 @@ impl Snapshots {
         self.table.read().filesystems.get(&fs).map(|known| known.catalog.clone()).unwrap_or_default()
     }
 
+    /// Those that wait for a restore come first.
     fn filesystems(&self) -> Vec<FsId> {
-        self.table.read().filesystems.keys().copied().collect()
+        let table = self.table.read();
+        let mut all: Vec<_> = table.filesystems.iter().map(|(fs, known)| (!known.hidden, *fs)).collect();
+        all.sort_unstable();
+        all.into_iter().map(|(_, fs)| fs).collect()
     }
 
     /// Edits a filesystem's entry. From now on the background task watches the filesystem.
