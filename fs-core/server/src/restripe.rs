@@ -47,7 +47,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         loop {
             match self.propose_as(Cred::root(), fs, Action::Restripe { from, new: new.as_new() }).await {
                 Err(FsError::Uncertain) => is_in_doubt = true,
-                Err(FsError::Delay | FsError::NoSpace | FsError::Io) if is_in_doubt => {}
+                Err(error)
+                    if is_in_doubt
+                        && !matches!(error, FsError::NotFound | FsError::Stale | FsError::Invalid) => {}
                 decided => return decided.map(drop),
             }
             tokio::time::sleep(RETRY_PAUSE).await;

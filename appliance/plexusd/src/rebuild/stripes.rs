@@ -87,7 +87,8 @@ pub(crate) async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe:
         }
     };
     let result = store.repair(&at).await;
-    let known = files.knows_stripe(fs, stripe.stripe).await.unwrap_or(true);
+    let is_reencoded = matches!(files.live_group(stripe.stripe).await, Ok(Some(now)) if now != stripe.group);
+    let known = !is_reencoded && files.knows_stripe(fs, stripe.stripe).await.unwrap_or(true);
     match result {
         Ok(report) if known || report.repaired.is_empty() => {
             Repaired { written: report.repaired.len() as u64, away: report.away }
