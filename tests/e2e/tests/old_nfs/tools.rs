@@ -11,8 +11,9 @@ fn libnfs_and_showmount_find_the_server_through_its_own_rpcbind() {
     let site = Site::start(VERSION3);
     site.plexus("export set /hidden --filesystem default --client 192.0.2.1");
     let source = site.directory.path().join("source").display().to_string();
-    shell(&format!("seq 500000 >{source}"));
-    for (writer, reader) in [(3, 4), (4, 3)] {
+    // With version 4, libnfs 4.0.0 fails to encode a WRITE of more than 4 KiB.
+    for (writer, reader, lines) in [(3, 4, 500_000), (4, 3, 500)] {
+        shell(&format!("seq {lines} >{source}"));
         let url = |version| format!("'nfs://127.0.0.1/default/by-{writer}?version={version}'");
         shell(&format!("nfs-cp {source} {} && nfs-cat {} | cmp - {source}", url(writer), url(reader)));
     }
