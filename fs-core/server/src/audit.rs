@@ -137,10 +137,15 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let Some(outcome) = outcome(event, record.origin.protocol, error) else { return };
         let uid = record.cred.as_ref().map_or(0, |cred| cred.uid);
         if let Subject::File(file) = event.subject {
-            // NFSv3 repeats this for the owner, who may always read and write.
+            // NFSv3 repeats this for the owner, who may read and write whatever the mode says.
             if (record.origin.protocol, error) == (Protocol::Nfs3, Some(FsError::AccessDenied))
                 && event.is_stateless
-                && self.inode(file).await.is_ok_and(|inode| inode.uid == uid)
+                && self.inode(file).await.is_ok_and(|inode| {
+                    let object = inode.object();
+                    inode.uid == uid
+                        && object.unmasked_acl().is_none()
+                        && !object.flags.has(types::Flags::READ_ONLY)
+                })
             {
                 return;
             }
