@@ -182,8 +182,17 @@ impl Open {
             return Ok(());
         };
         let remove = RemoveIf { dir: entry.dir, name: entry.name, file: self.file };
-        let removed =
-            vfs.remove_if(&Ctx { origin: self.ctx.origin.clone(), ..server.ctx(user) }, remove).await;
+        let (uid, ctx) = (user.uid, |cred| Ctx { origin: self.ctx.origin.clone(), ..server.ctx(cred) });
+        let mut removed = vfs.remove_if(&ctx(user), remove.clone()).await;
+        // The open that creates a file may delete it, even if the inherited ACL gives no such right.
+        if removed == Err(FsError::AccessDenied)
+            && vfs
+                .getattr(&self.ctx, vfs::GetAttr { file: self.file })
+                .await
+                .is_ok_and(|it| it.attr.uid == uid)
+        {
+            removed = vfs.remove_if(&ctx(Cred::root()), remove).await;
+        }
         self.forget(vfs).await;
         match removed {
             // A client of another protocol may have renamed or replaced the file.

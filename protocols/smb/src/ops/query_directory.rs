@@ -82,7 +82,10 @@ async fn examine<V: Vfs>(
 ) -> SmbResult<(bool, Option<Attributes>)> {
     let maximal = maximal_access(call, attr, is_apple.then_some(dir)).await?;
     let attributes = if is_apple { Some(apple::attributes(call, attr, maximal).await?) } else { None };
-    Ok((maximal & access::READ_DATA != 0 || attr.kind == FileKind::Symlink, attributes))
+    // As on Windows, reading the data alone does not make an entry visible.
+    let read = access::READ_DATA | access::READ_EA | access::READ_ATTRIBUTES;
+    let may_read = maximal & ::access::rights(&call.ctx.cred, &attr.into()) & read == read;
+    Ok((may_read || attr.kind == FileKind::Symlink, attributes))
 }
 
 pub(super) async fn query_directory<V: Vfs>(

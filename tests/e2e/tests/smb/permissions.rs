@@ -280,3 +280,21 @@ fn a_group_is_named_in_an_acl_and_its_membership_counts_at_once() {
     site.sh("$PLEXUS group add-member staff dan; $PLEXUS group delete staff");
     assert!(!reads());
 }
+
+/// As `bob`, since root passes every check.
+#[test]
+fn smbtorture_checks_descriptors_and_attributes() {
+    let Some(site) = Site::start() else { return };
+    site.sh("chmod 777 ../..; $PLEXUS share set hideunread --filesystem default --access-based-enumeration");
+    for (suite, tests) in [
+        ("acls", &[][..]),
+        ("delete-on-close-perms", &[]),
+        ("sdread", &[]),
+        ("openattr", &[]),
+        ("create", &["aclfile", "acldir", "nulldacl", "dosattr_tmp_dir"]),
+    ] {
+        let mut command = site.fixture.samba("smbtorture");
+        command.args(["-U", &format!("bob%{PASSWORD}")]);
+        crate::torture::check(command, suite, tests, || site.fixture.daemon.log());
+    }
+}
