@@ -18,7 +18,6 @@ const QUERY_POLICY: u16 = 7;
 const LOOKUP_NAMES: u16 = 14;
 const LOOKUP_SIDS: u16 = 15;
 const OPEN_POLICY_2: u16 = 44;
-const QUERY_POLICY_2: u16 = 46;
 const LOOKUP_SIDS_2: u16 = 57;
 const LOOKUP_NAMES_2: u16 = 58;
 const LOOKUP_NAMES_3: u16 = 68;
@@ -101,7 +100,8 @@ impl Lsa {
                 reply.bytes(&[0; HANDLE_BYTES]);
                 Some(SUCCESS)
             }
-            QUERY_POLICY | QUERY_POLICY_2 => {
+            // Like a standalone Samba server, this one lacks the newer form; smbcacls crashes on a workgroup in it.
+            QUERY_POLICY => {
                 self.handle(&mut request)?;
                 request.u16().map(|level| self.query(level, &mut reply))
             }

@@ -92,11 +92,11 @@ impl Site {
     }
 
     fn smbcacls(&self, path: &str, more: &[&str]) -> String {
-        let mut command = Command::new("smbcacls");
+        let mut command = Command::new("python3");
+        command.args(["-c", include_str!("on_port_445.py"), &self.fixture.port, "smbcacls"]);
         command.current_dir(self.fixture.scratch.path()).arg("--configfile=smb.conf");
         // Writes the configuration.
         self.fixture.samba("smbcacls");
-        command.arg(format!("--option=smb ports={}", self.fixture.port));
         command.args(["-U", &format!("bob%{PASSWORD}"), "--use-kerberos=off", "//127.0.0.1/default"]);
         self.fixture.succeed(command.arg(format!("buckets/bucket/{path}")).args(more))
     }
@@ -180,14 +180,16 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
     assert!(site.smbcacls("windows", &[]).contains("S-1-5-21-9-9-9-1234"));
     for path in ["plain", "posix", "windows"] {
         let views = |site: &mut Site| {
-            (site.sh(&format!("getfacl -n {path}")), site.nfs_acl(path), site.smbcacls(path, &["--sddl"]))
+            (site.sh(&format!("getfacl -n {path}")), site.nfs_acl(path), site.smbcacls(path, &["--numeric"]))
         };
         let before = views(&mut site);
         site.sh(&format!(
             "getfacl -n {path} | setfacl --set-file=- {path}; chmod $(stat -c %a {path}) {path}"
         ));
         site.set_nfs_acl(path, before.1.clone()).unwrap();
-        site.smbcacls(path, &["--sddl", "--set", before.2.trim()]);
+        let mut write_back = Command::new("python3");
+        write_back.args(["-c", include_str!("write_back.py"), &site.fixture.port, "bob", PASSWORD]);
+        site.fixture.succeed(write_back.arg(format!(r"buckets\bucket\{path}")));
         assert_eq!(views(&mut site), before, "{path}");
     }
 }
