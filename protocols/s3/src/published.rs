@@ -151,6 +151,9 @@ impl<V: Vfs> Head<V> {
         }
         let way = self.way_to(location).await?.unwrap_or_default();
         let Some((&dir, above)) = way.split_last() else {
+            if location.path.split('/').any(|part| part == types::SNAPSHOTS_NAME) {
+                return refuse("a directory in a snapshot cannot be a bucket".into());
+            }
             return refuse("the directory has been removed".into());
         };
         if above.last().is_some() && above.last().copied() == self.existing_buckets().await? {
