@@ -178,7 +178,7 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
     let entries = "ACL:dan:DENIED/0/W,ACL:bob:ALLOWED/OI|CI/FULL,ACL:S-1-5-21-9-9-9-1234:ALLOWED/CI/READ";
     site.smbcacls("windows", &["--set", entries]);
     assert!(site.smbcacls("windows", &[]).contains("S-1-5-21-9-9-9-1234"));
-    for path in ["plain", "posix", "windows"] {
+    for (kind, path) in [("file", "plain"), ("dir", "posix"), ("dir", "windows")] {
         let views = |site: &mut Site| {
             (site.sh(&format!("getfacl -n {path}")), site.nfs_acl(path), site.smbcacls(path, &["--numeric"]))
         };
@@ -188,7 +188,8 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
         ));
         site.set_nfs_acl(path, before.1.clone()).unwrap();
         let mut write_back = Command::new("python3");
-        write_back.args(["-c", include_str!("write_back.py"), &site.fixture.port, "bob", PASSWORD]);
+        write_back.args(["-c", include_str!("write_back.py"), &site.fixture.port, "bob", PASSWORD, kind]);
+        write_back.env("PYTHONPATH", e2e::repository().join("target/python"));
         site.fixture.succeed(write_back.arg(format!(r"buckets\bucket\{path}")));
         assert_eq!(views(&mut site), before, "{path}");
     }

@@ -1,4 +1,4 @@
-"""Usage: write_back.py PORT USER PASSWORD PATH
+"""Usage: write_back.py PORT USER PASSWORD file|dir PATH
 
 Reads a file's security descriptor and sets it again, as Office does. smbcacls would sort the entries.
 """
@@ -16,12 +16,12 @@ SECURITY = 3
 OWNER_GROUP_DACL = 7
 READ_CONTROL_WRITE_DAC_WRITE_OWNER = 0xE0000
 
-port, user, password, path = sys.argv[1:]
+port, user, password, kind, path = sys.argv[1:]
 with smbclient.open_file(
     rf"\\127.0.0.1\default\{path}",
     mode="rb",
     buffering=0,
-    file_type=None,
+    file_type=kind,
     desired_access=READ_CONTROL_WRITE_DAC_WRITE_OWNER,
     port=int(port),
     username=user,
