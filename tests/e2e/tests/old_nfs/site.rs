@@ -15,7 +15,7 @@ pub(crate) fn enter() -> bool {
         return true;
     }
     let test = std::thread::current().name().unwrap().to_owned();
-    let mut command = Command::new("unshare");
+    let mut command = command("unshare");
     command
         .args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"))
         .args(["--net", "--mount"]);
@@ -32,10 +32,17 @@ pub(crate) fn enter() -> bool {
     false
 }
 
+/// A program that may be among root's, or among those that `packaging/prepare-tools` unpacks.
+pub(crate) fn command(program: &str) -> Command {
+    let (path, tools) = (std::env::var("PATH").unwrap(), e2e::repository().join("target/tools/bin"));
+    let mut command = Command::new(program);
+    command.env("PATH", format!("{path}:/usr/sbin:/sbin:{}", tools.display()));
+    command
+}
+
 /// The output of a script that succeeds.
 pub(crate) fn shell(script: &str) -> String {
-    let script = format!("PATH=$PATH:/usr/sbin:/sbin; {script}");
-    let output = Command::new("sh").args(["-ec", &script]).output().unwrap();
+    let output = command("sh").args(["-ec", script]).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{script}: {text}");
     text

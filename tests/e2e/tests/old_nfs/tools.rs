@@ -1,7 +1,6 @@
 //! libnfs, `showmount` and `rpcinfo`.
 
-use crate::site::{Site, VERSION3, enter, shell};
-use std::process::Command;
+use crate::site::{Site, VERSION3, command, enter, shell};
 
 #[test]
 fn libnfs_and_showmount_find_the_server_through_its_own_rpcbind() {
@@ -53,7 +52,7 @@ fn the_daemon_registers_with_a_running_rpcbind() {
         }
     }
     shell("mkdir /run/rpcbind");
-    let _rpcbind = Rpcbind(Command::new("/sbin/rpcbind").arg("-f").spawn().unwrap());
+    let _rpcbind = Rpcbind(command("rpcbind").arg("-f").spawn().unwrap());
     shell("timeout 60 sh -c 'until rpcinfo -p 127.0.0.1; do sleep 0.1; done'");
     // A killed daemon leaves its entries, here with another port.
     drop(Site::start("nfs.version3 = \"on\""));
