@@ -1,10 +1,10 @@
 // An administrator's first hour with a new daemon that has three drives and the protection 2+1.
 
 import assert from "node:assert/strict";
-import { execSync } from "node:child_process";
+import { execSync, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { mkdirSync, readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import {
@@ -89,6 +89,18 @@ async function share(page) {
   await button(page, "Copied").waitFor();
   const line = (await page.evaluate(() => navigator.clipboard.readText())).replace("USER", "ann");
   const env = { ...process.env, PASSWD: "ann's password" };
+  // It waits for commands until its input ends.
+  const idle = spawn(line, { env, shell: true, stdio: ["pipe", "ignore", "inherit"] });
+  try {
+    await visit(page, "Clients");
+    await row(page, "ann").waitFor();
+    await screenshot(page, "clients");
+    await button(page, "Disconnect").click();
+    await confirm(page);
+    await page.getByText("No client is connected").waitFor();
+  } finally {
+    idle.stdin.end();
+  }
   return (/** @type {string} */ commands, input = "") =>
     execSync(`${line} -E -c '${commands}'`, { env, input, maxBuffer: 1 << 26, stdio: "pipe" });
 }
@@ -226,7 +238,7 @@ async function failAndReplaceADrive(page) {
   await row(page, "Drive 1").getByRole("button", { name: "Fail" }).click();
   await confirm(page, { "Type “drive 1” to confirm": "drive 1" });
   await row(page, "Drive 1").getByText("Failed").waitFor();
-  await page.getByRole("region", { name: "Rebuilding" }).waitFor();
+  await page.getByText("The rebuild waits for a drive").waitFor();
   await screenshot(page, "drive-failed");
   await visit(page, "Alerts");
   await row(page, "Drive down").waitFor();
@@ -244,7 +256,16 @@ async function failAndReplaceADrive(page) {
   await page.locator("dl > div", { hasText: /Rebuilt since the start[\d.]+ MiB/ }).waitFor();
   await visit(page, "Alerts");
   await row(page, "Drive down").waitFor({ state: "detached" });
+  await visit(page, "Drives");
+  await button(page, "Add drive").click();
+  mkdirSync(`${data}-drive`);
+  await confirm(page, { Directory: `${data}-drive`, "Size in GiB (optional)": "0.25" });
+  await row(page, "Drive 3").getByText("Serving").waitFor();
+  await button(page, "Remove drive 3").click();
+  await confirm(page);
+  await row(page, "Drive 3").waitFor({ state: "detached" });
   await visit(page, "Events");
+  await row(page, "File rename").getByText("plans & #1").waitFor();
   await row(page, "Drive fail").waitFor();
 }
 

@@ -91,6 +91,9 @@ export function Drives() {
     useGet("/v1/disks", { seconds: 60 }),
   ];
   const disks = found.data?.disks ?? [];
+  const hasFailed = query.data?.drives.some((drive) => drive.state === "failed");
+  const isUnderprotected = status && status.failures_left.data < Number(status.layout?.protection.split("+")[1]);
+  const waitsForDrive = hasFailed && isUnderprotected && !status.layout?.work;
   const node: Column<Drive>[] = status?.cluster ? [["Node", (it) => it.node]] : [];
   const add = (
     <Action label="Add a disk" icon={Plus} submit="Format and add" run={addDisk}>
@@ -123,6 +126,7 @@ export function Drives() {
       actions={addDrive}
     >
       <DataMovement />
+      {waitsForDrive && <Notice tone="warning">The rebuild waits for a drive. Replace the one that has failed.</Notice>}
       {status?.drive_faults?.map((fault, n) => (
         <Notice key={n} tone={fault.repaired ? "info" : "warning"}>
           Drive {fault.drive}: {fault.reason} {fault.repaired && "(repaired)"}

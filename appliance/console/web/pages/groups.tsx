@@ -84,7 +84,7 @@ export function Groups({ users, freeId }: { users: User[]; freeId: number }) {
                   what={`group ${group.name}`}
                   run={() => call(api.DELETE("/v1/groups/{name}", { params: { path: { name: group.name } } }))}
                 >
-                  <p>Files keep the group id {group.gid}.</p>
+                  <p>Files and ACLs keep the group id {group.gid}, so do not give it to another group.</p>
                 </Remove>
               </>
             )}

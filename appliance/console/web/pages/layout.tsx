@@ -2,7 +2,7 @@
 
 import { ShieldCheck } from "lucide-react";
 import { api, call, useStatus } from "../api/client";
-import { bytes, duration } from "../text/format";
+import { bytes, duration, plural } from "../text/format";
 import { Card, Meter } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { Input, type Values } from "../ui/form";
@@ -54,7 +54,9 @@ export function Protection() {
     </Action>
   );
   const survivals =
-    counted?.flatMap((size, failures) => (size > 0 ? [`${bytes(size)} can lose ${failures} more`] : [])) ?? [];
+    counted?.flatMap((size, failures) =>
+      size > 0 ? [`${bytes(size)} survive ${failures === 0 ? "no further failure" : plural(failures, "failure")}`] : [],
+    ) ?? [];
   return (
     <Card title={`Protection ${protection}`} actions={change}>
       <p className="padded muted">

@@ -82,7 +82,10 @@ export function Maintenance() {
         danger
         run={restore}
       >
-        <Notice tone="warning">The settings in the backup replace the present ones. Files are not changed.</Notice>
+        <Notice tone="warning">
+          The settings in the backup replace the present ones. That brings back its passwords, yours included, and
+          tokens that were revoked since. Files are not changed.
+        </Notice>
         <Input label="Backup file" name="backup" type="file" accept=".json,application/json" />
         <TypeToConfirm word="restore" />
       </Action>
@@ -121,7 +124,8 @@ export function Maintenance() {
         actions={<LinkButton label="Download bundle" icon={Download} href="/v1/support-bundle" download />}
       >
         <p className="padded muted">
-          The state and recent events of this system, for a bug report. It holds no passwords, keys or file contents.
+          The state and recent events of this system, for a bug report. It holds names and addresses, but no passwords,
+          keys or file contents.
         </p>
       </Card>
     </Page>
