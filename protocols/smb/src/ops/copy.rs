@@ -61,8 +61,9 @@ pub(super) async fn copy_chunks<V: Vfs>(
     }
     let (key, chunks) = fsctl::decode_copy(&request.input)?;
     let source = call.server.copy_sources.lock().get(&key).and_then(Weak::upgrade);
-    let source =
-        source.filter(|source| source.ctx.cred.uid == call.ctx.cred.uid && !source.state.lock().closed);
+    // Another session may come from an address, or without the encryption, that the source's share refuses.
+    let is_own = |source: &Open| source.continuity.session().is_some_and(|own| own.id == call.session.id);
+    let source = source.filter(|source| is_own(source) && !source.state.lock().closed);
     let source = &*source.ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
     if chunks.len() > CHUNKS_MAX
         || chunks.iter().any(|chunk| !(1..=CHUNK_BYTES_MAX as u64).contains(&chunk.length))

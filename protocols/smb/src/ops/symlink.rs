@@ -71,6 +71,9 @@ pub(super) async fn set_reparse_point<V: Vfs>(
         FileKind::File if attr.size == 0 => {}
         _ => return Err(Status::IO_REPARSE_DATA_INVALID),
     }
+    if !super::stream::list(call, open.file, None).await?.is_empty() {
+        return Err(Status::IO_REPARSE_DATA_INVALID);
+    }
     let (dir, name) = (entry.dir, entry.name);
     call.vfs
         .remove_if(call.ctx, RemoveIf { dir, name: name.clone(), file: open.file })

@@ -17,6 +17,7 @@ from smbprotocol.change_notify import FileSystemWatcher
 from smbprotocol.connection import Connection, Dialects
 from smbprotocol.create_contexts import SMB2CreateContextRequest
 from smbprotocol.exceptions import SMBResponseException
+from smbprotocol.ioctl import SMB2IOCTLRequest, SMB2IOCTLResponse
 from smbprotocol.open import Open, SMB2QueryDirectoryRequest, SMB2SetInfoRequest
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
@@ -26,6 +27,8 @@ MOUNT = Path(MOUNT_AT)
 READ, WRITE, DELETE = 0x8000_0000, 0x4000_0000, 0x1_0000
 OPEN, OPEN_IF, DIRECTORY = 1, 3, 1
 DENIED, LOGON_FAILURE = 0xC000_0022, 0xC000_006D
+NOT_FOUND, REPARSE_DATA_INVALID = 0xC000_0034, 0xC000_0278
+SET_REPARSE_POINT, REQUEST_RESUME_KEY, COPYCHUNK = 0x9_00A4, 0x14_0078, 0x14_40F2
 ADDED, REMOVED, MODIFIED, RENAMED_FROM, RENAMED_TO = 1, 2, 3, 4, 5
 NAMES, LAST_WRITE = 0x3, 0x10
 # For the file-like interface of smbprotocol.
@@ -52,6 +55,15 @@ def create(tree, path, access=READ | WRITE, how=OPEN_IF, options=0):
 def exchange(tree, request):
     connection = tree.session.connection
     return connection.receive(connection.send(request, tree.session.session_id, tree.tree_connect_id))
+
+
+def control(handle, code, data):
+    request = SMB2IOCTLRequest()
+    request["ctl_code"], request["file_id"], request["buffer"] = code, handle.file_id, data
+    request["flags"], request["max_output_response"] = 1, 64
+    response = SMB2IOCTLResponse()
+    response.unpack(exchange(handle.tree_connect, request)["data"].get_value())
+    return response["buffer"].get_value()
 
 
 def unc(path, share="default"):
@@ -129,6 +141,12 @@ def copies_and_extended_attributes_reach_fuse():
     smbclient.copyfile(unc("source"), unc("copy"), **AS_ANN)
     (MOUNT / "source").write_bytes(b"changed")
     assert (MOUNT / "copy").read_bytes() == data
+    # The key of a source is good only in its own session.
+    source = create(connect(), "source")
+    chunk = control(source, REQUEST_RESUME_KEY, b"")[:24] + struct.pack("<I4xQQI4x", 1, 0, 0, 7)
+    control(create(source.tree_connect, "part"), COPYCHUNK, chunk)
+    with refused(NOT_FOUND):
+        control(create(connect(), "part"), COPYCHUNK, chunk)
 
     os.setxattr(MOUNT / "copy", "user.Colour", b"red")
     assert smbclient.getxattr(unc("copy"), "Colour", **AS_ANN) == b"red"
@@ -150,6 +168,12 @@ def links_are_the_same_as_for_fuse():
     with smbclient.open_file(unc(r"to-dir\link"), mode="rb", **AS_ANN) as file:
         assert file.read() == b"data"
     assert sorted(entry.name for entry in smbclient.scandir(unc("dir"), **AS_ANN) if entry.is_symlink()) == ["link"]
+    # A link replaces only a file that holds nothing.
+    tree, name = connect(), "dir".encode("utf-16-le")
+    create(tree, "empty:stream").close()
+    link = struct.pack("<IH2xHHHHI", 0xA000_000C, 12 + len(name), 0, len(name), 0, len(name), 1) + name
+    with refused(REPARSE_DATA_INVALID):
+        control(create(tree, "empty"), SET_REPARSE_POINT, link)
     smbclient.remove(unc(r"dir\link"), **AS_ANN)
     assert os.listdir(MOUNT / "dir") == ["file"]
 

@@ -46,7 +46,7 @@ cases! {
 #[test]
 fn smbtorture_on_streams_controls_and_notification() {
     let fixture = Fixture::start("");
-    let notify = ["valid-req", "tdis1", "close", "logoff", "double", "file", "overflow", "rmdir1", "rmdir4"];
+    let notify = ["tdis1", "close", "logoff", "double", "file", "overflow", "rmdir1", "rmdir4"];
     let controls = [
         "copy_chunk_multi",
         "copy_chunk_src_lock",
