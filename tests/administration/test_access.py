@@ -4,13 +4,14 @@ import hashlib
 import json
 import os
 import re
+import socket
 import ssl
 import subprocess
 import sys
 import tarfile
 import unittest
 
-from harness import PASSWORD, Case, bearer
+from harness import PASSWORD, Case, bearer, wait_for
 
 PUBLIC = {("get", "/v1/login"), ("post", "/v1/login"), ("post", "/v1/first-login")}
 READ_ONLY_CHANGES = {("post", "/v1/logout"), ("put", "/v1/session/password")}
@@ -72,6 +73,8 @@ class Access(Case):
         def create(headers):
             return daemon.request("POST", "/v1/filesystems", {"name": "a"}, headers).status
 
+        planted = session["Cookie"].split("=")[0] + "=planted; " + session["Cookie"]
+        daemon.request("GET", "/v1/session", headers={"Cookie": planted}).json()
         self.assertEqual(create({"Cookie": session["Cookie"]}), 403)
         self.assertEqual(create(session | {"Sec-Fetch-Site": "same-site"}), 403)
         self.assertEqual(create(session | {"Origin": f"http://127.0.0.1:{daemon.ports['admin.']}"}), 200)
@@ -94,6 +97,14 @@ class Access(Case):
         daemon.request("PUT", "/v1/session/password", change, session).json()
         self.assertEqual(daemon.request("GET", "/v1/session", headers=session).status, 403)
         daemon.login("ada", "another password").json()
+
+    def test_an_interrupted_file_change_is_logged(self):
+        daemon = self.daemon()
+        head = "PUT /v1/files/content?path=default/a HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\nExpect: 100-continue"
+        with socket.create_connection(("127.0.0.1", daemon.ports["admin."])) as connection:
+            connection.sendall(f"{head}\r\nAuthorization: {daemon.root()['Authorization']}\r\n\r\n".encode())
+            self.assertIn(b"100 Continue", connection.recv(100))
+        wait_for("the event", lambda: "path=default/a FAILED" in daemon.plexus("events"))
 
     def test_the_command_line_over_https(self):
         daemon = self.daemon()

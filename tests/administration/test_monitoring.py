@@ -3,18 +3,20 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 
 from harness import PASSWORD, REPOSITORY, Case, Smtp, Webhook, bearer, wait_for
 
 MONITORING = REPOSITORY / "packaging/monitoring"
 MIB = 1 << 20
+PROMTOOL = shutil.which("promtool") or REPOSITORY / "target/peers/prometheus/usr/bin/promtool"
 
 
 def metrics(daemon):
     """The samples by name and labels, after promtool has checked them."""
     text = daemon.request("GET", "/metrics").body.decode()
-    subprocess.run(["promtool", "check", "metrics"], input=text, text=True, check=True)
+    subprocess.run([PROMTOOL, "check", "metrics"], input=text, text=True, check=True)
     lines = (line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
     return {name: float(value) for name, value in lines}
 
@@ -54,10 +56,12 @@ class Monitoring(Case):
             [*smb, "-p", str(daemon.ports["smb."]), "-c", "put file; get file copy"], cwd=self.scratch, check=True
         )
         url = f"nfs://127.0.0.1/default/other?version=4&nfsport={daemon.ports['nfs.']}"
-        for ends in [["file", url], [url, "second-copy"]]:
+        # libnfs 4.0 cannot encode a larger WRITE of version 4.
+        (self.scratch / "small").write_bytes(b"x" * 3000)
+        for ends in [["small", url], [url, "second-copy"]]:
             subprocess.run(["nfs-cp", *ends], cwd=self.scratch, check=True)
         found = metrics(daemon)
-        for protocol, operation, size in [("s3", "put_object", 3 * MIB), ("smb", "write", MIB), ("nfs", "write", MIB)]:
+        for protocol, operation, size in [("s3", "put_object", 3 * MIB), ("smb", "write", MIB), ("nfs", "write", 3000)]:
             self.assertGreater(
                 found[f'plexus_operation_duration_seconds_count{{protocol="{protocol}",operation="{operation}"}}'], 0
             )
@@ -69,12 +73,12 @@ class Monitoring(Case):
         self.assertRegex(daemon.plexus("top"), r"PROTOCOL +OPS/S +READ +WRITE +LATENCY\nnfs ")
 
     def test_rules_and_dashboard(self):
-        subprocess.run(["promtool", "check", "rules", MONITORING / "plexus-rules.yml"], check=True)
+        subprocess.run([PROMTOOL, "check", "rules", MONITORING / "plexus-rules.yml"], check=True)
         panels = json.loads((MONITORING / "plexus-dashboard.json").read_text())["panels"]
         queries = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
         rules = [{"record": f"query{number}", "expr": query} for number, query in enumerate(queries)]
         (self.scratch / "queries.yml").write_text(json.dumps({"groups": [{"name": "queries", "rules": rules}]}))
-        subprocess.run(["promtool", "check", "rules", self.scratch / "queries.yml"], check=True)
+        subprocess.run([PROMTOOL, "check", "rules", self.scratch / "queries.yml"], check=True)
         used = re.findall(r"plexus_\w+", " ".join(queries) + (MONITORING / "plexus-rules.yml").read_text())
         assert_documented(used)
 
@@ -196,6 +200,7 @@ class Cluster(Case):
             wait_for("node_down", lambda node=node: {"node_down", "degraded"} <= node.alerts())
         nodes[0].kill()
         wait_for("no_owner", lambda: ("raised", "no_owner", None) in posts)
+        wait_for("the second node_down", lambda: posts.count(("raised", "node_down", None)) > 1)
         nodes[1].login("ada").json()
         self.assertEqual(posts.count(("raised", "node_down", None)), 2, "once for each node")
         for node in [owner, nodes[0]]:

@@ -13,6 +13,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A change that is authenticated by the cookie must carry this header, which a page of another origin cannot set.
 const REQUEST_HEADER: &str = "x-plexus-request";
+/// Session cookies of one request that are tried.
+const COOKIES_MAX: usize = 8;
 
 /// The daemon's administrators and its event log.
 pub trait Gate: Send + Sync + 'static {
@@ -131,8 +133,11 @@ impl Guard {
     fn by_cookie(&self, request: &Parts, port: u16) -> Option<Session> {
         let (gate, prefix) = (self.gate.as_ref()?, cookie_prefix(port));
         let lines = request.headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
-        let secret = lines.flat_map(|line| line.split(';')).find_map(|it| it.trim().strip_prefix(&prefix))?;
-        Some(Session { cookie: Some(secret.to_owned()), ..gate.session(secret)? })
+        // A page on another port of this host, such as an S3 object, can add a cookie of the same name.
+        let secrets = lines.flat_map(|line| line.split(';')).filter_map(|it| it.trim().strip_prefix(&prefix));
+        let session =
+            |secret: &str| Some(Session { cookie: Some(secret.to_owned()), ..gate.session(secret)? });
+        secrets.take(COOKIES_MAX).find_map(session)
     }
 
     pub(crate) async fn record(

@@ -40,7 +40,7 @@ fn type_of(schema: &Value) -> String {
 }
 
 fn generated() -> Result<String, std::fmt::Error> {
-    let document = crate::openapi();
+    let document = crate::complete_openapi();
     let mut page = "\n## Routes\n\n| request | least role | input | reply | meaning |\n| --- | --- | --- | --- | --- |\n".to_owned();
     let json = |message: &Value| message["content"].get("application/json").map(|it| type_of(&it["schema"]));
     for (path, item) in entries(&document["paths"]) {
@@ -53,7 +53,9 @@ fn generated() -> Result<String, std::fmt::Error> {
                 )
             });
             let input = query.chain(json(&operation["requestBody"])).collect::<Vec<_>>().join(", ");
-            let reply = json(&operation["responses"]["200"]).unwrap_or("a file".to_owned());
+            let success = &operation["responses"]["200"];
+            let other = if success["content"].is_null() { "null" } else { "a file" };
+            let reply = json(success).unwrap_or(other.to_owned());
             let (verb, role, summary) =
                 (verb.to_uppercase(), text(&operation["x-role"]), text(&operation["summary"]));
             writeln!(page, "| `{verb} {path}` | {role} | {input} | {reply} | {summary} |")?;
@@ -90,7 +92,7 @@ fn the_reference_page_is_current() {
 
 #[test]
 fn the_table_and_its_document_are_consistent() {
-    let document = crate::openapi();
+    let document = crate::complete_openapi();
     for part in document.to_string().split("#/components/schemas/").skip(1) {
         let name = part.split('"').next().unwrap();
         assert!(document["components"]["schemas"][name].is_object(), "{name} is not defined");

@@ -77,12 +77,20 @@ async fn guarded(State((guard, access)): State<(Guard, Access)>, request: Reques
     let (peer, actor) = (Peer::of(&parts), caller.as_ref().map(|it| it.name.clone()).unwrap_or_default());
     let action = shortened(&format!("{} {}", parts.method, parts.uri.path()));
     let query = shortened(parts.uri.query().unwrap_or_default());
-    let response = CALLER.scope(caller, next.run(Request::from_parts(parts, body))).await;
-    if is_change {
+    let served = CALLER.scope(caller, next.run(Request::from_parts(parts, body)));
+    if !is_change {
+        return served.await;
+    }
+    // A task of its own, so that the change is finished and logged even if the client disconnects.
+    let change = tokio::spawn(async move {
+        let response = served.await;
         let error = (!response.status().is_success()).then(|| response.status().to_string());
         guard.record(&actor, peer, &action, query, error).await;
-    }
-    response
+        response
+    });
+    change
+        .await
+        .unwrap_or_else(|error| ControlError::new(ErrorKind::Failed, error.to_string()).into_response())
 }
 
 async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: Request) -> Response {

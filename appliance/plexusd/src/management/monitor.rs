@@ -157,14 +157,16 @@ fn local_alerts(state: &State) -> Vec<Alert> {
 struct Monitor {
     front: Front,
     rules: StorageRules,
-    last_owner: Instant,
+    /// When a check first found the cluster without an owner.
+    ownerless_since: Option<Instant>,
     last_status: Instant,
 }
 
 /// Checks until the task is aborted.
 pub(super) async fn run(front: Front) {
     let (state, now) = (front.state.clone(), Instant::now());
-    let mut monitor = Monitor { front, rules: StorageRules::default(), last_owner: now, last_status: now };
+    let mut monitor =
+        Monitor { front, rules: StorageRules::default(), ownerless_since: None, last_status: now };
     loop {
         sleep(PAUSE_MIN).await;
         drop(state.logins.keep_first_password());
@@ -185,7 +187,9 @@ impl Monitor {
             let (node, topology, owner) = (&peers.node, peers.node.topology(), peers.node.owner());
             (own_id, has_owner) = (node.id(), owner.is_some());
             if has_owner || topology.layout.is_none() {
-                self.last_owner = Instant::now();
+                self.ownerless_since = None;
+            } else {
+                self.ownerless_since.get_or_insert_with(Instant::now);
             }
             let members: Vec<u32> = topology.members().map(|member| member.id).collect();
             if let Some(reporter) = reporter(node).filter(|id| *id != own_id) {
@@ -222,7 +226,7 @@ impl Monitor {
                 findings.availability.extend(conditions::owner(seen(
                     "no_owner",
                     "cluster",
-                    self.last_owner.elapsed(),
+                    self.ownerless_since.map_or(Duration::ZERO, |since| since.elapsed()),
                 )));
             }
         }
