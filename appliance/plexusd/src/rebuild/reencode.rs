@@ -162,6 +162,10 @@ async fn rewrite(
     purpose: Purpose,
 ) -> Result<Option<StripePlace>, Failure> {
     let old = stripe_place(stripe)?;
+    // Its page may have been read long ago, and reading a freed stripe would count as damage.
+    if files.live_group(old.stripe).await? != Some(old.group) {
+        return Ok(None);
+    }
     let new = match store.reencode(purpose, &old).await {
         Ok(new) => new,
         Err(_) if files.live_stripes(fs, old.stripe, 1).await?.first() != Some(&stripe) => return Ok(None),
