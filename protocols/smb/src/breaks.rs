@@ -159,7 +159,9 @@ async fn notify<V: Vfs>(
             let body =
                 continuity::oplock_break(HandleId { persistent: id, volatile: id }, oplock_level(sent.to));
             head.session_id = session.id;
-            (connection, body, Some(session).filter(|session| session.encryption_required))
+            let share = server.config.shares.get(&open.continuity.origin()?.share);
+            let encrypts = session.encryption_required || share.is_some_and(|it| it.options.require_encryption);
+            (connection, body, encrypts.then_some(session))
         }
         CacheKey::Lease { client, key } => {
             // Anybody can claim a client's GUID, so the connection must also be of one of the lease's users.

@@ -184,10 +184,11 @@ async fn restore_filesystem<V: Vfs>(server: &Server<V>, filesystem: &str) -> FsR
                 match vfs.read(&ctx, Read { file: entry.attr.file, open: None, offset: 0, length }).await {
                     // A handle of this run, which has been closed since.
                     Err(FsError::Stale) => continue,
+                    Err(FsError::Io) => Bytes::new(),
                     read => read?.data,
                 };
             let Some(record) = Record::decode(&data) else {
-                tracing::warn!(name = %entry.name, "the record of a persistent SMB handle has an unknown format: ignored");
+                tracing::warn!(name = %entry.name, "the record of a persistent SMB handle is unreadable or of an unknown format: ignored");
                 continue;
             };
             match resume(server, (dir, id), record).await {
@@ -195,7 +196,9 @@ async fn restore_filesystem<V: Vfs>(server: &Server<V>, filesystem: &str) -> FsR
                     tracing::warn!(%error, "a persistent SMB handle is lost: another client has taken its file");
                     remove(server, dir, entry.name).await;
                 }
-                resumed => resumed?,
+                Err(error @ (FsError::Grace | FsError::Delay | FsError::Uncertain)) => return Err(error),
+                Err(error) => tracing::error!(%error, "a persistent SMB handle cannot be restored"),
+                Ok(()) => {}
             }
         }
         if page.end {

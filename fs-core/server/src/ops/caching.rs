@@ -8,7 +8,7 @@ use locking::{CacheConflict, Locks, OpenKey};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::Instant;
-use types::{FileId, FsError};
+use types::{FileId, FileKind, FsError};
 use vfs::{CacheGuard, CacheKey, CacheUse, ClientId, Ctx, OpenId, PollBreaks, PollBreaksReply};
 
 /// How long a poll waits. Heads take a much longer silence for the loss of the owner.
@@ -129,6 +129,13 @@ pub(crate) async fn break_caching<S: Shards, D: Stripes>(
     if used == CacheUse::Move && !is_smb {
         let attempt = |_| std::future::ready(Ok(Attempt::from(fe.0.locks.break_handles_below(file))));
         Box::pin(after_breaks(fe, ctx, attempt)).await?;
+    }
+    // The entries of a file are its streams, which have leases of their own.
+    if matches!(used, CacheUse::Entries(..))
+        && fe.0.locks.read(file, Locks::is_cached)
+        && Box::pin(fe.inode(file)).await.is_ok_and(|inode| inode.kind != FileKind::Directory)
+    {
+        return Ok(None);
     }
     let conflict = match (used, is_smb) {
         (CacheUse::Move, true) => CacheConflict::Listing(None),

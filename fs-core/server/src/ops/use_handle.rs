@@ -38,7 +38,9 @@ pub(crate) async fn use_handle<S: Shards, D: Stripes>(
     if state.name.as_ref().is_some_and(|name| name.deleter.is_some()) {
         fe.0.watches.deleted(file);
     }
-    if let (Some(spared), Some(name)) = (writer, &state.name) {
+    if let (Some(spared), Some(name)) = (writer, &state.name)
+        && fe.0.locks.breaks(|breaks| breaks.directories.contains(&name.entry.dir))
+    {
         // The directory's listing has the size and the times.
         fe.0.locks.break_caching(name.entry.dir, CacheConflict::Listing(spared));
     }

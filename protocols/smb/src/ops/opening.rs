@@ -260,7 +260,8 @@ async fn register<V: Vfs>(
     }
     let is_persistent = wishes.durable_v2.is_some_and(|durable| durable.persistent)
         && persistent::is_available(call)
-        && open.extra.base.is_none();
+        && open.extra.base.is_none()
+        && open.file.fs.is_live();
     let survival = if is_persistent {
         Some(Survival::Persistent(persistent::directory(call.server, open.file.fs).await?))
     } else {
