@@ -1,7 +1,9 @@
 //! Samba's smbtorture. Exactly the tests in `known-failures/smbtorture` fail.
 
-use crate::fixture::{Fixture, text};
+use crate::fixture::{Fixture, PASSWORD, text};
+use e2e::Mount;
 use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -78,14 +80,16 @@ fn channels_and_reauthentication() {
 
 /// Runs one test on a new share. Returns its outcome and its output.
 fn run_alone(fixture: &Fixture, share: &str, test: &str) -> (&'static str, String) {
-    fixture.succeed(fixture.samba("smbclient").args([
-        "//127.0.0.1/default",
-        "-c",
-        &format!("mkdir {share}"),
-    ]));
+    // Not as the superuser, whom no ACL binds.
+    let as_user = |tool| {
+        let mut command = fixture.samba(tool);
+        command.args(["-U", &format!("bob%{PASSWORD}")]);
+        command
+    };
+    fixture.succeed(as_user("smbclient").args(["//127.0.0.1/default", "-c", &format!("mkdir {share}")]));
     let set = ["share", "set", share, "--filesystem", "default", "--path", share];
     assert!(fixture.daemon.plexus(&set).unwrap().status.success());
-    let torture = fixture.samba("smbtorture");
+    let torture = as_user("smbtorture");
     let mut limited = Command::new("timeout");
     limited
         .current_dir(fixture.scratch.path())
@@ -101,11 +105,20 @@ fn run_alone(fixture: &Fixture, share: &str, test: &str) -> (&'static str, Strin
 #[ignore = "takes about a quarter of an hour; run by the twentieth part of test-full"]
 fn all_tests() {
     let fixture = Fixture::with_drive("", "2G");
+    let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
+    std::fs::set_permissions(&mount.at, std::fs::Permissions::from_mode(0o777)).unwrap();
+    mount.unmount().unwrap();
+    let hiding = ["share", "set", "hideunread", "--filesystem", "default", "--access-based-enumeration"];
+    assert!(fixture.daemon.plexus(&hiding).unwrap().status.success());
     let known: BTreeSet<&str> = KNOWN_FAILURES.lines().filter_map(|line| line.split(' ').next()).collect();
     let (queue, outcomes) = (Mutex::new(ALL_TESTS.lines().enumerate()), Mutex::new(Vec::new()));
     let next = || queue.lock().unwrap().next();
     let work = || {
         while let Some((number, test)) = next() {
+            // It ignores the port that it is given, and would connect to whatever serves port 445 here.
+            if test == "multichannel.bugs.bug_15346" {
+                continue;
+            }
             let attempt = |turn: usize| run_alone(&fixture, &format!("t{number}-{turn}"), test);
             let mut outcome = attempt(0);
             for turn in 1..TRIES {
