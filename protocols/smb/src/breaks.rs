@@ -160,7 +160,8 @@ async fn notify<V: Vfs>(
                 continuity::oplock_break(HandleId { persistent: id, volatile: id }, oplock_level(sent.to));
             head.session_id = session.id;
             let share = server.config.shares.get(&open.continuity.origin()?.share);
-            let encrypts = session.encryption_required || share.is_some_and(|it| it.options.require_encryption);
+            let encrypts =
+                session.encryption_required || share.is_some_and(|it| it.options.require_encryption);
             (connection, body, encrypts.then_some(session))
         }
         CacheKey::Lease { client, key } => {

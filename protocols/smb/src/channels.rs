@@ -6,6 +6,7 @@ use crate::crypto::Suite;
 use crate::server::Server;
 use crate::session::Session;
 use smb_wire::negotiate::{Dialect, SigningAlgorithm};
+use smb_wire::request::HandleId;
 use smb_wire::{SmbResult, Status, continuity};
 use std::sync::{Arc, Weak};
 use vfs::Vfs;
@@ -64,7 +65,15 @@ pub(crate) fn check_binding<V: Vfs>(server: &Server<V>, session: &Session, suite
 
 /// FSCTL_QUERY_NETWORK_INTERFACE_INFO. Names only the address that the client has reached: another one may belong
 /// to another server of this node, or move to another node.
-pub(crate) fn interfaces<V>(call: &Call<'_, V>) -> SmbResult<Vec<u8>> {
+pub(crate) fn interfaces<V>(call: &Call<'_, V>, id: HandleId, output_max: usize) -> SmbResult<Vec<u8>> {
     let local = call.connection.local.filter(|_| call.connection.dialect() >= Dialect::Smb300);
-    Ok(continuity::network_interface(local.ok_or(Status::NOT_SUPPORTED)?.ip(), NOMINAL_BITS_PER_SECOND))
+    let output =
+        continuity::network_interface(local.ok_or(Status::NOT_SUPPORTED)?.ip(), NOMINAL_BITS_PER_SECOND);
+    if id != HandleId::NONE {
+        Err(Status::INVALID_PARAMETER)
+    } else if output.len() > output_max {
+        Err(Status::BUFFER_TOO_SMALL)
+    } else {
+        Ok(output)
+    }
 }

@@ -26,7 +26,9 @@ pub(super) async fn ioctl<V: vfs::Vfs>(
             (Status::SUCCESS, output)
         }
         fsctl::DFS_GET_REFERRALS | fsctl::DFS_GET_REFERRALS_EX => return Err(Status::FS_DRIVER_REQUIRED),
-        fsctl::QUERY_NETWORK_INTERFACE_INFO => (Status::SUCCESS, crate::channels::interfaces(call)?),
+        fsctl::QUERY_NETWORK_INTERFACE_INFO => {
+            (Status::SUCCESS, crate::channels::interfaces(call, id, request.output_max)?)
+        }
         smb_wire::continuity::FSCTL_REQUEST_RESILIENCY => {
             (Status::SUCCESS, super::reconnect::make_resilient(call, id, &request.input)?)
         }
