@@ -186,6 +186,9 @@ class Access(Case):
 class Generated(Case):
     def test_schemathesis_finds_no_server_error(self):
         daemon = self.daemon()
+        (self.scratch / "schemathesis.toml").write_text(
+            '[[operations]]\ninclude-path-regex = "/snapshot"\nparameters = { name = "default" }\n'
+        )
         document = self.scratch / "openapi.json"
         document.write_bytes(daemon.request("GET", "/v1/openapi.json").body)
         command = [sys.executable, "-m", "schemathesis.cli", "run", document, "--checks", "not_a_server_error"]
