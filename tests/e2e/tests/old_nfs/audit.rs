@@ -54,7 +54,8 @@ fn each_change_and_refusal_of_each_protocol_gives_one_record() {
     let own = client.create(&dir, "two\nlines\"", 0o400).unwrap().object.unwrap();
     assert_eq!([client.write(&own), client.write(&own), client.write(&old)], [Ok(()), Ok(()), Err(13)]);
     client.nfs::<()>(Args::Remove(at(&dir, "old"))).unwrap();
-    shell(&format!("nfs-cp {source} 'nfs://127.0.0.1/default/four?version=4'"));
+    // libnfs 4.0.0 cannot write more than 4 KiB with version 4.
+    shell(&format!("echo x >{source}.small; nfs-cp {source}.small 'nfs://127.0.0.1/default/four?version=4'"));
     let smb = format!("put {source} dir/a; rename dir/a dir/b; del dir/b; mkdir denied");
     shell(&format!("smbclient //127.0.0.1/default -U alice%secret-word -c '{smb}' || true"));
     let (url, secret) = (format!("http://{}/bucket", site.daemon.s3()), key.secret_key.unwrap());
