@@ -115,6 +115,9 @@ pub(crate) struct Formatted {
 impl Inventory {
     /// Without `data`, no disk counts as a drive.
     pub(crate) async fn take(data: Option<&Path>, smart: bool) -> Result<Inventory, ControlError> {
+        // Each listing runs programs as root for every disk.
+        static LISTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _listing = LISTING.lock().await;
         Ok(Inventory {
             devices: Request::List { smart }.call().await?,
             links: data.map(links).unwrap_or_default(),

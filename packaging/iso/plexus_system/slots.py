@@ -105,10 +105,12 @@ def format_slot(layout: Layout, name: str) -> Path:
 def fill(root: Path, medium: Path, layout: Layout, name: str) -> None:
     """Unpacks the system into a mounted slot."""
     run("unsquashfs", "-quiet", "-no-progress", "-force", "-dest", root, medium / IMAGE)
+    # After the default of 90 s, a slow machine would stop in emergency mode.
+    patient = "x-systemd.device-timeout=15min"
     lines = [
         f"UUID={layout.slot(name)} / ext4 errors=remount-ro 0 1",
-        f"PARTUUID={layout.boot} {BOOT} vfat umask=0077 0 2",
-        f"PARTUUID={layout.state} /state ext4 noatime 0 2",
+        f"PARTUUID={layout.boot} {BOOT} vfat umask=0077,nofail,{patient} 0 2",
+        f"PARTUUID={layout.state} /state ext4 noatime,{patient} 0 2",
         *(f"/state/{path} /{path} none bind 0 0" for path in SHARED),
     ]
     write(root / "etc/fstab", "\n".join(lines) + "\n")

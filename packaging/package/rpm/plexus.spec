@@ -63,3 +63,4 @@ fi
 %license /usr/share/doc/plexus/copyright
 %doc /usr/share/doc/plexus/limits.conf
 %doc /usr/share/doc/plexus/packages.md
+%doc /usr/share/doc/plexus/plexus-*

@@ -45,7 +45,8 @@ impl<C: Control> Node<C> {
 
     async fn replace(&self, ReplaceDisk { drive: id, disk, erase }: ReplaceDisk) -> Result<(), ControlError> {
         let _formatting = self.formatting.lock().await;
-        let drive = self.control.drives().await?.drives.into_iter().find(|drive| drive.id == id);
+        let drives = self.control.drives().await?.drives;
+        let drive = drives.iter().find(|drive| drive.id == id);
         let drive =
             drive.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no drive {id}")))?;
         let number = id.checked_sub(self.first_drive).and_then(|number| u16::try_from(number).ok());
@@ -58,13 +59,12 @@ impl<C: Control> Node<C> {
         }
         let inventory = Inventory::take(Some(&self.data), false).await?;
         let chosen = inventory.choose(&[disk], erase.as_slice(), Some(number))?;
-        if let Some(small) = chosen.iter().find(|device| super::drive_bytes(device.bytes) < drive.size) {
-            return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(drive.size))));
-        }
-        // This refuses if the data need the old disk, before that is erased or forgotten.
-        match self.control.drive_fail(id).await {
-            Err(error) if !error.message.contains("out of service already") => return Err(error),
-            _ => {}
+        // A cluster may not know the size of a missing drive.
+        let sizes = drives.iter().filter(|other| other.node == drive.node).map(|other| other.size);
+        let size =
+            if drive.size > 0 { drive.size } else { sizes.filter(|size| *size > 0).min().unwrap_or(0) };
+        if let Some(small) = chosen.iter().find(|device| super::drive_bytes(device.bytes) < size) {
+            return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(size))));
         }
         let path = self.data.join(format!("drive-{number}"));
         if path.exists() && !path.is_symlink() && std::fs::remove_dir(&path).is_err() {
@@ -72,6 +72,11 @@ impl<C: Control> Node<C> {
                 "{} is a directory with contents; unmount or remove it",
                 path.display()
             )));
+        }
+        // This refuses if the data need the old disk, before that is erased or forgotten.
+        match self.control.drive_fail(id).await {
+            Err(error) if !error.message.contains("out of service already") => return Err(error),
+            _ => {}
         }
         for disk in inventory.format(&chosen).await? {
             link(&self.data, number, &disk.uuid)

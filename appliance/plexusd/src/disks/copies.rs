@@ -145,7 +145,7 @@ pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
         uuids.iter().filter_map(|uuid| Some((uuid, State::read(uuid)?))).collect();
     let newest = copies.values().max_by_key(|state| state.generation);
     let State { links, files, .. } =
-        newest.ok_or("no disk of this set holds a state that this release can read")?;
+        newest.ok_or("no disk of this set holds a readable state; a newer release may have written it")?;
     // A disk that left long ago has an old copy, which the disks that stayed would contradict.
     let present = links.values().filter(|uuid| copies.contains_key(uuid)).count();
     if present * 2 <= links.len() {
