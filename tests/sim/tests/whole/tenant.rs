@@ -84,7 +84,7 @@ impl Tenant {
                 assert!(!force && number == self.opens.len(), "{number} opens");
                 Ok(())
             }
-            Err(RemoveError::Retained) => Err(FsError::NotPermitted),
+            Err(RemoveError::Retained | RemoveError::LockedSnapshot) => Err(FsError::NotPermitted),
             Err(RemoveError::Fs(error)) => Err(error),
         }
     }
