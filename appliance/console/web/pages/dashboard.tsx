@@ -53,7 +53,8 @@ function Tiles({ status }: { status: Status }) {
       <a className="card tile" href={link("drives")}>
         <h2>Drives serving</h2>
         <strong>
-          {count(drives?.filter((drive) => drive.state === "serving").length)} of {count(drives?.length)}
+          {count(drives?.filter((drive) => drive.state !== "failed" && drive.state !== "missing").length)} of{" "}
+          {count(drives?.length)}
         </strong>
         <small>
           {cluster ? `${cluster.nodes_up} of ${cluster.nodes} nodes up` : "Single server"}

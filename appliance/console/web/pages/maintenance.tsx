@@ -99,10 +99,7 @@ export function Maintenance() {
   );
   const fsck = (
     <Action label="Run a check" icon={ScanSearch} submit="Start" run={check}>
-      <p>
-        The check reads all metadata while clients keep working. With many files it takes a long time; leave this dialog
-        open for the result.
-      </p>
+      <p>The check reads all metadata while clients keep working. With many files it takes a long time.</p>
     </Action>
   );
   return (

@@ -3,9 +3,9 @@
 
 import { CircleCheck, Trash2, X } from "lucide-react";
 import { useEffect, useRef, type ReactElement, type ReactNode } from "react";
-import { refresh, useIsAdmin } from "../api/client";
+import { messageOf, refresh, useIsAdmin } from "../api/client";
 import { createStore } from "../store";
-import { Button, type ButtonLook } from "./basics";
+import { Button, Notice, type ButtonLook } from "./basics";
 import { Form, type Values } from "./form";
 
 const dialog = createStore<{ id: number; title: string; body: ReactNode } | null>(null);
@@ -45,7 +45,12 @@ export function showForm({ title, run, ...form }: FormDialog) {
   const id = ++dialogs;
   async function send(values: Values) {
     // A failure of several steps may have changed something too.
-    const result = await run(values).finally(() => void refresh());
+    const running = run(values).finally(() => void refresh());
+    running.catch((error) => {
+      // The form shows its own error, unless it was closed meanwhile.
+      if (dialog.get()?.id !== id) showDialog(title, <Notice tone="critical">{messageOf(error)}</Notice>);
+    });
+    const result = await running;
     if (typeof result !== "string") return showDialog(title, result);
     if (dialog.get()?.id === id) closeDialog();
     showToast(result);

@@ -76,7 +76,8 @@ export function Form({ submit, danger, run, buttons, children }: FormProps) {
       {children}
       {error && <Notice tone="critical">{error}</Notice>}
       <footer className="actions">
-        {buttons}
+        {/* A request that is under way cannot be cancelled. */}
+        {!busy && buttons}
         <Button type="submit" label={submit} look={danger ? "danger" : "primary"} aria-disabled={busy} />
       </footer>
     </form>
@@ -137,7 +138,7 @@ export function Select({
 }: Labelled & { options: [string, string][] } & ComponentProps<"select">) {
   const control = (ids: object) => (
     // The key applies the default value again when options arrive late.
-    <select key={options.length} {...ids} {...rest}>
+    <select key={options.map(([value]) => value).join()} {...ids} {...rest}>
       {options.map(([value, text]) => (
         <option key={value} value={value}>
           {text}
@@ -162,6 +163,8 @@ export function Check({ label, hint, type = "checkbox", ...rest }: Labelled & Co
 
 export function FilesystemSelect({ defaultValue }: { defaultValue?: string }) {
   const names = useGet("/v1/filesystems").data?.filesystems.map((it) => it.name) ?? [];
+  // A setting whose filesystem is gone must not move to another one unnoticed.
+  if (defaultValue && !names.includes(defaultValue)) names.unshift(defaultValue);
   const options = names.map((name): [string, string] => [name, name]);
   return <Select label="Filesystem" name="filesystem" required defaultValue={defaultValue} options={options} />;
 }
