@@ -38,7 +38,7 @@ locks() {
   chmod 666 /tmp/3/file
   mkdir /tmp/smb
   modprobe -a cifs nls_utf8 cmac hmac sha512 gcm ccm ctr ecb
-  mount -i -t cifs -o "ip=$HOST,iocharset=utf8,user=alice,pass=secret-word,vers=3.0,cache=none" "//$HOST/default" /tmp/smb || fail "mount SMB"
+  mount -i -t cifs -o "ip=$HOST,iocharset=utf8,username=alice,password=secret-word,vers=3.1.1,cache=none" "//$HOST/default" /tmp/smb || fail "mount SMB"
   for holder in 3 4.0 4.1 smb; do
     exec 9<>/tmp/$holder/file
     hold 9
