@@ -22,8 +22,9 @@ attach() { # NAME VERSION SERVER
 }
 
 is_locked() {
-  flock --nonblock --conflict-exit-code 9 8 8<>"$1"
-  [ $? = 9 ] || fail "$1 is not locked"
+  said=$(flock --nonblock --conflict-exit-code 9 8 8<>"$1" 2>&1)
+  # cifs reports a conflict as EACCES.
+  [[ $? = 9 || ($1 = /tmp/smb/* && $said = flock:*"Permission denied") ]] || fail "$1 is not locked: $said"
 }
 
 # Waits out a grace period, in which the kernel retries by itself.
