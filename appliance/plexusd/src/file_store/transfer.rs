@@ -230,7 +230,15 @@ impl<V: Vfs> FileWriter for FileUpload<V> {
             keep: None,
             retention: Retention::default(),
         };
-        let reply = vfs.put(&ctx, put).await.map_err(|error| self.error(error))?;
-        Ok(entry(self.path.name(), &reply.attr))
+        let mut attr = vfs.put(&ctx, put).await.map_err(|error| self.error(error))?.attr;
+        if self.set.mtime.is_some() {
+            // Put has set the modification time to now. It stays so if a client has changed the file since.
+            let set = SetAttr { mtime: self.set.mtime, ..SetAttr::default() };
+            let change = SetAttrOf { file, open: None, set, if_ctime: Some(attr.ctime) };
+            if let Ok(changed) = vfs.setattr(&ctx, change).await {
+                attr = changed.attr;
+            }
+        }
+        Ok(entry(self.path.name(), &attr))
     }
 }

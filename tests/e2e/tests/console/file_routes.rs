@@ -134,6 +134,7 @@ fn a_file_is_restored_from_a_snapshot_with_its_holes(routes: &Routes, root: &Pat
     let file = fs::File::create(root.join("sparse")).unwrap();
     file.write_all_at(b"middle", 5 << 20).unwrap();
     file.set_len(16 << 20).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000)).unwrap();
     file.sync_all().unwrap();
     let (content, before) = (fs::read(root.join("sparse")).unwrap(), file.metadata().unwrap());
     drop(file);
