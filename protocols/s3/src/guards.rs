@@ -11,8 +11,6 @@ use vfs::{Retain, SetGuard, Vfs};
 
 /// A guard is set for this much longer than is needed, so that objects with a growing time do not each set it anew.
 const AHEAD: i64 = 86_400;
-/// Directories whose guards are remembered.
-const KNOWN_MAX: usize = 16_384;
 
 impl<V: Vfs> Head<V> {
     /// Retains a file from now on, after the way to it, whatever governance says; `false` when it is retained in another
@@ -81,32 +79,19 @@ impl<V: Vfs> Head<V> {
         Ok(())
     }
 
-    /// Guards a directory at least like this.
+    /// Guards a directory at least like this. Guards are not cached: another head or a restore may remove one.
     pub(crate) async fn guard(&self, dir: FileId, needed: Guard) -> S3Result<()> {
-        let enough = |guard: &Guard| guard.until >= needed.until && (guard.itself || !needed.itself);
-        if self.0.guards.lock().get(&dir).is_some_and(enough) {
-            return Ok(());
-        }
         let root = self.files(Cred::root());
-        let mut guard = root.kept(dir).await.map_err(from_fs)?.guard;
-        if !enough(&guard) {
-            guard = guard.with(Guard { until: needed.until.saturating_add(AHEAD), ..needed });
-            self.set_guard(dir, Some(guard)).await?;
-        }
-        if self.is_clustered() {
+        let guard = root.kept(dir).await.map_err(from_fs)?.guard;
+        if guard.until >= needed.until && (guard.itself || !needed.itself) {
             return Ok(());
         }
-        let mut known = self.0.guards.lock();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        known.insert(dir, guard);
-        Ok(())
+        let guard = guard.with(Guard { until: needed.until.saturating_add(AHEAD), ..needed });
+        self.set_guard(dir, Some(guard)).await
     }
 
     /// Sets a guard, or takes it away.
     pub(crate) async fn set_guard(&self, dir: FileId, guard: Option<Guard>) -> S3Result<()> {
-        self.0.guards.lock().remove(&dir);
         let root = self.files(Cred::root());
         root.vfs.set_guard(&root.ctx, SetGuard { dir, guard }).await.map_err(from_fs)?;
         Ok(())

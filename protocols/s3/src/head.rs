@@ -11,10 +11,9 @@ use env::{Clock, Random};
 use parking_lot::Mutex;
 use s3s::auth::Credentials;
 use s3s::{S3Result, s3_error};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use types::{Cred, FileId, Guard, Time};
+use types::{Cred, FileId, Time};
 use vfs::{ClientId, Vfs};
 
 /// What an administrator decides.
@@ -76,8 +75,6 @@ pub(crate) struct Inner<V: Vfs> {
     pub(crate) hasher: Hasher,
     /// The way from the root to the directory that buckets are in, once it was found.
     pub(crate) buckets: Mutex<Vec<FileId>>,
-    /// Guards that directories are known to have at least. Empty in a cluster, where another head may remove one.
-    pub(crate) guards: Mutex<HashMap<FileId, Guard>>,
     /// Parts of uploads on their way to one object.
     pub(crate) joining: Joining<V>,
     pub(crate) locks: KeyLocks,

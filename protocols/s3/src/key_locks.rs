@@ -131,7 +131,11 @@ impl<V: Vfs> Head<V> {
         };
         match tokio::time::timeout(WAIT_MAX, locking).await {
             Ok(Ok(guard)) => Ok(guard),
-            Ok(Err(FsError::Stale)) | Err(_) => Err(slow_down()),
+            Ok(Err(FsError::Stale)) => {
+                self.forget_lock_file();
+                Err(slow_down())
+            }
+            Err(_) => Err(slow_down()),
             Ok(Err(error)) => Err(from_fs(error)),
         }
     }
@@ -171,7 +175,7 @@ impl<V: Vfs> Head<V> {
         }
     }
 
-    /// The lock file of the filesystem that `near` is in. It is created at first use and never removed.
+    /// The lock file of the filesystem that `near` is in. It is created at first use.
     async fn lock_file(&self, near: FileId) -> FsResult<FileId> {
         let known = *self.0.locks.file.lock();
         if let Some(file) = known.filter(|file| file.fs == near.fs) {
@@ -199,6 +203,11 @@ impl<V: Vfs> Head<V> {
         Ok(file)
     }
 
+    /// Restoring a snapshot may have removed the lock file. The next request looks it up again.
+    fn forget_lock_file(&self) {
+        *self.0.locks.file.lock() = None;
+    }
+
     /// The time by the clock that stamps files. In a cluster that is the owner's, read by touching the lock file.
     pub(crate) async fn file_time(&self, near: FileId) -> FsResult<Time> {
         if !self.is_clustered() {
@@ -206,7 +215,13 @@ impl<V: Vfs> Head<V> {
         }
         let (root, file) = (self.files(Cred::root()), self.lock_file(near).await?);
         let set = SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() };
-        Ok(root.vfs.setattr(&root.ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await?.attr.ctime)
+        match root.vfs.setattr(&root.ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await {
+            Err(FsError::Stale) => {
+                self.forget_lock_file();
+                Err(FsError::Delay)
+            }
+            touched => Ok(touched?.attr.ctime),
+        }
     }
 }
 

@@ -70,7 +70,6 @@ impl<V: Vfs> Server<V> {
             budget: Budget::default(),
             hasher: Hasher::default(),
             buckets: parking_lot::Mutex::default(),
-            guards: parking_lot::Mutex::default(),
             joining: Joining::default(),
             locks: KeyLocks::default(),
         };
