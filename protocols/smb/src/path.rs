@@ -1,15 +1,15 @@
 //! Resolves a client's path inside its share.
 //!
 //! A path cannot leave the share: it is walked down from the share's root one stored name at a time, `..` is
-//! no name, and symbolic links are never followed.
+//! no name, and symbolic links are never followed. Only the step into a snapshot needs a check.
 
 use crate::call::Call;
 use crate::config::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use crate::names;
 use crate::status::status;
 use smb_wire::{SmbResult, Status};
-use types::{Attr, FileKind, FsError, Name};
-use vfs::{EntryPath, LookupFolded, Vfs};
+use types::{Attr, Cred, FileId, FileKind, FsError, Name};
+use vfs::{Ctx, EntryPath, LookupFolded, LookupParent, Vfs};
 
 /// The path of an entry as clients spell it.
 pub(crate) fn spelled(entry: &EntryPath) -> String {
@@ -26,12 +26,29 @@ pub(crate) async fn find<V: Vfs>(
     if let (Err(FsError::NotFound), Some(plain)) = (&found, names::with_plain_end(&entry.name)) {
         found = lookup(plain).await;
     }
-    match found {
-        Ok(found) => Ok(Some((EntryPath { name: found.name, ..entry.clone() }, found.attr))),
-        Err(FsError::NotFound) => Ok(None),
-        Err(FsError::Stale) => Err(Status::OBJECT_PATH_NOT_FOUND),
-        Err(error) => Err(status(error)),
+    let found = match found {
+        Ok(found) => found,
+        Err(FsError::NotFound) => return Ok(None),
+        Err(FsError::Stale) => return Err(Status::OBJECT_PATH_NOT_FOUND),
+        Err(error) => return Err(status(error)),
+    };
+    if entry.dir.fs.listed().is_some() && !Box::pin(was_in_share(call, found.attr.file)).await? {
+        return Ok(None);
     }
+    Ok(Some((EntryPath { name: found.name, ..entry.clone() }, found.attr)))
+}
+
+/// Whether a directory of a snapshot was in the share then. It may have been moved in since.
+async fn was_in_share<V: Vfs>(call: &Call<'_, V>, mut dir: FileId) -> SmbResult<bool> {
+    let (root, ctx) = (call.tree.disk()?.root, Ctx::new(Cred::root()));
+    while !dir.is_version_of(root) {
+        let parent = call.vfs.lookup_parent(&ctx, LookupParent { dir }).await.map_err(status)?.attr.file;
+        if parent == dir {
+            return Ok(false);
+        }
+        dir = parent;
+    }
+    Ok(true)
 }
 
 /// Walks to the directory of the last component, which need not exist. `None` is the root of the share. The
@@ -43,7 +60,7 @@ pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult
 /// Like [`resolve`], from the share's root in a snapshot or the live one.
 pub(crate) async fn resolve_from<V: Vfs>(
     call: &Call<'_, V>,
-    root: types::FileId,
+    root: FileId,
     path: &str,
 ) -> SmbResult<Option<EntryPath>> {
     let mut entry: Option<EntryPath> = None;

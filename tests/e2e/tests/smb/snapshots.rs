@@ -167,6 +167,26 @@ fn smbclient_lists_and_reads_previous_versions() {
 }
 
 #[test]
+fn a_share_reaches_only_the_snapshots_of_its_own_subtree() {
+    let fixture = Fixture::start("");
+    let smbclient = |share: &str, commands: &str| {
+        let service = format!("//127.0.0.1/{share}");
+        text(&fixture.samba("smbclient").args([service.as_str(), "-c", commands]).output().unwrap())
+    };
+    smbclient("default", "mkdir team; mkdir team/sub; mkdir team/sub/shared");
+    smbclient("default", "mkdir private; mkdir private/moved; mkdir private/moved/secret");
+    plexus(&fixture, "snapshot create default one");
+    smbclient("default", "rmdir private/moved/secret; rename private/moved team/moved");
+    plexus(&fixture, "share set team --filesystem default --path team");
+    let inside = smbclient("team", "ls sub/.snapshots/one/*");
+    assert!(inside.contains("shared"), "{inside}");
+    let whole = smbclient("default", "ls team/moved/.snapshots/one/*");
+    assert!(whole.contains("secret"), "{whole}");
+    let outside = smbclient("team", "ls moved/.snapshots/one/*");
+    assert!(outside.contains("NOT_FOUND") && !outside.contains("secret"), "{outside}");
+}
+
+#[test]
 fn locks_schedules_and_bad_input() {
     let fixture = Fixture::start("");
     plexus(&fixture, "filesystem create home");
