@@ -181,10 +181,10 @@ async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
     let set =
         SetAttr { flags, mode_before_umask: Some(Mode(0o777)), ..secured.transpose()?.unwrap_or_default() };
     let target = |set| HandleTarget::New { entry: entry.clone(), directory, mode, set };
-    let core = match open_handle(call, request, access, target(set.clone())).await {
+    let core = match open_handle(call, request, access, target(set)).await {
         // Cluster version 1 stores neither flags nor ACLs.
         Err(Status::NOT_SUPPORTED) => {
-            Box::pin(open_handle(call, request, access, target(SetAttr { flags: None, ..set }))).await?
+            Box::pin(open_handle(call, request, access, target(SetAttr::default()))).await?
         }
         result => result?,
     };
