@@ -173,8 +173,9 @@ def downgrades_are_refused():
     weaker = negotiate_with(lambda frame: frame[:72] + bytes(4) + frame[76:])
     with fails(SMBException):
         connect(weaker)
+    # Only a dialect arrives that does not exist.
     with refused(NtStatus.STATUS_NOT_SUPPORTED):
-        negotiate(Dialects.SMB_2_0_2)
+        negotiate_with(lambda frame: frame[:66] + b"\x01\x00" + frame[68:100] + b"\x01\x02" + frame[102:])
     connect(negotiate_with(lambda frame: frame))
 
 
