@@ -170,9 +170,9 @@ type Plant = (&'static str, Kind, &'static str, fn(&mut Good));
 
 /// What is planted, the kind that it must be named as, a part of the sentence, and how.
 const PLANTS: &[Plant] = &[
-    ("a record of a later version", Kind::Record, "unknown version 6", |good| {
+    ("a record of a later version", Kind::Record, "unknown version 7", |good| {
         let value = good.map.get(&keys::inode(good.small)).unwrap().unwrap();
-        good.map.put(&keys::inode(good.small), [&[6], &value[1..]].concat().into());
+        good.map.put(&keys::inode(good.small), [&[7], &value[1..]].concat().into());
     }),
     ("a record with a byte too many", Kind::Record, "bytes too many", |good| {
         let value = good.map.get(&keys::inode(good.small)).unwrap().unwrap();
