@@ -75,6 +75,9 @@ impl Two {
         let told = loses.clone();
         let fate = move || if told.swap(false, Ordering::SeqCst) { Fate::Lost } else { Fate::Arrives };
         let (one, other) = (relayed(daemon, fate).await, listening(daemon, 2).await);
+        // The next run refuses the locks of a mount that this one has not recorded yet.
+        let (mounts, second) = (daemon.path.with_file_name("mounts"), format!("{:032x}", 2));
+        until(async || std::fs::read_to_string(&mounts).is_ok_and(|text| text.contains(&second))).await;
         let of_one = create(&one, model.root(), "f").await;
         let file = of_one.attr.file;
         let of_other = open(&other, 2, file).await;
