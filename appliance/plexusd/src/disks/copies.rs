@@ -114,7 +114,8 @@ pub(crate) async fn keep(data: PathBuf, stop: impl Future<Output = ()>) {
 
 async fn stored_generation(links: &BTreeMap<u16, String>) -> u64 {
     let mut highest = 0;
-    for uuid in links.values().cloned() {
+    for uuid in links.values() {
+        let uuid = uuid.clone();
         let stored = detached(INTERVAL, move || State::read(&uuid)).await.flatten();
         highest = highest.max(stored.map_or(0, |state| state.generation));
     }
