@@ -1,8 +1,8 @@
 //! Clients, from EXCHANGE_ID to the end of their lease (RFC 8881 sections 2.4, 8.3 and 18.35).
 
 mod former;
-mod minor0;
 pub(crate) mod listing;
+mod minor0;
 mod peers;
 mod record;
 

@@ -67,8 +67,12 @@ pub fn encode(class: u8, volume: &Volume<'_>) -> SmbResult<Output> {
         DEVICE => Output::fixed(out.u32(DEVICE_DISK).u32(DEVICE_IS_MOUNTED)),
         ATTRIBUTE => {
             let read_only = if volume.read_only { READ_ONLY_VOLUME } else { 0 };
-            let features =
-                FEATURES | if volume.has_streams { NAMED_STREAMS | PERSISTENT_ACLS | SUPPORTS_SPARSE_FILES } else { 0 };
+            let features = FEATURES
+                | if volume.has_streams {
+                    NAMED_STREAMS | PERSISTENT_ACLS | SUPPORTS_SPARSE_FILES
+                } else {
+                    0
+                };
             let out =
                 out.u32(CASE_PRESERVED_NAMES | UNICODE_ON_DISK | SUPPORTS_HARD_LINKS | features | read_only);
             // Applications take any other name for FAT, with its limits; the flags state the features.
