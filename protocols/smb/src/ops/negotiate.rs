@@ -17,8 +17,7 @@ pub(super) fn negotiate<V>(scope: &Scope<'_, V>, request: &Negotiate) -> SmbResu
     let mut terms = terms(scope.server, dialect as u16);
     let mut suite = Suite { dialect, signing: SigningAlgorithm::AesCmac, cipher: None };
     if dialect >= Dialect::Smb300 {
-        let optional =
-            capability::MULTI_CHANNEL | capability::DIRECTORY_LEASING | capability::PERSISTENT_HANDLES;
+        let optional = capability::MULTI_CHANNEL | capability::PERSISTENT_HANDLES;
         terms.capabilities |= request.offer.capabilities & optional;
     }
     let mut contexts = Vec::new();

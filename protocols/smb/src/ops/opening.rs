@@ -160,13 +160,9 @@ pub(super) async fn open_handle<V: Vfs>(
     if let Some(known) = cache.key.and_then(|key| call.server.leases.find(key)) {
         known.check_file(existing)?;
     }
-    if cache.key.is_some() {
-        let is_v2 = wishes.lease.is_some_and(|lease| lease.epoch.is_some());
-        match kind(call, request, existing).await? {
-            FileKind::File => {}
-            FileKind::Directory if is_v2 => cache.wanted = cache.wanted.without(Caching::WRITE),
-            _ => cache.key = None,
-        }
+    // The core can lease directories, but none is offered: see docs/reference/limits.md.
+    if cache.key.is_some() && kind(call, request, existing).await? != FileKind::File {
+        cache.key = None;
     }
     // Writes that a client holds back could not be vouched for after the loss of the server.
     if persistent::is_available(call) {
