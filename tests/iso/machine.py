@@ -50,7 +50,7 @@ class Machine:
             command += ["-drive", f"file={self.work / serial},format=raw,if=none,id={serial},cache=unsafe,discard=unmap"]
             command += ["-device", f"scsi-hd,drive={serial},serial={serial}" + (",bootindex=2" if serial == "SYSTEM" else "")]
         if iso:
-            command += ["-drive", f"file={iso},format=raw,if=none,id=cd,readonly=on", "-device", "scsi-cd,drive=cd,bootindex=1"]
+            command += ["-drive", f"file={iso},format=raw,if=none,id=cd,readonly=on", "-device", "ide-cd,drive=cd,bootindex=1"]
         if answers:
             sparse(self.work / "ANSWERS", 2 << 20)
             (self.work / "answers.toml").write_text(answers)
