@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Holds the mount points, and the socket of the disk service.
 const ROOT: &str = "/run/plexus-disks";
 /// The directory of a volume that belongs to the daemon's user.
-const HOME: &str = "plexus";
+const PRIVATE: &str = "plexus";
 /// The drive's directory in that.
 const DRIVE: &str = "drive";
 /// A start waits for absent disks only while the machine has been up for less than this.
@@ -27,8 +27,8 @@ const BOOT_TIME: Duration = Duration::from_secs(120);
 const ABSENT_TIMEOUT: Duration = Duration::from_secs(30);
 const DISK_BYTES_MIN: u64 = 256 << 20;
 
-fn home(uuid: &str) -> PathBuf {
-    Path::new(ROOT).join(uuid).join(HOME)
+fn private_directory(uuid: &str) -> PathBuf {
+    Path::new(ROOT).join(uuid).join(PRIVATE)
 }
 
 /// The volume that a path leads into.
@@ -53,7 +53,7 @@ pub(crate) fn link(data: &Path, number: u16, uuid: &str) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    std::os::unix::fs::symlink(home(uuid).join(DRIVE), &staged)?;
+    std::os::unix::fs::symlink(private_directory(uuid).join(DRIVE), &staged)?;
     std::fs::rename(&staged, &path)?;
     env::durable::sync_parent(&path)
 }
@@ -93,7 +93,7 @@ pub(crate) async fn mount_linked(data: &Path) {
     }
 }
 
-fn refusal(why: String) -> ControlError {
+pub(crate) fn refusal(why: String) -> ControlError {
     ControlError::new(ErrorKind::Conflict, why)
 }
 
@@ -227,7 +227,7 @@ impl Inventory {
         }
         let prepare = |uuid: Result<String, ControlError>| {
             let uuid = uuid?;
-            let directory = home(&uuid).join(DRIVE);
+            let directory = private_directory(&uuid).join(DRIVE);
             let failed = |error: io::Error| refusal(format!("{}: {error}", directory.display()));
             std::fs::create_dir(&directory)
                 .and_then(|()| env::durable::sync_parent(&directory))

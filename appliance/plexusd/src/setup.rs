@@ -1,7 +1,8 @@
 //! The unconfigured daemon: it serves only the administration interface, until its drives are chosen.
 
 use crate::args::Options;
-use crate::disks::{self, Inventory, copies};
+use crate::disks::commands::to_the_end;
+use crate::disks::{self, Inventory, copies, refusal};
 use crate::management::Management;
 use admin::{
     Access, AdminDoors, Answer, Control, ControlCall, ControlError, Disks, ErrorKind, Setup, SetupReport,
@@ -127,10 +128,9 @@ impl Control for Unconfigured {
         Ok(Inventory::take(None, true).await?.report(|_| None))
     }
 
-    /// Runs to its end even if the caller goes away.
     async fn setup(&self, request: Setup) -> Result<SetupReport, ControlError> {
         let state = self.0.clone();
-        let task = tokio::spawn(async move {
+        to_the_end(async move {
             let mut outcome = state.outcome.lock().await;
             if outcome.is_some() {
                 return Err(already_configured());
@@ -139,8 +139,8 @@ impl Control for Unconfigured {
             *outcome = Some(how);
             state.done.notify_one();
             Ok(report)
-        });
-        task.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
+        })
+        .await
     }
 }
 
@@ -155,14 +155,13 @@ fn invalid(why: impl Into<String>) -> ControlError {
 
 async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), ControlError> {
     let Setup { disks, erase, protection, size, recover } = request;
-    let conflict = |why: String| ControlError::new(ErrorKind::Conflict, why);
-    let failed = |error: io::Error| conflict(format!("{}: {error}", data.display()));
+    let failed = |error: io::Error| refusal(format!("{}: {error}", data.display()));
     let drive_directory = std::fs::read_dir(data).map_err(failed)?.flatten().find(|entry| {
         entry.file_name().to_string_lossy().starts_with("drive-") && !entry.path().is_symlink()
     });
     if let Some(entry) = drive_directory {
         let path = entry.path();
-        return Err(conflict(format!(
+        return Err(refusal(format!(
             "{} exists: set `drives` in the configuration to use it",
             path.display()
         )));
@@ -170,14 +169,14 @@ async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), C
     if let (Some(set), [], [], None, None) = (&recover, &disks[..], &erase[..], &protection, &size) {
         let uuids = Inventory::take(None, false).await?.mount_set(set).await?;
         disks::unlink_all(data).map_err(failed)?;
-        let drives = copies::restore(data, &uuids).map_err(conflict)?;
+        let drives = copies::restore(data, &uuids).map_err(refusal)?;
         return Ok((SetupReport { drives, drive_bytes: None, protection: None }, Outcome::Recovered));
     }
     if recover.is_some() || disks.is_empty() == size.is_none() || (disks.is_empty() && !erase.is_empty()) {
         return Err(invalid("give either disks, or a size, or only a set to recover"));
     }
     if data.join("cluster-map").exists() {
-        return Err(conflict(format!(
+        return Err(refusal(format!(
             "{} is in use but has lost its file `cluster`: recover it",
             data.display()
         )));

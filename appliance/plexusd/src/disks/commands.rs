@@ -87,9 +87,9 @@ impl<C: Control> Node<C> {
 }
 
 /// Runs to its end even if the caller goes away.
-async fn to_the_end(
-    change: impl Future<Output = Result<(), ControlError>> + Send + 'static,
-) -> Result<(), ControlError> {
+pub(crate) async fn to_the_end<T: Send + 'static>(
+    change: impl Future<Output = Result<T, ControlError>> + Send + 'static,
+) -> Result<T, ControlError> {
     tokio::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
 }
 

@@ -1,7 +1,7 @@
 //! Copies of the data directory's state on every disk, from which a new installation takes over the drives.
 //! Format: docs/formats/disks.md.
 
-use super::{detached, devices, home, link, links};
+use super::{detached, devices, link, links, private_directory};
 use env::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -49,7 +49,11 @@ impl State {
 
     fn read(uuid: &str) -> Option<State> {
         let mut bytes = Vec::new();
-        std::fs::File::open(home(uuid).join(FILE)).ok()?.take(BYTES_MAX).read_to_end(&mut bytes).ok()?;
+        std::fs::File::open(private_directory(uuid).join(FILE))
+            .ok()?
+            .take(BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .ok()?;
         State::decode(&bytes)
     }
 
@@ -126,7 +130,7 @@ async fn stored_generation(links: &BTreeMap<u16, String>) -> u64 {
 async fn write(uuid: String, mut newest: watch::Receiver<Vec<u8>>) {
     let mut failing = false;
     loop {
-        let (bytes, file) = (newest.borrow_and_update().clone(), home(&uuid).join(FILE));
+        let (bytes, file) = (newest.borrow_and_update().clone(), private_directory(&uuid).join(FILE));
         let result = detached(Duration::MAX, move || durable::replace_secret(&file, &bytes)).await;
         let error = result.map_or(Some("no thread".to_owned()), |result| Some(result.err()?.to_string()));
         if error.is_some() && !failing {

@@ -5,7 +5,7 @@
 
 use super::devices::{self, Device};
 use super::{ROOT, volumes};
-use admin::{ControlError, ErrorKind};
+use admin::ControlError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -62,7 +62,7 @@ impl Request {
         let reply = reply.unwrap_or_else(|| Err("the disks do not answer".to_owned()));
         reply
             .and_then(|value| serde_json::from_value(value).map_err(|error| error.to_string()))
-            .map_err(|why| ControlError::new(ErrorKind::Conflict, why))
+            .map_err(super::refusal)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Makes and mounts the file systems of drives. Needs root, and trusts nothing that the daemon says.
 
 use super::devices::{self, Device, run};
-use super::{HOME, ROOT};
+use super::{PRIVATE, ROOT};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -62,14 +62,14 @@ fn mount_device(path: &str, uuid: &str, uid: u32) -> Result<(), String> {
         let options = "noatime,nosuid,nodev,noexec,errors=remount-ro";
         run("mount", &["-t", "ext4", "-o", options, path, &point.to_string_lossy()])?;
     }
-    let home: PathBuf = point.join(HOME);
-    match DirBuilder::new().mode(0o700).create(&home) {
+    let private_directory: PathBuf = point.join(PRIVATE);
+    match DirBuilder::new().mode(0o700).create(&private_directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(error)),
         _ => {}
     }
     // After a new installation the daemon's user may have another id.
-    if fs::symlink_metadata(&home).map_err(failed)?.uid() != uid {
-        run("chown", &["-R", "-P", "-h", &format!("+{uid}"), &home.to_string_lossy()])?;
+    if fs::symlink_metadata(&private_directory).map_err(failed)?.uid() != uid {
+        run("chown", &["-R", "-P", "-h", &format!("+{uid}"), &private_directory.to_string_lossy()])?;
     }
     Ok(())
 }
