@@ -124,7 +124,8 @@ fn a_single_node_adds_drives_drains_its_first_and_gains_parity() {
     site.crash_during(WorkKind::Rebalance);
     site.settled(0);
     assert_eq!(site.drives().iter().map(|drive| drive.id).collect::<Vec<_>>(), [1]);
-    assert!(!site.node(1).data().join("drive-0").exists());
+    let first = site.node(1).data().join("drive-0");
+    site.wait_for("the first drive to be erased", || (!first.exists()).then_some(())).unwrap();
 
     site.run(&["drive", "add", &site.disk("b")]);
     site.run(&["drive", "add", &site.disk("c")]);
