@@ -6,8 +6,10 @@ use crate::Action;
 pub const VERSION_1: u32 = 1;
 /// The commands of format 3.
 pub const VERSION_2: u32 = 2;
+/// The commands of format 4.
+pub const VERSION_3: u32 = 3;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_2;
+pub const NEWEST_VERSION: u32 = VERSION_3;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.

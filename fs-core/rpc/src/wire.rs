@@ -12,7 +12,7 @@ use types::{Attr, DelegationId, FileId, FsError, FsId, Name};
 use vfs::{ClientId, Ctx, GetAttrReply, Lock, LockKind, Put, PutSource, Reply, Request};
 
 /// The protocol's name and version. A daemon of another version refuses the connection.
-pub const SERVICE: &str = "vfs/15";
+pub const SERVICE: &str = "vfs/16";
 
 /// Extra information piggybacked on a request.
 #[derive(Clone, Copy, Serialize, Deserialize)]
