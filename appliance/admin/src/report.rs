@@ -1,19 +1,19 @@
-//! What is said over the administration interface. Names are relied upon from outside; numbers that
-//! nobody counts yet are absent (`null`), never zero.
+//! Requests and replies of the administration API. Scripts rely on the field names. A number that is not known
+//! yet is absent (`null`), never zero.
 
 use crate::cluster::ClusterStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Whether anything is wrong.
+/// The overall health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// Nothing is lost and everything has its full protection.
+    /// All data and metadata have their full protection.
     Healthy,
-    /// Everything can be read; something has less than its full protection.
+    /// All data can be read, but some have less than their full protection.
     Degraded,
-    /// Something cannot be read.
+    /// Some data cannot be read.
     Lost,
 }
 
@@ -26,29 +26,29 @@ pub struct FailuresLeft {
     pub metadata: u8,
 }
 
-/// Bytes on all drives together. `live + garbage + orphan + metadata = used`. What each of them counts to the
-/// byte is in `docs/reference/capacity.md`.
+/// Bytes on all drives together: `live + garbage + orphan + metadata = used`. `docs/reference/capacity.md`
+/// defines each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Capacity {
-    /// What the drives have for chunks, and what logs and maps take beside.
+    /// The drives' space for chunks, plus the size of the metadata logs and stores.
     pub total: u64,
-    /// What is occupied.
+    /// Space in use.
     pub used: u64,
     /// Chunks of stripes that files need.
     pub live: Option<u64>,
     /// Chunks of stripes that no file needs, not freed yet.
     pub garbage: Option<u64>,
-    /// Chunks that no map knows: of writes on their way, or that never came to an end.
+    /// Chunks without a metadata record, from writes that are in progress or were interrupted.
     pub orphan: Option<u64>,
-    /// Logs and maps.
+    /// Metadata logs and stores.
     pub metadata: Option<u64>,
-    /// What logs and maps may still take on the fullest file system of a drive before nothing new is taken any more.
+    /// Space left for metadata on the fullest drive; at zero, new files and writes are refused.
     pub metadata_left: Option<u64>,
-    /// Kept back so that removing always works, and promised to data not yet written.
+    /// Reserved for deletions and for dirty data.
     pub reserved: Option<u64>,
     /// Bytes of data in live stripes that no file needs any more, before protection.
     pub dead: Option<u64>,
-    /// Chunks that stripes should have and no drive has now.
+    /// Chunks of live stripes that are on no drive.
     pub missing: Option<u64>,
     /// The size that `df` shows: bytes of file data, net of parity.
     pub usable: Option<u64>,
@@ -56,79 +56,77 @@ pub struct Capacity {
     pub available: Option<u64>,
 }
 
-/// What a background job has done since the start, in bytes, and what it has to do.
+/// The progress of a background job since the daemon started, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     /// Done.
     pub bytes: u64,
-    /// To do; absent while nobody knows.
+    /// Remaining; absent if unknown.
     pub left: Option<u64>,
 }
 
-/// What counting everything again has found since the start.
+/// The results of the usage audit since the daemon started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Recounted {
-    /// Passes over everything.
+    /// Completed passes.
     pub passes: u64,
-    /// Accounts that were wrong.
+    /// Usage counters that were wrong.
     pub differences: u64,
-    /// Bytes of chunks that no map knew in the last pass.
+    /// Bytes of orphan chunks in the last pass.
     pub orphan: Option<u64>,
-    /// Bytes of chunks that stripes lacked in the last pass.
+    /// Bytes of missing chunks in the last pass.
     pub missing: Option<u64>,
 }
 
-/// What reading everything again has found since the start.
+/// The results of scrubbing since the daemon started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Scrubbed {
     /// Bytes of chunks read.
     pub bytes: u64,
-    /// Bytes of chunks whose turn it is and that have not been read yet.
+    /// Bytes of chunks that are due and have not been read yet.
     pub left: u64,
-    /// Stripes with too few chunks left, when they were looked at last.
+    /// Stripes that had too few chunks at their last check.
     pub lost: u64,
-    /// Everything that was written before this moment has been read since: seconds since 1970; absent while something
-    /// has never been read again.
+    /// All data written before this time (seconds since 1970) have been scrubbed; absent until the first pass ends.
     pub since: Option<i64>,
 }
 
-/// What goes on without being asked.
+/// Background work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Background {
     /// Chunks of garbage freed.
     pub freed: Job,
     /// Bytes of small writes moved from the metadata into stripes.
     pub folded: Job,
-    /// Bytes moved out of stripes that few files need still; what is left is all that is dead in live stripes, of
-    /// which not all is worth it.
+    /// Bytes moved by compaction. `left` is all dead data in live stripes, not all of which will be compacted.
     pub cleaned: Job,
-    /// Chunks written anew in the place of drives that are gone.
+    /// Chunks rebuilt after the loss of drives.
     pub rebuilt: Job,
-    /// Everything counted again.
+    /// The usage audit.
     pub recounted: Recounted,
-    /// Everything read again.
+    /// Scrubbing.
     pub scrubbed: Scrubbed,
 }
 
-/// What was read of drives and is kept in memory, in bytes.
+/// The read cache, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DataCache {
-    /// What it may take.
+    /// Its limit.
     pub budget: u64,
-    /// What it takes.
+    /// Its size.
     pub used: u64,
-    /// Read from it since the start.
+    /// Cache hits since the daemon started.
     pub found: u64,
-    /// Read from drives since the start, as it did not have them.
+    /// Cache misses since the daemon started.
     pub missed: u64,
 }
 
-/// Damage since the data folder was made.
+/// Damage found since the data directory was created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Integrity {
-    /// Blocks whose checksum did not fit.
+    /// Blocks with a wrong checksum.
     pub found: u64,
-    /// Of these, those that were written anew from what was left.
+    /// Those of them that were repaired.
     pub repaired: u64,
 }
 
@@ -146,9 +144,9 @@ pub struct DriveFault {
 /// `plexus status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Status {
-    /// Whether anything is wrong.
+    /// The overall health.
     pub health: Health,
-    /// How many more failures are survived.
+    /// How many more failures can be survived.
     pub failures_left: FailuresLeft,
     /// The protection in detail, and data that are being moved.
     #[serde(default)]
@@ -160,28 +158,28 @@ pub struct Status {
     /// Faults of drives since the daemon started.
     #[serde(default)]
     pub drive_faults: Vec<DriveFault>,
-    /// What goes on beside.
+    /// Background work.
     pub background: Background,
-    /// Data that were read, for who reads them again.
+    /// The read cache.
     #[serde(default)]
     pub data_cache: DataCache,
     /// Filesystems that are being removed.
     #[serde(default)]
     pub removing: Vec<Removal>,
-    /// Records that a check under way has read; absent without one.
+    /// Records that a running `fsck` has read; absent if none runs.
     #[serde(default)]
     pub checking: Option<u64>,
     /// The daemon's version.
     pub version: String,
-    /// Where the NFS head listens; absent when it does not.
+    /// Where the NFS server listens; absent without one.
     pub nfs: Option<String>,
-    /// Where the S3 head listens; absent without one.
+    /// Where the S3 server listens; absent without one.
     #[serde(default)]
     pub s3: Option<String>,
     /// Where the SMB server listens; absent without one.
     #[serde(default)]
     pub smb: Option<String>,
-    /// Where events of buckets are sent to.
+    /// The targets of bucket notifications.
     #[serde(default)]
     pub webhooks: Vec<Webhook>,
     /// Seconds since the daemon was ready.
@@ -199,23 +197,23 @@ pub struct Status {
 pub struct Webhook {
     /// Its name.
     pub name: String,
-    /// Events that it has not taken yet.
+    /// Events waiting for delivery.
     pub waiting: u64,
-    /// Events that it has taken since the start.
+    /// Events delivered since the daemon started.
     pub delivered: u64,
-    /// Attempts that failed since the start.
+    /// Failed attempts since the daemon started.
     pub failed: u64,
-    /// Events that were given up since the start.
+    /// Events dropped since the daemon started.
     pub dropped: u64,
 }
 
-/// What a drive does.
+/// The state of a drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DriveState {
     /// In service.
     Serving,
-    /// Being filled in the place of another.
+    /// Being rebuilt as the replacement of another.
     Filling,
     /// Out of service.
     Failed,
@@ -230,11 +228,11 @@ pub enum DriveState {
 pub struct Drive {
     /// Its number.
     pub id: u32,
-    /// Its folder.
+    /// Its directory.
     pub path: String,
-    /// What it does.
+    /// Its state.
     pub state: DriveState,
-    /// Its bytes.
+    /// Its size in bytes.
     pub size: u64,
     /// Bytes occupied.
     pub used: u64,
@@ -250,7 +248,7 @@ pub struct Drives {
     pub drives: Vec<Drive>,
 }
 
-/// One damaged thing.
+/// One finding of `fsck`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Damage {
     /// What kind of damage, as a word for programs.
@@ -262,16 +260,16 @@ pub struct Damage {
 /// `plexus fsck`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct FsckReport {
-    /// Inodes looked at.
+    /// Inodes checked.
     pub inodes: u64,
-    /// Directory entries looked at.
+    /// Directory entries checked.
     pub entries: u64,
-    /// Chunks looked at.
+    /// Chunks checked.
     pub chunks: u64,
     /// Records of filesystems that are being removed, not counted above.
     #[serde(default)]
     pub removing: u64,
-    /// All that is wrong; empty when clean.
+    /// The findings; empty when clean.
     pub damage: Vec<Damage>,
 }
 
@@ -299,7 +297,7 @@ pub struct ChunkPlaces {
     pub chunks: Vec<ChunkPlace>,
 }
 
-/// A filesystem to make.
+/// A filesystem to create.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateFilesystem {
@@ -313,9 +311,9 @@ pub struct CreateFilesystem {
 pub struct DeleteFilesystem {
     /// Its name.
     pub name: String,
-    /// Also while it is exported, mounted, or files of it are open.
+    /// Remove it even if it is exported or mounted, or has open files.
     pub force: bool,
-    /// Also what is retained in it (object lock).
+    /// Remove objects under S3 object lock too.
     pub retained: bool,
 }
 
@@ -358,20 +356,20 @@ pub struct Filesystems {
     pub filesystems: Vec<FilesystemReport>,
 }
 
-/// An export to add or to change, in the words of the configuration. What is not said stays as it is, or is what the
-/// configuration has as the default when the export is new.
+/// An export to add or change, with the options of the configuration file. An omitted option keeps its value, or
+/// has its default in a new export.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SetExport {
     /// The path that clients mount.
     pub path: String,
-    /// The filesystem behind it; must be said of a new one.
+    /// The exported filesystem; required for a new export.
     pub filesystem: Option<String>,
-    /// Who may mount; an empty list is nobody.
+    /// The clients that may mount; an empty list admits none.
     pub clients: Option<Vec<String>>,
     /// `none`, `root` or `all`.
     pub squash: Option<String>,
-    /// `UID:GID` of the squashed.
+    /// The `UID:GID` of squashed users.
     pub anonymous: Option<String>,
     /// `rw` or `ro`.
     pub access: Option<String>,
@@ -379,38 +377,38 @@ pub struct SetExport {
     pub ports: Option<String>,
 }
 
-/// An S3 access key to make.
+/// An S3 access key to create.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateS3Key {
-    /// The account that it is of; made with its first key.
+    /// Its account, which is created with its first key.
     pub name: String,
-    /// As which user of this machine the account uses files: by name or number; that of the account's first key, and
-    /// `nobody` where that said nothing.
+    /// The user that the account accesses files as, by name or id. The default is the user of the account's first
+    /// key, or `nobody`.
     #[serde(default)]
     pub user: Option<String>,
-    /// By which grants may name the account, too.
+    /// An email address by which ACL grants may name the account.
     #[serde(default)]
     pub email: Option<String>,
 }
 
-/// An S3 access key; its secret is told once, when it is made.
+/// An S3 access key. Its secret is shown only at creation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct S3KeyReport {
-    /// What requests name it by.
+    /// The access key id.
     pub access_key: String,
-    /// What they are signed with.
+    /// The secret key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub secret_key: Option<String>,
     /// The account.
     pub name: String,
-    /// The account in ACLs.
+    /// The account's canonical id in ACLs.
     pub canonical_id: String,
-    /// How clients show it.
+    /// The account's display name.
     pub display_name: String,
-    /// As which user it uses files.
+    /// The user that the account accesses files as.
     pub user: String,
-    /// By which grants may name it, too.
+    /// An email address by which ACL grants may name the account.
     pub email: Option<String>,
 }
 
@@ -421,34 +419,34 @@ pub struct S3Keys {
     pub keys: Vec<S3KeyReport>,
 }
 
-/// Who has said what an export is.
+/// Where an export is defined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportSource {
-    /// The configuration, or nobody: the export that there is without one.
+    /// The configuration file, or the built-in export.
     Configuration,
     /// `plexus export set`.
     Set,
 }
 
-/// One export, in the words of the configuration.
+/// One export, with the options of the configuration file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ExportReport {
     /// The path that clients mount.
     pub path: String,
-    /// The filesystem behind it.
+    /// The exported filesystem.
     pub filesystem: String,
-    /// Who may mount.
+    /// The clients that may mount.
     pub clients: Vec<String>,
     /// `none`, `root` or `all`.
     pub squash: String,
-    /// `UID:GID` of the squashed.
+    /// The `UID:GID` of squashed users.
     pub anonymous: String,
     /// `rw` or `ro`.
     pub access: String,
     /// `any` or `privileged`.
     pub ports: String,
-    /// Who has said so.
+    /// Where it is defined.
     pub source: ExportSource,
 }
 
@@ -460,7 +458,7 @@ pub struct Exports {
 }
 
 impl ExportReport {
-    /// Of an export and its source.
+    /// Describes an export from the given source.
     #[must_use]
     pub fn new(export: &serve::Export, source: ExportSource) -> ExportReport {
         ExportReport {
