@@ -73,11 +73,11 @@ impl Site {
         status
     }
 
-    fn usable(&self, failures: u8) -> u64 {
+    /// The usable space, once it exceeds `bytes`. The daemon polls it in the background.
+    fn usable_above(&self, failures: u8, bytes: u64) -> u64 {
         self.settled(failures);
-        // The capacity is polled twice a second.
-        std::thread::sleep(Duration::from_secs(1));
-        self.node(1).status().unwrap().capacity.usable.unwrap()
+        let status = self.wait_status(1, |status| status.capacity.usable > Some(bytes)).unwrap();
+        status.capacity.usable.unwrap()
     }
 
     fn join(&mut self, node: usize) {
@@ -109,14 +109,14 @@ impl DerefMut for Site {
 #[test]
 fn a_single_node_adds_drives_drains_its_first_and_gains_parity() {
     let mut site = Site::start(1, "");
-    let one = site.usable(0);
+    let one = site.usable_above(0, 0);
     refused(&site, 1, &["drive", "remove", "0"], "needs 1 failure domains");
     refused(&site, 1, &["drive", "add", &site.disk("")], "needs an empty directory");
     refused(&site, 1, &["drive", "add", &site.disk("a"), "--size", "200T"], "no space for a drive");
     refused(&site, 1, &["protection", "set", "2+1"], "needs 3 failure domains");
     site.run(&["drive", "add", &site.disk("a"), "--size", "128M"]);
     site.crash_during(WorkKind::Rebalance);
-    assert!(site.usable(0) > one * 28 / 10);
+    site.usable_above(0, one * 28 / 10);
     refused(&site, 1, &["drive", "add", &site.disk("a")], "is drive 1 already");
 
     // It has the only copy of the metadata.
@@ -188,7 +188,7 @@ fn a_node_with_data_grows_into_a_cluster_and_is_drained() {
     site.join(2);
     site.join(3);
     site.crash_during(WorkKind::Reencode);
-    let three = site.usable(1);
+    let three = site.usable_above(1, 0);
     assert!(site.plexus(3, &["export", "list"]).unwrap().contains("/kept"));
     refused(&site, 1, &["node", "drain", "2"], "needs 3 failure domains");
 
@@ -198,7 +198,7 @@ fn a_node_with_data_grows_into_a_cluster_and_is_drained() {
     })
     .unwrap();
     site.crash_during(WorkKind::Rebalance);
-    assert!(site.usable(1) > three * 125 / 100);
+    site.usable_above(1, three * 125 / 100);
     site.plexus(2, &["drive", "add", &site.disk("extra")]).unwrap();
     site.run(&["node", "drain", "1"]);
     site.crash_during(WorkKind::Rebalance);
