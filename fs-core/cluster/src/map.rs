@@ -82,10 +82,10 @@ pub enum MapError {
     #[error("bad cluster map: {0}")]
     Bad(String),
     /// No such drive.
-    #[error("no drive {0} in the map")]
+    #[error("no drive {0} in the cluster map")]
     NoDrive(u32),
     /// The id is taken.
-    #[error("drive {0} is in the map already")]
+    #[error("drive {0} is already in the cluster map")]
     DriveExists(u32),
     /// The change does not fit the drives or the data; the text says why.
     #[error("{0}")]
@@ -137,7 +137,7 @@ impl ClusterMap {
                     return bad(format!("group {n} uses the failed drive {}", drive.id.0));
                 }
                 if cell.epoch > self.epoch {
-                    return bad(format!("group {n} is newer than the map"));
+                    return bad(format!("group {n} is newer than the cluster map"));
                 }
             }
         }

@@ -24,7 +24,7 @@ pub enum DocumentError {
     #[error("the cluster's configuration was changed meanwhile")]
     Conflict,
     /// The content is over [`DOCUMENT_BYTES_MAX`].
-    #[error("the cluster's configuration has no room for {0} bytes in one table")]
+    #[error("the cluster's configuration has no space for {0} bytes in one table")]
     TooLarge(usize),
     /// No owner confirmed the change. It may still take effect.
     #[error("the cluster did not confirm the change: {0}")]

@@ -261,7 +261,7 @@ impl State {
         if !self.space.give(chunk.unit, chunk.units()) {
             // The same units free twice: the free map is wrong, and writing on could destroy chunks.
             self.failed = Some(format!("units of {:?} were free already", chunk.info.key));
-            tracing::error!(chunk = ?chunk.info.key, "free map is wrong: the drive takes no more writes");
+            tracing::error!(chunk = ?chunk.info.key, "the free-space index is inconsistent: the drive refuses further writes");
         }
     }
 }

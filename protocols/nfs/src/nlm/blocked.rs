@@ -119,7 +119,7 @@ impl<V: Vfs> Blocked<V> {
             let answer = match connected {
                 Ok(client) => self.send_granted(client).await,
                 Err(error) => {
-                    tracing::debug!(client = %self.remote.ip, %error, "cannot tell a client of a granted lock");
+                    tracing::debug!(client = %self.remote.ip, %error, "cannot notify a client of a granted lock");
                     (attempt == 0).then_some(Stat::Denied)
                 }
             };

@@ -104,7 +104,7 @@ impl<V: Vfs> Shared<V> {
             };
             if !matches!(phase, Phase::Reclaiming(_)) {
                 if let Some(error) = failure {
-                    tracing::warn!(client = %remote.ip, %error, "an NFSv3 client was not told of the restart: its locks are lost");
+                    tracing::warn!(client = %remote.ip, %error, "an NFSv3 client was not notified of the restart: its locks are lost");
                 }
                 return;
             }
