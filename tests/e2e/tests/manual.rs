@@ -5,6 +5,7 @@
 //! - `<!-- test: server -->`: the next block runs on this machine and must succeed.
 //! - `<!-- test: daemon -->`: the next block is the command that starts the daemon.
 //! - `<!-- test: client -->`: the next block runs in a guest and must succeed.
+//! - `<!-- test: given COMMAND -->`: a command for what the text assumes, such as a file with a password.
 //! - `<!-- test: after PAGE -->`: the blocks of `PAGE.md` run first.
 //!
 //! [`Machine::localize`] replaces the guides' example paths, disks and addresses. Needs root for loop devices.
@@ -46,6 +47,10 @@ fn steps(page: &str) -> Vec<Step> {
             found.extend(steps(prerequisite));
             continue;
         }
+        if let Some(command) = role.strip_prefix("given ") {
+            found.push(Step { page: page.to_owned(), role: "server".to_owned(), script: command.to_owned() });
+            continue;
+        }
         assert_eq!(lines.next(), Some("```sh"), "{page}.md: no sh block follows {line}");
         let block: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
         found.push(Step { page: page.to_owned(), role: role.to_owned(), script: block.join("\n") });
@@ -58,6 +63,7 @@ struct Machine {
     root: TempDir,
     nfs_port: u16,
     s3_port: u16,
+    smb_port: u16,
     admin_port: u16,
     loop_devices: Vec<String>,
     daemon: Option<Child>,
@@ -65,9 +71,9 @@ struct Machine {
 
 impl Machine {
     fn new() -> Machine {
-        let [nfs_port, s3_port, admin_port] = [(); 3].map(|()| free_port("127.0.0.1").unwrap());
+        let [nfs_port, s3_port, smb_port, admin_port] = [(); 4].map(|()| free_port("127.0.0.1").unwrap());
         let root = tempfile::tempdir().unwrap();
-        Machine { root, nfs_port, s3_port, admin_port, loop_devices: Vec::new(), daemon: None }
+        Machine { root, nfs_port, s3_port, smb_port, admin_port, loop_devices: Vec::new(), daemon: None }
     }
 
     fn attach_disks(&mut self) {
@@ -89,6 +95,8 @@ impl Machine {
             ("0.0.0.0:2049", format!("127.0.0.1:{}", self.nfs_port)),
             ("127.0.0.1:9000", format!("127.0.0.1:{}", self.s3_port)),
             ("127.0.0.1:8420", format!("127.0.0.1:{}", self.admin_port)),
+            ("\nadmin.listen", format!("\nsmb.listen = \"127.0.0.1:{}\"\nadmin.listen", self.smb_port)),
+            ("-p 1445", format!("-p {}", self.smb_port)),
             ("port=2049", format!("port={}", self.nfs_port)),
             // The guest reaches this machine's loopback as 10.0.2.2, and arrives from 127.0.0.1.
             ("192.0.2.10", "10.0.2.2".to_owned()),
@@ -114,6 +122,8 @@ impl Machine {
             .current_dir(self.root.path())
             .env("PATH", path)
             .env("PLEXUS_DATA", self.root.path().join("data"))
+            // smbclient reads it instead of asking.
+            .env("PASSWD", "a-test-password")
             .env("no_proxy", "127.0.0.1")
             .env("AWS_EC2_METADATA_DISABLED", "true")
             .stdin(Stdio::null())
