@@ -1,8 +1,9 @@
 //! Users that the administrator has created in Plexus itself, with the secret that NTLM needs.
 
+use crate::Directory;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// One user.
 #[derive(Clone, PartialEq, Eq)]
@@ -44,6 +45,7 @@ pub struct LocalGroup {
 pub struct LocalUsers {
     by_lower_name: RwLock<BTreeMap<String, LocalUser>>,
     groups: RwLock<Vec<LocalGroup>>,
+    directory: Arc<Directory>,
 }
 
 impl LocalUsers {
@@ -53,6 +55,12 @@ impl LocalUsers {
         let table = LocalUsers::default();
         table.replace(users);
         table
+    }
+
+    /// The directory whose users can log on beside these.
+    #[must_use]
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
     }
 
     /// The user of this name, ignoring case. User names are ASCII.
