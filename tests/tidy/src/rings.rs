@@ -48,6 +48,7 @@ pub const PLACES: &[Place] = &[
     pure("mechs", 2, &[]),
     place("fabric", 2, &[]),
     place("drive", 2, &[]),
+    place("objects", 2, &[]),
     place("cluster", 3, &[]),
     place("rpc", 3, &[]),
     place("identity", 3, &[]),

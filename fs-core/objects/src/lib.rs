@@ -1,0 +1,11 @@
+//! Access to external object stores (S3, Azure Blob Storage, Google Cloud Storage) through `object_store`.
+//!
+//! [`StoreSettings`] opens a [`Store`], and [`Stores`] finds one by its name. Credentials come only from the settings.
+
+#![forbid(unsafe_code)]
+
+mod settings;
+mod store;
+
+pub use settings::{Provider, StoreSettings};
+pub use store::{Faults, Store, StoreError, Stores};

@@ -1,0 +1,190 @@
+//! Opens a store from its settings.
+//!
+//! Left to itself, `object_store` asks the instance metadata service for credentials, and its HTTP client obeys proxy
+//! variables and follows redirects. So every builder gets explicit credentials and an HTTP client made here.
+
+use crate::{Store, StoreError};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::client::{HttpClient, HttpConnector};
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
+use reqwest::Url;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit for one request; enough for 64 MiB at 2 Mbit/s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The protocol of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Provider {
+    /// Amazon S3, or a compatible server.
+    S3,
+    /// Azure Blob Storage.
+    Azure,
+    /// Google Cloud Storage.
+    Gcs,
+}
+
+/// Where a store is, and how to log in.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoreSettings {
+    /// The protocol.
+    pub provider: Provider,
+    /// The server's URL; the provider's public service if absent.
+    pub endpoint: Option<String>,
+    /// The region, for S3.
+    pub region: Option<String>,
+    /// The bucket or container.
+    pub bucket: String,
+    /// Put before every key; may be empty.
+    pub prefix: String,
+    /// The access key for S3, the storage account for Azure; empty for GCS.
+    pub access_key: String,
+    /// The secret key for S3, the account key for Azure, the service account's JSON key for GCS.
+    pub secret: String,
+    /// Certificates in PEM form to trust instead of the system's.
+    pub ca_certificate: Option<String>,
+}
+
+#[derive(Debug)]
+struct Connector(reqwest::Client);
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.0.clone()))
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> StoreError {
+    StoreError::Settings(why.to_string())
+}
+
+/// Whether `text` can be part of a host name or a header. The library panics on some that cannot.
+fn is_plain(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    text.len() <= 222 && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.bytes().all(is_allowed)
+}
+
+impl StoreSettings {
+    /// Opens the store. Nothing is sent to it yet.
+    ///
+    /// # Errors
+    /// [`StoreError::Settings`].
+    pub fn open(&self) -> Result<Store, StoreError> {
+        self.check()?;
+        let endpoint = self.endpoint.as_deref().map(parse_endpoint).transpose()?;
+        let connector = self.connector(endpoint.as_deref().is_some_and(|url| url.starts_with("http:")))?;
+        let retry = RetryConfig {
+            backoff: BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() },
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(10),
+        };
+        let store: Arc<dyn ObjectStore> = match self.provider {
+            Provider::S3 => {
+                let mut builder = AmazonS3Builder::new()
+                    .with_bucket_name(&self.bucket)
+                    .with_region(self.region.as_deref().unwrap_or("us-east-1"))
+                    .with_access_key_id(&self.access_key)
+                    .with_secret_access_key(&self.secret)
+                    .with_disable_bulk_delete(true);
+                if let Some(endpoint) = endpoint {
+                    builder = builder.with_endpoint(endpoint);
+                }
+                Arc::new(builder.with_retry(retry).with_http_connector(connector).build().map_err(invalid)?)
+            }
+            Provider::Azure => {
+                let mut builder = MicrosoftAzureBuilder::new()
+                    .with_container_name(&self.bucket)
+                    .with_account(&self.access_key)
+                    .with_credential_type("access_key")
+                    .with_access_key(&self.secret);
+                if let Some(endpoint) = endpoint {
+                    builder = builder.with_endpoint(endpoint);
+                }
+                Arc::new(builder.with_retry(retry).with_http_connector(connector).build().map_err(invalid)?)
+            }
+            Provider::Gcs => {
+                let builder = GoogleCloudStorageBuilder::new()
+                    .with_bucket_name(&self.bucket)
+                    .with_service_account_key(&self.secret)
+                    // Otherwise the key file could name the server.
+                    .with_base_url(endpoint.as_deref().unwrap_or("https://storage.googleapis.com"));
+                Arc::new(builder.with_retry(retry).with_http_connector(connector).build().map_err(invalid)?)
+            }
+        };
+        let prefix = Path::parse(&self.prefix).map_err(invalid)?;
+        Ok(Store::new(Arc::new(PrefixStore::new(store, prefix))))
+    }
+
+    fn check(&self) -> Result<(), StoreError> {
+        let is_access_key_valid = match self.provider {
+            Provider::S3 => {
+                !self.access_key.is_empty() && self.access_key.bytes().all(|byte| byte.is_ascii_graphic())
+            }
+            Provider::Azure => {
+                is_plain(&self.access_key) && self.access_key.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            }
+            Provider::Gcs => self.access_key.is_empty(),
+        };
+        let problem = if !is_plain(&self.bucket) {
+            "a bucket's name consists of letters, digits, '-', '.' and '_'"
+        } else if !is_access_key_valid {
+            "S3 needs an access key, Azure a storage account, and GCS neither"
+        } else if self.secret.is_empty() {
+            "the secret is missing"
+        } else if self.region.is_some() && self.provider != Provider::S3 {
+            "only S3 has a region"
+        } else if self.region.as_deref().is_some_and(|region| !is_plain(region) || region.contains('.')) {
+            "a region consists of letters, digits and '-'"
+        } else if self.prefix.len() > 512 {
+            "the prefix is longer than 512 bytes"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(problem))
+    }
+
+    fn connector(&self, is_plain_http: bool) -> Result<Connector, StoreError> {
+        let mut builder = reqwest::Client::builder()
+            .user_agent(concat!("plexus/", env!("CARGO_PKG_VERSION")))
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .http1_only()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT);
+        if let Some(pem) = &self.ca_certificate {
+            let certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
+            if certificates.is_empty() || is_plain_http {
+                return Err(invalid("a CA certificate must be in PEM form, and needs an https endpoint"));
+            }
+            builder = builder.tls_certs_only(certificates);
+        } else if is_plain_http {
+            // Loading the system's certificates fails on a machine that has none.
+            builder = builder.tls_certs_only([]);
+        }
+        builder.build().map(Connector).map_err(invalid)
+    }
+}
+
+/// Returns the URL in normal form, without a final slash.
+fn parse_endpoint(text: &str) -> Result<String, StoreError> {
+    let is_valid = |url: &Url| {
+        let host = url.host_str().unwrap_or_default();
+        matches!(url.scheme(), "http" | "https")
+            && (is_plain(host) || host.starts_with('['))
+            && url.path().split('/').all(|part| part.is_empty() || is_plain(part))
+            && url.username().is_empty()
+            && url.password().is_none()
+            && url.query().is_none()
+            && url.fragment().is_none()
+    };
+    match Url::parse(text) {
+        Ok(url) if text.len() <= 1024 && is_valid(&url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
+        _ => Err(invalid("the endpoint must be like https://HOST[:PORT][/PATH]")),
+    }
+}
