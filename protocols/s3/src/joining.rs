@@ -9,7 +9,7 @@ use crate::head::Head;
 use crate::md5::Md5;
 use crate::uploads::{Part, Upload};
 use parking_lot::Mutex;
-use s3s::{S3Result, s3_error};
+use s3s::S3Result;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -110,12 +110,8 @@ impl<V: Vfs> Whole<V> {
         let length = part.record.size;
         if length > 0 {
             let (from, to) = (((part.attr.file, None), 0), (&self.held, self.size));
-            match root.clone_range(from, to, length).await {
-                Err(FsError::Stale) if matches!(root.kept(part.attr.file).await, Err(FsError::Stale)) => {
-                    return Err(s3_error!(InvalidPart, "A part was replaced meanwhile."));
-                }
-                cloned => cloned.map_err(from_staged)?,
-            }
+            // If the part has been replaced, the client's retry compares the ETag of the new one.
+            root.clone_range(from, to, length).await.map_err(from_staged)?;
         }
         self.parts += 1;
         self.size += length;

@@ -6,7 +6,7 @@ import hmac
 import json
 import os
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from xml.etree import ElementTree
 
 from fixture import (
@@ -136,6 +136,20 @@ def test_directory_markers_can_be_deleted_in_parallel_with_their_keys():
                 s3.put_object(Bucket=name, Key=key)
             list(pool.map(lambda key: s3.delete_object(Bucket=name, Key=key), tree))
             same((keys(name), prefixes(name)), ([], []))
+
+
+def test_a_part_that_is_sent_again_does_not_fail_the_completion():
+    name = bucket()
+    with ThreadPoolExecutor(4) as pool:
+        for _ in range(10):
+            at = {"Bucket": name, "Key": "k", "UploadId": s3.create_multipart_upload(Bucket=name, Key="k")["UploadId"]}
+            part = {**at, "PartNumber": 1, "Body": b"part" * 5000}
+            parts = {"Parts": [{"PartNumber": 1, "ETag": s3.upload_part(**part)["ETag"]}]}
+            resent = [pool.submit(code, s3.upload_part, **part) for _ in range(4)]
+            while (result := code(s3.complete_multipart_upload, **at, MultipartUpload=parts)) == "SlowDown":
+                pass
+            wait(resent)
+            same((result, read(name, "k")), ("ok", part["Body"]))
 
 
 run(globals())
