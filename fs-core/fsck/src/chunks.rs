@@ -184,7 +184,8 @@ fn cells(map: &ClusterMap, stripe: StripeId, record: &records::Stripe) -> Result
 
 /// What every chunk of a possible stripe says and how long it is.
 fn expected(record: &records::Stripe) -> (Shape, u16) {
-    let &records::Stripe { data_chunks, parity_chunks, cells, length, .. } = record;
+    let &records::Stripe { data_chunks, parity_chunks, cells, .. } = record;
+    let length = record.stored_length();
     let shape = Shape { data: data_chunks, parity: parity_chunks, cells, stripe_length: length };
     let blocks = (length as usize).div_ceil(usize::from(data_chunks) * BLOCK_BYTES);
     // At most 256: the length was checked.

@@ -17,6 +17,7 @@ mod across;
 mod chunks;
 mod cookie;
 mod damage;
+mod encoding;
 mod inodes;
 mod keys;
 mod part;

@@ -20,18 +20,28 @@ macro_rules! records {
 }
 
 records! {
-    Buried Scrub Unfolded Reserved Client Ended Renames Filesystem Removal Entry EntryName Extent Piece Stripe Xattr SystemValue Orphan Intent Replay
+    Buried Scrub Unfolded Reserved Client Ended Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Orphan Intent Replay
 }
 
 impl Record for Account {
     const VERSION: u8 = 2;
 
-    /// Version 3 appends the bytes that snapshots hold.
+    /// Version 3 appends the bytes that snapshots hold, and version 4 those that compression saves.
     fn of_version(version: u8, fields: &[u8]) -> Result<Account, Unreadable> {
+        if version == 4 {
+            return all_of(fields).map(|(account, held, saved)| Account { held, saved, ..account });
+        }
         if version != 3 {
             return Err(unknown(version));
         }
         all_of::<(Account, u64)>(fields).map(|(account, held)| Account { held, ..account })
+    }
+}
+
+impl Record for Stripe {
+    /// Version 2 appends how it is compressed and encrypted.
+    fn of_version(version: u8, fields: &[u8]) -> Result<Stripe, Unreadable> {
+        if version == 2 { crate::encoding::encoded_stripe(fields) } else { Err(unknown(version)) }
     }
 }
 
@@ -90,7 +100,7 @@ fn extended_inode(fields: &[u8]) -> Result<Inode, Unreadable> {
 
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Unreadable(String);
+pub(crate) struct Unreadable(pub(crate) String);
 
 impl fmt::Display for Unreadable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -107,7 +117,7 @@ pub(crate) fn decode<R: Record>(value: &[u8]) -> Result<R, Unreadable> {
     }
 }
 
-fn all_of<T: DeserializeOwned>(fields: &[u8]) -> Result<T, Unreadable> {
+pub(crate) fn all_of<T: DeserializeOwned>(fields: &[u8]) -> Result<T, Unreadable> {
     match postcard::take_from_bytes(fields) {
         Ok((record, [])) => Ok(record),
         Ok((_, more)) => Err(Unreadable(format!("{} bytes too many", more.len()))),
@@ -149,6 +159,8 @@ pub(crate) struct Account {
     pub(crate) reserved: u64,
     #[serde(skip)]
     pub(crate) held: u64,
+    #[serde(skip)]
+    pub(crate) saved: u64,
 }
 
 /// A stripe was never committed and never will be.
@@ -303,6 +315,9 @@ pub(crate) struct Stripe {
     pub(crate) length: u32,
     pub(crate) pieces: u32,
     pub(crate) live: u32,
+    /// Of `length`, the bytes that compression has saved.
+    #[serde(skip)]
+    pub(crate) saved: u32,
 }
 
 #[derive(Deserialize)]

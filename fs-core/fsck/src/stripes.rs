@@ -292,6 +292,7 @@ impl records::Account {
     pub(crate) fn add_live(&mut self, record: &Stripe) {
         self.stripes += 1;
         self.data += u64::from(record.length);
+        self.saved += u64::from(record.saved);
         self.live += u64::from(record.live);
         self.stored = self.stored.saturating_add(stored(record));
     }
@@ -302,5 +303,5 @@ fn stored(record: &Stripe) -> u64 {
     let (data, parity) = (u64::from(record.data_chunks), u64::from(record.parity_chunks));
     let block = BLOCK_BYTES as u64;
     // A stripe without data chunks is named as impossible.
-    (u64::from(record.length).div_ceil(data.max(1) * block) + 1) * block * (data + parity)
+    (u64::from(record.stored_length()).div_ceil(data.max(1) * block) + 1) * block * (data + parity)
 }

@@ -140,6 +140,8 @@ impl Walk<'_> {
             key.kind,
             keys::SCRUB
                 | keys::BURIED
+                | crate::encoding::SETTINGS
+                | crate::encoding::KEY_SERVERS
                 | keys::FILESYSTEM
                 | keys::FILESYSTEM_NAME
                 | keys::REMOVAL
@@ -191,6 +193,9 @@ impl Walk<'_> {
             keys::STRIPE => self.stripe(raw, key, value),
             keys::GARBAGE => self.garbage(raw, key, value),
             keys::BURIED => self.buried(raw, key, value),
+            crate::encoding::SETTINGS | crate::encoding::KEY_SERVERS => {
+                self.encoding_record(raw, key, value)?
+            }
             keys::XATTR => self.xattr(raw, key, value),
             keys::SYSTEM => self.system(raw, key, value),
             keys::STREAM => self.stream(raw, key, value),

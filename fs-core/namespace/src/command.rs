@@ -115,6 +115,8 @@ pub enum Action {
     Snapshot(crate::snapshots::SnapshotAction),
     /// Makes an inode and its first name.
     Create(Create),
+    /// Changes how filesystems are compressed and encrypted.
+    Encoding(crate::encoding::EncodingAction),
     /// Gives an inode another name.
     Link {
         /// The inode.
@@ -444,6 +446,7 @@ impl Action {
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,
             Action::Snapshot(action) if action.is_new() => Claim::New,
+            Action::Encoding(crate::encoding::EncodingAction::MakeFilesystem { .. }) => Claim::New,
             Action::Put(_) => Claim::New,
             Action::SetSystem { value, .. } if value.is_some() => Claim::New,
             Action::SetXattr { value, .. } if value.is_some() => Claim::New,

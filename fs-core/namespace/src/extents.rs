@@ -311,12 +311,14 @@ impl Work<'_> {
                 || buried
                 || InodeId(new.stripe.0).sequence() > granted
                 || new.data_chunks == 0
-                || new.length == 0
+                || !(1..=new.length).contains(&new.stored_length())
             {
                 return Err(FsError::Invalid.into());
             }
             let &NewStripe { group, data_chunks, parity_chunks, cells, length, .. } = new;
-            let stripe = Stripe { group, data_chunks, parity_chunks, cells, length, pieces: 0, live: 0 };
+            let encoding = new.encoding.clone();
+            let stripe =
+                Stripe { group, data_chunks, parity_chunks, cells, length, pieces: 0, live: 0, encoding };
             self.put(&key, &stripe);
             self.gain(InodeId(new.stripe.0).slot()).add_live(&stripe);
         }

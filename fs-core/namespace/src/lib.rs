@@ -11,6 +11,7 @@ mod command;
 mod commands;
 mod cookie;
 mod digest;
+pub mod encoding;
 mod extents;
 mod fold;
 mod inodes;

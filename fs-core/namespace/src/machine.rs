@@ -49,6 +49,7 @@ impl Command {
             | Action::Remove { dir, .. }
             | Action::Rename { from_dir: dir, .. }
             | Action::Put(Put { dir, .. }) => self.places[0].of(*dir).slot(),
+            Action::Encoding(_) => Slot(0),
             Action::SplitDirectory { dir } => dir.slot(),
             Action::CloneRange { to, .. } => to.slot(),
             Action::SetAttr { ino, .. }
@@ -143,7 +144,8 @@ pub fn reply_of(encoded: &[u8]) -> Result<Outcome, MapError> {
 impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
         stored::decode_command(command).map(|command| {
-            if command.keeps_parents { crate::VERSION_2 } else { command.action.required_version() }
+            let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
+            command.action.required_version().max(least)
         })
     }
 
@@ -334,6 +336,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::RenameStream { ino, from, to, seen } => stream::rename(work, ino, &from, &to, seen),
         Action::Put(args) => put::put(work, places, args),
         Action::SplitDirectory { dir } => work.split(dir),
+        Action::Encoding(action) => crate::encoding::run(work, action),
         Action::MakeSystem => system::make(work),
         Action::SetSystem { ino, name, value, if_content, if_value } => {
             system::set(work, ino, &name, value, if_content, if_value)

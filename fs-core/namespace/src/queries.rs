@@ -44,6 +44,6 @@ impl From<Stop> for QueryError {
 /// An answer.
 pub type Answer<T> = Result<T, QueryError>;
 
-fn reader(map: &dyn OrderedMap, fs: FsId) -> Reader<'_> {
+pub(crate) fn reader(map: &dyn OrderedMap, fs: FsId) -> Reader<'_> {
     Reader { map, fs }
 }

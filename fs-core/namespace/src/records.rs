@@ -91,6 +91,9 @@ pub struct Account {
     /// Bytes of the extents in pieces that only snapshots have. Live extents may overlap the same bytes.
     #[serde(skip)]
     pub held: u64,
+    /// Of `data`, the bytes that compression has saved.
+    #[serde(skip)]
+    pub saved: u64,
 }
 
 impl Account {
@@ -107,6 +110,7 @@ impl Account {
             garbage_stored: with(self.garbage_stored, other.garbage_stored),
             reserved: with(self.reserved, other.reserved),
             held: with(self.held, other.held),
+            saved: with(self.saved, other.saved),
         }
     }
 
@@ -126,6 +130,7 @@ impl Account {
     pub fn add_live(&mut self, stripe: &Stripe) {
         self.stripes += 1;
         self.data += u64::from(stripe.length);
+        self.saved += u64::from(stripe.length.saturating_sub(stripe.stored_length()));
         self.live += u64::from(stripe.live);
         self.stored = self.stored.saturating_add(stripe.stored_bytes());
     }
@@ -388,6 +393,9 @@ pub struct Stripe {
     pub pieces: u32,
     /// Bytes in live pieces.
     pub live: u32,
+    /// How the data are compressed and encrypted, if at all; version 2.
+    #[serde(skip)]
+    pub encoding: Option<Box<crate::encoding::Encoding>>,
 }
 
 /// The value of an extended attribute.
@@ -491,7 +499,7 @@ impl Stripe {
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         let (data, block) = (u64::from(self.data_chunks.max(1)), BLOCK_BYTES as u64);
-        let blocks = u64::from(self.length).div_ceil(data * block);
+        let blocks = u64::from(self.stored_length()).div_ceil(data * block);
         (blocks + 1) * block * (u64::from(self.data_chunks) + u64::from(self.parity_chunks))
     }
 }
@@ -504,12 +512,18 @@ impl Record for Renames {}
 impl Record for Account {
     const VERSION: u8 = 2;
 
-    /// Version 3 appends `held`, and is written only if that is not 0.
+    /// Version 3 appends `held`, and is written only if that is not 0. So does version 4 with `saved`.
     fn encode(&self) -> Bytes {
+        if self.saved > 0 {
+            return encode_as(4, &(self, self.held, self.saved));
+        }
         if self.held == 0 { encode_as(Self::VERSION, self) } else { encode_as(3, &(self, self.held)) }
     }
 
     fn decode(value: &[u8]) -> Result<Account, MapError> {
+        if value.first() == Some(&4) {
+            return decode_as(4, value).map(|(account, held, saved)| Account { held, saved, ..account });
+        }
         if value.first() != Some(&3) {
             return decode_as(Self::VERSION, value);
         }
@@ -551,7 +565,18 @@ impl Record for Extent {}
 impl Record for Unfolded {}
 impl Record for Reserved {}
 impl Record for Piece {}
-impl Record for Stripe {}
+impl Record for Stripe {
+    fn encode(&self) -> Bytes {
+        self.encoding.as_ref().map_or_else(|| encode_as(1, self), |encoding| encode_as(2, &(self, encoding)))
+    }
+
+    fn decode(value: &[u8]) -> Result<Stripe, MapError> {
+        match value.first() {
+            Some(2) => decode_as(2, value).map(|(stripe, it)| Stripe { encoding: Some(it), ..stripe }),
+            _ => decode_as(1, value),
+        }
+    }
+}
 impl Record for Xattr {}
 impl Record for SystemValue {}
 impl Record for Orphan {}

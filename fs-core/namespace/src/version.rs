@@ -20,6 +20,8 @@ impl Action {
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {
                 VERSION_2
             }
+            Action::Encoding(_) => VERSION_3,
+            action if action.has_encoded_stripe() => VERSION_3,
             Action::Restripe { .. } => VERSION_2,
             _ => VERSION_1,
         }

@@ -22,6 +22,7 @@
 
 mod audit;
 mod data_plane;
+mod encoding;
 mod explain;
 mod inode;
 mod maintenance;
@@ -45,6 +46,7 @@ mod watch;
 mod writeback;
 
 pub use data_plane::{AskRoom, DataPlane, placed, stripe_place};
+pub use encoding::Compressed;
 pub use maintenance::{Background, Check, Checks, OnDrives, ScrubReport, Taken};
 pub use ops::{FilesystemUsage, Space};
 pub use parts::{
@@ -159,6 +161,7 @@ struct Inner<S, D> {
     snapshots: Arc<snapshots::Snapshots>,
     stripe_ids: StripeIds,
     read_cache: ReadCache,
+    encodings: encoding::Encodings,
     audit: audit::Audit,
     /// Approximate memory used by dirty data in all files.
     dirty_bytes: AtomicU64,
@@ -244,6 +247,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             snapshots: Arc::default(),
             stripe_ids: StripeIds::default(),
             read_cache,
+            encodings: encoding::Encodings::default(),
             audit: audit::Audit::default(),
             dirty_bytes: AtomicU64::new(0),
             promised: AtomicU64::new(0),
@@ -265,6 +269,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             _life: life,
         };
         let frontend = Frontend(Arc::new(inner));
+        frontend.load_encodings().await?;
         // Load the usage counters now, so that inline and preallocated bytes count from the first write.
         frontend.with_ledger(|_| ()).await?;
         frontend.load_snapshots().await?;

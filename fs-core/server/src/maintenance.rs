@@ -4,6 +4,7 @@
 
 mod compaction;
 mod destage;
+mod encrypt;
 mod filesystem_removal;
 mod garbage;
 mod leftovers;
@@ -80,6 +81,9 @@ async fn upkeep<S: Shards, D: Stripes>(
     tokio::spawn(garbage::run(weak.clone()));
     tokio::spawn(destage::run(weak.clone(), users.clone()));
     tokio::spawn(compaction::run(weak.clone(), users, options.clean_period));
+    if let Some(more) = weak.upgrade().map(|inner| inner.encodings.to_convert.clone()) {
+        tokio::spawn(encrypt::run(weak.clone(), more));
+    }
     tokio::spawn(usage_audit::run(weak.clone()));
     tokio::spawn(filesystem_removal::run(weak.clone()));
     tokio::spawn(crate::snapshots::run(weak.clone()));
@@ -209,20 +213,20 @@ pub(crate) fn ended(
 impl PlacedStripe {
     /// A stripe as its record describes it.
     pub(crate) fn of(stripe: StripeId, record: &namespace::records::Stripe) -> PlacedStripe {
-        let &namespace::records::Stripe { group, data_chunks, parity_chunks, cells, length, .. } = record;
-        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+        let &namespace::records::Stripe { group, data_chunks, parity_chunks, cells, .. } = record;
+        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length: record.stored_length() }
     }
 
     /// A new stripe as a command describes it.
     pub(crate) fn of_new(new: &NewStripe) -> PlacedStripe {
-        let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length } = new;
-        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+        let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, .. } = new;
+        PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length: new.stored_length() }
     }
 
     /// Converts to the form used in commands.
     pub(crate) fn as_new(&self) -> NewStripe {
         let &PlacedStripe { stripe, group, data_chunks, parity_chunks, cells, length } = self;
-        NewStripe { stripe, group, data_chunks, parity_chunks, cells, length }
+        NewStripe { stripe, group, data_chunks, parity_chunks, cells, length, encoding: None }
     }
 
     /// Number of its chunks.

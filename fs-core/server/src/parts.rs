@@ -204,6 +204,9 @@ pub enum StripeError {
     /// Drives went out of reach during the write. Another write, under a new stripe id, waits for them.
     #[error("{0}")]
     Interrupted(String),
+    /// The stripe's key has not been unwrapped.
+    #[error("the filesystem is locked: its key is not available")]
+    Locked,
     /// Any other error; the text is for the log.
     #[error("{0}")]
     Failed(String),

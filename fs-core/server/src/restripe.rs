@@ -12,7 +12,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub struct StripeTotals {
     /// Their number.
     pub count: u64,
-    /// Their bytes of data.
+    /// Their bytes of data, after compression.
     pub data: u64,
     /// Their bytes on drives.
     pub stored: u64,
@@ -24,7 +24,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// Any error from reading the metadata.
     pub async fn stripe_totals(&self) -> Result<StripeTotals, FsError> {
-        let totals = self.with_ledger(|sums| (sums.total.stripes, sums.total.data, sums.total.stored));
+        let totals = self.with_ledger(|sums| {
+            (sums.total.stripes, sums.total.data.saturating_sub(sums.total.saved), sums.total.stored)
+        });
         totals.await.map(|(count, data, stored)| StripeTotals { count, data, stored })
     }
 

@@ -102,7 +102,7 @@ impl Audit {
     #[must_use]
     pub fn known_stripes(&self) -> BTreeMap<StripeId, usize> {
         let all = self.stripes.iter().chain(&self.garbage).chain(&self.going.stripes);
-        all.map(|((_, stripe), record)| (*stripe, record.length as usize)).collect()
+        all.map(|((_, stripe), record)| (*stripe, record.stored_length() as usize)).collect()
     }
 
     /// Kinds of records that remain, with their numbers, beside the roots of filesystems.
@@ -154,6 +154,7 @@ impl Audit {
             snapshot_kind::NUMBERS => {}
             snapshot_kind::COPY..=snapshot_kind::SCHEDULE => self.take_of_snapshots(key, is, value)?,
             kind::CLIENT => drop(Client::decode(value).ok()?),
+            namespace::encoding::kind::SETTINGS | namespace::encoding::kind::KEY_SERVERS => {}
             kind::SCRUB => drop(Scrub::decode(value).ok()?),
             kind::ENDED => drop(Ended::decode(value).ok()?),
             kind::ACCOUNT => drop(self.accounts.insert((fs, slot), Account::decode(value).ok()?)),

@@ -19,6 +19,8 @@ pub struct NewStripe {
     pub cells: u32,
     /// Bytes of data.
     pub length: u32,
+    /// How they are compressed and encrypted, if at all.
+    pub encoding: Option<Box<crate::encoding::Encoding>>,
 }
 
 /// A run of a file to commit.

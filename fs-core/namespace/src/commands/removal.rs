@@ -38,6 +38,7 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     work.map.delete(&keys::filesystem_name(&filesystem.name));
     let removal = Removal { name: filesystem.name, since: work.now };
     work.put(&keys::removal(id), &removal);
+    crate::encoding::erase(work, id)?;
     close(work, Slot(0))?;
     Ok(Reply::Done)
 }

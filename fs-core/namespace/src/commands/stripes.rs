@@ -47,11 +47,15 @@ pub(crate) fn forget(work: &mut Work<'_>, stripes: &[StripeId]) -> Step<Reply> {
 
 /// Gives a live stripe the place of its re-encoded copy. Repeating it changes nothing.
 pub(crate) fn restripe(work: &mut Work<'_>, from: GroupId, new: &NewStripe) -> Step<Reply> {
-    let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length } = new;
+    let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length, .. } = new;
     let (key, slot) = (keys::stripe(work.fs, stripe), InodeId(stripe.0).slot());
     let old: Stripe = work.read().record(&key)?.ok_or(FsError::NotFound)?;
     let record = Stripe { group, data_chunks, parity_chunks, cells, ..old.clone() };
-    if length != old.length || data_chunks == 0 || group == from || (old.group != from && old != record) {
+    if length != old.stored_length()
+        || data_chunks == 0
+        || group == from
+        || (old.group != from && old != record)
+    {
         return Err(FsError::Invalid.into());
     }
     work.put(&key, &record);

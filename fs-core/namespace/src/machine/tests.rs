@@ -203,6 +203,7 @@ fn new_stripe() -> impl Strategy<Value = NewStripe> {
             parity_chunks: 0,
             cells: 1,
             length,
+            encoding: None,
         },
     )
 }

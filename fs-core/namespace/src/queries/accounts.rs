@@ -271,7 +271,7 @@ mod tests {
 
     fn stripe(length: u32) -> Stripe {
         let (group, pieces, live) = (GroupId(0), 1, length / 2);
-        Stripe { group, data_chunks: 1, parity_chunks: 1, cells: 3, length, pieces, live }
+        Stripe { group, data_chunks: 1, parity_chunks: 1, cells: 3, length, pieces, live, encoding: None }
     }
 
     /// Two filesystems in the last slot, with keys of all kinds around what is counted.

@@ -254,6 +254,7 @@ mod tests {
             length,
             pieces: 1,
             live: length,
+            encoding: None,
         };
         let id = |slot, sequence| StripeId(InodeId::new(Slot(slot), sequence).0);
         let ids = [id(0, 1), id(0, 2), id(7, 1), id(7, 9), id(7, 10), id(u16::MAX, 4)];

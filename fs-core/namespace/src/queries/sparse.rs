@@ -8,7 +8,7 @@ use crate::records::{Extent, Inode, Piece, Record, Source};
 use map::{MapError, OrderedMap};
 use types::{FileId, FsId, InodeId, Slot, StripeId};
 
-/// Bytes of a file that are in a stripe of the file's own slot.
+/// Bytes of a file that are in a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Part {
     /// The file.
@@ -39,11 +39,28 @@ impl Part {
     }
 }
 
-/// The parts among the next `limit` extents of a slot, from `from` on, and where to go on; `None` at the end.
+/// The parts in a slot's own stripes among its next `limit` extents, from `from` on, and where to go on; `None` at
+/// the end.
 ///
 /// # Errors
 /// Those of the map.
 pub fn parts(
+    map: &dyn OrderedMap,
+    fs: FsId,
+    slot: Slot,
+    from: Option<Place>,
+    limit: usize,
+) -> Answer<(Vec<Part>, Option<Place>)> {
+    let (mut found, next) = all_parts(map, fs, slot, from, limit)?;
+    found.retain(|part| is_of(part, slot));
+    Ok((found, next))
+}
+
+/// As [`parts`], including those in stripes of other slots.
+///
+/// # Errors
+/// Those of the map.
+pub fn all_parts(
     map: &dyn OrderedMap,
     fs: FsId,
     slot: Slot,
@@ -61,7 +78,7 @@ pub fn parts(
             return false;
         }
         seen += 1;
-        outcome = part(place, value).map(|part| found.extend(part.filter(|part| is_of(part, slot))));
+        outcome = part(place, value).map(|part| found.extend(part));
         outcome.is_ok()
     })?;
     outcome?;

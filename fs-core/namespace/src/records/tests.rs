@@ -77,8 +77,16 @@ fn records_on_drives_are_frozen() {
     frozen(&scrub, b"\x01\x01\x02\x05\x01\x02\x05\x02\x03");
     frozen(&Piece { length: 300, references: 2 }, b"\x01\xac\x02\x02");
     let (data_chunks, parity_chunks, cells) = (4, 2, 0x3f);
-    let stripe =
-        Stripe { group: GroupId(1), data_chunks, parity_chunks, cells, length: 300, pieces: 1, live: 300 };
+    let stripe = Stripe {
+        group: GroupId(1),
+        data_chunks,
+        parity_chunks,
+        cells,
+        length: 300,
+        pieces: 1,
+        live: 300,
+        encoding: None,
+    };
     frozen(&stripe, b"\x01\x01\x04\x02\x3f\xac\x02\x01\xac\x02");
     frozen(&Xattr { value: Bytes::from_static(b"v") }, b"\x01\x01v");
     frozen(&SystemValue { content: 300, value: Bytes::from_static(b"v") }, b"\x01\xac\x02\x01v");
@@ -109,6 +117,7 @@ fn records_on_drives_are_frozen() {
         garbage_stored: 8,
         reserved: 9,
         held: 0,
+        saved: 0,
     };
     frozen(&account, b"\x02\xac\x02\x01\x02\x03\x04\x05\x06\x07\x08\x09");
 }
@@ -122,7 +131,8 @@ fn a_stripe_takes_whole_blocks_and_a_header_for_each_chunk() {
         (4 << 20, 4, 2, 6 * ((1 << 20) + 4096)),
     ] {
         let (group, cells, pieces, live) = (GroupId(0), 1, 1, 1);
-        let stripe = Stripe { group, data_chunks, parity_chunks, cells, length, pieces, live };
+        let stripe =
+            Stripe { group, data_chunks, parity_chunks, cells, length, pieces, live, encoding: None };
         assert_eq!(stripe.stored_bytes(), stored, "{length} in {data_chunks}+{parity_chunks}");
     }
 }

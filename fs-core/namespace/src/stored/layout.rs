@@ -81,6 +81,7 @@ macro_rules! enums {
     )*};
 }
 
+mod encoding;
 mod snapshots;
 
 numbers!(Slot(u16), InodeId(u64), FsId(u32), GroupId(u16), StripeId(u64), Mode(u16));
@@ -149,14 +150,6 @@ structs! {
         aside: Option<(InodeId, Name)>,
         retention: Retention,
     }
-    NewStripe {
-        stripe: StripeId,
-        group: GroupId,
-        data_chunks: u8,
-        parity_chunks: u8,
-        cells: u32,
-        length: u32,
-    }
     Extent { offset: u64, source: Changed }
     Move { ino: InodeId, offset: u64, length: u32, seen: Seen, at: u32 }
     Removed { file: FileId, kind: FileKind, links: u32, kept: bool, drain: bool }
@@ -208,6 +201,7 @@ enums! {
         17 => Space { ino: InodeId, range: ByteRange, space: Space, extend: bool },
         18 => CloneRange { from: InodeId, from_offset: u64, to: InodeId, to_offset: u64, length: u64 },
         19 => Relocate { key: [u8; 16], stripe: StripeId, new: Option<NewStripe>, moves: Vec<Move> },
+        136 => Encoding(value: crate::encoding::EncodingAction),
         20 => GrantStripes { near: InodeId, count: u32 },
         21 => DropOrphan { ino: InodeId },
         22 => Drain { ino: InodeId },

@@ -159,6 +159,7 @@ fn actions_are_frozen() {
                 parity_chunks: 138,
                 cells: 211,
                 length: 212,
+                encoding: None,
             }],
             extents: vec![Extent { offset: 215, source: Changed::Inline("n17".into()) }],
             inline: Some("n19".into()),
@@ -199,6 +200,7 @@ fn actions_are_frozen() {
                 parity_chunks: 139,
                 cells: 212,
                 length: 213,
+                encoding: None,
             }),
             moves: vec![Move {
                 ino: InodeId(217),
@@ -214,7 +216,8 @@ fn actions_are_frozen() {
     frozen(Action::DropOrphan { ino: InodeId(202) }, "15ca01");
     frozen(Action::Drain { ino: InodeId(202) }, "16ca01");
     let (stripe, group) = (StripeId(203), GroupId(5));
-    let new = NewStripe { stripe, group, data_chunks: 2, parity_chunks: 1, cells: 7, length: 9 };
+    let new =
+        NewStripe { stripe, group, data_chunks: 2, parity_chunks: 1, cells: 7, length: 9, encoding: None };
     frozen(Action::Restripe { from: GroupId(4), new }, "7004cb010502010709");
     frozen(Action::ForgetStripes { stripes: vec![StripeId(203)] }, "1701cb01");
     frozen(Action::Bury { stripes: vec![StripeId(203)] }, "1801cb01");
@@ -284,6 +287,7 @@ fn parts_of_actions_are_frozen() {
                 parity_chunks: 136,
                 cells: 209,
                 length: 210,
+                encoding: None,
             }],
             extents: vec![Extent { offset: 213, source: Changed::Inline("n15".into()) }],
             mode: Mode(217),

@@ -13,7 +13,7 @@ use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
 use namespace::queries::sparse::{Part, parts, references};
 use namespace::records::{Account, Stripe};
-use namespace::{Action, Move, Reply};
+use namespace::{Action, Move, NewStripe, Reply};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,6 +26,8 @@ use types::{Cred, FileId, FsError, FsId, Slot, StripeId};
 const DEAD: u64 = 4;
 /// Stripes counted per batch, in about 16 MiB of memory. Each batch scans all extents of the slot.
 const STRIPES: usize = 1 << 17;
+/// A batch also ends at this many bytes of block lengths and tags of encoded stripes.
+const TABLE_BYTES: usize = 32 << 20;
 /// Records per step; other tasks may have to wait that long for the CPU.
 const LOOK: usize = 64;
 /// Seconds in which to move as many bytes as are dead, when no client reads or writes.
@@ -195,11 +197,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         slot: Slot,
         mut after: Option<StripeAt>,
     ) -> Result<(Leaving, Option<StripeAt>), FsError> {
-        let mut found = Leaving::new();
-        while found.len() < STRIPES {
+        let (mut found, mut tables) = (Leaving::new(), 0);
+        while found.len() < STRIPES && tables < TABLE_BYTES {
             let page = self.past(|map| pending::live_in(map, slot, after, LOOK)).await?;
             let Some((last, _)) = page.last() else { return Ok((found, None)) };
             after = Some(*last);
+            let encodings =
+                page.iter().filter(|(at, _)| at.fs == fs).filter_map(|(_, it)| it.encoding.as_ref());
+            tables += encodings.map(|it| it.lengths.len() + it.tags.len()).sum::<usize>();
             // A stripe that is not in flight now, after the view was taken, will get no more pieces.
             let still = |stripe: &StripeId| !self.0.laying.has(*stripe);
             let here = page.into_iter().filter(|(at, _)| at.fs == fs && still(&at.stripe));
@@ -235,7 +240,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         let most = self.0.stripes.stripe_bytes_max();
         let mut leaving = self.can_leave(fs, stripes, most).await?;
-        let needed = leaving.values().map(|counted| counted.needed).sum();
+        // The live bytes are expected to compress as they did before.
+        let stored =
+            |it: &Counted| it.needed * u64::from(it.record.stored_length()) / u64::from(it.record.length);
+        let needed = leaving.values().map(stored).sum();
         let taken = leaving.values().map(|counted| counted.record.stored_bytes()).sum();
         // Moving short stripes may save no space.
         if self.0.stripes.stored_bytes(needed) >= taken {
@@ -318,7 +326,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         for part in parts {
             let Some(Counted { record, .. }) = leaving.get(&part.stripe) else { continue };
             let range = part.at()..part.at().saturating_add(part.length);
-            match self.0.stripes.read(PlacedStripe::of(part.stripe, record), range).await {
+            match self.read_plain(part.stripe, record, range).await {
                 Ok(bytes) => {
                     // A stripe is at most 16 MiB long.
                     let at = data.len() as u32;
@@ -335,7 +343,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let Some(first) = moves.first() else { return Ok(None) };
         let taking = self.wait_to_clean(data.len()).await?;
         let laid = self.stripe_id(FileId { fs, ino: first.ino }).await?;
-        let place = match self.0.stripes.write(Purpose::Essential, fs, laid.stripe, data.freeze()).await {
+        let place = match self.write_stripe(Purpose::Essential, fs, laid.stripe, data.freeze()).await {
             Ok(place) => place,
             Err(StripeError::Narrow { bytes_max }) => return Ok(Some(bytes_max)),
             Err(error) => return Err(crate::writeback::flush::data_error(error)),
@@ -366,13 +374,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     pub(super) async fn relocate(
         &self,
         fs: FsId,
-        place: PlacedStripe,
+        written: NewStripe,
         commands: Vec<Vec<Move>>,
         moved: &AtomicU64,
         pace: &mut Pace,
     ) -> Result<(), FsError> {
-        let stripe = place.stripe;
-        let (mut new, mut result) = (Some(place.as_new()), Ok(()));
+        let (stripe, place) = (written.stripe, PlacedStripe::of_new(&written));
+        let (mut new, mut result) = (Some(written), Ok(()));
         for moves in commands {
             let length = moves.iter().map(|it| it.length as usize).sum::<usize>();
             let action = Action::Relocate { key: self.0.fold_key, stripe, new: new.clone(), moves };

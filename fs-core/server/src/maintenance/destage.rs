@@ -167,7 +167,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let length = runs.iter().map(Run::length).sum();
         let _taking = self.room_to_fold(length).ok_or(FsError::NoSpace)?;
         let data = joined(runs, pace).await;
-        let place = match self.0.stripes.write(Purpose::Ordinary, fs, laid.stripe, data).await {
+        let place = match self.write_stripe(Purpose::Ordinary, fs, laid.stripe, data).await {
             Ok(place) => place,
             Err(StripeError::Narrow { bytes_max }) => return Ok(Folded::Narrow(bytes_max)),
             Err(error) => return Err(crate::writeback::flush::data_error(error)),

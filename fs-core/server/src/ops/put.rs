@@ -23,9 +23,10 @@ pub(crate) async fn put<S: Shards, D: Stripes>(
     if request.keep.as_ref().is_some_and(|(keep, _)| keep.fs != request.dir.fs) {
         return Err(FsError::CrossFilesystem);
     }
+    let inline_max = if fe.is_encrypted(request.dir.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
     match request.source.clone() {
         PutSource::Staged(file) => put_staged(fe, ctx, request, file).await,
-        PutSource::Content { data, mode } if data.len() <= INLINE_FILE_BYTES_MAX => {
+        PutSource::Content { data, mode } if data.len() <= inline_max => {
             let source = namespace::PutSource::Content { data, mode };
             put_source(fe, ctx, request, source, None).await
         }

@@ -6,8 +6,7 @@ use crate::inode::active::State;
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::position;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, Shards, Stripes};
-use crate::{PlacedStripe, StripeError};
+use crate::{Frontend, Shards, StripeError, Stripes};
 use bytes::{Bytes, BytesMut};
 use env::aligned::joined;
 use map::OrderedMap;
@@ -156,7 +155,7 @@ async fn fetch<S: Shards, D: Stripes>(
             if let Some(data) = fe.0.read_cache.get(*stripe, *at..end) {
                 return Ok(Some(data));
             }
-            let data = fe.0.stripes.read(PlacedStripe::of(*stripe, record), *at..end).await?;
+            let data = fe.read_plain(*stripe, record, *at..end).await?;
             fe.0.read_cache.put(*stripe, record.length, *at, &data);
             Ok(Some(data))
         }

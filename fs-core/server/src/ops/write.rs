@@ -30,6 +30,7 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
         may_use(fe, ctx, file, request.open, WRITE).await?;
         return Err(FsError::Invalid);
     }
+    fe.require_unlocked(file.fs).await?;
     let node = fe.0.nodes.get(file);
     let room = match make_room(fe, &node, &request).await {
         Ok(room) => room,

@@ -233,7 +233,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn write_back(&self, file: FileId, taken: &Taken, inline_max: usize) -> Result<u64, FsError> {
         let inode = self.inode(file).await?;
         let dirty = &taken.dirty;
-        let batches = match as_inline(&inode, dirty) {
+        let may_inline = !self.is_encrypted(file.fs).await?;
+        let batches = match as_inline(&inode, dirty).filter(|_| may_inline) {
             Some(content) => VecDeque::from([Batch { inline: Some(content), ..Batch::default() }]),
             None => self.place(file, dirty, inline_max).await?,
         };
@@ -269,7 +270,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         if stretches.is_empty() {
             return Ok(VecDeque::from([Batch::default()]));
         }
-        if dirty.bytes() <= inline_max as u64 {
+        // The metadata have only the cluster's key, so data in them would outlive the filesystem's.
+        if dirty.bytes() <= inline_max as u64 && !self.is_encrypted(file.fs).await? {
             let inline = |(offset, runs)| Extent { offset, source: Changed::Inline(joined(runs)) };
             let extents: Vec<Extent> = stretches.into_iter().map(inline).collect();
             let batch = |extents: &[Extent]| Batch { extents: extents.to_vec(), ..Batch::default() };
@@ -320,8 +322,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             };
             let Packed { parts, runs } = packed;
             let data = joined(parts);
-            match self.0.stripes.write(Purpose::Promised, file.fs, laid.stripe, data.clone()).await {
-                Ok(place) => written.extend(batches_of(place, Arc::new(laid), &runs)),
+            match self.write_stripe(Purpose::Promised, file.fs, laid.stripe, data.clone()).await {
+                Ok(place) => written.extend(batches_of(&place, Arc::new(laid), &runs)),
                 Err(StripeError::Narrow { bytes_max }) if (1..data.len()).contains(&bytes_max) => {
                     shorter(&data, runs, bytes_max).into_iter().rev().for_each(|part| rest.push_front(part));
                 }
@@ -430,6 +432,7 @@ pub(crate) fn graver(one: Result<(), FsError>, other: Result<(), FsError>) -> Re
 pub(crate) fn data_error(error: StripeError) -> FsError {
     match error {
         StripeError::NoSpace => FsError::NoSpace,
+        StripeError::Locked => FsError::Delay,
         error => {
             tracing::error!(%error, "data plane error");
             FsError::Io

@@ -47,7 +47,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// The drive space that `bytes` of a file need when written back.
     fn needed(&self, bytes: u64) -> u64 {
         // An estimate for small amounts, which stay in the metadata store until many are destaged together.
-        let small = bytes <= INLINE_WRITE_BYTES_MAX as u64;
+        // Those of an encrypted filesystem go to stripes at once.
+        let small = bytes <= INLINE_WRITE_BYTES_MAX as u64 && !self.0.encodings.any_key();
         if small { bytes * 2 } else { self.0.stripes.stored_bytes(bytes) }
     }
 

@@ -73,6 +73,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             parity_chunks: 0,
             cells: 1,
             length: 8192,
+            encoding: None,
         }],
         extents: vec![Extent { offset: 4096, source }],
         inline: None,

@@ -65,7 +65,15 @@ impl Bench {
         let stripe = self.grant();
         let length = data.len() as u32;
         self.stripes.insert(stripe, data.into());
-        NewStripe { stripe, group: GroupId(0), data_chunks: 1, parity_chunks: 0, cells: 1, length }
+        NewStripe {
+            stripe,
+            group: GroupId(0),
+            data_chunks: 1,
+            parity_chunks: 0,
+            cells: 1,
+            length,
+            encoding: None,
+        }
     }
 
     /// Bytes that were never there before.

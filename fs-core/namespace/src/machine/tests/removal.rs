@@ -160,7 +160,8 @@ fn much_of_everything_goes_in_bounded_steps_that_do_not_pass_by_what_is_gone() {
         let granted = this.send(FS, Action::GrantStripes { near: file, count: 1 });
         let Ok(Reply::Granted { first: stripe, .. }) = granted else { panic!("{granted:?}") };
         let (group, cells, length) = (GroupId(0), 1, 10);
-        let new = NewStripe { stripe, group, data_chunks: 1, parity_chunks: 0, cells, length };
+        let new =
+            NewStripe { stripe, group, data_chunks: 1, parity_chunks: 0, cells, length, encoding: None };
         let inline = Extent { offset: 50, source: Changed::Inline(vec![1; 10].into()) };
         let source = Changed::Stripe { stripe, at: 0, length };
         let commit = Action::Commit {
@@ -212,7 +213,8 @@ fn a_command_that_comes_late_never_meets_a_reference_without_its_piece() {
         let granted = this.send(FS, Action::GrantStripes { near: file, count: 1 });
         let Ok(Reply::Granted { first: stripe, .. }) = granted else { panic!("{granted:?}") };
         let (group, cells, length) = (GroupId(0), 1, 10);
-        let new = NewStripe { stripe, group, data_chunks: 1, parity_chunks: 0, cells, length };
+        let new =
+            NewStripe { stripe, group, data_chunks: 1, parity_chunks: 0, cells, length, encoding: None };
         let commit = Action::Commit {
             ino: file,
             stripes: vec![new],

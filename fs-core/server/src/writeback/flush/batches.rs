@@ -1,6 +1,5 @@
 //! Packs a file's dirty data into stripes, and groups the extents into batches that fit one command.
 
-use crate::PlacedStripe;
 use crate::writeback::in_flight::InFlightGuard;
 use bytes::Bytes;
 use namespace::{Changed, Extent, NewStripe, STRIPES_PER_COMMAND};
@@ -108,12 +107,8 @@ pub(super) fn in_commands(mut batches: VecDeque<Batch>) -> VecDeque<Batch> {
     joined
 }
 
-pub(super) fn batches_of(
-    place: PlacedStripe,
-    laid: Arc<InFlightGuard>,
-    runs: &[(u64, u32, u32)],
-) -> Vec<Batch> {
-    let (stripe, new) = (place.stripe, place.as_new());
+pub(super) fn batches_of(new: &NewStripe, laid: Arc<InFlightGuard>, runs: &[(u64, u32, u32)]) -> Vec<Batch> {
+    let stripe = new.stripe;
     let extent = |&(offset, at, length): &(u64, u32, u32)| Extent {
         offset,
         source: Changed::Stripe { stripe, at, length },
@@ -222,6 +217,7 @@ mod tests {
             };
             let stripe = |id| NewStripe {
                 stripe: StripeId(id), group: GroupId(0), data_chunks: 1, parity_chunks: 0, cells: 1, length: 1,
+                encoding: None,
             };
             let batch = |(id, (extents, begins)): (usize, &(usize, bool))| Batch {
                 stripes: if *begins { vec![stripe(id as u64)] } else { Vec::new() },

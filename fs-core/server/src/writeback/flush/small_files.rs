@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
-use types::FsError;
 use types::limits::{INLINE_FILE_BYTES_MAX, INLINE_WRITE_BYTES_MAX};
+use types::{FsError, FsId};
 
 /// Maximum files per stripe. Each has its own command.
 const FILES_MAX: usize = 64;
@@ -43,7 +43,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let bytes_max = self.0.stripes.stripe_bytes_max() as u64;
         let (mut parties, mut sharing, mut filled): (Vec<Vec<Held>>, _, _) = (Vec::new(), None, 0);
         let (small, others): (Vec<Held>, Vec<Held>) =
-            nodes.into_iter().partition(|node| self.shares(&node.state.lock()));
+            nodes.into_iter().partition(|node| self.shares(node.file.fs, &node.state.lock()));
         for node in small {
             let (place, bytes) = ((node.file.fs, node.file.ino.slot()), node.state.lock().dirty.bytes());
             filled += bytes;
@@ -64,11 +64,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Whether a file is newly written, too large for its inode and too small for a stripe of its own. Files
     /// that grow or change gradually are excluded: their pieces would stay scattered, whereas destaging
     /// merges them.
-    fn shares(&self, state: &State) -> bool {
+    fn shares(&self, fs: FsId, state: &State) -> bool {
         let full = self.0.stripes.stripe_bytes_full() as u64;
         let bytes = state.dirty.bytes();
         let is_new = state.change_kept == 0 && state.failures == 0 && state.dirty.is_from_the_start();
-        is_new && bytes > INLINE_FILE_BYTES_MAX as u64 && bytes < full * SHARES_BELOW
+        let inline_max = if self.0.encodings.has_key(fs) { 0 } else { INLINE_FILE_BYTES_MAX as u64 };
+        is_new && bytes > inline_max && bytes < full * SHARES_BELOW
     }
 
     /// Whether these files should wait a little longer for others to share their stripe.
@@ -79,7 +80,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let state = node.state.lock();
             bytes += state.dirty.bytes();
             let since = state.dirty_since.unwrap_or_default();
-            self.shares(&state) && now.saturating_sub(since) < dirty_age * PATIENCE
+            self.shares(node.file.fs, &state) && now.saturating_sub(since) < dirty_age * PATIENCE
         };
         let is_roomy = self.0.dirty_bytes.load(Ordering::Relaxed) <= dirty_bytes_max / 2;
         is_roomy
@@ -137,7 +138,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn write_shared(&self, files: &VecDeque<File>) -> VecDeque<VecDeque<Batch>> {
         let Some(first) = files.front() else { return VecDeque::new() };
         let bytes: u64 = files.iter().map(|file| file.taken.dirty.bytes()).sum();
-        let least = WORTH_A_STRIPE * self.0.stripes.stripe_bytes_full() as u64;
+        // Encrypted files cannot wait in the metadata for destaging.
+        let least = match self.0.encodings.has_key(first.node.file.fs) {
+            true => 1,
+            false => WORTH_A_STRIPE * self.0.stripes.stripe_bytes_full() as u64,
+        };
         // A client may have written more since the files were chosen.
         if !(least..=self.0.stripes.stripe_bytes_max() as u64).contains(&bytes) {
             return VecDeque::new();
@@ -155,11 +160,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             .map(|file| file.taken.dirty.stretches().into_iter().map(&mut lay).collect())
             .collect();
         let Ok(laid) = self.stripe_id(first.node.file).await else { return VecDeque::new() };
-        let written = self.0.stripes.write(Purpose::Promised, first.node.file.fs, laid.stripe, joined(parts));
+        let written = self.write_stripe(Purpose::Promised, first.node.file.fs, laid.stripe, joined(parts));
         let Ok(place) = written.await else { return VecDeque::new() };
         let laid = Arc::new(laid);
         let mut shares: VecDeque<VecDeque<Batch>> =
-            runs.iter().map(|runs| batches_of(place, laid.clone(), runs).into()).collect();
+            runs.iter().map(|runs| batches_of(&place, laid.clone(), runs).into()).collect();
         shares.iter_mut().skip(1).flatten().for_each(|batch| batch.stripes.clear());
         shares
     }

@@ -1,0 +1,340 @@
+//! Compression and encryption of stripes: the settings of filesystems, their keys, and the two steps between plain
+//! and stored bytes.
+//!
+//! The frontend never wraps or unwraps a key. Its host reads the settings, and hands over the keys that it could
+//! unwrap. Until then the filesystem is *locked*: its metadata can be used, but reads and writes of data are delayed.
+
+mod blocks;
+
+use crate::propose::{unexpected, whole};
+use crate::{Frontend, PlacedStripe, Purpose, Shards, StripeError, Stripes};
+use bytes::Bytes;
+use crypto::Key;
+use env::Random;
+use namespace::encoding::{self, Codec, EncodingAction, Settings};
+use namespace::queries::accounts;
+use namespace::records::Stripe;
+use namespace::{Action, NewStripe, Reply};
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use types::{Cred, FsError, FsId, Slot, StripeId};
+
+/// How long a request waits for a key before it is answered with [`FsError::Delay`].
+const KEY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Slots read in one step.
+const SLOTS: usize = 64;
+
+/// What a write needs of a filesystem's settings.
+#[derive(Clone, Copy, Default)]
+struct Policy {
+    codec: Codec,
+    key: Option<u64>,
+}
+
+impl Policy {
+    fn of(settings: &Settings) -> Policy {
+        Policy { codec: settings.compression, key: settings.key.as_ref().map(|key| key.id) }
+    }
+}
+
+/// The frontend's state of compression and encryption.
+#[derive(Default)]
+pub(crate) struct Encodings {
+    /// Whether any filesystem may have settings, and whether any may have a key.
+    any_settings: AtomicBool,
+    any_key: AtomicBool,
+    /// The filesystems that were written to or changed in this run.
+    policies: RwLock<HashMap<FsId, Policy>>,
+    /// Held while settings change, or are read into `policies`.
+    changing: AsyncMutex<()>,
+    keys: RwLock<HashMap<u64, Key>>,
+    unlocked: Notify,
+    /// Signalled when an existing filesystem has been given a key.
+    pub(crate) to_convert: Arc<Notify>,
+    /// For each such filesystem, the bytes that are still stored unencrypted.
+    pub(crate) unconverted: Mutex<BTreeMap<FsId, u64>>,
+    undecodable: AtomicU64,
+}
+
+impl Encodings {
+    /// Whether any filesystem may be encrypted.
+    pub(crate) fn any_key(&self) -> bool {
+        self.any_key.load(Ordering::Relaxed)
+    }
+
+    /// Whether `fs` is encrypted, as far as that is known without a read. It is known for files with dirty data.
+    pub(crate) fn has_key(&self, fs: FsId) -> bool {
+        self.any_key() && self.policies.read().get(&fs).is_some_and(|policy| policy.key.is_some())
+    }
+
+    /// Call before `settings` can be in the metadata.
+    fn expect(&self, settings: &Settings) {
+        self.any_settings.store(true, Ordering::SeqCst);
+        self.any_key.fetch_or(settings.key.is_some(), Ordering::SeqCst);
+    }
+
+    async fn key(&self, id: u64) -> Result<Key, StripeError> {
+        let known = || self.keys.read().get(&id).cloned();
+        if let Some(key) = known() {
+            return Ok(key);
+        }
+        let arrives = async {
+            loop {
+                let unlocked = self.unlocked.notified();
+                match known() {
+                    Some(key) => return key,
+                    None => unlocked.await,
+                }
+            }
+        };
+        Box::pin(tokio::time::timeout(KEY_TIMEOUT, arrives)).await.map_err(|_| StripeError::Locked)
+    }
+}
+
+/// What compression has achieved in live stripes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Compressed {
+    /// Their plain bytes.
+    pub plain: u64,
+    /// The same after compression, without parity and padding.
+    pub stored: u64,
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    pub(crate) async fn load_encodings(&self) -> Result<(), FsError> {
+        for (_, settings) in self.all_encodings().await? {
+            self.0.encodings.expect(&settings);
+            if settings.is_converting {
+                self.0.encodings.to_convert.notify_one();
+            }
+        }
+        Ok(())
+    }
+
+    /// The settings of all filesystems that have any.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn all_encodings(&self) -> Result<Vec<(FsId, Settings)>, FsError> {
+        self.past(encoding::all_settings).await
+    }
+
+    /// Whether a filesystem's new data are encrypted.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn is_encrypted(&self, fs: FsId) -> Result<bool, FsError> {
+        Ok(self.encoding_policy(fs).await?.key.is_some())
+    }
+
+    /// Creates a filesystem that has `settings` from its first moment.
+    ///
+    /// # Errors
+    /// [`FsError::Exists`]; those of the shard.
+    pub async fn make_encoded_filesystem(
+        &self,
+        owner: Cred,
+        name: &str,
+        settings: Settings,
+        random: &dyn Random,
+    ) -> Result<FsId, FsError> {
+        let mut hash_key = [0; 16];
+        random.fill(&mut hash_key);
+        self.0.encodings.expect(&settings);
+        let action = EncodingAction::MakeFilesystem { name: name.to_owned(), hash_key, settings };
+        match self.propose_as(owner, FsId(0), Action::Encoding(action)).await? {
+            Reply::Filesystem(fs) => Ok(fs),
+            reply => Err(unexpected(&reply)),
+        }
+    }
+
+    /// Applies `change` to a filesystem's settings. Does not return while the outcome is in doubt.
+    ///
+    /// # Errors
+    /// [`FsError::Invalid`] if it drops or replaces the key; those of the shard.
+    pub async fn change_encoding(
+        &self,
+        fs: FsId,
+        change: impl FnOnce(&mut Settings) + Send + 'static,
+    ) -> Result<(), FsError> {
+        let this = self.clone();
+        whole(async move {
+            let encodings = &this.0.encodings;
+            let _one = encodings.changing.lock().await;
+            let mut settings = this.past(|map| encoding::settings(map, fs)).await?;
+            change(&mut settings);
+            encodings.expect(&settings);
+            let (policy, is_converting) = (Policy::of(&settings), settings.is_converting);
+            this.decide_encoding(EncodingAction::Set { id: fs, settings }).await?;
+            encodings.policies.write().insert(fs, policy);
+            if is_converting {
+                encodings.to_convert.notify_one();
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The table of key servers, as [`Self::set_key_servers`] stored it.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn key_servers(&self) -> Result<String, FsError> {
+        self.past(encoding::key_servers).await
+    }
+
+    /// Stores the table with the metadata, so that the drives have all that is needed to reach the keys.
+    ///
+    /// # Errors
+    /// Those of the shard.
+    pub async fn set_key_servers(&self, table: String) -> Result<(), FsError> {
+        self.decide_encoding(EncodingAction::SetKeyServers { table }).await
+    }
+
+    /// Repeats an idempotent command until its outcome is known.
+    async fn decide_encoding(&self, action: EncodingAction) -> Result<(), FsError> {
+        let mut is_in_doubt = false;
+        loop {
+            match self.propose_as(Cred::root(), FsId(0), Action::Encoding(action.clone())).await {
+                Err(FsError::Uncertain) => is_in_doubt = true,
+                Err(error) if is_in_doubt && !matches!(error, FsError::NotFound | FsError::Invalid) => {}
+                decided => return decided.map(drop),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Makes the filesystems with this key usable.
+    pub fn unlock(&self, key: Key) {
+        self.0.encodings.keys.write().insert(key.id(), key);
+        self.0.encodings.unlocked.notify_waiters();
+    }
+
+    /// The key with this id, if it has been unlocked.
+    #[must_use]
+    pub fn unlocked_key(&self, id: u64) -> Option<Key> {
+        self.0.encodings.keys.read().get(&id).cloned()
+    }
+
+    /// Drops all keys from memory but those that are `needed`.
+    pub fn retain_keys(&self, needed: impl Fn(u64) -> bool) {
+        self.0.encodings.keys.write().retain(|id, _| needed(*id));
+    }
+
+    /// The number of reads since startup whose stored bytes had the right checksums but did not decode.
+    #[must_use]
+    pub fn undecodable_reads(&self) -> u64 {
+        self.0.encodings.undecodable.load(Ordering::Relaxed)
+    }
+
+    /// What compression has achieved in all filesystems.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn compressed(&self) -> Result<Compressed, FsError> {
+        let total = self.with_ledger(|sums| sums.total).await?;
+        Ok(Compressed { plain: total.data, stored: total.data.saturating_sub(total.saved) })
+    }
+
+    /// What compression has achieved in each filesystem.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn compressed_by_filesystem(&self) -> Result<BTreeMap<FsId, Compressed>, FsError> {
+        let (mut sums, mut from) = (BTreeMap::<FsId, Compressed>::new(), Some(Slot(0)));
+        while let Some(slot) = from {
+            let (found, next) = self.past(|map| accounts::of_filesystems(map, slot, SLOTS)).await?;
+            for (fs, _, account) in found {
+                let sum = sums.entry(fs).or_default();
+                sum.plain += account.data;
+                sum.stored += account.data.saturating_sub(account.saved);
+            }
+            from = next;
+        }
+        Ok(sums)
+    }
+
+    async fn encoding_policy(&self, fs: FsId) -> Result<Policy, FsError> {
+        let encodings = &self.0.encodings;
+        if !encodings.any_settings.load(Ordering::SeqCst) {
+            return Ok(Policy::default());
+        }
+        let known = encodings.policies.read().get(&fs).copied();
+        if let Some(policy) = known {
+            return Ok(policy);
+        }
+        Box::pin(async {
+            let _one = encodings.changing.lock().await;
+            let policy = Policy::of(&self.past(|map| encoding::settings(map, fs)).await?);
+            encodings.policies.write().insert(fs, policy);
+            Ok(policy)
+        })
+        .await
+    }
+
+    /// Fails unless data written to `fs` now could be written back.
+    pub(crate) async fn require_unlocked(&self, fs: FsId) -> Result<(), FsError> {
+        match self.encoding_policy(fs).await?.key {
+            Some(id) => self.0.encodings.key(id).await.map(drop).map_err(|_| FsError::Delay),
+            None => Ok(()),
+        }
+    }
+
+    /// Encodes new data as the filesystem's settings say, and writes them as [`Stripes::write`] does.
+    pub(crate) async fn write_stripe(
+        &self,
+        purpose: Purpose,
+        fs: FsId,
+        stripe: StripeId,
+        plain: Bytes,
+    ) -> Result<NewStripe, StripeError> {
+        let unknown = |error| StripeError::Failed(format!("the settings of filesystem {}: {error}", fs.0));
+        let policy = self.encoding_policy(fs).await.map_err(unknown)?;
+        let key = match policy.key {
+            Some(id) => Some((id, self.0.encodings.key(id).await?)),
+            None => None,
+        };
+        // A stripe is at most 16 MiB long.
+        let length = plain.len() as u32;
+        let (stored, encoding) = if policy.codec == Codec::None && key.is_none() {
+            (plain, None)
+        } else {
+            let encode = blocks::encode(plain, policy.codec, key.as_ref().map(|(id, key)| (*id, key)));
+            Box::pin(encode).await.map_err(|why| StripeError::Failed(why.to_owned()))?
+        };
+        let place = self.0.stripes.write(purpose, fs, stripe, stored).await?;
+        Ok(NewStripe { length, encoding, ..place.as_new() })
+    }
+
+    /// A range of a stripe's plain bytes.
+    pub(crate) async fn read_plain(
+        &self,
+        stripe: StripeId,
+        record: &Stripe,
+        range: Range<u32>,
+    ) -> Result<Bytes, StripeError> {
+        let undecodable = |why: &str| {
+            self.0.encodings.undecodable.fetch_add(1, Ordering::Relaxed);
+            StripeError::Failed(format!("stripe {stripe:?} {why}"))
+        };
+        let (mut span, mut key) = (None, None);
+        if let Some(encoding) = &record.encoding {
+            let found = blocks::Span::new(encoding, record.length, range.clone());
+            span = Some(found.ok_or_else(|| undecodable("has an impossible encoding"))?);
+            if encoding.key != 0 {
+                key = Some(self.0.encodings.key(encoding.key).await?);
+            }
+        }
+        let range = span.as_ref().map_or(range, blocks::Span::stored);
+        let stored = self.0.stripes.read(PlacedStripe::of(stripe, record), range).await?;
+        let Some(span) = span else { return Ok(stored) };
+        span.decode(&stored, key.as_ref())
+            .ok_or_else(|| undecodable("fails authentication or decompression: its bytes were changed"))
+    }
+}
