@@ -6,6 +6,7 @@
 //! ignore ([`supported`]).
 
 mod auth;
+mod chunks;
 mod document;
 mod form;
 mod multipart;
@@ -108,6 +109,7 @@ pub(crate) struct Pipeline<V: Vfs> {
     head: Head<V>,
     authenticator: Authenticator,
     operations: S3Service,
+    documents: document::Memory,
 }
 
 impl<V: Vfs> Pipeline<V> {
@@ -117,7 +119,8 @@ impl<V: Vfs> Pipeline<V> {
         builder.set_auth(Secrets(head.0.accounts.clone()));
         builder.set_access(supported::Check);
         builder.set_host(Domains(head.0.config.domains.clone()));
-        Pipeline { authenticator: Authenticator::new(&head), operations: builder.build(), head }
+        let (authenticator, documents) = (Authenticator::new(&head), document::Memory::new());
+        Pipeline { authenticator, operations: builder.build(), documents, head }
     }
 
     pub(crate) async fn serve(&self, request: Request<Body>, peer: Peer, id: &str) -> Response<Body> {
@@ -132,7 +135,7 @@ impl<V: Vfs> Pipeline<V> {
 
     async fn try_serve(
         &self,
-        request: Request<Body>,
+        mut request: Request<Body>,
         peer: Peer,
         id: &str,
     ) -> Result<Response<Body>, Refusal> {
@@ -155,15 +158,21 @@ impl<V: Vfs> Pipeline<V> {
             let response = self.run(upload.put, peer, id, true).await?;
             return Ok(upload.reply.render(response, &url)?);
         }
+        if form::is_form(&request) {
+            // `s3s` would accept the form's signature for this request, without checking the form's policy.
+            return Err(s3_error!(MethodNotAllowed, "A form must be posted to its bucket.").into());
+        }
         let is_document = document::is_document(request.method(), &query, &target);
         if is_document {
             document::check_length(&request)?;
         }
+        chunks::bound(&mut request);
         let mut verified = self.authenticator.verify(request, query, &target, self.head.now()).await?;
         normalize::move_parameters_to_headers(&mut verified.query, verified.request.headers_mut())?;
-        if is_document {
-            document::read(&mut verified, config.patience).await?;
-        }
+        let _reserved = match is_document {
+            true => document::read(&mut verified, &self.documents, config.patience).await?,
+            false => None,
+        };
         self.run(verified, peer, id, false).await
     }
 

@@ -4,6 +4,7 @@
 use super::normalize::{add_header, is_number};
 use super::{Query, Target, Verified};
 use crate::body::next_chunk;
+use crate::error::slow_down;
 use crate::md5::Md5;
 use crate::sums::{Algorithm, Summing, decode};
 use bytes::Bytes;
@@ -12,9 +13,12 @@ use http::{HeaderMap, HeaderValue, Method, Request};
 use hyper::body::Body as _;
 use s3s::{Body, S3Error, S3Result, s3_error};
 use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The largest document: enough for a thousand keys or ten thousand parts.
 const BYTES_MAX: usize = 4 << 20;
+/// A document up to this size needs no reservation.
+const SMALL_BYTES: usize = 64 << 10;
 /// The subresources of an object that take a document.
 const OF_OBJECTS: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
 /// The children of each root element. `s3s` refuses unknown elements below these, but skips them at this level.
@@ -75,10 +79,33 @@ fn too_long() -> S3Error {
     s3_error!(MaxMessageLengthExceeded, "Your request was too big.")
 }
 
+fn length_of(request: &Request<Body>) -> Option<u64> {
+    request.headers().get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// The memory for large documents, in bytes. Anonymous clients have their own, so that they cannot hold up others.
+pub(super) struct Memory {
+    signed: Semaphore,
+    anonymous: Semaphore,
+}
+
+impl Memory {
+    pub(super) fn new() -> Memory {
+        Memory { signed: Semaphore::new(32 * BYTES_MAX), anonymous: Semaphore::new(4 * BYTES_MAX) }
+    }
+
+    fn reserve(&self, verified: &Verified) -> S3Result<Option<SemaphorePermit<'_>>> {
+        let bytes = length_of(&verified.request).unwrap_or(0).min(BYTES_MAX as u64) as u32;
+        let pool = if verified.credentials.is_some() { &self.signed } else { &self.anonymous };
+        (bytes as usize > SMALL_BYTES)
+            .then(|| pool.try_acquire_many(bytes).map_err(|_| slow_down()))
+            .transpose()
+    }
+}
+
 /// Refuses a document that is too long before any of it is read.
 pub(super) fn check_length(request: &Request<Body>) -> S3Result<()> {
-    let length = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
-    match length.and_then(|length| length.parse::<u64>().ok()) {
+    match length_of(request) {
         None if request.body().is_end_stream() => Ok(()),
         None => Err(s3_error!(MissingContentLength, "You must provide the Content-Length HTTP header.")),
         Some(length) if length > BYTES_MAX as u64 => Err(too_long()),
@@ -86,8 +113,13 @@ pub(super) fn check_length(request: &Request<Body>) -> S3Result<()> {
     }
 }
 
-/// Replaces the request's body with the whole, verified document.
-pub(super) async fn read(verified: &mut Verified, timeout: Duration) -> S3Result<()> {
+/// Replaces the request's body with the whole, verified document. Returns the reservation of its memory.
+pub(super) async fn read<'a>(
+    verified: &mut Verified,
+    memory: &'a Memory,
+    timeout: Duration,
+) -> S3Result<Option<SemaphorePermit<'a>>> {
+    let reserved = memory.reserve(verified)?;
     let Verified { request, query, trailers, .. } = verified;
     let mut document = Vec::new();
     while let Some(chunk) = next_chunk(request.body_mut(), timeout).await? {
@@ -113,7 +145,7 @@ pub(super) async fn read(verified: &mut Verified, timeout: Duration) -> S3Result
     }
     request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(document.len()));
     *request.body_mut() = Body::from(Bytes::from(document));
-    Ok(())
+    Ok(reserved)
 }
 
 /// `s3s` does not know the tags in the body of CreateBucket, so they reach the operation as a header.

@@ -50,8 +50,9 @@ pub(super) struct Reply {
 }
 
 pub(super) fn is_form<B>(request: &Request<B>) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-    request.method() == Method::POST && content_type.to_ascii_lowercase().starts_with(b"multipart/form-data")
+    let names_form =
+        |value: &HeaderValue| value.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data");
+    request.method() == Method::POST && request.headers().get_all(header::CONTENT_TYPE).iter().any(names_form)
 }
 
 /// Reads a form up to its file, and checks its signature and policy.

@@ -135,4 +135,12 @@ def test_the_acl_tags_and_lock_of_a_put_need_their_own_permissions():
         same(code(bob.put_object, Bucket=name, Key="k", **options), "ok", action)
 
 
+def test_a_form_signs_no_other_request():
+    name, other = bucket(), bucket()
+    for signature in ["s3v4", "s3"]:
+        form = client(signature=signature).generate_presigned_post(name, "k")
+        same(post({**form, "url": f"{ENDPOINT}/{other}/k?uploads"}).status, 405)
+    same(s3.list_multipart_uploads(Bucket=other).get("Uploads", []), [])
+
+
 run(globals())

@@ -5,10 +5,16 @@ import hashlib
 import hmac
 import json
 import os
+import select
+import socket
 import time
+import urllib.parse
 from concurrent.futures import ThreadPoolExecutor, wait
 from xml.etree import ElementTree
 
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from fixture import (
     ENDPOINT,
     bucket,
@@ -150,6 +156,44 @@ def test_a_part_that_is_sent_again_does_not_fail_the_completion():
                 pass
             wait(resent)
             same((result, read(name, "k")), ("ok", part["Body"]))
+
+
+def put_chunks(name, length, body):
+    """Sends an unsigned aws-chunked body without a Content-Length, as the SDKs do over HTTPS."""
+    headers = {
+        "Content-Encoding": "aws-chunked",
+        "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "X-Amz-Decoded-Content-Length": str(length),
+        "X-Amz-Trailer": "x-amz-checksum-sha256",
+    }
+    request = AWSRequest("PUT", f"{ENDPOINT}/{name}/k", headers)
+    SigV4Auth(Credentials(*os.environ["ANN"].split()), "s3", "us-east-1").add_auth(request)
+    framed = b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body)
+    return fetch("PUT", request.url, framed, {**request.headers, "Transfer-Encoding": "chunked"}).status
+
+
+def test_one_large_chunk_is_stored_and_a_body_that_ends_early_is_not():
+    name, content = bucket(), os.urandom(3 << 20)
+    checksum = base64.b64encode(hashlib.sha256(content).digest())
+    body = b"%x\r\n%s\r\n0\r\nx-amz-checksum-sha256:%s\r\n\r\n" % (len(content), content, checksum)
+    same(put_chunks(name, len(content), body), 200)
+    for short in [b"3\r\nabc\r\n", b"3\r\nabc\r\n0\r\n\r\n", b"6\r\nabc"]:
+        same(put_chunks(name, 6, short), 400, short)
+    assert read(name, "k") == content
+
+
+def test_anonymous_documents_have_a_memory_limit_of_their_own():
+    name = bucket()
+    address = urllib.parse.urlsplit(ENDPOINT)
+    held = [socket.create_connection((address.hostname, address.port)) for _ in range(5)]
+    for connection in held:
+        connection.sendall(f"PUT /{name}?tagging HTTP/1.1\r\nHost: h\r\nContent-Length: {4 << 20}\r\n\r\n".encode())
+    answered = select.select(held, [], [], 30)[0]
+    same([connection.recv(12) for connection in answered], [b"HTTP/1.1 503"])
+    objects = [{"Key": f"{number:0200}"} for number in range(400)]
+    same(code(s3.delete_objects, Bucket=name, Delete={"Objects": objects}), "ok")
+    for connection in held:
+        connection.close()
 
 
 run(globals())
