@@ -71,6 +71,9 @@ crate::declare::operations! {
     /// Makes the filesystem equal to a snapshot, and replies when that is done.
     snapshot_restore(path name: String, path snapshot: String, body request: RestoreSnapshot) -> SnapshotReport,
         POST "/v1/filesystems/{name}/snapshots/{snapshot}/restore", Admin;
+    /// Creates a writable filesystem that shares the data of a snapshot.
+    snapshot_clone(path name: String, path snapshot: String, body request: CreateClone) -> CloneReport,
+        POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin;
     /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
     snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
         -> SnapshotDiff, GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin;

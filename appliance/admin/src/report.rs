@@ -341,6 +341,9 @@ pub struct FilesystemReport {
     pub used: Option<u64>,
     /// Its inodes.
     pub inodes: Option<u64>,
+    /// What it is a clone of.
+    #[serde(default)]
+    pub origin: Option<crate::CloneOrigin>,
     /// The number of its snapshots.
     #[serde(default)]
     pub snapshots: u64,

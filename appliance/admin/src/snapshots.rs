@@ -30,6 +30,34 @@ pub struct RestoreSnapshot {
     pub force: bool,
 }
 
+/// A clone to create.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateClone {
+    /// The name of the new filesystem. It belongs to the tenant of its origin.
+    pub name: String,
+}
+
+/// A new clone.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct CloneReport {
+    /// Its filesystem number.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+}
+
+/// The snapshot that a filesystem is a clone of.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct CloneOrigin {
+    /// The name that the snapshot's filesystem has or had, in the clone's tenant.
+    pub filesystem: String,
+    /// Whether that filesystem has been deleted.
+    pub deleted: bool,
+    /// The snapshot, unless it has been deleted.
+    pub snapshot: Option<String>,
+}
+
 /// One snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SnapshotReport {
@@ -80,6 +108,9 @@ pub struct SnapshotList {
     pub schedules: Vec<SnapshotSchedule>,
     /// Deleted snapshots whose space is still being freed.
     pub deleting: u64,
+    /// Deleted snapshots whose data stay until their clones are deleted.
+    #[serde(default)]
+    pub kept_for_clones: u64,
     /// The snapshot that is being restored.
     pub restoring: Option<String>,
     /// At most this much file data, before protection, is stored only for snapshots.

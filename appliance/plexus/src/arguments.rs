@@ -263,6 +263,8 @@ pub(crate) enum FilesystemCommand {
         /// Its name
         name: String,
     },
+    /// Create a writable filesystem that shares the data of a snapshot
+    Clone(crate::snapshot::CloneArguments),
     /// List the filesystems
     List,
     /// Remove a filesystem and everything in it

@@ -101,8 +101,13 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             let made = client.filesystem_create(&CreateFilesystem { name }).await?;
             out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
         }
+        Command::Filesystem(FilesystemCommand::Clone(it)) => {
+            crate::snapshot::clone(it, &client, &out).await?
+        }
         Command::Filesystem(FilesystemCommand::List) => {
-            out.say(&client.filesystems().await?, text::filesystems)?;
+            out.say(&client.filesystems().await?, |all| {
+                text::filesystems(all) + &crate::snapshot::origins(all)
+            })?;
         }
         Command::Filesystem(FilesystemCommand::Delete { name, yes, force, retained, wait }) => {
             if !yes && !delete::confirmed(&name)? {

@@ -109,6 +109,44 @@ pub(crate) enum ScheduleCommand {
     },
 }
 
+#[derive(clap::Args, Debug)]
+pub(crate) struct CloneArguments {
+    /// The snapshot
+    #[arg(value_name = "FS@SNAPSHOT", value_parser = qualified)]
+    snapshot: (String, String),
+    /// The name of the new filesystem
+    name: String,
+}
+
+/// A filesystem and one of its snapshots.
+pub(crate) fn qualified(text: &str) -> Result<(String, String), String> {
+    let both = text.split_once('@').filter(|(fs, snapshot)| !fs.is_empty() && !snapshot.is_empty());
+    let (fs, snapshot) = both.ok_or("expected a filesystem and a snapshot, such as home@monday")?;
+    Ok((fs.to_owned(), snapshot.to_owned()))
+}
+
+pub(crate) async fn clone(arguments: CloneArguments, client: &Client, out: &Output) -> Result<(), Failure> {
+    let CloneArguments { snapshot: (filesystem, snapshot), name } = arguments;
+    let made = client.snapshot_clone(&filesystem, &snapshot, &admin::CreateClone { name }).await?;
+    out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
+    Ok(())
+}
+
+/// One line for each clone among the filesystems.
+pub(crate) fn origins(all: &admin::Filesystems) -> String {
+    let line = |clone: &admin::FilesystemReport| {
+        let origin = match clone.origin.as_ref()? {
+            admin::CloneOrigin { filesystem, snapshot: Some(name), .. } => format!("{filesystem}@{name}"),
+            admin::CloneOrigin { filesystem, deleted: true, .. } => {
+                format!("the deleted filesystem {filesystem}")
+            }
+            admin::CloneOrigin { filesystem, .. } => format!("a deleted snapshot of {filesystem}"),
+        };
+        Some(printable(&format!("{} is a clone of {origin}", clone.name)) + "\n")
+    };
+    all.filesystems.iter().filter_map(line).collect()
+}
+
 fn duration(text: &str) -> Result<u64, String> {
     config::duration_seconds(text).ok_or_else(|| "expected a duration such as 15m, 12h or 30d".to_owned())
 }
@@ -227,6 +265,9 @@ fn list(list: &SnapshotList) -> String {
     }
     if list.deleting > 0 {
         let _ = writeln!(text, "deleted snapshots whose space is being freed: {}", list.deleting);
+    }
+    if list.kept_for_clones > 0 {
+        let _ = writeln!(text, "deleted snapshots whose data stay for clones: {}", list.kept_for_clones);
     }
     if let Some(name) = &list.restoring {
         let _ = writeln!(text, "snapshot {} is being restored", printable(name));

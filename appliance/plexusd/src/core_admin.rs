@@ -202,7 +202,16 @@ impl CoreAdmin {
             let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
             let all = self.files.snapshots(id).snapshots;
             let (snapshots, newest_snapshot) = (all.len() as u64, all.last().map(|it| it.created.seconds));
-            filesystems.push(FilesystemReport { id: id.0, name, used, inodes, snapshots, newest_snapshot });
+            let origin = crate::snapshot_admin::origin(&self.files, id).await;
+            filesystems.push(FilesystemReport {
+                id: id.0,
+                name,
+                used,
+                inodes,
+                origin,
+                snapshots,
+                newest_snapshot,
+            });
         }
         Ok(Filesystems { filesystems })
     }
@@ -232,6 +241,7 @@ impl CoreAdmin {
             name,
             used: Some(0),
             inodes: Some(1),
+            origin: None,
             snapshots: 0,
             newest_snapshot: None,
         })

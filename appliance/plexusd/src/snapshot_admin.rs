@@ -52,6 +52,25 @@ fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
     }
 }
 
+/// The stored name of a new filesystem in the tenant of the filesystem `other`.
+pub(crate) fn name_beside(other: &str, name: &str) -> Result<String, ControlError> {
+    let prefix = other.find(':').map_or("", |at| &other[..=at]);
+    let local = name.strip_prefix(prefix).unwrap_or(name);
+    if !config::is_filesystem_name(local) {
+        return Err(invalid(
+            "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"",
+        ));
+    }
+    Ok(format!("{prefix}{local}"))
+}
+
+/// What a filesystem is a clone of.
+pub(crate) async fn origin(files: &Files, fs: FsId) -> Option<admin::CloneOrigin> {
+    let server::CloneOrigin { filesystem, is_deleted, snapshot } = files.origin_of(fs).await.ok()??;
+    let filesystem = filesystem.rsplit(':').next().unwrap_or_default().to_owned();
+    Some(admin::CloneOrigin { filesystem, deleted: is_deleted, snapshot })
+}
+
 fn check_lock(until: i64) -> Result<(), ControlError> {
     let ahead = until.saturating_sub(SystemClock::new().now().seconds);
     if ahead > 0 && ahead.unsigned_abs() <= LOCK_SECONDS_MAX {
@@ -151,6 +170,7 @@ impl Control for SnapshotAdmin {
             snapshots: list.snapshots.into_iter().map(report).collect(),
             schedules: list.schedules.into_iter().map(schedule_report).collect(),
             deleting: list.deleting as u64,
+            kept_for_clones: list.kept_for_clones as u64,
             restoring: list.restoring,
             preserved_bytes,
         })
@@ -214,6 +234,26 @@ impl Control for SnapshotAdmin {
             )),
             RestoreError::Fs(error) => refused(&name, &snapshot, error),
         })
+    }
+
+    async fn snapshot_clone(
+        &self,
+        name: String,
+        snapshot: String,
+        request: admin::CreateClone,
+    ) -> Result<admin::CloneReport, ControlError> {
+        let (origin, clone) = (self.filesystem(&name).await?, name_beside(&name, &request.name)?);
+        let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
+        let id = created.map_err(|error| match error {
+            FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),
+            FsError::TooManyLinks => {
+                conflict(format!("{name} is a clone at the greatest depth: copy it instead"))
+            }
+            FsError::QuotaExceeded => conflict(format!("{name} has too many clones: delete some")),
+            FsError::NotSupported => conflict("clones need cluster version 3: run `plexus upgrade finish`"),
+            error => refused(&name, &snapshot, error),
+        })?;
+        Ok(admin::CloneReport { id: id.0, name: clone })
     }
 
     async fn snapshot_diff(

@@ -15,6 +15,7 @@
 
 mod across;
 mod chunks;
+mod clones;
 mod cookie;
 mod damage;
 mod encoding;

@@ -125,7 +125,7 @@ pub(crate) fn all_of<T: DeserializeOwned>(fields: &[u8]) -> Result<T, Unreadable
     }
 }
 
-fn unknown(version: u8) -> Unreadable {
+pub(crate) fn unknown(version: u8) -> Unreadable {
     Unreadable(format!("unknown version {version}"))
 }
 

@@ -44,6 +44,11 @@ impl Walk<'_> {
     /// A record of a filesystem that is being removed; false for those that must be as in any other.
     pub(crate) fn of_removal(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) -> bool {
         self.removing += 1;
+        self.count_and_read(raw, key, value)
+    }
+
+    /// Counts a record for the usage counters, and checks only that it can be read.
+    pub(crate) fn count_and_read(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) -> bool {
         match key.kind {
             keys::INODE => {
                 let Some(ino) = key.inode() else { return false };
@@ -74,6 +79,7 @@ impl Walk<'_> {
             keys::EXTENT => drop(self.read::<Extent>(raw, value)),
             keys::PIECE => drop(self.read::<Piece>(raw, value)),
             keys::XATTR => drop(self.read::<Xattr>(raw, value)),
+            keys::SYSTEM => drop(self.read::<crate::records::SystemValue>(raw, value)),
             keys::STREAM => drop(self.read::<crate::streams::Stream>(raw, value)),
             keys::ORPHAN => drop(self.read::<Orphan>(raw, value)),
             keys::INTENT => drop(self.read::<Intent>(raw, value)),

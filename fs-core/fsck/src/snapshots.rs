@@ -1,9 +1,11 @@
 //! Snapshots (`docs/formats/snapshots.md`): the catalogs, the state records, the copies and their index.
 
+use crate::clones::PIN;
 use crate::damage::Kind;
 use crate::keys;
 use crate::part::Uses;
 use crate::records::{Entry, EntryName, Extent, Inode, Record, Source, Time, Xattr, decode};
+use crate::records::{Unreadable, all_of, unknown};
 use crate::walk::Walk;
 use bytes::Bytes;
 use map::MapError;
@@ -11,13 +13,13 @@ use serde::Deserialize;
 use types::{FsId, InodeId, Slot, StripeId};
 
 const NUMBERS: u8 = 0x0b;
-const COPY: u8 = 0x80;
+pub(crate) const COPY: u8 = 0x80;
 const CHANGED: u8 = 0x81;
-const SNAPSHOT: u8 = 0x82;
+pub(crate) const SNAPSHOT: u8 = 0x82;
 const STATE: u8 = 0x83;
 const SCHEDULE: u8 = 0x84;
-const LAYER: [u8; 4] = [0xff; 4];
-const SLOTS_PER_STATE: u16 = 4096;
+pub(crate) const LAYER: [u8; 4] = [0xff; 4];
+pub(crate) const SLOTS_PER_STATE: u16 = 4096;
 
 #[derive(Deserialize)]
 struct Numbers {
@@ -25,12 +27,12 @@ struct Numbers {
 }
 
 #[derive(Deserialize)]
-struct Snapshot {
+pub(crate) struct Snapshot {
     _name: String,
     _created: Time,
     _locked_until: i64,
     _schedule: Option<String>,
-    deleted: bool,
+    pub(crate) deleted: bool,
 }
 
 #[derive(Deserialize, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,12 +41,15 @@ struct State {
     last: u32,
     /// The snapshot, and whether the restore is decided.
     restore: Option<(u32, bool)>,
+    /// The newest snapshot with a clone, and whether the filesystem is retired.
+    #[serde(skip)]
+    of_clones: (u32, bool),
 }
 
 #[derive(Deserialize)]
-struct Preserved {
+pub(crate) struct Preserved {
     held: u64,
-    value: Option<Bytes>,
+    pub(crate) value: Option<Bytes>,
 }
 
 #[derive(Deserialize)]
@@ -57,12 +62,19 @@ struct Schedule {
 
 impl Record for Numbers {}
 impl Record for Snapshot {}
-impl Record for State {}
+impl Record for State {
+    fn of_version(version: u8, fields: &[u8]) -> Result<State, Unreadable> {
+        if version != 2 {
+            return Err(unknown(version));
+        }
+        all_of::<(State, (u32, bool))>(fields).map(|(state, of_clones)| State { of_clones, ..state })
+    }
+}
 impl Record for Preserved {}
 impl Record for Changed {}
 impl Record for Schedule {}
 
-fn key(slot: Slot, fs: FsId, kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn key(slot: Slot, fs: FsId, kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     [&slot.0.to_be_bytes()[..], &fs.0.to_be_bytes(), &[0; 4], &[kind], &parts.concat()].concat()
 }
 
@@ -81,6 +93,13 @@ impl Walk<'_> {
                     expected.last = number;
                     expected.newest = if snapshot.deleted { expected.newest } else { number };
                 }
+                true
+            })?;
+            expected.of_clones.1 = self.retired.contains(&fs);
+            let (from, to) = (key(Slot(0), fs, PIN, &[]), key(Slot(0), fs, PIN + 1, &[]));
+            self.view.scan(&from, &to, &mut |raw, _| {
+                let number = raw.get(from.len()..).and_then(<[u8]>::first_chunk);
+                expected.of_clones.0 = number.map_or(0, |number| u32::from_be_bytes(*number));
                 true
             })?;
             let mut states = Vec::new();
@@ -161,8 +180,9 @@ impl Walk<'_> {
             (keys::XATTR, Some(value)) => drop(self.read::<Xattr>(raw, &value)),
             (keys::EXTENT, Some(value)) => {
                 let (ino, offset) = live.inode_and_number().unwrap_or((InodeId(0), 0));
-                if let Some(Extent { length, source: Source::Piece { stripe, piece, within, .. } }) =
-                    self.read(raw, &value)
+                if let Some(Extent { length, source }) = self.read(raw, &value)
+                    && !self.is_inherited(self.part.file(ino), offset, length, &source)?
+                    && let Source::Piece { stripe, piece, within, .. } = source
                 {
                     let end = u64::from(within).saturating_add(length);
                     self.across.uses(fs, StripeId(stripe), piece, Uses { count: 1, end, ino, offset });

@@ -28,7 +28,7 @@ impl Walk<'_> {
     }
 
     /// An extent that holds its bytes itself must be known to be folded.
-    fn holds_bytes(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), MapError> {
+    pub(crate) fn holds_bytes(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), MapError> {
         let counted = &mut self.part.counted;
         counted.unfolded += 1;
         counted.unfolded_bytes = counted.unfolded_bytes.saturating_add(bytes);
@@ -66,7 +66,7 @@ impl Walk<'_> {
     }
 
     /// An extent that was never written must be known to hold space.
-    fn is_reserved(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), MapError> {
+    pub(crate) fn is_reserved(&mut self, file: FileId, offset: u64, bytes: u64) -> Result<(), MapError> {
         self.part.counted.reserve(bytes);
         let known = self.view.get(&keys::reserved(file, offset))?;
         let known = known
@@ -96,7 +96,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn run(&mut self, ino: InodeId, offset: u64, length: u64, source: &Source) {
+    pub(crate) fn run(&mut self, ino: InodeId, offset: u64, length: u64, source: &Source) {
         let file = self.part.file(ino);
         let end = offset.checked_add(length).filter(|end| *end <= FILE_BYTES_MAX && length > 0);
         let Some(end) = end else {
@@ -132,10 +132,13 @@ impl Walk<'_> {
                 )
             });
         }
-        self.source(file, (offset, length), source);
+        // The extents that a clone stores have been counted in the first pass.
+        if !file.fs.is_clone() {
+            self.source(file, (offset, length), source);
+        }
     }
 
-    fn source(&mut self, file: FileId, (offset, length): (u64, u64), source: &Source) {
+    pub(crate) fn source(&mut self, file: FileId, (offset, length): (u64, u64), source: &Source) {
         match source {
             Source::Unwritten => {}
             Source::Inline(bytes) => {

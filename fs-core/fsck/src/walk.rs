@@ -3,6 +3,7 @@
 use crate::Checked;
 use crate::across::Across;
 use crate::chunks::{Chunks, Doubts};
+use crate::clones::{CLONE_BIT, Merged};
 use crate::damage::{Findings, Kind};
 use crate::keys::{self, Key};
 use crate::part::Part;
@@ -31,6 +32,10 @@ const CLUSTER: FsId = FsId(0);
 
 pub(crate) struct Walk<'a> {
     pub(crate) view: &'a dyn OrderedMap,
+    /// The same view.
+    pub(crate) merged: &'a Merged<'a>,
+    /// Deleted filesystems that stay for their clones.
+    pub(crate) retired: BTreeSet<FsId>,
     pub(crate) findings: Findings,
     pub(crate) across: Across,
     pub(crate) chunks: Chunks,
@@ -52,8 +57,11 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
     chunks.sort();
     let counted = chunks.count();
     let map = chunks.cluster().clone();
+    let merged = &Merged::new(view)?;
     let mut walk = Walk {
-        view,
+        view: merged,
+        merged,
+        retired: BTreeSet::new(),
         findings: Findings::default(),
         across: Across::default(),
         chunks,
@@ -70,13 +78,18 @@ pub(crate) fn walk(view: &dyn OrderedMap, mut chunks: Chunks) -> Result<Checked,
     walk.find_filesystems()?;
     walk.find_removals()?;
     walk.find_snapshots()?;
-    let mut outcome = Ok(());
+    walk.find_clones()?;
+    let (mut outcome, mut slots) = (Ok(()), Vec::new());
     view.scan(&[], &[0xff; 64], &mut |key, value| {
         outcome = walk.record(key, value);
+        if slots.last() != Some(&walk.part.slot) {
+            slots.push(walk.part.slot);
+        }
         outcome.is_ok()
     })?;
     outcome?;
     walk.finish_part();
+    walk.clone_trees(&slots)?;
     let Walk {
         across, mut findings, mut doubts, chunks, filesystems, going, inodes, entries, removing, ..
     } = walk;
@@ -107,7 +120,10 @@ impl Walk<'_> {
                 wrong("is stored under another number");
                 continue;
             }
-            if name.is_empty() || name.len() > FILESYSTEM_NAME_BYTES_MAX || name.contains(['/', '\0']) {
+            let former = name.strip_suffix(&format!("/{}", id.0));
+            self.retired.extend(former.map(|_| id));
+            let given = former.unwrap_or(&name);
+            if given.is_empty() || given.len() > FILESYSTEM_NAME_BYTES_MAX || given.contains(['/', '\0']) {
                 wrong("has an impossible name");
             }
             if record.fold_version != FOLD_VERSION {
@@ -126,7 +142,7 @@ impl Walk<'_> {
     }
 
     fn record(&mut self, raw: &[u8], value: &[u8]) -> Result<(), MapError> {
-        if self.of_snapshots(raw, value)? {
+        if self.of_clones(raw, value) || self.of_snapshots(raw, value)? {
             return Ok(());
         }
         let Some(key) = Key::parse(raw) else {
@@ -156,6 +172,13 @@ impl Walk<'_> {
         if self.going.contains(&key.fs) && self.of_removal(raw, key, value) {
             return Ok(());
         }
+        if self.is_partial(key.fs) && !self.going.contains(&key.fs) && self.of_partial(raw, key, value)? {
+            return Ok(());
+        }
+        self.by_kind(raw, key, value)
+    }
+
+    pub(crate) fn by_kind(&mut self, raw: &[u8], key: Key<'_>, value: &[u8]) -> Result<(), MapError> {
         match key.kind {
             keys::COUNTERS => {
                 if key.body.is_empty() {
@@ -259,7 +282,9 @@ impl Walk<'_> {
         if self.going.contains(&self.part.fs) {
             return;
         }
-        self.finish_inodes();
+        if !self.is_partial(self.part.fs) {
+            self.finish_inodes();
+        }
         self.finish_stripes();
     }
 
@@ -269,7 +294,15 @@ impl Walk<'_> {
         let Counters { inode: last, inodes, closed, .. } = counters.unwrap_or_default();
         let (there, highest) = if fs == CLUSTER && slot == Slot(0) {
             // Its counters number the filesystems.
-            (0, self.filesystems.keys().chain(&self.going).max().map_or(0, |id| u64::from(id.0)))
+            (
+                0,
+                self.filesystems
+                    .keys()
+                    .chain(&self.going)
+                    .map(|id| u64::from(id.0 & !CLONE_BIT))
+                    .max()
+                    .unwrap_or(0),
+            )
         } else {
             let numbers =
                 || self.part.inodes.iter().map(|seen| seen.ino).filter(|ino| split::index_of(*ino).is_none());

@@ -90,6 +90,8 @@ pub enum Action {
     },
     /// Takes a filesystem's name and makes its tree unreachable. What it has is removed by [`Action::EmptySlot`], slot by
     /// slot, and then it is forgotten.
+    ///
+    /// A filesystem that has clones is only retired, and the reply is [`crate::Reply::Filesystem`].
     RemoveFilesystem {
         /// Which.
         id: FsId,
@@ -111,6 +113,8 @@ pub enum Action {
         /// Which.
         id: FsId,
     },
+    /// Creates a clone, or does background work for one.
+    Clone(crate::clones::CloneAction),
     /// Takes, deletes or restores a snapshot.
     Snapshot(crate::snapshots::SnapshotAction),
     /// Makes an inode and its first name.
@@ -445,6 +449,7 @@ impl Action {
             | Action::CloneRange { .. } => Claim::New,
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,
+            Action::Clone(crate::clones::CloneAction::Create { .. }) => Claim::New,
             Action::Snapshot(action) if action.is_new() => Claim::New,
             Action::Encoding(crate::encoding::EncodingAction::MakeFilesystem { .. }) => Claim::New,
             Action::Put(_) => Claim::New,

@@ -1,5 +1,6 @@
 //! Runs of a file's bytes, and the pieces of stripes that they refer to.
 
+use crate::clones::is_inherited;
 use crate::command::{APPENDS_PER_COMMAND, Changed, NewStripe};
 use crate::inodes::{Reader, Step, Work};
 use crate::keys;
@@ -245,7 +246,9 @@ impl Work<'_> {
 
     /// One more extent refers to the source.
     pub(crate) fn refer(&mut self, source: &Source) -> Step<()> {
-        if let Source::Piece { stripe, piece, .. } = source {
+        if let Source::Piece { stripe, piece, .. } = source
+            && !is_inherited(self.map, self.fs, *stripe)?
+        {
             let (key, mut record) = self.piece(*stripe, *piece)?;
             record.references = record.references.checked_add(1).ok_or(FsError::TooManyLinks)?;
             self.put(&key, &record);
@@ -256,6 +259,9 @@ impl Work<'_> {
     /// One extent less refers to the source; a stripe without live pieces becomes garbage.
     pub(crate) fn release(&mut self, source: &Source) -> Step<()> {
         let Source::Piece { stripe, piece, .. } = *source else { return Ok(()) };
+        if is_inherited(self.map, self.fs, stripe)? {
+            return Ok(());
+        }
         let (key, mut record) = self.piece(stripe, piece)?;
         record.references = less(record.references, 1)?;
         if record.references > 0 {

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
+pub mod clones;
 mod command;
 mod commands;
 mod cookie;

@@ -1,6 +1,7 @@
 //! The state machine of a shard: decodes, recognises retries, dispatches, encodes.
 
 use crate::accounts::Accounts;
+use crate::clones::{self, CloneAction, Inheritance, Layer};
 use crate::command::{APPENDS_PER_COMMAND, Action, Append, Appended, Command, Create, Put};
 use crate::commands::{
     client, clone_range, commit, create, drain, filesystem, link, put, relocate, removal, remove, rename,
@@ -75,6 +76,7 @@ impl Command {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
             }
             Action::EmptySlot { slot, .. } => *slot,
+            Action::Clone(action) => action.home(),
             Action::Snapshot(action) => action.home(),
             Action::MakeFilesystem { .. }
             | Action::RemoveFilesystem { .. }
@@ -99,6 +101,7 @@ impl Command {
             Action::Link { ino, .. } => away(*ino),
             Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
+            Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
             Action::Snapshot(action) => action.crosses(),
             Action::SplitDirectory { .. } => true,
             Action::Put(put) => {
@@ -154,7 +157,7 @@ impl Machine for Namespace {
     }
 
     fn is_counted(&self, key: &[u8]) -> bool {
-        !snapshots::keys::is_of_copy(key)
+        !snapshots::keys::is_of_copy(key) && !clones::keys::is_whiteout(key)
     }
 
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
@@ -179,7 +182,9 @@ impl Machine for Namespace {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
         let preserver = &Preserver::new(fs, home);
-        let mut preserving = Preserving { map: &mut overlay, preserver };
+        let inheritance = &Inheritance::new(home, !matches!(action, Action::EmptySlot { .. }));
+        let mut layer = Layer { map: &mut overlay, inheritance };
+        let mut preserving = Preserving { map: &mut layer, preserver };
         let mut work = Work {
             map: &mut preserving,
             fs,
@@ -190,6 +195,7 @@ impl Machine for Namespace {
             preserver,
         };
         let result = run(&mut work, action, places);
+        let result = inheritance.finish(&mut work, result);
         let outcome = match preserver.finish(&mut work, result) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),
@@ -315,6 +321,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::RemoveFilesystem { id, retained } => removal::remove(work, id, retained),
         Action::EmptySlot { slot, from, inodes } => removal::empty(work, slot, &from, inodes),
         Action::ForgetFilesystem { id } => removal::forget(work, id),
+        Action::Clone(action) => clones::run(work, action),
         Action::Snapshot(action) => snapshots::run(work, action),
         Action::Create(args) => create::create(work, places[0], args),
         Action::Link { ino, dir, name } => link::link(work, places[0], ino, dir, name),

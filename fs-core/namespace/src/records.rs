@@ -32,7 +32,7 @@ pub trait Record: Serialize + DeserializeOwned {
     }
 }
 
-fn encode_as(version: u8, fields: &impl Serialize) -> Bytes {
+pub(crate) fn encode_as(version: u8, fields: &impl Serialize) -> Bytes {
     #[expect(
         clippy::expect_used,
         reason = "postcard fails only on types without a length; records have none"
@@ -40,7 +40,7 @@ fn encode_as(version: u8, fields: &impl Serialize) -> Bytes {
     postcard::to_extend(fields, vec![version]).map(Bytes::from).expect("a record encodes")
 }
 
-fn decode_as<T: DeserializeOwned>(known: u8, value: &[u8]) -> Result<T, MapError> {
+pub(crate) fn decode_as<T: DeserializeOwned>(known: u8, value: &[u8]) -> Result<T, MapError> {
     let fail = |what: String| MapError::Broken(format!("{} record: {what}", std::any::type_name::<T>()));
     match value.split_first() {
         Some((&version, rest)) if version == known => {

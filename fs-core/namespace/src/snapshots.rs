@@ -21,13 +21,14 @@ mod restore;
 mod sweep;
 #[cfg(test)]
 mod tests;
-mod view;
+pub(crate) mod view;
 
 pub use catalog::{SCHEDULES_MAX, SNAPSHOTS_MAX, is_name};
 pub use view::{Origin, SnapshotView};
 
-pub(crate) use catalog::allow_removal;
+pub(crate) use catalog::{allow_removal, load, publish, publish_retired};
 pub(crate) use preserve::{Preserver, Preserving};
+pub(crate) use restore::trim;
 
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
@@ -55,7 +56,8 @@ pub enum SnapshotAction {
         /// Seconds since 1970.
         until: i64,
     },
-    /// Makes a snapshot unreachable and frees its name. Its copies stay until they are swept.
+    /// Makes a snapshot unreachable and frees its name. Its copies stay until they are swept. One that has
+    /// clones only loses its name, and is deleted again after the last of them.
     Delete {
         /// The snapshot.
         number: u32,

@@ -63,6 +63,7 @@ pub use restripe::StripeTotals;
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
+pub use snapshots::CloneOrigin;
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
 pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};
 
@@ -313,7 +314,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// [`FsError::Io`].
     pub async fn filesystems(&self) -> Result<Vec<(String, types::FsId)>, FsError> {
         let found = self.past(namespace::queries::inode::filesystems).await?;
-        Ok(found.into_iter().map(|fs| (fs.name, fs.id)).collect())
+        Ok(found.into_iter().filter(|fs| !fs.is_retired()).map(|fs| (fs.name, fs.id)).collect())
     }
 
     /// Read cache statistics since startup.

@@ -57,7 +57,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
         crate::snapshots::writable(fs)?;
-        if !gives_back(&action) {
+        if !gives_back(&action) && (changes_files(&action) || !self.0.removals.is_retired(fs)) {
             self.0.removals.present(fs).await?;
         }
         if let Some(request) = &request {
@@ -216,6 +216,20 @@ fn gives_back(action: &Action) -> bool {
         return action.restores();
     }
     matches!(action, Action::EmptySlot { .. } | Action::ForgetStripes { .. } | Action::ForgetReplays { .. })
+}
+
+/// Whether an action is refused for a retired filesystem. Its shards refuse all other changes of files too.
+fn changes_files(action: &Action) -> bool {
+    let of_inode = matches!(
+        action,
+        Action::Commit { .. }
+            | Action::SetAttr { .. }
+            | Action::Space { .. }
+            | Action::Relocate { .. }
+            | Action::Drain { .. }
+            | Action::DropOrphan { .. }
+    );
+    of_inode || action.names()[0].is_some()
 }
 
 /// The inodes whose pending work may block an action.

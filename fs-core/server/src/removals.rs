@@ -9,8 +9,10 @@ use crate::propose::whole;
 use crate::{Frontend, Shards, ShardsView, Stripes};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
+use namespace::clones::CloneView;
 use namespace::queries::removal;
-use namespace::{Action, keys};
+use namespace::snapshots::keys::{is_of_copy, is_preserved};
+use namespace::{Action, Reply, keys};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -34,6 +36,8 @@ pub(crate) enum RemovalProgress {
     Deciding,
     /// The filesystem has been removed.
     Gone,
+    /// It has been removed for clients, but its stripes and some of its snapshots stay for its clones.
+    Retired,
 }
 
 /// All removals in progress. Bounded by the number of filesystems.
@@ -100,7 +104,21 @@ impl Removals {
         self.count.store(table.len(), Ordering::SeqCst);
     }
 
+    /// `None` also for a retired filesystem, whose stripes need the same care as any others.
     pub(crate) fn of(&self, fs: FsId) -> Option<RemovalProgress> {
+        self.state(fs).filter(|state| *state != RemovalProgress::Retired)
+    }
+
+    pub(crate) fn is_retired(&self, fs: FsId) -> bool {
+        self.state(fs) == Some(RemovalProgress::Retired)
+    }
+
+    /// Whether its files can be used now.
+    pub(crate) fn has_files(&self, fs: FsId) -> bool {
+        self.state(fs).is_none()
+    }
+
+    fn state(&self, fs: FsId) -> Option<RemovalProgress> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return None;
         }
@@ -113,10 +131,11 @@ impl Removals {
         table.iter().filter(|(_, going)| **going == RemovalProgress::Gone).map(|(fs, _)| *fs).collect()
     }
 
-    /// Wraps `map` so that it hides the filesystems being removed, if there are any.
+    /// Wraps `map` so that it hides the filesystems being removed, if there are any. Clones have what they
+    /// inherit, even from a hidden filesystem.
     pub(crate) fn hide<'a>(&'a self, map: &'a dyn OrderedMap) -> HidingMap<'a> {
         let any = self.count.load(Ordering::SeqCst) > 0;
-        HidingMap { map, removals: any.then_some(self), undecided: Cell::new(false) }
+        HidingMap { map: CloneView::new(map), removals: any.then_some(self), undecided: Cell::new(false) }
     }
 
     /// Waits until it is known whether the filesystem exists.
@@ -126,9 +145,9 @@ impl Removals {
     pub(crate) async fn present(&self, fs: FsId) -> Result<(), FsError> {
         let end = Instant::now() + PATIENCE;
         loop {
-            match self.of(fs) {
+            match self.state(fs) {
                 None => return Ok(()),
-                Some(RemovalProgress::Gone) => return Err(FsError::Stale),
+                Some(RemovalProgress::Gone | RemovalProgress::Retired) => return Err(FsError::Stale),
                 Some(RemovalProgress::Deciding) if Instant::now() > end => return Err(FsError::Delay),
                 Some(RemovalProgress::Deciding) => Box::pin(tokio::time::sleep(PAUSE)).await,
             }
@@ -138,7 +157,7 @@ impl Removals {
 
 /// A view of the metadata store in which filesystems being removed have no records.
 pub(crate) struct HidingMap<'a> {
-    map: &'a dyn OrderedMap,
+    map: CloneView<'a>,
     /// `None` if there is nothing to hide.
     removals: Option<&'a Removals>,
     /// The query touched a filesystem whose removal is undecided, so its result is invalid.
@@ -152,8 +171,9 @@ impl HidingMap<'_> {
 
     fn hides(&self, key: &[u8]) -> Result<bool, MapError> {
         let Some(removals) = self.removals else { return Ok(false) };
-        match keys::parse_fs(key).and_then(|fs| removals.of(fs)) {
+        match keys::parse_fs(key).and_then(|fs| removals.state(fs)) {
             None => Ok(false),
+            Some(RemovalProgress::Retired) => Ok(is_preserved(key) || is_of_copy(key)),
             Some(RemovalProgress::Gone) => Ok(true),
             Some(RemovalProgress::Deciding) => {
                 self.undecided.set(true);
@@ -217,7 +237,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn remove_whole(&self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
         let removals = &self.0.removals;
         let _one = removals.removing.lock().await;
-        if removals.of(fs).is_some() {
+        if !removals.has_files(fs) {
             return Err(FsError::NotFound.into());
         }
         removals.set(fs, Some(RemovalProgress::Deciding));
@@ -226,7 +246,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             removals.set(fs, None);
             return Err(RemoveError::Open(open));
         }
-        if let Err(error) = self.decide(fs, retained).await {
+        if let Err(error) = self.decide_removal(fs, retained).await {
             removals.set(fs, None);
             return Err(match error {
                 FsError::NotPermitted => RemoveError::Retained,
@@ -234,23 +254,30 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 error => RemoveError::Fs(error),
             });
         }
-        removals.set(fs, Some(RemovalProgress::Gone));
-        self.0.snapshots.forget(fs);
         // Its dirty data can no longer be read.
         self.0.nodes.of(fs).iter().for_each(|node: &Held| self.discard(node));
-        removals.more.notify_one();
+        Ok(())
+    }
+
+    /// Removes or retires a filesystem, and starts the background work. The caller holds `removing`.
+    pub(crate) async fn decide_removal(&self, fs: FsId, retained: bool) -> Result<(), FsError> {
+        let progress = self.decide(fs, retained).await?;
+        self.0.removals.set(fs, Some(progress));
+        self.0.snapshots.removed(fs, progress);
+        self.0.removals.more.notify_one();
         Ok(())
     }
 
     /// Proposes the removal until its outcome is known.
-    async fn decide(&self, fs: FsId, retained: bool) -> Result<(), FsError> {
+    async fn decide(&self, fs: FsId, retained: bool) -> Result<RemovalProgress, FsError> {
         let mut may_be_done = false;
         loop {
             let action = Action::RemoveFilesystem { id: fs, retained };
             match self.propose_as(Cred::root(), FsId(0), action).await {
-                Ok(_) => return Ok(()),
+                Ok(Reply::Filesystem(_)) => return Ok(RemovalProgress::Retired),
+                Ok(_) => return Ok(RemovalProgress::Gone),
                 Err(FsError::NotFound) if !may_be_done => return Err(FsError::NotFound),
-                Err(FsError::NotFound) => return Ok(()),
+                Err(FsError::NotFound) => return Ok(RemovalProgress::Gone),
                 Err(error) if error != FsError::Uncertain && !may_be_done => return Err(error),
                 Err(error) => {
                     tracing::warn!(fs = fs.0, %error, "outcome of filesystem removal unknown; retrying");

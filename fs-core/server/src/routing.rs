@@ -30,7 +30,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let now = |map: &dyn OrderedMap| changes(map, &command, route.places);
             let exact = self.look_at_each(Locking::AllOthers(None), now).await.unwrap_or_default();
             let is_exact = (0..2).all(|at| exact[at].is_some() || route.places[at] == Place::Whole);
-            let after = if is_exact { exact } else { self.past(now).await.unwrap_or_default() };
+            let past = |map: &dyn OrderedMap| now(&namespace::clones::CloneView::new(map));
+            let after = if is_exact { exact } else { self.past(past).await.unwrap_or_default() };
             of_whole(reply, &command, [before, after], is_exact && !route.answered);
         }
         Ok(outcome)

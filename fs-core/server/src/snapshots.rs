@@ -6,8 +6,10 @@
 //! - `directory`: the `.snapshots` directories, and the refusal of changes.
 //! - `sweep`: the background task that frees deleted snapshots.
 //! - `schedule`: which snapshots are due, and which have expired.
+//! - `clones`: creating clones, their usage, and reclaiming what stayed for them.
 //! - `restore`, `diff`.
 
+mod clones;
 mod diff;
 mod directory;
 mod manage;
@@ -15,6 +17,7 @@ mod restore;
 mod schedule;
 mod sweep;
 
+pub use clones::CloneOrigin;
 pub use diff::{ChangeKind, PathChange};
 pub use manage::{SnapshotInfo, SnapshotList};
 pub use namespace::snapshots::records::Schedule as SnapshotSchedule;
@@ -121,8 +124,15 @@ impl Snapshots {
         }
     }
 
-    /// The filesystem has been removed.
-    pub(crate) fn forget(&self, fs: FsId) {
+    /// The filesystem has been removed or retired. If it was a clone, its snapshot may be free now.
+    pub(crate) fn removed(&self, fs: FsId, progress: RemovalProgress) {
+        if progress == RemovalProgress::Gone {
+            self.forget(fs);
+        }
+        self.more.notify_one();
+    }
+
+    fn forget(&self, fs: FsId) {
         let mut table = self.table.write();
         table.filesystems.remove(&fs);
         table.origins.retain(|_, origin| *origin != fs);
@@ -132,10 +142,13 @@ impl Snapshots {
 impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Reads all catalogs at the start, and hides the filesystems whose restore was interrupted.
     pub(crate) async fn load_snapshots(&self) -> Result<(), FsError> {
-        for (_, fs) in self.filesystems().await? {
+        for fs in self.filesystems_with_stripes().await? {
             let found = self.unlocked(|| self.look_behind(|map| Ok(catalog(map, fs)?))).await?;
             if found.state.restore.is_some() {
                 self.hide_for_restore(fs);
+            }
+            if found.state.retired {
+                self.0.removals.set(fs, Some(RemovalProgress::Retired));
             }
             if found != Catalog::default() {
                 self.0.snapshots.enter(fs, Arc::new(found), self.0.clock.now());

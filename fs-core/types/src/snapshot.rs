@@ -9,6 +9,8 @@ pub const SNAPSHOTS_NAME: &str = ".snapshots";
 const LISTING: u32 = 0b10 << NUMBER_BITS;
 const SNAPSHOT: u32 = 0b11 << NUMBER_BITS;
 const NUMBER_BITS: u32 = 30;
+/// Set in the ID of a clone, so that other filesystems need no read to know that they are none.
+const CLONE: u32 = 1 << (NUMBER_BITS - 1);
 
 impl FsId {
     /// The highest number of a snapshot, and of a filesystem that has snapshots.
@@ -30,6 +32,18 @@ impl FsId {
     #[must_use]
     pub const fn is_live(self) -> bool {
         self.0 < LISTING
+    }
+
+    /// The ID of the clone with this filesystem number; `None` if the number is too high.
+    #[must_use]
+    pub const fn of_clone(number: u32) -> Option<FsId> {
+        if number < CLONE { Some(FsId(CLONE | number)) } else { None }
+    }
+
+    /// Whether this is a live filesystem that falls back on a snapshot of another.
+    #[must_use]
+    pub const fn is_clone(self) -> bool {
+        self.0 >= CLONE && self.0 <= FsId::NUMBER_MAX
     }
 
     /// The inverse of [`FsId::snapshot`].

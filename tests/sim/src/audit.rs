@@ -89,6 +89,9 @@ impl Audit {
         let removals = namespace::queries::removal::removals(map);
         let removals = removals.map_err(|error| MapError::Broken(error.to_string()))?;
         audit.going.filesystems = removals.into_iter().map(|(fs, _)| fs).collect();
+        // Clones and retired filesystems store no whole tree. Here they are only counted; `fsck` checks the rest.
+        let all = namespace::queries::inode::filesystems(map).unwrap_or_default().into_iter();
+        audit.going.filesystems.extend(all.filter(|it| it.id.is_clone() || it.is_retired()).map(|it| it.id));
         map.scan(&[], &[0xff; 64], &mut |key, value| {
             if audit.take(key, value).is_none() {
                 audit.findings.push(format!("the record at {} cannot be understood", key.escape_ascii()));
@@ -152,6 +155,7 @@ impl Audit {
             kind::FILESYSTEM => drop(self.filesystems.insert(Filesystem::decode(value).ok()?.id)),
             kind::RENAMES | kind::FILESYSTEM_NAME | kind::REMOVAL | kind::REPLAY => {}
             snapshot_kind::NUMBERS => {}
+            namespace::clones::keys::kind::PIN => self.of_snapshots += 1,
             snapshot_kind::COPY..=snapshot_kind::SCHEDULE => self.take_of_snapshots(key, is, value)?,
             kind::CLIENT => drop(Client::decode(value).ok()?),
             namespace::encoding::kind::SETTINGS | namespace::encoding::kind::KEY_SERVERS => {}

@@ -19,7 +19,7 @@ pub(crate) struct StripeWalk<'a> {
 
 impl<'a> StripeWalk<'a> {
     pub(crate) async fn new(files: &'a Files) -> Result<StripeWalk<'a>, FsError> {
-        let filesystems = files.filesystems().await?.into_iter().map(|(_, fs)| fs).collect();
+        let filesystems = files.filesystems_with_stripes().await?.into_iter().collect();
         Ok(StripeWalk { files, filesystems, from: StripeId(0) })
     }
 

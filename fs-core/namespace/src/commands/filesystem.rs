@@ -8,20 +8,29 @@ use types::{FileKind, FsError, FsId, InodeId, Mode, Slot};
 
 const NAME_BYTES_MAX: usize = 255;
 
-/// Makes a filesystem with an empty root that everybody may read, or finds the one of that name.
-pub(crate) fn make(work: &mut Work<'_>, name: &str, hash_key: [u8; 16]) -> Step<Reply> {
+pub(crate) fn check_name(name: &str) -> Step<()> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
         return Err(FsError::Invalid.into());
     }
+    Ok(())
+}
+
+/// The counters of filesystem 0 number the filesystems; 0 itself is the cluster's.
+pub(crate) fn next_id(work: &mut Work<'_>) -> Step<FsId> {
+    let mut counters = work.stripe_counters(Slot(0))?;
+    counters.inode = counters.inode.saturating_add(1);
+    let id = u32::try_from(counters.inode).map(FsId).map_err(|_| FsError::NoSpace)?;
+    work.put_stripe_counters(Slot(0), &counters);
+    if id.is_clone() { Err(FsError::NoSpace.into()) } else { Ok(id) }
+}
+
+/// Makes a filesystem with an empty root that everybody may read, or finds the one of that name.
+pub(crate) fn make(work: &mut Work<'_>, name: &str, hash_key: [u8; 16]) -> Step<Reply> {
+    check_name(name)?;
     if let Some(known) = work.read().record::<Filesystem>(&keys::filesystem_name(name))? {
         return Ok(Reply::Filesystem(known.id));
     }
-    // The counters of filesystem 0 number the filesystems; 0 itself is the cluster's.
-    work.fs = FsId(0);
-    let mut counters = work.counters(Slot(0))?;
-    counters.inode = counters.inode.saturating_add(1);
-    let id = u32::try_from(counters.inode).map(FsId).map_err(|_| FsError::NoSpace)?;
-    work.put_counters(Slot(0), &counters);
+    let id = next_id(work)?;
     let filesystem = Filesystem { id, name: name.to_owned(), hash_key, fold_version: 1 };
     work.put(&keys::filesystem(id), &filesystem);
     work.put(&keys::filesystem_name(name), &filesystem);

@@ -31,8 +31,11 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     work.fs = id;
     crate::snapshots::allow_removal(work)?;
     // The root is on the way to all that is retained.
-    if !retained && work.read().inode(InodeId::ROOT)?.guard().stands(work.now) {
+    if !retained && !filesystem.is_retired() && work.read().inode(InodeId::ROOT)?.guard().stands(work.now) {
         return Err(FsError::NotPermitted.into());
+    }
+    if crate::clones::retire(work, &filesystem)? {
+        return Ok(Reply::Filesystem(id));
     }
     work.map.delete(&key);
     work.map.delete(&keys::filesystem_name(&filesystem.name));
@@ -40,6 +43,7 @@ pub(crate) fn remove(work: &mut Work<'_>, id: FsId, retained: bool) -> Step<Repl
     work.put(&keys::removal(id), &removal);
     crate::encoding::erase(work, id)?;
     close(work, Slot(0))?;
+    crate::clones::detach(work)?;
     Ok(Reply::Done)
 }
 
@@ -56,6 +60,7 @@ pub(crate) fn empty(work: &mut Work<'_>, slot: Slot, from: &Bytes, inodes: bool)
         return Err(FsError::Invalid.into());
     }
     close(work, slot)?;
+    work.preserver.begin_reclaiming();
     let (first, end) = match inodes {
         true => keys::inodes_and_parts(work.fs, slot),
         false => (keys::all_of(work.fs, slot, kind::INODE).0, keys::all_in(work.fs, slot).1),

@@ -190,7 +190,8 @@ pub fn replays(map: &dyn OrderedMap, fs: FsId, slot: Slot, wanted: &[Channels]) 
 
 fn inodes_of(map: &dyn OrderedMap, fs: FsId, kind: u8) -> Answer<Vec<FileId>> {
     let mut found = Vec::new();
-    in_every_slot(map, fs, kind, &mut |key, _| {
+    // A clone inherits the orphans and intents of its snapshot.
+    in_every_slot(&crate::clones::CloneView::new(map), fs, kind, &mut |key, _| {
         found.push(keys::parse_inode(key).ok_or_else(|| MapError::Broken("a key has no sequence".into()))?);
         Ok(())
     })?;

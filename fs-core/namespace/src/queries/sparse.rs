@@ -5,6 +5,7 @@ use super::{Answer, reader};
 use crate::command::Seen;
 use crate::keys::{self, kind};
 use crate::records::{Extent, Inode, Piece, Record, Source};
+use crate::snapshots::queries::{first_copy, state};
 use map::{MapError, OrderedMap};
 use types::{FileId, FsId, InodeId, Slot, StripeId};
 
@@ -84,7 +85,13 @@ pub fn all_parts(
     outcome?;
     let mut file = None;
     let mut stay = Vec::with_capacity(found.len());
+    let shared = if found.is_empty() { 0 } else { state(map, fs, slot)?.shared };
     for part in found {
+        // An extent that clones inherit stays where it is.
+        let key = keys::extent(FileId { fs, ino: part.ino }, part.offset);
+        if shared > 0 && first_copy(map, &key, shared..u32::MAX)?.is_none() {
+            continue;
+        }
         let limit = match file {
             Some((last, limit)) if last == part.ino => limit,
             _ => kept_of(map, FileId { fs, ino: part.ino })?,

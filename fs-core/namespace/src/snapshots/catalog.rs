@@ -23,7 +23,7 @@ pub fn is_name(name: &str) -> bool {
 }
 
 /// The catalog of a filesystem that is not being removed.
-fn load(work: &Work<'_>) -> Step<Catalog> {
+pub(crate) fn load(work: &Work<'_>) -> Step<Catalog> {
     if work.fs.0 > FsId::NUMBER_MAX || work.map.get(&crate::keys::filesystem(work.fs))?.is_none() {
         return Err(FsError::Stale.into());
     }
@@ -37,12 +37,26 @@ fn existing(catalog: &Catalog, number: u32) -> Step<Snapshot> {
 
 /// Brings all state records in line with the catalog. This write is the snapshot's cut: every command on files
 /// reads one of them, and so runs wholly before or wholly after it.
-fn publish(work: &mut Work<'_>, restore: Option<Restore>) -> Step<Reply> {
+pub(crate) fn publish(work: &mut Work<'_>, restore: Option<Restore>) -> Step<Reply> {
+    publish_with(work, |state| State { restore, ..state })
+}
+
+/// From now on no command changes the filesystem's files.
+pub(crate) fn publish_retired(work: &mut Work<'_>) -> Step<Reply> {
+    publish_with(work, |state| State { retired: true, ..state })
+}
+
+fn publish_with(work: &mut Work<'_>, change: impl FnOnce(State) -> State) -> Step<Reply> {
     let now = catalog(work.map, work.fs)?;
-    let newest = now.existing().next_back().map_or(0, |(number, _)| number);
-    let state = State { newest, last: now.snapshots.last().map_or(0, |(number, _)| *number), restore };
+    let state = change(State {
+        newest: now.kept().next_back().map_or(0, |(number, _)| number),
+        last: now.snapshots.last().map_or(0, |(number, _)| *number),
+        shared: now.clones.last().map_or(0, |(number, _)| *number),
+        ..now.state
+    });
     if state != now.state {
-        for key in keys::states(work.fs) {
+        for slot in keys::state_slots() {
+            let key = keys::state(work.fs, slot);
             if state == State::default() {
                 work.map.delete(&key);
             } else {
@@ -63,6 +77,9 @@ pub(super) fn create(
         return Err(FsError::Invalid.into());
     }
     let catalog = load(work)?;
+    if catalog.state.retired {
+        return Err(FsError::Stale.into());
+    }
     if catalog.state.restore.is_some() {
         return Err(FsError::Busy.into());
     }
@@ -93,14 +110,18 @@ pub(super) fn lock(work: &mut Work<'_>, number: u32, until: i64) -> Step<Reply> 
 
 pub(super) fn delete(work: &mut Work<'_>, number: u32) -> Step<Reply> {
     let catalog = load(work)?;
-    let snapshot = existing(&catalog, number)?;
+    let snapshot = catalog.kept().find(|(other, _)| *other == number).ok_or(FsError::NotFound)?.1.clone();
     if snapshot.is_locked(work.now) {
         return Err(FsError::NotPermitted.into());
     }
     if catalog.state.restore.is_some() {
         return Err(FsError::Busy.into());
     }
-    work.put(&keys::snapshot(work.fs, number), &Snapshot { deleted: true, ..snapshot });
+    let snapshot = match catalog.clones_of(number).next() {
+        Some(_) => Snapshot { name: String::new(), ..snapshot },
+        None => Snapshot { deleted: true, ..snapshot },
+    };
+    work.put(&keys::snapshot(work.fs, number), &snapshot);
     publish(work, None)
 }
 

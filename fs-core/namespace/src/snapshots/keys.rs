@@ -20,7 +20,7 @@ pub mod kind {
 }
 
 /// Bytes of slot, filesystem and branch.
-pub(super) const PLACE_BYTES: usize = PREFIX_BYTES - 1;
+pub(crate) const PLACE_BYTES: usize = PREFIX_BYTES - 1;
 const LIVE_LAYER: [u8; SUFFIX_BYTES] = [0xff; SUFFIX_BYTES];
 /// Slots that share a state record. Each of the 16 shards has this many, so a command finds it in its own.
 const SLOTS_PER_STATE: u16 = 4096;
@@ -38,11 +38,11 @@ pub fn is_of_copy(key: &[u8]) -> bool {
     matches!(parse_kind(key), Some((_, kind::COPY | kind::CHANGED)))
 }
 
-pub(super) fn kind_of(key: &[u8]) -> u8 {
+pub(crate) fn kind_of(key: &[u8]) -> u8 {
     parse_kind(key).map_or(0, |(_, kind)| kind)
 }
 
-fn whole(fs: FsId, slot: Slot, kind: u8, body: &[u8]) -> Vec<u8> {
+pub(crate) fn whole(fs: FsId, slot: Slot, kind: u8, body: &[u8]) -> Vec<u8> {
     [&all_of(fs, slot, kind).0[..], body, &LIVE_LAYER].concat()
 }
 
@@ -67,16 +67,21 @@ pub fn schedule(fs: FsId, name: &str) -> Vec<u8> {
 /// The state record that commands with their home in `slot` read.
 #[must_use]
 pub fn state(fs: FsId, slot: Slot) -> Vec<u8> {
-    whole(fs, Slot(slot.0 - slot.0 % SLOTS_PER_STATE), kind::STATE, &[])
+    whole(fs, state_slot(slot), kind::STATE, &[])
 }
 
-/// All state records of a filesystem.
-pub(super) fn states(fs: FsId) -> impl Iterator<Item = Vec<u8>> {
-    (0..=u16::MAX).step_by(SLOTS_PER_STATE.into()).map(move |slot| state(fs, Slot(slot)))
+/// The slot of the state records in the shard of `slot`.
+pub(crate) fn state_slot(slot: Slot) -> Slot {
+    Slot(slot.0 - slot.0 % SLOTS_PER_STATE)
+}
+
+/// All slots that have state records.
+pub(crate) fn state_slots() -> impl Iterator<Item = Slot> {
+    (0..=u16::MAX).step_by(SLOTS_PER_STATE.into()).map(Slot)
 }
 
 /// The body of a key.
-pub(super) fn body(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn body(key: &[u8]) -> Option<&[u8]> {
     key.get(PREFIX_BYTES..key.len().checked_sub(SUFFIX_BYTES)?)
 }
 

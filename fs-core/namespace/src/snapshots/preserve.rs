@@ -4,8 +4,9 @@
 //! the write, so a copied extent has its reference before the command releases the live extent's.
 
 use super::keys::{self, kind_of};
-use super::queries::first_copy;
+use super::queries::{self, first_copy};
 use super::records::{Changed, Preserved, State};
+use crate::clones::is_inherited;
 use crate::extents::Run;
 use crate::inodes::{Step, Stop, Work};
 use crate::keys::{kind, parse_fs, parse_slot};
@@ -35,6 +36,8 @@ enum Mode {
     InPlace,
     /// The writes are those of a restore, for which the filesystem is frozen.
     Restoring,
+    /// The writes free records, which is all that a retired filesystem allows.
+    Reclaiming,
 }
 
 impl Preserver {
@@ -49,8 +52,7 @@ impl Preserver {
         if let Some(state) = self.state.get() {
             return Ok(state);
         }
-        let value = map.get(&keys::state(self.fs, self.home))?;
-        let state = value.map(|value| State::decode(&value)).transpose()?.unwrap_or_default();
+        let state = queries::state(map, self.fs, self.home)?;
         self.state.set(Some(state));
         Ok(state)
     }
@@ -59,10 +61,21 @@ impl Preserver {
         self.mode.set(Mode::Restoring);
     }
 
+    pub(crate) fn begin_reclaiming(&self) {
+        self.mode.set(Mode::Reclaiming);
+    }
+
     /// The command's result, unless preserving failed: what the command did after that does not count.
     pub(crate) fn finish<T>(&self, work: &mut Work<'_>, result: Step<T>) -> Step<T> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
+        }
+        // A delayed command may meet a tree that is partly trimmed. That is no damage.
+        if matches!(result, Err(Stop::Map(MapError::Broken(_))))
+            && self.mode.get() != Mode::Reclaiming
+            && self.state(work.map).is_ok_and(|state| state.retired)
+        {
+            return Err(FsError::Stale.into());
         }
         for (slot, bytes) in self.held.take() {
             work.gain(slot).held += bytes;
@@ -90,8 +103,11 @@ impl Preserving<'_> {
     }
 
     fn preserve(&mut self, key: &[u8], deletes: bool) -> Step<()> {
-        let State { newest, last, restore } = self.preserver.state(self.map)?;
+        let State { newest, last, restore, retired, .. } = self.preserver.state(self.map)?;
         let mode = self.preserver.mode.get();
+        if retired {
+            return if mode == Mode::Reclaiming { Ok(()) } else { Err(FsError::Stale.into()) };
+        }
         if restore.is_some() && mode != Mode::Restoring {
             return Err(FsError::Delay.into());
         }
@@ -126,6 +142,9 @@ impl Preserving<'_> {
     /// Adds the reference of an extent's copy. Returns the bytes that the copy holds.
     fn hold(&mut self, key: &[u8], extent: &Extent) -> Step<u64> {
         let Source::Piece { stripe, piece, .. } = extent.source else { return Ok(0) };
+        if is_inherited(self.map, self.preserver.fs, stripe)? {
+            return Ok(0);
+        }
         let piece_key = crate::keys::piece(self.preserver.fs, stripe, piece);
         let missing = || MapError::Broken(format!("stripe {stripe:?} has no piece at {piece}"));
         let mut record = Piece::decode(&self.map.get(&piece_key)?.ok_or_else(missing)?)?;
@@ -168,10 +187,11 @@ impl OrderedMapMut for Preserving<'_> {
 
 impl Work<'_> {
     /// Call before replacing `runs` by one extent with the same bytes. If every snapshot sees either all of
-    /// them or none, the snapshots follow the move, and the old place is freed.
+    /// them or none, the snapshots follow the move, and the old place is freed. A snapshot that has a clone
+    /// never follows: the clone may have extents of its own in the old place.
     pub(crate) fn prepare_move(&self, ino: InodeId, runs: &[Run]) -> Step<()> {
         self.preserver.mode.set(Mode::Ordinary);
-        let newest = self.preserver.state(self.map)?.newest;
+        let State { newest, shared, .. } = self.preserver.state(self.map)?;
         if newest == 0 {
             return Ok(());
         }
@@ -184,7 +204,7 @@ impl Work<'_> {
                 last = keys::parse_copy(copy).map_or(u32::MAX, |(_, number)| number);
                 false
             })?;
-            if last >= newest || *common.get_or_insert(last) != last {
+            if last >= newest || last < shared || *common.get_or_insert(last) != last {
                 return Ok(());
             }
         }

@@ -18,15 +18,27 @@ pub struct Catalog {
     pub snapshots: Vec<(u32, Snapshot)>,
     /// By name.
     pub schedules: Vec<(String, Schedule)>,
+    /// The clones, each after the number of its snapshot, in the order of these numbers.
+    pub clones: Vec<(u32, FsId)>,
     /// The state record.
     pub state: State,
 }
 
 impl Catalog {
-    /// The snapshots that are not deleted, oldest first.
+    /// The snapshots whose keys are preserved, oldest first. Some may stay only for clones.
+    pub fn kept(&self) -> impl DoubleEndedIterator<Item = (u32, &Snapshot)> {
+        let kept = self.snapshots.iter().filter(|(_, snapshot)| !snapshot.deleted);
+        kept.map(|(number, snapshot)| (*number, snapshot))
+    }
+
+    /// The snapshots that users can reach, oldest first.
     pub fn existing(&self) -> impl DoubleEndedIterator<Item = (u32, &Snapshot)> {
-        let existing = self.snapshots.iter().filter(|(_, snapshot)| !snapshot.deleted);
-        existing.map(|(number, snapshot)| (*number, snapshot))
+        self.kept().filter(|(_, snapshot)| !snapshot.name.is_empty() && !self.state.retired)
+    }
+
+    /// The clones of a snapshot.
+    pub fn clones_of(&self, number: u32) -> impl Iterator<Item = FsId> {
+        self.clones.iter().filter(move |(of, _)| *of == number).map(|(_, clone)| *clone)
     }
 
     /// The snapshot of this name.
@@ -72,12 +84,20 @@ pub fn catalog(map: &dyn OrderedMap, fs: FsId) -> Result<Catalog, MapError> {
         let name = keys::body(key).and_then(|body| body.strip_suffix(&[0])).ok_or_else(broken)?;
         Ok((String::from_utf8_lossy(name).into_owned(), Schedule::decode(value)?))
     })?;
-    let state = map.get(&keys::state(fs, Slot(0)))?.map(|value| State::decode(&value)).transpose()?;
-    Ok(Catalog { snapshots, schedules, state: state.unwrap_or_default() })
+    let (from, to) = all_of(fs, Slot(0), crate::clones::keys::kind::PIN);
+    let clones = collect(map, (&from, &to), usize::MAX, |key, _| {
+        crate::clones::keys::parse_pin(key).ok_or_else(broken)
+    })?;
+    Ok(Catalog { snapshots, schedules, clones, state: state(map, fs, Slot(0))? })
+}
+
+/// The state record in the shard of `slot`.
+pub(crate) fn state(map: &dyn OrderedMap, fs: FsId, slot: Slot) -> Result<State, MapError> {
+    Ok(map.get(&keys::state(fs, slot))?.map(|value| State::decode(&value)).transpose()?.unwrap_or_default())
 }
 
 /// The copy of `key` with the lowest number in `numbers`.
-pub(super) fn first_copy(
+pub(crate) fn first_copy(
     map: &dyn OrderedMap,
     key: &[u8],
     numbers: Range<u32>,

@@ -1,7 +1,8 @@
 //! The records of snapshots (`docs/formats/snapshots.md`).
 
-use crate::records::Record;
+use crate::records::{Record, decode_as, encode_as};
 use bytes::Bytes;
+use map::MapError;
 use serde::{Deserialize, Serialize};
 use types::Time;
 
@@ -15,7 +16,7 @@ pub struct Numbers {
 /// A snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Its name, unique among the filesystem's snapshots that are not deleted.
+    /// Its name, unique among the filesystem's snapshots that are not deleted. Empty if it stays only for clones.
     pub name: String,
     /// When it was taken.
     pub created: Time,
@@ -44,6 +45,12 @@ pub struct State {
     pub last: u32,
     /// The restore in progress.
     pub restore: Option<Restore>,
+    /// The newest snapshot that has a clone; 0 if there is none.
+    #[serde(skip)]
+    pub shared: u32,
+    /// The filesystem has been deleted, and stays only for its clones.
+    #[serde(skip)]
+    pub retired: bool,
 }
 
 /// A restore in progress.
@@ -81,7 +88,22 @@ pub struct Schedule {
 
 impl Record for Numbers {}
 impl Record for Snapshot {}
-impl Record for State {}
+impl Record for State {
+    /// Version 2 appends `shared` and `retired`, and is written only if one of them is set.
+    fn encode(&self) -> Bytes {
+        match (self.shared, self.retired) {
+            (0, false) => encode_as(Self::VERSION, self),
+            more => encode_as(2, &(self, more)),
+        }
+    }
+
+    fn decode(value: &[u8]) -> Result<State, MapError> {
+        if value.first() != Some(&2) {
+            return decode_as(Self::VERSION, value);
+        }
+        decode_as(2, value).map(|(state, shared, retired): (State, _, _)| State { shared, retired, ..state })
+    }
+}
 impl Record for Preserved {}
 impl Record for Changed {}
 impl Record for Schedule {}

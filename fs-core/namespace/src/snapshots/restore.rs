@@ -5,8 +5,8 @@
 
 use super::keys::kind_of;
 use super::queries::{changed_keys, first_copy};
-use super::records::Restore;
-use super::sweep::{BYTES, COPIES};
+use super::records::{Restore, State};
+use super::sweep::{BYTES, COPIES, sweep_one};
 use crate::extents::Run;
 use crate::inodes::{Step, Work};
 use crate::keys::{self, kind};
@@ -30,6 +30,33 @@ pub(super) fn restore(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8])
             bytes += copy.value.as_ref().map_or(0, Bytes::len);
             restore_key(work, slot, &changed.key, copy.value)?;
         }
+        if done + 1 == COPIES || bytes >= BYTES {
+            return Ok(Reply::Emptied { next: Some(changed.next()) });
+        }
+    }
+    Ok(Reply::Emptied { next: None })
+}
+
+/// Moves the copies of a retired filesystem's newest snapshot to the live keys. No snapshot's value changes, and
+/// the stripes that only live files had become garbage.
+pub(crate) fn trim(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8]) -> Step<Reply> {
+    let State { newest, last, retired, .. } = work.preserver.state(work.map)?;
+    if !retired || newest != number || last != number || work.counters(slot)?.closed {
+        return Err(FsError::Stale.into());
+    }
+    work.preserver.begin_reclaiming();
+    let found = changed_keys(work.map, (work.fs, slot), number..u32::MAX, from, COPIES)?;
+    let mut bytes = 0;
+    for (done, changed) in found.iter().enumerate() {
+        let copy = first_copy(work.map, &changed.key, number..u32::MAX)?;
+        let old = copy.ok_or_else(|| MapError::Broken("an indexed copy is missing".into()))?.1.value;
+        restore_key(work, slot, &changed.key, old.clone())?;
+        if let Some(old) = old {
+            bytes += old.len();
+            // Undoes the new change attribute of an inode.
+            work.map.put(&changed.key, old);
+        }
+        sweep_one(work, slot, changed, 0)?;
         if done + 1 == COPIES || bytes >= BYTES {
             return Ok(Reply::Emptied { next: Some(changed.next()) });
         }

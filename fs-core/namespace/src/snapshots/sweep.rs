@@ -29,6 +29,7 @@ pub(super) fn sweep(work: &mut Work<'_>, slot: Slot, number: u32, older: u32, fr
     if work.preserver.state(work.map)?.restore.is_some() {
         return Err(FsError::Busy.into());
     }
+    work.preserver.begin_reclaiming();
     let found = changed_keys(work.map, (work.fs, slot), number..number.saturating_add(1), from, COPIES)?;
     let mut bytes = 0;
     for (done, changed) in found.iter().enumerate() {
@@ -41,7 +42,7 @@ pub(super) fn sweep(work: &mut Work<'_>, slot: Slot, number: u32, older: u32, fr
 }
 
 /// Returns the number of bytes rewritten.
-fn sweep_one(work: &mut Work<'_>, slot: Slot, changed: &ChangedKey, older: u32) -> Step<usize> {
+pub(super) fn sweep_one(work: &mut Work<'_>, slot: Slot, changed: &ChangedKey, older: u32) -> Step<usize> {
     let (key, number) = (&changed.key, changed.number);
     let copy = keys::copy(key, number);
     let value = work.map.get(&copy)?.ok_or_else(|| MapError::Broken("an indexed copy is missing".into()))?;

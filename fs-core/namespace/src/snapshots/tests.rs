@@ -38,7 +38,12 @@ fn records_are_frozen() {
     let (name, created, schedule) = ("a".into(), Time { seconds: 1, nanoseconds: 2 }, Some("b".into()));
     frozen(&Snapshot { name, created, locked_until: 3, schedule, deleted: true }, "01016102020601016201");
     frozen(
-        &State { newest: 1, last: 2, restore: Some(Restore { number: 3, decided: true }) },
+        &State {
+            newest: 1,
+            last: 2,
+            restore: Some(Restore { number: 3, decided: true }),
+            ..State::default()
+        },
         "010102010301",
     );
     frozen(&Preserved { held: 5, value: Some("a".into()) }, "0105010161");
@@ -92,7 +97,7 @@ proptest! {
                 }
                 live.insert(at, value);
             }
-            map.put(&keys::state(FS, Slot(0)), State { newest: number, last: number, restore: None }.encode());
+            map.put(&keys::state(FS, Slot(0)), State { newest: number, last: number, ..State::default() }.encode());
             taken.push((FsId::snapshot(number), live.clone()));
         }
         let origin = |_| Some(Origin { fs: FS, changed: Time::default() });

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use types::{FsId, Time};
 
 /// Keys merged at once. The first page is short, because many scans need only one key.
-const FIRST_PAGE: usize = 4;
-const PAGE_MAX: usize = 256;
+pub(crate) const FIRST_PAGE: usize = 4;
+pub(crate) const PAGE_MAX: usize = 256;
 
 /// The live filesystem behind a snapshot or a `.snapshots` directory.
 #[derive(Clone, Copy, Debug)]
@@ -32,12 +32,26 @@ pub struct SnapshotView<'a> {
     seen: Cell<Option<FsId>>,
 }
 
-fn in_filesystem(key: &[u8], fs: FsId) -> Vec<u8> {
+pub(crate) fn in_filesystem(key: &[u8], fs: FsId) -> Vec<u8> {
     let mut key = key.to_vec();
     if let Some(bytes) = key.get_mut(2..6) {
         bytes.copy_from_slice(&fs.0.to_be_bytes());
     }
     key
+}
+
+/// A live value, from the same view as the key's copies.
+pub(crate) fn get_beside_copies(map: &dyn OrderedMap, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+    if kind_of(key) != kind::PART {
+        return map.get(key);
+    }
+    // The map below may answer a `get` of a part from a later view than it has the copies from.
+    let mut found = None;
+    map.scan(key, &[key, &[0]].concat(), &mut |_, value| {
+        found = Some(Bytes::copy_from_slice(value));
+        false
+    })?;
+    Ok(found)
 }
 
 impl<'a> SnapshotView<'a> {
@@ -65,16 +79,7 @@ impl<'a> SnapshotView<'a> {
         {
             return Ok(copy.value);
         }
-        if kind_of(key) != kind::PART {
-            return self.map.get(key);
-        }
-        // The map below may answer a `get` of a part from a later view than it has the copies from.
-        let mut found = None;
-        self.map.scan(key, &[key, &[0]].concat(), &mut |_, value| {
-            found = Some(Bytes::copy_from_slice(value));
-            false
-        })?;
-        Ok(found)
+        get_beside_copies(self.map, key)
     }
 
     /// A `.snapshots` directory is its directory without entries, extended attributes and write permissions.
@@ -129,7 +134,7 @@ impl<'a> SnapshotView<'a> {
             if values.len() == limit {
                 page.end_with(&values);
             }
-            for (key, copy) in self.copies(number, &mut page)? {
+            for (key, copy) in copies(self.map, number, &mut page)? {
                 if let Some((_, copy)) = copy {
                     values.insert(key, Preserved::decode(&copy)?.value);
                 }
@@ -150,52 +155,57 @@ impl<'a> SnapshotView<'a> {
         }
         Ok(())
     }
-
-    /// The keys of a page that have any copy, each with its first one from `number` on. Shortens the page if
-    /// there are too many.
-    fn copies(&self, number: u32, page: &mut Page) -> Result<Copies, MapError> {
-        let (mut copies, mut is_full, mut is_broken) = (Copies::new(), false, false);
-        let (from, to) = keys::copies_between(&page.from, &page.to);
-        scan(self.map, &from, &to, page.ascending, &mut |copy, value| {
-            let Some((key, of)) = keys::parse_copy(copy) else {
-                is_broken = true;
-                return false;
-            };
-            if key < page.from || key >= page.to {
-                return true;
-            }
-            is_full = copies.len() == page.limit && !copies.contains_key(&key);
-            if !is_full {
-                let first = copies.entry(key).or_default();
-                if of >= number && first.as_ref().is_none_or(|(other, _)| of < *other) {
-                    *first = Some((of, Bytes::copy_from_slice(value)));
-                }
-            }
-            !is_full
-        })?;
-        if is_broken {
-            return Err(MapError::Broken("the key of a copy does not parse".to_owned()));
-        }
-        if is_full {
-            page.end_with(&copies);
-        }
-        Ok(copies)
-    }
 }
 
-type Copies = BTreeMap<Vec<u8>, Option<(u32, Bytes)>>;
+/// The keys of a page that have any copy, each with its first one from `number` on. Shortens the page if
+/// there are too many.
+pub(crate) fn copies(map: &dyn OrderedMap, number: u32, page: &mut Page) -> Result<Copies, MapError> {
+    let (mut copies, mut is_full, mut is_broken) = (Copies::new(), false, false);
+    let (from, to) = keys::copies_between(&page.from, &page.to);
+    scan(map, &from, &to, page.ascending, &mut |copy, value| {
+        let Some((key, of)) = keys::parse_copy(copy) else {
+            is_broken = true;
+            return false;
+        };
+        if key < page.from || key >= page.to {
+            return true;
+        }
+        is_full = copies.len() == page.limit && !copies.contains_key(&key);
+        if !is_full {
+            let first = copies.entry(key).or_default();
+            if of >= number && first.as_ref().is_none_or(|(other, _)| of < *other) {
+                *first = Some((of, Bytes::copy_from_slice(value)));
+            }
+        }
+        !is_full
+    })?;
+    if is_broken {
+        return Err(MapError::Broken("the key of a copy does not parse".to_owned()));
+    }
+    if is_full {
+        page.end_with(&copies);
+    }
+    Ok(copies)
+}
+
+pub(crate) type Copies = BTreeMap<Vec<u8>, Option<(u32, Bytes)>>;
 
 /// The part of a range that one step of a merge covers.
-struct Page {
-    from: Vec<u8>,
-    to: Vec<u8>,
-    ascending: bool,
-    limit: usize,
+pub(crate) struct Page {
+    pub(crate) from: Vec<u8>,
+    pub(crate) to: Vec<u8>,
+    pub(crate) ascending: bool,
+    pub(crate) limit: usize,
 }
 
 impl Page {
+    /// Makes it the same range of another filesystem.
+    pub(crate) fn move_to(&mut self, fs: FsId) {
+        (self.from, self.to) = (in_filesystem(&self.from, fs), in_filesystem(&self.to, fs));
+    }
+
     /// Shortens the page to end with the last of these keys, in the direction of the scan.
-    fn end_with<V>(&mut self, keys: &BTreeMap<Vec<u8>, V>) {
+    pub(crate) fn end_with<V>(&mut self, keys: &BTreeMap<Vec<u8>, V>) {
         match (self.ascending, keys.first_key_value(), keys.last_key_value()) {
             (true, _, Some((last, _))) => self.to = [&last[..], &[0]].concat(),
             (false, Some((first, _)), _) => self.from.clone_from(first),
@@ -204,7 +214,7 @@ impl Page {
     }
 }
 
-fn scan(
+pub(crate) fn scan(
     map: &dyn OrderedMap,
     from: &[u8],
     to: &[u8],

@@ -81,6 +81,7 @@ macro_rules! enums {
     )*};
 }
 
+mod clones;
 mod encoding;
 mod snapshots;
 
@@ -161,6 +162,7 @@ enums! {
         1 => RemoveFilesystem { id: FsId, retained: bool },
         2 => EmptySlot { slot: Slot, from: Bytes, inodes: bool },
         3 => ForgetFilesystem { id: FsId },
+        128 => Clone(value: crate::clones::CloneAction),
         96 => Snapshot(value: crate::snapshots::SnapshotAction),
         4 => Create(value: Create),
         5 => Link { ino: InodeId, dir: InodeId, name: Name },

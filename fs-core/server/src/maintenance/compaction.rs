@@ -174,7 +174,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn clean_slot(&self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
         let mut gained = 0;
         let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
-        for fs in filesystems.into_iter().filter(|fs| self.0.removals.of(*fs).is_none()) {
+        for fs in filesystems.into_iter().filter(|fs| self.0.removals.has_files(*fs)) {
             let mut after = None;
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;

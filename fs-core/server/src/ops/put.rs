@@ -63,7 +63,10 @@ async fn put_content<S: Shards, D: Stripes>(
         return Err(FsError::Invalid);
     }
     // If this read fails, the command reports the same error.
-    let near = fe.past(|map| route::near(map, request.dir, &request.name)).await.unwrap_or(request.dir);
+    let near = fe
+        .past(|map| route::near(&namespace::clones::CloneView::new(map), request.dir, &request.name))
+        .await
+        .unwrap_or(request.dir);
     let Some(whole) = fe.lay_out(near, data.clone()).await? else {
         return put_in_steps(fe, ctx, request, data, mode).await;
     };

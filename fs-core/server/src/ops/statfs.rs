@@ -68,7 +68,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// [`FsError::Stale`] when there is no such filesystem; any error from reading the metadata.
     pub async fn usage_of(&self, fs: FsId) -> Result<FilesystemUsage, FsError> {
-        if self.0.removals.of(fs).is_some() {
+        if !self.0.removals.has_files(fs) {
             return Err(FsError::Stale);
         }
         let (usage, _) = self.counted(fs).await?.ok_or(FsError::Stale)?;
@@ -97,6 +97,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 }
                 from = next;
             }
+            self.add_inherited(&mut usage).await?;
             let end = self.0.clock.monotonic();
             *counted = Some(Counted { usage, until: end + KEPT_MIN.max((end - begin) * KEPT_TIMES) });
         }

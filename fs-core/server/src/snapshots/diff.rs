@@ -9,6 +9,7 @@ use crate::metadata_read::read;
 use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use map::OrderedMap;
+use namespace::clones::CloneView;
 use namespace::queries::{Answer, directory, inode};
 use namespace::records::{Body, Inode};
 use namespace::snapshots::queries::{Subject, changed_keys, entries_in, streams_in, value_in};
@@ -93,7 +94,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         self.0.shards.settled().await;
         let view = self.view_of_all().await?;
-        if self.0.removals.of(fs).is_some() {
+        if !self.0.removals.has_files(fs) {
             return Err(FsError::Busy);
         }
         let mut diff = Diff {
@@ -132,7 +133,7 @@ impl<S: Shards, D: Stripes> Diff<'_, S, D> {
     /// Runs a query. `None` if its file does not exist.
     async fn query<T>(&self, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<Option<T>, FsError> {
         tokio::task::consume_budget().await;
-        match read(&self.view, |map| self.frontend.0.snapshots.query(map, &query)).await {
+        match read(&self.view, |map| self.frontend.0.snapshots.query(&CloneView::new(map), &query)).await {
             Err(FsError::Stale) => Ok(None),
             found => found.map(Some),
         }

@@ -66,7 +66,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let attr = Box::pin(self.in_snapshot(number, dir.ino)).await?.ok_or(FsError::NotFound)?;
             return Ok(Some((name_of(&snapshot.name)?, attr)));
         }
-        if !matches(SNAPSHOTS_NAME) || self.0.snapshots.catalog(dir.fs).state.newest == 0 {
+        if !matches(SNAPSHOTS_NAME) || self.0.snapshots.catalog(dir.fs).existing().next().is_none() {
             return Ok(None);
         }
         let stored = |map: &dyn OrderedMap| match fold {

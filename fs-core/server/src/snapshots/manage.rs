@@ -38,6 +38,8 @@ pub struct SnapshotList {
     pub schedules: Vec<(String, SnapshotSchedule)>,
     /// Deleted snapshots whose space has not all been freed.
     pub deleting: usize,
+    /// Deleted snapshots that stay for their clones.
+    pub kept_for_clones: usize,
     /// The snapshot that is being restored.
     pub restoring: Option<String>,
     /// Why a schedule fails, if one does.
@@ -55,10 +57,14 @@ impl SnapshotInfo {
 impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Proposes a change of the catalog, and reads the catalog again whatever the outcome.
     pub(super) async fn change_catalog(&self, fs: FsId, action: SnapshotAction) -> Result<Reply, FsError> {
+        self.change_catalog_by(fs, Action::Snapshot(action)).await
+    }
+
+    pub(super) async fn change_catalog_by(&self, fs: FsId, action: Action) -> Result<Reply, FsError> {
         let this = self.clone();
         whole(async move {
             this.0.snapshots.edit(fs, |_| ());
-            let reply = this.propose_as(Cred::root(), fs, Action::Snapshot(action)).await;
+            let reply = this.propose_as(Cred::root(), fs, action).await;
             let reloaded = this.reload_catalog(fs).await;
             this.0.snapshots.more.notify_one();
             reply.and_then(|reply| reloaded.map(|_| reply).map_err(|_| FsError::Uncertain))
@@ -119,7 +125,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(SnapshotInfo { locked_until: Some(until), ..info })
     }
 
-    /// Deletes a snapshot. Its files are stale on return, and its space is freed in the background.
+    /// Deletes a snapshot. Its files are stale on return, and its space is freed in the background, once it
+    /// has no clones.
     ///
     /// # Errors
     /// [`FsError::NotFound`]; [`FsError::NotPermitted`] while it is locked.
@@ -153,6 +160,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             snapshots: catalog.existing().map(SnapshotInfo::of).collect(),
             schedules: catalog.schedules.clone(),
             deleting: catalog.snapshots.iter().filter(|(_, snapshot)| snapshot.deleted).count(),
+            kept_for_clones: catalog.kept().count() - catalog.existing().count(),
             restoring: restored.map(|(_, snapshot)| snapshot.name.clone()),
             schedule_error: table.filesystems.get(&fs).and_then(|known| known.schedule_error),
         }

@@ -10,6 +10,7 @@ use crate::removals::RemovalProgress;
 use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use map::OrderedMap;
+use namespace::Action;
 use namespace::keys::{self, kind};
 use namespace::records::{Inode, Record};
 use namespace::snapshots::SnapshotAction;
@@ -54,7 +55,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let this = self.clone();
         let restoring = whole(async move {
             let _alone = this.0.removals.removing.lock().await;
-            if this.0.removals.of(fs).is_some() {
+            if !this.0.removals.has_files(fs) {
                 return Err(FsError::Busy);
             }
             this.hide_for_restore(fs);
@@ -122,7 +123,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             if decided {
                 self.drop_cached_files(fs).await;
                 for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
-                    self.in_steps(fs, false, |from| SnapshotAction::Restore { slot, number, from }).await?;
+                    self.in_steps(fs, false, |from| {
+                        Action::Snapshot(SnapshotAction::Restore { slot, number, from })
+                    })
+                    .await?;
                 }
                 tracing::info!(fs = fs.0, number, "snapshot restored");
             }

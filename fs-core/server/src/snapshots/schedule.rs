@@ -45,7 +45,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let mut deleted = Vec::new();
         for fs in self.0.snapshots.filesystems() {
             let (catalog, mut failure) = (self.0.snapshots.catalog(fs), None);
-            if catalog.state.restore.is_some() {
+            if catalog.state.restore.is_some() || catalog.state.retired {
                 continue;
             }
             for (schedule, rule) in &catalog.schedules {

@@ -48,19 +48,26 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let _alone = self.0.removals.removing.lock().await;
             return self.settle_restore(fs).await.map(|()| true);
         }
+        if self.release_unused(&catalog, fs).await? {
+            return Ok(true);
+        }
+        self.measure_clones(&catalog, fs).await?;
         // The newest first: a snapshot that may still receive copies from a sweep is not forgotten.
         let Some((number, _)) = catalog.snapshots.iter().rfind(|(_, snapshot)| snapshot.deleted) else {
-            return Ok(false);
+            return self.trim_retired(&catalog, fs).await;
         };
         let number = *number;
-        let older = catalog.existing().map(|(other, _)| other).rfind(|other| *other < number).unwrap_or(0);
+        let older = catalog.kept().map(|(other, _)| other).rfind(|other| *other < number).unwrap_or(0);
         let slots = self.slots_with_copies(fs, number..number + 1).await?;
         if slots.is_empty() {
             self.change_catalog(fs, SnapshotAction::Forget { number }).await?;
             tracing::info!(fs = fs.0, number, "deleted snapshot fully reclaimed");
         }
         for slot in slots {
-            self.in_steps(fs, true, |from| SnapshotAction::Sweep { slot, number, older, from }).await?;
+            self.in_steps(fs, true, |from| {
+                Action::Snapshot(SnapshotAction::Sweep { slot, number, older, from })
+            })
+            .await?;
         }
         Ok(true)
     }
@@ -70,12 +77,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         &self,
         fs: FsId,
         rests: bool,
-        step: impl Fn(Bytes) -> SnapshotAction,
+        step: impl Fn(Bytes) -> Action,
     ) -> Result<(), FsError> {
         let mut position = Some(Bytes::new());
         while let Some(from) = position {
             let begin = self.0.clock.monotonic();
-            position = match self.propose_as(Cred::root(), fs, Action::Snapshot(step(from))).await? {
+            position = match self.propose_as(Cred::root(), fs, step(from)).await? {
                 Reply::Emptied { next } => next,
                 reply => return Err(unexpected(&reply)),
             };

@@ -324,7 +324,7 @@ impl Core {
     /// Every stripe that files need.
     async fn live_stripes(&self) -> Result<Vec<(FsId, PlacedStripe)>, FsError> {
         let mut all = Vec::new();
-        for (_, fs) in self.files.filesystems().await? {
+        for fs in self.files.filesystems_with_stripes().await? {
             let found = self.files.live_stripes(fs, StripeId(0), usize::MAX).await?;
             all.extend(found.into_iter().map(|stripe| (fs, stripe)));
         }
