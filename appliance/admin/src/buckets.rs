@@ -12,6 +12,9 @@ pub struct SetBucket {
     pub filesystem: Option<String>,
     /// An existing directory of the filesystem; `/` for a new bucket.
     pub path: Option<String>,
+    /// Serve the directory as it was in this snapshot, read-only and to the owner alone. Empty: the live directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
     /// The S3 account that owns the bucket. For a new bucket: the one whose user owns the directory, or the only one.
     pub owner: Option<String>,
 }
@@ -25,6 +28,9 @@ pub struct BucketReport {
     pub filesystem: String,
     /// Its directory in the filesystem.
     pub path: String,
+    /// The snapshot that it shows, read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
     /// The S3 account that owns it; null if the directory has been moved or removed.
     pub owner: Option<String>,
     /// Whether an administrator has published it. If not, an S3 client has created it.

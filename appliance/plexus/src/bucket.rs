@@ -17,6 +17,9 @@ pub(crate) enum BucketCommand {
         /// An existing directory of the filesystem [default: /]
         #[arg(long, value_name = "DIR")]
         path: Option<String>,
+        /// Serve the directory as it was in this snapshot, read-only; "" for the live directory
+        #[arg(long)]
+        snapshot: Option<String>,
         /// The S3 account that owns the bucket [default: the one whose user owns the directory, or the only one]
         #[arg(long, value_name = "ACCOUNT")]
         owner: Option<String>,
@@ -32,9 +35,10 @@ pub(crate) enum BucketCommand {
 
 pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        BucketCommand::Set { name, filesystem, path, owner } => {
-            let bucket = client.bucket_set(&SetBucket { name, filesystem, path, owner }).await?;
-            out.say(&bucket, |BucketReport { name, filesystem, path, owner, .. }| {
+        BucketCommand::Set { name, filesystem, path, snapshot, owner } => {
+            let bucket = client.bucket_set(&SetBucket { name, filesystem, path, snapshot, owner }).await?;
+            out.say(&bucket, |BucketReport { name, path, owner, .. }| {
+                let filesystem = source(&bucket);
                 let owner = owner.as_deref().unwrap_or_default();
                 let line =
                     format!("bucket {name} serves {path} of filesystem {filesystem} to the account {owner}");
@@ -50,9 +54,15 @@ pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -
     Ok(())
 }
 
+/// `FS` or `FS@SNAPSHOT`.
+fn source(BucketReport { filesystem, snapshot, .. }: &BucketReport) -> String {
+    snapshot.as_ref().map_or_else(|| filesystem.clone(), |snapshot| format!("{filesystem}@{snapshot}"))
+}
+
 fn list(buckets: &Buckets) -> String {
     let row = |bucket: &BucketReport| {
-        let BucketReport { name, filesystem, path, owner, published } = bucket.clone();
+        let (BucketReport { name, path, owner, published, .. }, filesystem) =
+            (bucket.clone(), source(bucket));
         let origin = if published { "published" } else { "created through S3" };
         [name, filesystem, path, owner.unwrap_or_else(|| "(directory missing)".to_owned()), origin.to_owned()]
     };

@@ -1,11 +1,11 @@
 //! Directories that are published as S3 buckets: their table, and the one that the S3 server reads.
 
 use crate::shares::{require_format_3, resolve};
-use crate::table::{Table, TableError};
+use crate::table::{Format, Table, TableError};
 use crate::table_file;
 use admin::{BucketReport, ControlError, ErrorKind, SetBucket};
 use control::documents::Documents;
-use s3::{BucketSummary, Location, PublishError, Published};
+use s3::{BucketSummary, InSnapshot, Location, PublishError, Published};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,11 +21,30 @@ struct Row {
     name: String,
     filesystem: String,
     path: String,
+    /// The snapshot and the account that owns the bucket. Only in version 2 of the table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    snapshot: Option<(String, String)>,
+}
+
+/// The table stays at version 1, which earlier releases read, until a bucket shows a snapshot.
+fn format() -> Format<Row> {
+    Format {
+        encode: |name, rows: &[Row]| {
+            table_file::encode_as(
+                name,
+                if rows.iter().all(|row| row.snapshot.is_none()) { 1 } else { 2 },
+                rows,
+            )
+        },
+        decode: |name, text| table_file::decode_up_to(name, 2, text),
+        ..table_file::format(NAME)
+    }
 }
 
 impl Row {
     fn location(&self) -> Location {
-        Location { filesystem: self.filesystem.clone(), path: self.path.clone() }
+        let snapshot = self.snapshot.clone().map(|(name, owner)| InSnapshot { name, owner });
+        Location { filesystem: self.filesystem.clone(), path: self.path.clone(), snapshot }
     }
 }
 
@@ -38,12 +57,12 @@ pub(crate) struct BucketStore {
 
 impl BucketStore {
     pub(crate) fn open(data: &Path) -> Result<BucketStore, TableError> {
-        table_file::open(data, NAME, Vec::new()).map(BucketStore::new)
+        table_file::open_as(data, format(), Vec::new()).map(BucketStore::new)
     }
 
     /// The table of a cluster.
     pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<BucketStore, TableError> {
-        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(BucketStore::new)
+        Table::replicated(documents, format(), Vec::new()).map(BucketStore::new)
     }
 
     fn new(rows: Arc<Table<Row>>) -> BucketStore {
@@ -75,6 +94,7 @@ impl BucketStore {
             name,
             filesystem: location.filesystem,
             path: location.path,
+            snapshot: location.snapshot.map(|snapshot| snapshot.name),
             owner,
             published: is_published,
         };
@@ -88,17 +108,28 @@ impl BucketStore {
         request: SetBucket,
     ) -> Result<BucketReport, ControlError> {
         require_format_3(files, "published buckets").await?;
-        let SetBucket { name, filesystem, path, owner } = request;
+        let SetBucket { name, filesystem, path, snapshot, owner } = request;
         let old = self.rows.rows().into_iter().find(|row| row.name == name);
         let Some(filesystem) = filesystem.or(old.as_ref().map(|old| old.filesystem.clone())) else {
             let message = format!("bucket {name} is not published yet: give --filesystem");
             return Err(ControlError::new(ErrorKind::Invalid, message));
         };
+        let (old_snapshot, old_owner) = old.as_ref().and_then(|old| old.snapshot.clone()).unzip();
+        let snapshot = snapshot.or(old_snapshot).filter(|snapshot| !snapshot.is_empty());
+        let owner = owner.or(old_owner.filter(|_| snapshot.is_some()));
         let path = path.or(old.map(|old| old.path)).unwrap_or_else(|| "/".to_owned());
-        let row = Row { name, path: resolve(files, &filesystem, &path).await?.0, filesystem };
+        let path = match snapshot {
+            // The S3 server looks it up in the snapshot.
+            Some(_) => {
+                format!("/{}", path.split('/').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/"))
+            }
+            None => resolve(files, &filesystem, &path).await?.0,
+        };
+        let mut row = Row { name, filesystem, path, snapshot: snapshot.clone().zip(Some(String::new())) };
         let owner =
             server.prepare_bucket(&row.name, &row.location(), owner.as_deref()).await.map_err(failure)?;
-        let Row { name, filesystem, path } = row.clone();
+        row.snapshot = snapshot.clone().zip(Some(owner.clone()));
+        let Row { name, filesystem, path, .. } = row.clone();
         let store = move |rows: &mut Vec<Row>| {
             rows.retain(|other| other.name != row.name);
             if rows.len() >= BUCKETS_MAX {
@@ -109,7 +140,7 @@ impl BucketStore {
             Ok(())
         };
         self.rows.update(store).await?;
-        Ok(BucketReport { name, filesystem, path, owner: Some(owner), published: true })
+        Ok(BucketReport { name, filesystem, path, snapshot, owner: Some(owner), published: true })
     }
 
     /// Unpublishes a directory. Its files, versions and settings stay.
@@ -155,5 +186,19 @@ mod tests {
             concat!("plexus-buckets 1 0485d66e\n", r#"[{"name":"docs","filesystem":"f","path":"/a"}]"#, "\n");
         std::fs::write(data.path().join(NAME), file).unwrap();
         assert_eq!(BucketStore::open(data.path()).unwrap().any_of("f").as_deref(), Some("docs"));
+    }
+
+    #[test]
+    fn version_2_is_frozen_and_written_only_for_snapshots() {
+        let snapshot = Some(("s".to_owned(), "ann".to_owned()));
+        let rows = [Row { name: "docs".into(), filesystem: "f".into(), path: "/a".into(), snapshot }];
+        let text = (format().encode)(NAME, &rows).unwrap();
+        assert!(text.starts_with("plexus-buckets 2 "));
+        assert!(
+            text.trim_end()
+                .ends_with(r#"[{"name":"docs","filesystem":"f","path":"/a","snapshot":["s","ann"]}]"#)
+        );
+        assert!((format().decode)(NAME, &text).unwrap() == rows);
+        assert!((format().encode)(NAME, &[]).unwrap().starts_with("plexus-buckets 1 "));
     }
 }

@@ -50,9 +50,12 @@ impl Asked {
             Some(bucket) => (bucket, path),
             None => path.split_once('/').unwrap_or((path, "")),
         };
-        let below_root =
-            || Location { filesystem: config.filesystem.clone(), path: format!("{}/{bucket}", config.root) };
-        let Location { filesystem, path } = config.published.get(bucket).unwrap_or_else(below_root);
+        let below_root = || Location {
+            filesystem: config.filesystem.clone(),
+            path: format!("{}/{bucket}", config.root),
+            snapshot: None,
+        };
+        let Location { filesystem, path, .. } = config.published.get(bucket).unwrap_or_else(below_root);
         Some(Asked { operation, filesystem, path: format!("{}/{key}", path.trim_end_matches('/')) })
     }
 

@@ -24,8 +24,8 @@ pub(crate) struct Bucket {
     pub(crate) record: BucketRecord,
     /// Where an administrator has published it; `None` below `s3.root`.
     pub(crate) published_at: Option<crate::Location>,
-    values: Vec<(Name, SystemValue)>,
-    warnings: std::sync::Arc<crate::warnings::Warnings>,
+    pub(crate) values: Vec<(Name, SystemValue)>,
+    pub(crate) warnings: std::sync::Arc<crate::warnings::Warnings>,
 }
 
 impl Bucket {

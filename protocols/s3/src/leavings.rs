@@ -15,7 +15,9 @@ pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
     let mut tops = std::collections::BTreeSet::from([head.filesystem_root().await?]);
     for location in head.0.config.published.all().into_values() {
         tops.extend(
-            head.way_to(&crate::Location { path: "/".to_owned(), ..location }).await?.unwrap_or_default(),
+            head.way_to(&crate::Location { path: "/".to_owned(), snapshot: None, ..location })
+                .await?
+                .unwrap_or_default(),
         );
     }
     for top in tops {

@@ -50,7 +50,7 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
 }
 
 async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
-    for bucket in head.published_buckets().await? {
+    for bucket in head.published_buckets().await?.into_iter().filter(|bucket| bucket.dir.fs.is_live()) {
         one_bucket(head, bucket).await;
     }
     let Some(dir) = head.existing_buckets().await? else { return Ok(()) };

@@ -22,6 +22,8 @@ pub struct Location {
     pub filesystem: String,
     /// `/` or `/a/b`.
     pub path: String,
+    /// Set if the bucket is that directory as it was in a snapshot.
+    pub snapshot: Option<crate::InSnapshot>,
 }
 
 /// The published directories by bucket name; shared, and replaced as a whole.
@@ -80,6 +82,10 @@ impl<V: Vfs> Head<V> {
             Err(FsError::NotFound) => return Ok(None),
             found => found.map_err(from_fs)?.root,
         };
+        if let Some(snapshot) = &location.snapshot {
+            let Some(root) = self.root_of_snapshot(dir, &snapshot.name).await? else { return Ok(None) };
+            dir = root;
+        }
         let mut way = vec![dir];
         for part in location.path.split('/').filter(|part| !part.is_empty()) {
             let Ok(part) = Name::new(part.to_owned()) else { return Ok(None) };
@@ -94,9 +100,10 @@ impl<V: Vfs> Head<V> {
 
     /// The bucket at a published location, if its directory is still there.
     pub(crate) async fn published_bucket(&self, name: &str, location: &Location) -> S3Result<Option<Bucket>> {
-        match self.way_to(location).await?.and_then(|mut way| way.pop()) {
-            Some(dir) => self.bucket_at(name, dir).await,
-            None => Ok(None),
+        match (self.way_to(location).await?.and_then(|mut way| way.pop()), &location.snapshot) {
+            (Some(dir), None) => self.bucket_at(name, dir).await,
+            (Some(dir), Some(_)) => self.snapshot_bucket(name, dir, location).await,
+            (None, _) => Ok(None),
         }
     }
 
@@ -126,7 +133,7 @@ impl<V: Vfs> Head<V> {
                 let (Some(own), Some(record)) = (found.path.strip_suffix(b"/"), record) else { continue };
                 let name = String::from_utf8_lossy(own).into_owned();
                 let path = format!("{}/{name}", config.root.trim_end_matches('/'));
-                let location = Location { filesystem: config.filesystem.clone(), path };
+                let location = Location { filesystem: config.filesystem.clone(), path, snapshot: None };
                 let owner = Some(record.owner_name);
                 all.insert(name.clone(), BucketSummary { name, location, owner, is_published: false });
             }
@@ -151,8 +158,11 @@ impl<V: Vfs> Head<V> {
         }
         let way = self.way_to(location).await?.unwrap_or_default();
         let Some((&dir, above)) = way.split_last() else {
+            if let Some(snapshot) = &location.snapshot {
+                return refuse(format!("there is no snapshot {} with that directory", snapshot.name));
+            }
             if location.path.split('/').any(|part| part == types::SNAPSHOTS_NAME) {
-                return refuse("a directory in a snapshot cannot be a bucket".into());
+                return refuse("name the snapshot with --snapshot, not in the path".into());
             }
             return refuse("the directory has been removed".into());
         };
@@ -173,6 +183,9 @@ impl<V: Vfs> Head<V> {
         }
         let (root, there) = (self.files(Cred::root()), self.bucket_at(bucket, dir).await?);
         let account = match (owner, &there) {
+            (None, Some(there)) if location.snapshot.is_some() => {
+                self.0.accounts.only(|account| account.canonical_id == there.record.owner)
+            }
             (None, Some(there)) => return Ok(there.record.owner_name.clone()),
             (Some(owner), _) => self.0.accounts.only(|account| account.name == owner),
             (None, None) => {
@@ -190,6 +203,7 @@ impl<V: Vfs> Head<V> {
         };
         let (owner, owner_name) = (account.canonical_id.clone(), account.display_name.clone());
         match there {
+            _ if location.snapshot.is_some() => {}
             Some(there) if there.record.owner == owner => {}
             Some(there) => {
                 // The old owner's grants must not let others act as the new owner's user.

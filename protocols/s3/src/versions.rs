@@ -143,6 +143,10 @@ impl<V: Vfs> Head<V> {
         what: &'static [u8],
         make: bool,
     ) -> S3Result<Option<FileId>> {
+        // The bucket of a snapshot has neither old versions nor uploads.
+        if !bucket.dir.fs.is_live() {
+            return if make { Err(from_fs(FsError::ReadOnly)) } else { Ok(None) };
+        }
         let root = self.files(Cred::root());
         let system =
             self.0.vfs.system(&root.ctx, vfs::System { fs: bucket.dir.fs }).await.map_err(from_fs)?.dir;
