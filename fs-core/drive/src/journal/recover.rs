@@ -137,6 +137,10 @@ async fn read_half(
                     let half = half.get_or_insert_with(|| Half::new(number, page));
                     half.take(page, records, crc);
                 }
+                None if half.is_some() && block.iter().any(|byte| *byte != 0) => {
+                    tracing::warn!(page = n, "the chunk journal ends at a torn or damaged page");
+                    ended_at = Some(n);
+                }
                 _ => ended_at = Some(n),
             }
         }

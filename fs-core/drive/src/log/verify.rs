@@ -95,8 +95,11 @@ impl LogFile<'_> {
             let record = self.record(at);
             if let Some(record) = record.filter(|record| self.has_footer(*record)) {
                 // The engine keeps a torn copy that is not the last record; the original takes precedence.
-                let is_kept =
-                    || self.is_rewrite && record.end < self.bytes.len() && self.has_hole(at, record.end);
+                let is_kept = || {
+                    self.is_rewrite
+                        && record.end < self.bytes.len()
+                        && self.has_hole(record.entries, record.footer)
+                };
                 if self.has_entries(record) || is_kept() {
                     at = record.end;
                     continue;
@@ -120,6 +123,11 @@ impl LogFile<'_> {
         // Entries hold users' data, which may look like records.
         let from = record.map_or(at + 1, |it| if self.has_entries(it) { it.footer } else { it.end });
         let Some(next) = self.next_valid(from) else { return true };
+        if let Some(record) = record.filter(|record| record.end == next) {
+            // The header is intact, and perhaps the entries: zeros in those parts are content, not holes.
+            let from = if self.has_entries(record) { record.footer } else { record.entries };
+            return self.is_rewrite && self.has_hole(from, record.end);
+        }
         let end = record.map_or(next, |record| record.end.min(next));
         self.is_rewrite && (self.has_hole(at, at + RECORD_HEADER_BYTES) || self.has_hole(at, end))
     }
@@ -174,4 +182,31 @@ impl LogFile<'_> {
 fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(entries: &[u8]) -> Vec<u8> {
+        let summed = |bytes: &[u8]| [bytes, &crc_fast::crc32_iso_hdlc(bytes).to_le_bytes()].concat();
+        let (entries, footer) = (summed(entries), summed(b"footer"));
+        let footer_at = (RECORD_HEADER_BYTES + entries.len()) as u64;
+        let length = footer_at + footer.len() as u64;
+        [&(length << 8).to_be_bytes()[..], &footer_at.to_be_bytes(), &entries, &footer].concat()
+    }
+
+    #[test]
+    fn zeros_in_the_intact_parts_of_a_rewritten_record_do_not_excuse_its_damage() {
+        let mut bytes = [UNSIGNED_FILE_HEADER, &record(&[0; 2000])].concat();
+        let end = bytes.len();
+        bytes.extend(record(b"next"));
+        let valid_end = |bytes: &[u8]| {
+            let header = UNSIGNED_FILE_HEADER;
+            LogFile { bytes, header, signature: 0, is_newest: true, is_rewrite: true }.valid_end()
+        };
+        assert_eq!(valid_end(&bytes), Ok(bytes.len()));
+        bytes[end - 6] ^= 1;
+        assert_eq!(valid_end(&bytes), Err(UNSIGNED_FILE_HEADER.len()));
+    }
 }
