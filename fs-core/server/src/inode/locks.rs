@@ -125,7 +125,12 @@ impl LockTable {
     }
 
     pub(crate) fn release_owner(&self, request: &ReleaseOwner) {
-        self.0.lock().apply(request.file, request.event());
+        let mut table = self.0.lock();
+        table.apply(request.file, request.event());
+        // The owner's waits were dropped too; their requests end as interrupted.
+        table
+            .waiting
+            .retain(|_, waiting| waiting.file != request.file || waiting.owner != request.owner.into());
     }
 
     /// Applies [`Locks::set_aside`] to every inode.

@@ -153,8 +153,21 @@ impl<V: Vfs> Attempt<V> {
     async fn wait(self, interruptible: Interruptible) -> FsResult<()> {
         tokio::select! {
             biased;
-            granted = self.send() => granted,
+            granted = self.send_across_closes() => granted,
             () = interruptible.interrupted() => Err(FsError::Interrupted),
+        }
+    }
+
+    /// Another thread of the owner that closes the file ends the wait at the daemon, but not the system call.
+    async fn send_across_closes(&self) -> FsResult<()> {
+        let Lock { file, owner, open, .. } = self.lock;
+        loop {
+            match (self.send().await, open) {
+                (Err(FsError::Interrupted), Some(open)) if !self.lockers.knows(file, owner.owner) => {
+                    self.lockers.note(file, owner.owner, open.0)?;
+                }
+                (result, _) => return result,
+            }
         }
     }
 }
