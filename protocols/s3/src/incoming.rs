@@ -176,7 +176,10 @@ pub(crate) use wishes_of;
 
 /// Whose a new object is, and what is kept with it.
 pub(crate) struct Given {
+    /// Empty for the bucket's owner.
     pub(crate) owner: String,
+    /// The inode of the bucket. The owner and the ACL do not follow the file into another.
+    bucket: u64,
     acl: Option<Acl>,
     lock: Option<LockRecord>,
 }
@@ -189,7 +192,10 @@ impl Given {
             values.push((name(of_object::TAGS), encode(tags)));
         }
         if let Some(acl) = &self.acl {
-            values.push((name(of_object::ACL), encode(acl)));
+            values.push((name(of_object::ACL), encode(&(acl, self.bucket))));
+        }
+        if !self.owner.is_empty() {
+            values.push((name(of_object::OWNED_IN), encode(&self.bucket)));
         }
         if let Some(lock) = self.lock.as_ref().filter(|lock| **lock != LockRecord::default()) {
             values.push((name(of_object::LOCK), encode(lock)));
@@ -255,7 +261,8 @@ impl<V: Vfs> Head<V> {
         if wishes.legal_hold.is_some() {
             bucket.permit(caller, &facts, &act("s3:PutObjectLegalHold", None))?;
         }
-        Ok(Given { owner, acl, lock })
+        let owner = if owner == bucket.record.owner { String::new() } else { owner };
+        Ok(Given { owner, bucket: bucket.dir.ino.0, acl, lock })
     }
 }
 

@@ -140,7 +140,9 @@ impl Object {
     /// The canonical id of who owns it: what another head has made is the bucket's owner's.
     pub(crate) fn owner_id<'a>(&'a self, bucket: &'a Bucket) -> &'a str {
         let own = self.record.as_ref().map(|record| record.owner.as_str()).filter(|own| !own.is_empty());
-        own.filter(|_| crate::acl::counts(&bucket.record)).unwrap_or(&bucket.record.owner)
+        let owned_in = find(&self.values, of_object::OWNED_IN).and_then(|value| decode::<u64>(&value.value));
+        let counts = crate::acl::counts(&bucket.record) && owned_in.is_none_or(|ino| ino == bucket.dir.ino.0);
+        own.filter(|_| counts).unwrap_or(&bucket.record.owner)
     }
 
     /// Its version as clients name it.
@@ -153,8 +155,13 @@ impl Object {
         self.record.as_ref().is_some_and(|record| record.marker)
     }
 
-    pub(crate) fn acl(&self, owner: Of<'_>) -> Acl {
-        let acl = find(&self.values, of_object::ACL).and_then(|value| decode(&value.value));
+    /// Its ACL, unless that was set in another bucket. Earlier releases did not record the bucket.
+    pub(crate) fn acl(&self, bucket: &Bucket, owner: Of<'_>) -> Acl {
+        let acl =
+            find(&self.values, of_object::ACL).and_then(|value| match decode::<(Acl, u64)>(&value.value) {
+                Some((acl, set_in)) => (set_in == bucket.dir.ino.0).then_some(acl),
+                None => decode(&value.value),
+            });
         acl.unwrap_or_else(|| Acl::private(owner))
     }
 

@@ -122,7 +122,7 @@ impl Bucket {
         }
         // No grant allows changing another account's object lock.
         !matches!(act.action, "s3:PutObjectRetention" | "s3:PutObjectLegalHold")
-            && object.acl(Of { id: owner, name: "" }).grants(caller, permission, public)
+            && object.acl(self, Of { id: owner, name: "" }).grants(caller, permission, public)
     }
 
     fn policy_says(&self, caller: Option<&Account>, facts: &Facts<'_>, act: &Act<'_>) -> Decision {

@@ -26,6 +26,8 @@ pub(crate) mod of_bucket {
 pub(crate) mod of_object {
     pub(crate) const RECORD: &str = "s3.object";
     pub(crate) const ACL: &str = "s3.acl";
+    /// The bucket in which the record's owner counts.
+    pub(crate) const OWNED_IN: &str = "s3.owned-in";
     pub(crate) const TAGS: &str = "s3.tags";
     pub(crate) const LOCK: &str = "s3.lock";
     /// Of an upload.

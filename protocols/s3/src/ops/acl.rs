@@ -98,7 +98,7 @@ pub(crate) async fn get_object_acl<V: Vfs>(
     let (_, object) = find(head, &parts, &caller, at, actions, Permission::ReadAcp).await?;
     let shown = head.owner(&bucket, object.owner_id(&bucket));
     let of = Of { id: object.owner_id(&bucket), name: shown.display_name.as_deref().unwrap_or_default() };
-    let acl = if counts(&bucket.record) { object.acl(of) } else { Acl::private(of) };
+    let acl = if counts(&bucket.record) { object.acl(&bucket, of) } else { Acl::private(of) };
     reply(GetObjectAclOutput { grants: Some(acl.dto()), owner: Some(shown), request_charged: None })
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn put_object_acl<V: Vfs>(
     let of = Of { id: object.owner_id(&bucket), name: shown.display_name.as_deref().unwrap_or_default() };
     let acl = given(head, &bucket, of, canned, &grants, input.access_control_policy.as_ref())?;
     let root = head.files(Cred::root());
-    let value = acl.map(|acl| encode(&acl));
+    let value = acl.map(|acl| encode(&(acl, bucket.dir.ino.0)));
     root.keep(object.attr.file, name(of_object::ACL), value).await.map_err(from_fs)?;
     reply(PutObjectAclOutput::default())
 }

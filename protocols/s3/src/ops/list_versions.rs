@@ -3,6 +3,7 @@
 use crate::acl::Permission;
 use crate::bucket::Bucket;
 use crate::head::Head;
+use crate::key::ObjectPath;
 use crate::key::{bytes_of, text_of};
 use crate::object::{etag_of, is_object, timestamp};
 use crate::ops::list_objects::{Page, encoding, prefixes, shown};
@@ -177,7 +178,7 @@ async fn list<V: Vfs>(
     if page.most == 0 {
         return Ok(listed);
     }
-    let Some(live_bound) = page.bound(key_marker) else { return Ok(listed) };
+    let Some(mut live_bound) = page.bound(key_marker) else { return Ok(listed) };
     let old_bound = match version_marker {
         // After the versions of the key itself.
         None if key_marker.is_empty() || live_bound == page.prefix => tree_path(&live_bound),
@@ -186,6 +187,16 @@ async fn list<V: Vfs>(
         Some("null") => [&tree_path(key_marker)[..], &[MARK]].concat(),
         Some(order) => [&tree_path(key_marker)[..], &[MARK], order.as_bytes(), &[0]].concat(),
     };
+    // If the client has deleted the previous page, the key's next version has moved to the live tree.
+    let mut deleted_marker = None;
+    if let Some(marker) = version_marker
+        && live_bound.strip_suffix(&[0]) == Some(key_marker)
+        && let Ok(path) = ObjectPath::of(&text_of(key_marker))
+        && head.old_version(bucket, &path, marker).await?.is_none()
+    {
+        live_bound.pop();
+        deleted_marker = Some(marker);
+    }
     let value = || Some(name(of_object::RECORD));
     let versions = head.kept_dir(bucket, b"versions", false).await?;
     let root = head.files(Cred::root());
@@ -205,6 +216,16 @@ async fn list<V: Vfs>(
             }
             continue;
         }
+        let own =
+            next.record.as_ref().map(|record| record.version.clone()).filter(|version| !version.is_empty());
+        let is_live = next.order.is_none();
+        let was_listed = |marker| match own.as_deref() {
+            Some(own) => marker != "null" && own <= marker,
+            None => marker == "null",
+        };
+        if is_live && next.key == key_marker && deleted_marker.is_some_and(was_listed) {
+            continue;
+        }
         if let Some(common) = page.common(&next.key).map(<[u8]>::to_vec) {
             if listed.shown.len() + listed.prefixes.len() == page.most {
                 listed.next = Some(last);
@@ -222,10 +243,8 @@ async fn list<V: Vfs>(
             listed.next = Some(last);
             return Ok(listed);
         }
-        let is_latest = seen != next.key;
+        let is_latest = is_live || seen != next.key;
         seen.clone_from(&next.key);
-        let own =
-            next.record.as_ref().map(|record| record.version.clone()).filter(|version| !version.is_empty());
         let order = next.order.clone().or(own).unwrap_or_else(|| "null".to_owned());
         last = (next.key.clone(), Some(order));
         listed.shown.push((next, is_latest));

@@ -63,7 +63,10 @@ pub(crate) async fn list_parts<V: Vfs>(
         part_number_marker: Some(after),
         next_part_number_marker: Some(next),
         initiator: Some(initiator(record)),
-        owner: Some(head.owner(&bucket, &record.object.owner)),
+        owner: Some(head.owner(
+            &bucket,
+            if record.object.owner.is_empty() { &bucket.record.owner } else { &record.object.owner },
+        )),
         storage_class: Some(class_of(record).into()),
         checksum_algorithm: record.algorithm.map(Algorithm::dto),
         checksum_type: record.algorithm.map(|_| type_of(record.full_object)),

@@ -196,4 +196,20 @@ def test_anonymous_documents_have_a_memory_limit_of_their_own():
         connection.close()
 
 
+def test_deleting_each_page_of_versions_empties_the_bucket():
+    for has_null in [False, True]:
+        name = bucket()
+        if has_null:
+            s3.put_object(Bucket=name, Key="k")
+        s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
+        for _ in range(4):
+            s3.put_object(Bucket=name, Key="k")
+        pages = s3.get_paginator("list_object_versions").paginate(Bucket=name, PaginationConfig={"PageSize": 1})
+        same(sum(len(page["Versions"]) for page in pages), 4 + has_null)
+        for page in pages:
+            for version in page.get("Versions", []):
+                s3.delete_object(Bucket=name, Key="k", VersionId=version["VersionId"])
+        same(code(s3.delete_bucket, Bucket=name), "ok", has_null)
+
+
 run(globals())

@@ -1,11 +1,16 @@
 """S3 as the user `nobody`, and root through a mount, on the same files."""
 
+import fcntl
 import os
+import subprocess
+import sys
+import threading
 from xml.etree import ElementTree
 
 from fixture import (
     ENDPOINT,
     bucket,
+    client,
     code,
     directory,
     fetch,
@@ -162,6 +167,33 @@ def test_a_delete_marker_stays_while_another_key_is_in_the_way():
     same(code(s3.delete_object, Bucket=name, **marker), "ObjectNameConflict")
     same(s3.delete_objects(Bucket=name, Delete={"Objects": [marker, other]}).get("Errors"), None)
     same(read(name, "a"), b"back")
+
+
+def test_a_file_that_moves_to_another_bucket_leaves_its_owner_and_acl_behind():
+    bob, source, target = client("BOB"), bucket(ACL="public-read-write"), "bobs-bucket"
+    bob.create_bucket(Bucket=target)
+    s3.put_object(Bucket=source, Key="own", Body=b"x")
+    s3.put_object(Bucket=source, Key="public", Body=b"x", ACL="public-read")
+    same(fetch("PUT", f"{ENDPOINT}/{source}/anonymous", b"x").status, 200)
+    for key in ["own", "public", "anonymous"]:
+        os.rename(f"{directory(source)}/{key}", f"{directory(target)}/{key}")
+        same(code(s3.get_object, Bucket=target, Key=key), "AccessDenied", key)
+        same(fetch("GET", f"{ENDPOINT}/{target}/{key}").status, 403, key)
+        same(code(bob.get_object, Bucket=target, Key=key), "ok", key)
+
+
+def test_a_wait_for_a_lock_outlasts_a_close_by_another_thread():
+    path = f"{directory(bucket())}/locked"
+    hold = "import fcntl, sys; f = open(sys.argv[1], 'w'); fcntl.lockf(f, fcntl.LOCK_EX); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", hold, path], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        holder.stdout.readline()
+        file, granted = os.open(path, os.O_RDWR), threading.Event()
+        threading.Thread(target=lambda: (fcntl.lockf(file, fcntl.LOCK_EX), granted.set()), daemon=True).start()
+        assert not granted.wait(1)
+        os.close(os.open(path, os.O_RDWR))
+        holder.communicate(b"\n")
+    assert granted.wait(30)
+    os.close(file)
 
 
 run(globals())
