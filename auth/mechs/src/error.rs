@@ -7,7 +7,7 @@ pub enum AuthError {
     #[error("malformed {0}")]
     Malformed(&'static str),
     /// The client does not offer NTLM.
-    #[error("the client does not offer NTLM, the only mechanism of this server")]
+    #[error("the client does not offer NTLM, and Kerberos is not set up or not offered either")]
     NoCommonMechanism,
     /// The client gave up.
     #[error("the client rejected the negotiation")]

@@ -1,13 +1,14 @@
 //! Authentication mechanisms as token machines; no sockets, clock or randomness.
 //!
 //! [`Acceptor`] is the server side of one logon: NTLMv2 (MS-NLMP), raw or wrapped in SPNEGO (RFC 4178, MS-SPNG).
-//! LM, NTLMv1 and anonymous logons are refused.
+//! LM, NTLMv1 and anonymous logons are refused. [`kerberos`] frames the tokens of a Kerberos logon.
 
 #![forbid(unsafe_code)]
 
 mod acceptor;
 mod der;
 mod error;
+pub mod kerberos;
 mod ntlm;
 mod ntlm_keys;
 pub mod spnego;

@@ -8,12 +8,17 @@ pub(crate) const SPNEGO_OID: &[u8] = &[0x2b, 6, 1, 5, 5, 2];
 /// 1.3.6.1.4.1.311.2.2.10
 pub(crate) const NTLM_OID: &[u8] = &[0x2b, 6, 1, 4, 1, 0x82, 0x37, 2, 2, 10];
 /// Bounds what an unauthenticated client makes the server keep.
-const MECH_LIST_BYTES_MAX: usize = 1024;
+pub(crate) const MECH_LIST_BYTES_MAX: usize = 1024;
 
 /// The server's NegTokenInit2 for the SMB NEGOTIATE response. It offers NTLM.
 #[must_use]
 pub fn initial_token() -> Vec<u8> {
-    let mechanisms = der::explicit(0, SEQUENCE, &der::element(OID, NTLM_OID));
+    offer(&[NTLM_OID])
+}
+
+pub(crate) fn offer(oids: &[&[u8]]) -> Vec<u8> {
+    let listed: Vec<u8> = oids.iter().flat_map(|oid| der::element(OID, oid)).collect();
+    let mechanisms = der::explicit(0, SEQUENCE, &listed);
     let hint = der::explicit(0, GENERAL_STRING, b"not_defined_in_RFC4178@please_ignore");
     let init = der::explicit(0, SEQUENCE, &[mechanisms, der::explicit(3, SEQUENCE, &hint)].concat());
     der::element(APPLICATION_0, &[der::element(OID, SPNEGO_OID), init].concat())

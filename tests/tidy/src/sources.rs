@@ -5,9 +5,9 @@ pub const LINES_MAX: usize = 1000;
 /// From here on a file likely holds two ideas.
 pub const LINES_WARN: usize = 600;
 
-/// Crates that talk to the kernel; all others forbid unsafe code.
+/// Crates that talk to the kernel or to a C library; all others forbid unsafe code.
 const MAY_BE_UNSAFE: &[&str] =
-    &["fs-core/drive/", "fs-core/env/", "protocols/fuse/", "appliance/plexusd/", "tests/e2e/"];
+    &["auth/gss/", "fs-core/drive/", "fs-core/env/", "protocols/fuse/", "appliance/plexusd/", "tests/e2e/"];
 
 /// Folders of pure crates: time, randomness and the world come in as arguments.
 const PURE_FOLDERS: &[&str] = &[
