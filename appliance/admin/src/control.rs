@@ -91,6 +91,19 @@ crate::declare::operations! {
     /// Removes what was set for the export of this path.
     export_remove(query path: String) -> (), DELETE "/v1/exports", Admin;
 
+    /// The Kerberos keys, without their secrets, and the rules that map principals to users.
+    kerberos() -> KerberosReport, GET "/v1/kerberos", ReadOnly;
+    /// Changes the options of Kerberos.
+    kerberos_set(body request: SetKerberos) -> (), PUT "/v1/kerberos", Admin;
+    /// Imports the AES keys of a keytab. They replace the earlier keys of the same principals.
+    kerberos_import(body request: ImportKeytab) -> KerberosReport, POST "/v1/kerberos/keys", Admin;
+    /// Removes the imported keys of a service principal.
+    kerberos_remove(query principal: String) -> (), DELETE "/v1/kerberos/keys", Admin;
+    /// Adds a rule that maps a principal to a user, or replaces the one for the same principal.
+    kerberos_map(body rule: KerberosRule) -> (), PUT "/v1/kerberos/rules", Admin;
+    /// Removes the rule for a principal.
+    kerberos_unmap(query principal: String) -> (), DELETE "/v1/kerberos/rules", Admin;
+
     /// The filesystems that are audited.
     audits() -> Audits, GET "/v1/audits", ReadOnly;
     /// Sends a record of each change and refusal in a filesystem to a sink, in place of any earlier one.

@@ -378,6 +378,9 @@ pub struct SetExport {
     pub access: Option<String>,
     /// `any` or `privileged`.
     pub ports: Option<String>,
+    /// The accepted flavors, the preferred one first: `sys`, `krb5`, `krb5i` and `krb5p`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security: Option<Vec<String>>,
 }
 
 /// An S3 access key to create.
@@ -449,6 +452,9 @@ pub struct ExportReport {
     pub access: String,
     /// `any` or `privileged`.
     pub ports: String,
+    /// The accepted flavors, the preferred one first.
+    #[serde(default)]
+    pub security: Vec<String>,
     /// Where it is defined.
     pub source: ExportSource,
 }
@@ -472,6 +478,7 @@ impl ExportReport {
             anonymous: export.anonymous.to_string(),
             access: export.access.to_string(),
             ports: export.ports.to_string(),
+            security: export.security.iter().map(ToString::to_string).collect(),
             source,
         }
     }

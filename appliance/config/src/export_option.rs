@@ -3,7 +3,7 @@
 use crate::fits::{LIST_MAX, filesystem_path};
 use crate::option::{OptionSpec, Reload};
 use crate::value::{Value, quoted};
-use serve::{ClientPorts, ClientRule, Export, ExportAccess, Squash};
+use serve::{ClientPorts, ClientRule, Export, ExportAccess, Security, Squash};
 
 /// All options of one `[[export]]`, in the order of the reference page.
 pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
@@ -115,6 +115,25 @@ pub const EXPORT_OPTIONS: &[OptionSpec<Export>] = &[
             Some(())
         },
         show: |export| format!("\"{}\"", export.ports),
+    },
+    OptionSpec {
+        key: "security",
+        flag: None,
+        default: "[\"sys\"]",
+        unit: "",
+        meaning: "Accepted security flavors, the preferred one first: sys trusts the user ids that the client \
+                  sends; krb5 requires Kerberos; krb5i also signs the traffic; krb5p also encrypts it.",
+        fits: "a list of one or more of \"sys\", \"krb5\", \"krb5i\" and \"krb5p\", each at most once",
+        reload: Reload::Hot,
+        read: |export, value| {
+            let Value::List(names) = value else { return None };
+            let flavor = |name: &String| Value::Text(name.clone()).one_of(&Security::NAMES);
+            let flavors: Vec<Security> = names.iter().map(flavor).collect::<Option<_>>()?;
+            let is_repeated = (0..flavors.len()).any(|at| flavors[..at].contains(&flavors[at]));
+            export.security = Some(flavors).filter(|flavors| !flavors.is_empty() && !is_repeated)?;
+            Some(())
+        },
+        show: |export| format!("{:?}", export.security.iter().map(ToString::to_string).collect::<Vec<_>>()),
     },
 ];
 

@@ -6,8 +6,8 @@ use crate::value::Value;
 use serve::Export;
 use std::fmt::Write as _;
 
-/// The only version of the file that there is.
-const VERSION: i64 = 1;
+/// The version that adds `security`. It is written only if an export accepts Kerberos.
+const VERSION: i64 = 2;
 
 /// What somebody has said of an option.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,7 +53,7 @@ pub fn read_exports(name: &str, text: &str) -> Result<Vec<Export>, ConfigError> 
         }
     }
     match version {
-        Some(VERSION) => Ok(exports),
+        Some(1..=VERSION) => Ok(exports),
         Some(other) => {
             Err(source.error(None, format!("has unsupported version {other}, expected {VERSION}")))
         }
@@ -64,10 +64,11 @@ pub fn read_exports(name: &str, text: &str) -> Result<Vec<Export>, ConfigError> 
 /// Exports as a file: `version`, then an `[[export]]` each, as in a configuration. `None` when they are too many.
 #[must_use]
 pub fn write_exports(exports: &[Export]) -> Option<String> {
-    let mut text = format!("version = {VERSION}\n");
+    let version = if exports.iter().any(Export::uses_kerberos) { VERSION } else { 1 };
+    let mut text = format!("version = {version}\n");
     for export in exports {
         text.push_str("\n[[export]]\n");
-        for spec in EXPORT_OPTIONS {
+        for spec in EXPORT_OPTIONS.iter().filter(|spec| spec.key != "security" || export.uses_kerberos()) {
             let _ = writeln!(text, "{} = {}", spec.key, (spec.show)(export));
         }
     }
@@ -121,10 +122,22 @@ mod tests {
     }
 
     #[test]
+    fn only_kerberos_needs_version_2() {
+        const FROZEN: &str = "version = 2\n\n[[export]]\npath = \"/p\"\nfilesystem = \"p\"\nclients = []\n\
+                              squash = \"root\"\nanonymous = \"65534:65534\"\naccess = \"rw\"\nports = \"any\"\n\
+                              security = [\"krb5p\", \"sys\"]\n";
+        let exports = read_exports("f", FROZEN).unwrap();
+        assert_eq!(exports[0].security, [serve::Security::Krb5p, serve::Security::Sys]);
+        assert_eq!(write_exports(&exports).unwrap(), FROZEN);
+        let plain = write_exports(&[changed()]).unwrap();
+        assert!(plain.starts_with("version = 1\n") && !plain.contains("security"));
+    }
+
+    #[test]
     fn what_is_no_such_file_is_refused() {
         for (text, said) in [
             ("", "f: has no version"),
-            ("version = 2\n", "f: has unsupported version 2, expected 1"),
+            ("version = 3\n", "f: has unsupported version 3, expected 2"),
             ("version = \"1\"\n", "f:1: `version` is unknown"),
             ("version = 1\nother = 1\n", "f:2: `other` is unknown"),
             ("version = 1\n[[export]]\npath = \"/a\"\n", "f:2: an [[export]] must have `filesystem`"),

@@ -163,6 +163,9 @@ pub(crate) enum Command {
     /// Manage NFS exports
     #[command(subcommand)]
     Export(ExportCommand),
+    /// Manage Kerberos keys, and map principals to users
+    #[command(subcommand)]
+    Kerberos(crate::kerberos::KerberosCommand),
     /// Manage S3 access keys
     #[command(subcommand)]
     S3(S3Command),
@@ -344,6 +347,9 @@ pub(crate) enum ExportCommand {
         /// Allowed client source ports [default: any]
         #[arg(long, ignore_case = true, value_parser = ["any", "privileged", "local-privileged"])]
         ports: Option<String>,
+        /// Accepted security flavors, the preferred one first, separated by commas [default: sys]
+        #[arg(long, visible_alias = "sec", value_delimiter = ',', value_parser = ["sys", "krb5", "krb5i", "krb5p"])]
+        security: Option<Vec<String>>,
     },
     /// Remove an export added by `export set`; the configuration file applies to its path again
     Remove {

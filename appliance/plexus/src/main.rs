@@ -17,6 +17,7 @@ mod demo;
 mod disk;
 mod events;
 mod fsck;
+mod kerberos;
 mod layout;
 mod mount;
 mod mount_options;

@@ -119,6 +119,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
             out.say(&removal, |removal| text::removed(removal, wait))?;
         }
+        Command::Kerberos(command) => crate::kerberos::run(command, &client, &out).await?,
         Command::Export(ExportCommand::List) => out.say(&client.exports().await?, text::exports)?,
         Command::Export(ExportCommand::Set {
             path,
@@ -129,9 +130,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             anonymous,
             access,
             ports,
+            security,
         }) => {
             let clients = (no_clients || !clients.is_empty()).then_some(clients);
-            let export = SetExport { path, filesystem, clients, squash, anonymous, access, ports };
+            let export = SetExport { path, filesystem, clients, squash, anonymous, access, ports, security };
             client.export_set(&export).await?;
             out.done(&format!("{} is exported", export.path))?;
             if let Some(hint) = crate::reachability::hint(&client, &export.clients.unwrap_or_default()).await

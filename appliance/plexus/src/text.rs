@@ -148,11 +148,15 @@ pub(crate) fn exports(exports: &Exports) -> String {
                 export.squash.clone(),
                 export.anonymous.clone(),
                 export.ports.clone(),
+                export.security.join(","),
                 export.clients.join(" "),
             ]
         })
         .collect();
-    table(["PATH", "FILESYSTEM", "SOURCE", "ACCESS", "SQUASH", "ANONYMOUS", "PORTS", "CLIENTS"], &rows)
+    table(
+        ["PATH", "FILESYSTEM", "SOURCE", "ACCESS", "SQUASH", "ANONYMOUS", "PORTS", "SECURITY", "CLIENTS"],
+        &rows,
+    )
 }
 
 pub(crate) fn s3_key(key: &S3KeyReport) -> String {

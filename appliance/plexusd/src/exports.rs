@@ -311,7 +311,7 @@ impl<V: Vfs> Exports<V> {
 /// An export with what has been said of it over what it was, or over the defaults.
 fn changed(known: Option<Export>, change: SetExport) -> Result<Export, ControlError> {
     let invalid = |error: ConfigError| ControlError::new(ErrorKind::Invalid, error.to_string());
-    let SetExport { path, filesystem, clients, squash, anonymous, access, ports } = change;
+    let SetExport { path, filesystem, clients, squash, anonymous, access, ports, security } = change;
     if known.is_none() && filesystem.is_none() {
         let why = format!("{path} is not exported yet: specify the filesystem with --filesystem");
         return Err(ControlError::new(ErrorKind::Invalid, why));
@@ -329,8 +329,10 @@ fn changed(known: Option<Export>, change: SetExport) -> Result<Export, ControlEr
             config::change_export(&mut export, key, Given::Text(text)).map_err(invalid)?;
         }
     }
-    if let Some(clients) = clients {
-        config::change_export(&mut export, "clients", Given::List(clients)).map_err(invalid)?;
+    for (key, list) in [("clients", clients), ("security", security)] {
+        if let Some(list) = list {
+            config::change_export(&mut export, key, Given::List(list)).map_err(invalid)?;
+        }
     }
     Ok(export)
 }

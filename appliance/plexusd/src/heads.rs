@@ -62,6 +62,7 @@ pub(crate) struct Heads<V: Vfs> {
     pub(crate) shares: Arc<ShareStore>,
     buckets: crate::buckets::BucketStore,
     audits: crate::audit::AuditStore,
+    kerberos: crate::kerberos_store::KerberosStore,
     clients: Arc<ClientDirectory>,
     _nfs_clients: Arc<dyn Source>,
     nfs_server: nfs::Server<V>,
@@ -107,7 +108,7 @@ impl Listeners {
         files: Arc<V>,
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
-        let Settings { audits, exports, keys, users, shares, buckets } = settings;
+        let Settings { audits, exports, kerberos, keys, users, shares, buckets } = settings;
         keys.follow(&users);
         if identity.addresses.is_some() {
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
@@ -115,13 +116,15 @@ impl Listeners {
             listeners.into_iter().flatten().try_for_each(floating::share_port)?;
             self.nfs3.iter().try_for_each(nfs3::share_ports)?;
         }
-        let nfs_server =
-            nfs::Server::open(files.clone(), nfs_config(config, exports.table(), identity)).await?;
+        let nfs =
+            NfsConfig { kerberos: kerberos.service.clone(), ..nfs_config(config, exports.table(), identity) };
+        let nfs_server = nfs::Server::open(files.clone(), nfs).await?;
         let (clock, random) = (identity.clock.clone(), identity.random.clone());
         let s3_config =
             S3Config { published: buckets.table.clone(), ..s3_config(config, self.webhooks, identity) };
         let heads = Heads {
             audits,
+            kerberos,
             export_paths: exports.paths(),
             exports: Arc::new(exports.served(nfs_server.clone(), files.clone())),
             clients: identity.clients.clone(),
@@ -159,7 +162,7 @@ impl Listeners {
         let addresses = identity.addresses.clone();
         let is_floating = move |ip| addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip));
         listeners.spawn(async move { nfs_server.serve_except(self.nfs, stopped, is_floating).await });
-        let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares);
+        let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares, &heads.kerberos);
         Ok((Arc::new(heads), HeadTasks { stop, listeners, smb }))
     }
 }

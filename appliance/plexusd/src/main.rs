@@ -25,6 +25,7 @@ mod exports;
 mod file_store;
 mod fsck;
 mod heads;
+mod kerberos_store;
 mod layout_admin;
 mod management;
 mod memory;

@@ -16,6 +16,7 @@ mod passwords;
 mod peers;
 mod performance;
 mod sinks;
+mod version_gate;
 
 pub(crate) use gauges::drive_health;
 
@@ -242,7 +243,10 @@ impl Gate for State {
 
 impl Control for Front {
     fn otherwise(&self, call: ControlCall) -> Answer<'_> {
-        self.daemon.otherwise(call)
+        Box::pin(async move {
+            version_gate::check(&self.daemon, &call).await?;
+            self.daemon.otherwise(call).await
+        })
     }
 
     async fn status(&self) -> Result<admin::Status, ControlError> {

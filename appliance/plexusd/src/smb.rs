@@ -55,6 +55,7 @@ impl SmbListener {
         files: Arc<V>,
         users: &UserStore,
         shares: &ShareStore,
+        kerberos: &crate::kerberos_store::KerberosStore,
     ) -> SmbService {
         let (stop, stopped) = serve::shutdown();
         let task = self.0.map(|listener| {
@@ -63,6 +64,7 @@ impl SmbListener {
                 guid: smb::node_guid(identity.cluster, identity.node.unwrap_or(0).into()),
                 cluster_client: identity.cluster_client(),
                 users: users.table.clone(),
+                kerberos: kerberos.service.clone(),
                 shares: shares.table.clone(),
                 require_signing: config.smb_require_signing,
                 require_encryption: config.smb_require_encryption,

@@ -48,7 +48,9 @@ xdr_struct! {
     pub struct ReaddirOk { pub cookieverf: Verifier, pub list: DirList }
     pub struct ReadlinkOk { pub link: Opaque<4096> }
     pub struct RenameOk { pub source: ChangeInfo, pub target: ChangeInfo }
-    pub struct SecinfoOk { pub flavors: List<u32, 8> }
+    pub struct SecinfoOk { pub flavors: List<Secinfo, 8> }
+    /// rpcsec_gss_info.
+    pub struct GssInfo { pub oid: Opaque<64>, pub qop: u32, pub service: u32 }
     pub struct SetattrOk { pub attrsset: Bitmap }
     pub struct WriteOk { pub count: u32, pub committed: StableHow, pub verifier: Verifier }
     pub struct SetclientidOk { pub clientid: u64, pub confirm: Verifier }
@@ -87,6 +89,8 @@ xdr_struct! {
 }
 
 xdr_union! {
+    /// secinfo4.
+    pub enum Secinfo { 0 => None(()), 1 => Sys(()), 6 => Gss(GssInfo) }
     /// open_delegation4.
     pub enum OpenDelegation {
         0 => None(()), 1 => Read(ReadDelegation), 2 => Write(WriteDelegation), 3 => NoneExt(WhyNoDelegation),

@@ -1,6 +1,6 @@
 //! RPC authentication and export rules: the one place where every program and version learns who calls.
 //!
-//! [`Caller::authenticate`] accepts or refuses a call's credential. [`Shared::enter`] turns a file handle into a
+//! A [`Caller`] exists for each call whose credential was accepted. [`Shared::enter`] turns a file handle into a
 //! [`FileRef`], which exists only if the export admits the caller, and which carries the squashed identity.
 
 use crate::clients::Principal;
@@ -10,16 +10,14 @@ use crate::handle::Handle;
 use crate::line::Line;
 use crate::server::Shared;
 use nfs_wire::Status;
-use serve::Peer;
+use serve::{Peer, Refusal, Security};
+use siphasher::sip::SipHasher13;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use types::FileId;
+use types::{Cred, FileId};
 use vfs::Vfs;
 use vfs::audit::{Origin, Protocol, Record};
-use xdr::rpc::{AUTH_SYS, AuthStat, Credential};
-
-/// The flavors that give access to files, the preferred one first.
-pub(crate) const FLAVORS: [u32; 1] = [AUTH_SYS];
+use xdr::rpc::AuthSys;
 
 /// The programs that a socket serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,9 +40,24 @@ pub(crate) struct Link {
     pub(crate) line: Arc<Line>,
 }
 
+/// A caller whose RPCSEC_GSS context has verified the call.
+pub(crate) struct Authenticated {
+    pub(crate) client: Arc<kerberos::Client>,
+    pub(crate) security: Security,
+    /// `None` for a machine that is no user.
+    pub(crate) user: Result<Option<kerberos::Identity>, identity::Unavailable>,
+}
+
+/// What a call says or proves about its sender.
+pub(crate) enum Sender {
+    Nobody,
+    Sys(AuthSys),
+    Kerberos(Authenticated),
+}
+
 /// The sender of a call whose credential was accepted.
 pub(crate) struct Caller {
-    credential: Credential,
+    sender: Sender,
     link: Link,
     protocol: Protocol,
 }
@@ -57,15 +70,21 @@ impl std::ops::Deref for Caller {
 }
 
 impl Caller {
-    pub(crate) fn authenticate(
-        credential: Credential,
-        link: Link,
-        protocol: Protocol,
-    ) -> Result<Caller, AuthStat> {
-        match credential {
-            Credential::None | Credential::Sys(_) => Ok(Caller { credential, link, protocol }),
-            Credential::Other(_) => Err(AuthStat::TooWeak),
+    pub(crate) fn new(sender: Sender, link: Link, protocol: Protocol) -> Caller {
+        Caller { sender, link, protocol }
+    }
+
+    /// The flavor of the call; `None` for AUTH_NONE.
+    pub(crate) fn security(&self) -> Option<Security> {
+        match &self.sender {
+            Sender::Nobody => None,
+            Sender::Sys(_) => Some(Security::Sys),
+            Sender::Kerberos(it) => Some(it.security),
         }
+    }
+
+    pub(crate) fn uses_kerberos(&self) -> bool {
+        matches!(self.sender, Sender::Kerberos(_))
     }
 
     /// The client's address, with IPv4 as such.
@@ -74,14 +93,22 @@ impl Caller {
     }
 
     fn origin(&self) -> Origin {
-        Origin { protocol: self.protocol, address: Some(self.ip()), user: None }
+        let user = match &self.sender {
+            Sender::Kerberos(Authenticated { user: Ok(Some(user)), .. }) => Some(user.name.clone()),
+            Sender::Kerberos(it) => Some(it.client.principal().into()),
+            Sender::Nobody | Sender::Sys(_) => None,
+        };
+        Origin { protocol: self.protocol, address: Some(self.ip()), user }
     }
 
     /// Audits that `export` does not admit this caller.
-    pub(crate) fn audit_refusal(&self, export: &Exported, refusal: serve::Refusal) {
+    pub(crate) fn audit_refusal(&self, export: &Exported, refusal: Refusal) {
         let Some(log) = vfs::audit::log() else { return };
-        let reason =
-            if refusal == serve::Refusal::Address { "address not admitted" } else { "port not admitted" };
+        let reason = match refusal {
+            Refusal::Address => "address not admitted",
+            Refusal::Security(_) => "security flavor not admitted",
+            _ => "port not admitted",
+        };
         let record = Record::refusal(self.origin(), "mount", reason.to_owned());
         log.record(
             export.rules.filesystem_name(),
@@ -91,9 +118,11 @@ impl Caller {
 
     /// The identity to which client ids and cached replies belong.
     pub(crate) fn principal(&self) -> Principal {
-        match &self.credential {
-            Credential::Sys(sys) => Some(sys.uid),
-            Credential::None | Credential::Other(_) => None,
+        match &self.sender {
+            Sender::Nobody => None,
+            Sender::Sys(sys) => Some(sys.uid.into()),
+            // The high bit keeps it apart from every uid. The hash is stable, because client records hold it.
+            Sender::Kerberos(it) => Some(1 << 63 | SipHasher13::new().hash(it.client.principal().as_bytes())),
         }
     }
 }
@@ -119,7 +148,7 @@ impl<V: Vfs> Shared<V> {
                 if root.sign(file) != signature || !belongs.await.or_status()? {
                     return Err(Status::Stale);
                 }
-                let admitted = self.admit(caller, export, root, file)?;
+                let admitted = self.admit(caller, export, root, file).await?;
                 self.check_inside(root, file).await?;
                 Ok(Place::File(admitted))
             }
@@ -154,23 +183,54 @@ impl<V: Vfs> Shared<V> {
         export: &Arc<Exported>,
     ) -> Result<FileRef, Status> {
         let root = self.export_root(export).await?;
-        self.admit(caller, Arc::clone(export), root, root.dir)
+        self.admit(caller, Arc::clone(export), root, root.dir).await
     }
 
-    fn admit(
+    /// The root of an export as its anonymous user, whatever the caller's flavor. It is for MOUNT, which clients call
+    /// without Kerberos to learn the flavors.
+    pub(crate) async fn enter_export_anonymously(
+        &self,
+        caller: &Caller,
+        export: &Arc<Exported>,
+    ) -> Result<FileRef, Status> {
+        self.check_peer(caller, export)?;
+        let (root, cred) = (self.export_root(export).await?, export.anonymous());
+        Ok(FileRef { export: Arc::clone(export), root, file: root.dir, cred, origin: caller.origin() })
+    }
+
+    fn check_peer(&self, caller: &Caller, export: &Exported) -> Result<(), Status> {
+        export.rules.check(&caller.peer).map_err(|refusal| {
+            self.refuse(caller, export, refusal);
+            Status::Access
+        })
+    }
+
+    fn refuse(&self, caller: &Caller, export: &Exported, refusal: Refusal) {
+        self.refusals.record(&caller.peer, export.id, &export.rules, refusal);
+        caller.audit_refusal(export, refusal);
+    }
+
+    async fn admit(
         &self,
         caller: &Caller,
         export: Arc<Exported>,
         root: ExportRoot,
         file: FileId,
     ) -> Result<FileRef, Status> {
-        if let Err(refusal) = export.rules.check(&caller.peer) {
-            self.refusals.record(&caller.peer, export.id, &export.rules, refusal);
-            caller.audit_refusal(&export, refusal);
-            return Err(Status::Access);
+        self.check_peer(caller, &export)?;
+        let security = caller.security().ok_or(Status::WrongSec)?;
+        if !export.rules.security.contains(&security) {
+            self.refuse(caller, &export, Refusal::Security(security));
+            return Err(Status::WrongSec);
         }
-        let Credential::Sys(sys) = &caller.credential else { return Err(Status::WrongSec) };
-        let cred = export.cred(sys, || self.groups_of(sys));
+        let cred = match &caller.sender {
+            Sender::Sys(sys) => {
+                export.cred(Cred { uid: sys.uid, gid: sys.gid, groups: self.groups_of(sys).await })
+            }
+            Sender::Kerberos(Authenticated { user: Ok(Some(user)), .. }) => export.cred(user.cred.clone()),
+            Sender::Kerberos(Authenticated { user: Err(_), .. }) => return Err(Status::Delay),
+            Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
+        };
         Ok(FileRef { export, root, file, cred, origin: caller.origin() })
     }
 }

@@ -34,7 +34,7 @@ const CB_PATH_DOWN_SESSION: u32 = 0x200;
 const SESSIONS_MAX: usize = 16;
 
 /// Who may speak for a client: the user id of AUTH_SYS, `None` for AUTH_NONE.
-pub(crate) type Principal = Option<u32>;
+pub(crate) type Principal = Option<u64>;
 
 /// A client that has said who it is.
 pub(crate) struct Client {

@@ -1,6 +1,7 @@
 //! One request: its operations in order, until one fails (RFC 8881 section 2.10.6 and 16.2).
 
 mod at_hand;
+mod io_rights;
 mod minor0;
 mod seqid;
 
@@ -51,6 +52,10 @@ pub(crate) struct Compound<'a, V> {
     named: Option<minor0::NamedClient>,
     /// Whether no operation follows.
     pub(crate) is_last: bool,
+    /// Whether SECINFO or SECINFO_NO_NAME follows, in a session.
+    pub(crate) is_secinfo_next: bool,
+    /// For that operation: the export whose handle the caller has presented with a flavor that it does not accept.
+    pub(crate) wrong_flavor: Option<Arc<crate::exports::Exported>>,
     /// Bytes that the reply may still take.
     pub(crate) room: usize,
     /// In a session of a former life: some change was found to have been done then.
@@ -65,7 +70,7 @@ pub(crate) async fn run<V: Vfs>(
     mut d: Decoder,
 ) -> Result<Encoder, ReplyStatus> {
     let length = d.remaining();
-    let digest = digest(&d);
+    let digest = digest(&d, &caller);
     let head = CompoundArgs::decode(&mut d).map_err(|_| ReplyStatus::GarbageArguments)?;
     let mut results = Results::new(&head);
     if head.minor > 2 {
@@ -86,6 +91,8 @@ pub(crate) async fn run<V: Vfs>(
         slot: None,
         named: None,
         is_last: head.count == 1,
+        is_secinfo_next: false,
+        wrong_flavor: None,
         room: crate::session::REQUEST_BYTES_MAX as usize,
         answered: false,
         op_index: 0,
@@ -206,10 +213,12 @@ fn may_be_remembered(mut d: Decoder, head: &CompoundArgs) -> bool {
     sound.any(|args| is_remembered(&args))
 }
 
-fn digest(d: &Decoder) -> u64 {
+/// A reply to a Kerberos caller is repeated only to the same principal, with the same protection.
+fn digest(d: &Decoder, caller: &Caller) -> u64 {
     let bytes = d.clone().into_rest();
     let mut hasher = DefaultHasher::new();
     bytes.len().hash(&mut hasher);
+    caller.uses_kerberos().then(|| (caller.principal(), caller.security())).hash(&mut hasher);
     bytes[..bytes.len().min(DIGEST_BYTES_MAX)].hash(&mut hasher);
     hasher.finish()
 }
@@ -345,6 +354,12 @@ impl<V: Vfs> Compound<'_, V> {
             self.op_index = index as u16;
             self.room = limit.saturating_sub(results.len());
             let (op, args) = next_op(d, self.minor);
+            self.is_secinfo_next = op == Op::Putfh
+                && !self.is_last
+                && matches!(
+                    d.clone().u32().ok().and_then(Op::from_number),
+                    Some(Op::Secinfo | Op::SecinfoNoName)
+                );
             let outcome = match args {
                 Err(status) => Err(status),
                 Ok(_) if changes(op) && self.room < CHANGE_REPLY_BYTES.min(max / 4) => Err(too_big),
@@ -423,8 +438,12 @@ impl<V: Vfs> Compound<'_, V> {
         reply
     }
 
-    async fn run_op(&mut self, args: Args) -> Result<Reply, Status> {
+    async fn run_op(&mut self, mut args: Args) -> Result<Reply, Status> {
         let _timer = crate::metered::timer(args.op());
+        self.resolve_owners(&mut args).await?;
+        if self.caller.uses_kerberos() {
+            Box::pin(self.check_io_rights(&args)).await?;
+        }
         ops::run(self, args).await.inspect(crate::metered::count_bytes)
     }
 }

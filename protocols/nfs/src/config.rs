@@ -16,6 +16,8 @@ pub struct NfsConfig {
     pub exports: ExportTable,
     /// Where the groups of users are looked up; `None` believes what clients say, up to 16 of them.
     pub groups: Option<Arc<LocalFiles>>,
+    /// Accepts tickets, and knows the users and the directory.
+    pub kerberos: Arc<kerberos::Kerberos>,
     /// How long a client may be silent before it may lose its state (RFC 8881 section 8.3).
     pub lease: Duration,
     /// How much longer than its lease a silent client keeps its state while nobody else wants it.
@@ -59,6 +61,7 @@ impl NfsConfig {
         NfsConfig {
             exports,
             groups: None,
+            kerberos: Arc::default(),
             lease: Duration::from_secs(45),
             courtesy: Duration::from_secs(45),
             instance,

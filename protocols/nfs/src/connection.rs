@@ -71,8 +71,8 @@ pub(crate) async fn run<V: Vfs>(
     let (replies, write) = Outlet::new(writer, REQUESTS_MAX + CALLS_MAX, STALL);
     let write = tokio::spawn(write);
     let mut stop = shutdown;
-    let broken = Arc::new(Notify::new());
     let line = Line::new(replies.downgrade());
+    let broken = Arc::clone(&line.broken);
     let reader = BufReader::with_capacity(READ_AT_ONCE, reader);
     let link = Link { peer: client, local, service, is_datagram: false, line: Arc::clone(&line) };
     let reading = read_requests(&shared, reader, &link, replies, &broken);

@@ -1,6 +1,7 @@
 //! Authenticates a call and hands it to its program.
 
-use crate::auth::{Caller, Link, Service};
+use crate::auth::{Caller, Link, Sender, Service};
+use crate::gss::Verdict;
 use crate::reply_cache::Key;
 use crate::server::Shared;
 use crate::{compound, mount, nlm, rpcbind, v3};
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use vfs::Vfs;
 use vfs::audit::Protocol;
-use xdr::rpc::{Call, CallError, ReplyStatus};
+use xdr::rpc::{AuthStat, Call, CallError, Credential, ReplyStatus};
 use xdr::{Decoder, Encoder, XdrError};
 
 /// A call whose credential was accepted.
@@ -46,30 +47,52 @@ impl Request {
     }
 }
 
-/// The reply to an RPC message; `None` if it is no call.
+/// The reply to an RPC message; `None` if it is no call, or must get no reply.
 pub(crate) async fn answer<V: Vfs>(shared: &Arc<Shared<V>>, link: Link, message: Bytes) -> Option<Encoder> {
     let mut arguments = Decoder::new(message);
-    let (xid, results) = match Call::decode(&mut arguments) {
+    let call = match Call::decode(&mut arguments) {
         Err(CallError::NotACall) => return None,
-        Err(CallError::Refused { xid, why }) => (xid, Err(why)),
-        Ok(call) => (call.xid, dispatch(shared, link, call, arguments).await),
+        Err(CallError::Refused { xid, why }) => return Some(reply(xid, Err(why))),
+        Ok(call) => call,
     };
+    let Call { xid, program, version, procedure, credential } = call;
+    let (sender, arguments, replier) = match credential {
+        Credential::None => (Sender::Nobody, arguments, None),
+        Credential::Sys(sys) => (Sender::Sys(sys), arguments, None),
+        Credential::Other(_) => return Some(reply(xid, Err(ReplyStatus::Denied(AuthStat::TooWeak)))),
+        Credential::Gss(gss) => {
+            match Box::pin(shared.contexts.check(&link, (xid, procedure == 0), &gss, arguments)).await {
+                Ok(Verdict::Run(sender, arguments, replier)) => {
+                    (Sender::Kerberos(sender), arguments, Some(replier))
+                }
+                Ok(Verdict::Answered(reply)) => return Some(reply),
+                // An NFSv4 client repeats a call only on a new connection (RFC 7530 section 3.1.1).
+                Ok(Verdict::Discard) => {
+                    link.line.broken.notify_one();
+                    return None;
+                }
+                Err(why) => return Some(reply(xid, Err(why))),
+            }
+        }
+    };
+    let is_v4 = (program, version) == (nfs_wire::PROGRAM, nfs_wire::VERSION);
+    let caller = Caller::new(sender, link, if is_v4 { Protocol::Nfs4 } else { Protocol::Nfs3 });
+    let results = dispatch(shared, Request { caller, xid, program, version, procedure, arguments }).await;
+    Some(match replier {
+        Some(replier) => replier.reply(results),
+        None => reply(xid, results),
+    })
+}
+
+fn reply(xid: u32, results: Result<Encoder, ReplyStatus>) -> Encoder {
     let mut reply = Encoder::new();
     results.as_ref().err().unwrap_or(&ReplyStatus::Success).encode(xid, &mut reply);
     reply.append(results.unwrap_or_default());
-    Some(reply)
+    reply
 }
 
-async fn dispatch<V: Vfs>(
-    shared: &Arc<Shared<V>>,
-    link: Link,
-    Call { xid, program, version, procedure, credential }: Call,
-    arguments: Decoder,
-) -> Result<Encoder, ReplyStatus> {
-    let is_v4 = (program, version) == (nfs_wire::PROGRAM, nfs_wire::VERSION);
-    let protocol = if is_v4 { Protocol::Nfs4 } else { Protocol::Nfs3 };
-    let caller = Caller::authenticate(credential, link, protocol).map_err(ReplyStatus::Denied)?;
-    let request = Request { caller, xid, program, version, procedure, arguments };
+async fn dispatch<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Result<Encoder, ReplyStatus> {
+    let (program, version) = (request.program, request.version);
     // A datagram's source can be forged, so file handles and data travel only over TCP.
     let (is_stream, version3) = (!request.caller.is_datagram, shared.config.version3);
     match (request.caller.service, program) {

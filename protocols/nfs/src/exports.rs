@@ -5,7 +5,6 @@ use serve::{Export, Squash};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use types::{Cred, FileId, Name};
-use xdr::rpc::AuthSys;
 
 /// Why a table cannot be served.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -218,8 +217,12 @@ impl Exported {
         *self.root.lock().unwrap_or_else(PoisonError::into_inner) = Some(root);
     }
 
-    /// The caller after squashing; `groups` are those that the caller is in.
-    pub(crate) fn cred(&self, caller: &AuthSys, groups: impl FnOnce() -> Arc<[u32]>) -> Cred {
+    pub(crate) fn anonymous(&self) -> Cred {
+        Cred::user(self.rules.anonymous.uid, self.rules.anonymous.gid)
+    }
+
+    /// The caller after squashing.
+    pub(crate) fn cred(&self, caller: Cred) -> Cred {
         let squashed = match self.rules.squash {
             Squash::None => false,
             Squash::Root => caller.uid == 0,
@@ -227,11 +230,13 @@ impl Exported {
         };
         let anonymous = self.rules.anonymous;
         if squashed {
-            return Cred::user(anonymous.uid, anonymous.gid);
+            return self.anonymous();
         }
         let believed =
             |gid: u32| if gid == 0 && self.rules.squash == Squash::Root { anonymous.gid } else { gid };
-        let groups = groups().iter().map(|gid| believed(*gid)).collect();
+        let has_root = caller.groups.contains(&0);
+        let groups =
+            if has_root { caller.groups.iter().map(|gid| believed(*gid)).collect() } else { caller.groups };
         Cred { uid: caller.uid, gid: believed(caller.gid), groups }
     }
 }
@@ -300,14 +305,8 @@ mod tests {
     fn squashing_takes_the_superuser_away() {
         let table = ExportTable::new(vec![export("/default")]).unwrap();
         let PseudoEntry::Export(export) = &table.entries(PseudoId::ROOT, LOCAL)[0].1 else { panic!() };
-        let caller = |uid, gid| AuthSys {
-            stamp: 0,
-            machine: xdr::Opaque::default(),
-            uid,
-            gid,
-            gids: xdr::List(vec![0, 4]),
-        };
-        let cred = |caller: AuthSys| export.cred(&caller, || caller.gids.iter().copied().collect());
+        let caller = |uid, gid| Cred { uid, gid, groups: [0, 4].into() };
+        let cred = |caller| export.cred(caller);
         assert_eq!(cred(caller(0, 0)), Cred::user(65534, 65534));
         let user = cred(caller(1000, 0));
         assert_eq!((user.uid, user.gid, &user.groups[..]), (1000, 65534, &[65534, 4][..]));

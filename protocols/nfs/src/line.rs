@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use xdr::record::FragmentHeader;
 use xdr::rpc::ReplyStatus;
@@ -23,6 +23,8 @@ pub(crate) struct Line {
     next: AtomicU32,
     /// Whether the connection has been added to its client's record.
     pub(crate) is_recorded: AtomicBool,
+    /// Ends the connection, because a request gets no reply.
+    pub(crate) broken: Arc<Notify>,
     /// `None` after the end of the connection.
     waiting: Mutex<Option<HashMap<u32, oneshot::Sender<Bytes>>>>,
 }
@@ -44,7 +46,13 @@ impl Drop for Call<'_> {
 impl Line {
     pub(crate) fn new(out: WeakOutlet) -> Arc<Line> {
         let waiting = Mutex::new(Some(HashMap::new()));
-        Arc::new(Line { out, next: AtomicU32::new(1), is_recorded: AtomicBool::new(false), waiting })
+        Arc::new(Line {
+            out,
+            next: AtomicU32::new(1),
+            is_recorded: AtomicBool::new(false),
+            broken: Arc::default(),
+            waiting,
+        })
     }
 
     fn waiting(&self) -> MutexGuard<'_, Option<HashMap<u32, oneshot::Sender<Bytes>>>> {

@@ -1,6 +1,6 @@
 //! The MOUNT protocol: the first file handle of an NFSv3 client, and the lists of `showmount` (RFC 1813 appendix I).
 
-use crate::auth::{Caller, FLAVORS};
+use crate::auth::Caller;
 use crate::compound::{FileRef, OrStatus};
 use crate::dispatch::Request;
 use crate::server::Shared;
@@ -8,13 +8,14 @@ use crate::status::name_status;
 use crate::v3::{context, retry_deferred};
 use nfs_wire::Status;
 use nfs_wire::mount::{Args, VERSION};
+use serve::Security;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{FileKind, Name};
 use vfs::{Lookup, Vfs};
 use xdr::Encoder;
-use xdr::rpc::{AuthStat, ReplyStatus};
+use xdr::rpc::{AUTH_SYS, AuthStat, ReplyStatus};
 
 /// Mounts that are listed. The list is advisory, so further ones just work.
 const MOUNTS_MAX: usize = 1024;
@@ -40,8 +41,8 @@ pub(crate) async fn run<V: Vfs>(shared: &Shared<V>, request: Request) -> Result<
             Ok(dir) => {
                 e.u32(0);
                 e.opaque(&dir.handle().encode());
-                e.count(FLAVORS.len());
-                e.words(&FLAVORS);
+                e.count(dir.export.rules.security.len());
+                dir.export.rules.security.iter().for_each(|security| e.u32(flavor(*security)));
                 let mut mounts = shared.mounts.table();
                 if mounts.len() < MOUNTS_MAX {
                     mounts.insert((caller.ip(), path.to_vec()), dir.export.id);
@@ -83,6 +84,11 @@ pub(crate) async fn run<V: Vfs>(shared: &Shared<V>, request: Request) -> Result<
     Ok(e)
 }
 
+/// The flavor or pseudo flavor (RFC 2623 section 4.2).
+fn flavor(security: Security) -> u32 {
+    security.service().map_or(AUTH_SYS, |service| 390_002 + service)
+}
+
 /// The directory at `path`: an export, or one below it that the caller may reach. Symbolic links are not followed.
 async fn find<V: Vfs>(shared: &Shared<V>, caller: &Caller, path: &[u8]) -> Result<FileRef, Status> {
     let parts = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
@@ -90,7 +96,11 @@ async fn find<V: Vfs>(shared: &Shared<V>, caller: &Caller, path: &[u8]) -> Resul
         parts.map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>().map_err(name_status)?;
     // The same answer as for an export that refuses the caller.
     let (export, below) = shared.exports().containing(&parts).ok_or(Status::Access)?;
-    let mut dir = shared.enter_export(caller, &export).await?;
+    let is_listed = caller.security().is_some_and(|security| export.rules.security.contains(&security));
+    let mut dir = match is_listed || !export.rules.uses_kerberos() {
+        true => shared.enter_export(caller, &export).await?,
+        false => shared.enter_export_anonymously(caller, &export).await?,
+    };
     for name in below {
         let request = Lookup { dir: dir.file, name: name.clone() };
         let attr = shared.vfs.lookup(&context(&dir), request).await.or_status()?.attr;

@@ -39,7 +39,13 @@ impl Key {
     pub(crate) fn new(caller: &Caller, xid: u32, procedure: [u32; 3], arguments: &Decoder) -> Key {
         let bytes = arguments.clone().into_rest();
         let mut hasher = DefaultHasher::new();
-        (procedure, caller.principal(), bytes.len(), &bytes[..bytes.len().min(DIGEST_BYTES_MAX)])
+        (
+            procedure,
+            caller.principal(),
+            caller.security(),
+            bytes.len(),
+            &bytes[..bytes.len().min(DIGEST_BYTES_MAX)],
+        )
             .hash(&mut hasher);
         Key { peer: caller.peer.address, xid, digest: hasher.finish() }
     }

@@ -56,6 +56,7 @@ pub(crate) struct Shared<V> {
     pub(crate) vfs: Arc<V>,
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
+    pub(crate) contexts: crate::gss::Contexts,
     pub(crate) replies: ReplyCache,
     pub(crate) mounts: MountList,
     pub(crate) nlm: LockManager,
@@ -104,6 +105,7 @@ impl<V: Vfs> Server<V> {
         let shared = Shared {
             vfs,
             clients,
+            contexts: crate::gss::Contexts::new(config.kerberos.clone()),
             replies: ReplyCache::default(),
             mounts: MountList::default(),
             nlm: LockManager::default(),
@@ -222,8 +224,15 @@ impl<V: Vfs> Shared<V> {
         self.exports.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The groups that a caller is in: as this machine knows them when it is asked to, else as the caller says.
-    pub(crate) fn groups_of(&self, caller: &AuthSys) -> Arc<[u32]> {
+    /// The groups that a caller is in: those in the directory, which has no limit of 16; or as this machine knows
+    /// them when it is asked to; else as the caller says.
+    pub(crate) async fn groups_of(&self, caller: &AuthSys) -> Arc<[u32]> {
+        let directory = self.config.kerberos.users().directory();
+        if directory.domain().is_some()
+            && let Ok(Some(user)) = Box::pin(directory.user_by_uid(caller.uid)).await
+        {
+            return user.groups.clone();
+        }
         let known = self.groups.as_ref().and_then(|groups| groups.of(caller.uid, Instant::now()));
         known.unwrap_or_else(|| caller.gids.iter().copied().collect())
     }

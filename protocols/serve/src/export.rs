@@ -1,6 +1,7 @@
 //! What clients may mount, who may, and as whom: the words of the configuration and of every head.
 
 use crate::peer::{Origin, PRIVILEGED_PORTS_END, Peer};
+use crate::security::Security;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -22,6 +23,8 @@ pub struct Export {
     pub access: ExportAccess,
     /// From which ports clients may come.
     pub ports: ClientPorts,
+    /// How clients may authenticate, the preferred way first; never empty.
+    pub security: Vec<Security>,
 }
 
 impl Export {
@@ -36,6 +39,7 @@ impl Export {
             anonymous: Anonymous::NOBODY,
             access: ExportAccess::ReadWrite,
             ports: ClientPorts::Any,
+            security: vec![Security::Sys],
         }
     }
 
@@ -61,6 +65,12 @@ impl Export {
     #[must_use]
     pub fn filesystem_name(&self) -> &str {
         self.filesystem.split_once('/').map_or(&self.filesystem, |(name, _)| name)
+    }
+
+    /// Whether it accepts any flavor of Kerberos.
+    #[must_use]
+    pub fn uses_kerberos(&self) -> bool {
+        self.security != [Security::Sys]
     }
 
     /// Whether only one directory of the filesystem is exported.
@@ -117,6 +127,9 @@ pub enum Refusal {
          kernel tcp_diag); `plexus export set PATH --ports any` lets every local user act as any user"
     )]
     LocalUnknown,
+    /// The export does not list this flavor. An NFSv4 client then asks for those that it does.
+    #[error("it uses sec={0}, which is not in the export's `security`; the client may try another flavor")]
+    Security(Security),
 }
 
 /// Addresses that a rule speaks of.
@@ -297,7 +310,7 @@ impl fmt::Display for Anonymous {
 }
 
 /// The name of `value` in a list like [`Squash::NAMES`].
-fn name_of<T: Copy + PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
+pub(crate) fn name_of<T: Copy + PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
     names.iter().find(|(_, other)| *other == value).map_or("?", |(name, _)| name)
 }
 

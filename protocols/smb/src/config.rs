@@ -54,6 +54,8 @@ pub struct SmbConfig {
     pub cluster_client: Option<ClientId>,
     /// The users that can log on.
     pub users: Arc<LocalUsers>,
+    /// Accepts their tickets.
+    pub kerberos: Arc<kerberos::Kerberos>,
     /// The shares that they can connect to.
     pub shares: Arc<Shares>,
     /// Whether requests that are neither signed nor encrypted are refused.

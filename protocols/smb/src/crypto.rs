@@ -67,14 +67,13 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// MS-SMB2 3.3.5.5.3.
-    pub(crate) fn derive(
-        suite: Suite,
-        session_key: &[u8; 16],
-        hash: &PreauthHash,
-    ) -> Result<Keys, Unspecified> {
+    /// MS-SMB2 3.3.5.5.3. Only the ciphers of 256 bits use more than 16 bytes of `full_key`.
+    pub(crate) fn derive(suite: Suite, full_key: &[u8], hash: &PreauthHash) -> Result<Keys, Unspecified> {
+        let session_key = full_key.get(..16).ok_or(Unspecified)?;
         let key = |bits, label_311: &str, label: &str, context: &str| match suite.dialect {
-            Dialect::Smb311 => kdf(session_key, label_311, &hash.0, bits),
+            Dialect::Smb311 => {
+                kdf(if bits == 256 { full_key } else { session_key }, label_311, &hash.0, bits)
+            }
             _ => kdf(session_key, label, context.as_bytes(), bits),
         };
         let derived = key(128, "SMBSigningKey", "SMB2AESCMAC", "SmbSign\0");

@@ -26,6 +26,7 @@ mod dos;
 mod durable;
 mod extra;
 mod leases;
+mod logon;
 mod metered;
 mod names;
 mod open;

@@ -82,10 +82,14 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     }
 
     let session = scope.session.filter(|session| !session.is_ended()).ok_or(Status::USER_SESSION_DELETED)?;
-    let Some(cred) = session.cred(&server.config) else {
+    let cred = session.cred(&server.config).await;
+    if cred == Err(Status::USER_SESSION_DELETED) {
         session.end(server).await;
-        return Err(Status::USER_SESSION_DELETED);
-    };
+    }
+    let cred = cred?;
+    if session.is_expired() && !releases(request) {
+        return Err(Status::NETWORK_SESSION_EXPIRED);
+    }
     match request {
         Request::Logoff => {
             session.disconnect(server).await;
@@ -145,6 +149,17 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         Request::OnHandle(id, request) => on_handle(call, *id, request).await,
         _ => Err(Status::INVALID_PARAMETER),
     }
+}
+
+/// The requests that an expired session may still send (MS-SMB2 3.3.5.2.9), and the answer to a break, for which
+/// another client waits.
+fn releases(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Logoff
+            | Request::Acknowledge(_)
+            | Request::OnHandle(_, HandleRequest::Close { .. } | HandleRequest::Lock(..))
+    )
 }
 
 async fn on_handle<V: Vfs>(call: &Call<'_, V>, id: HandleId, request: &HandleRequest) -> SmbResult<Reply> {

@@ -2,8 +2,10 @@
 
 use crate::config::{SmbConfig, TREES_MAX};
 use crate::crypto::{Keys, PreauthHash, Suite};
+use crate::logon::{Exchange, Proof};
 use crate::server::Server;
 use crate::tree::Tree;
+use kerberos::Unidentified;
 use parking_lot::Mutex;
 use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
@@ -14,15 +16,15 @@ use vfs::Vfs;
 
 /// A logon between two SESSION_SETUP requests.
 pub(crate) struct PendingLogon {
-    pub(crate) acceptor: mechs::Acceptor,
+    pub(crate) exchange: Exchange,
     pub(crate) preauth: PreauthHash,
 }
 
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) user: String,
-    /// The user's password hash at logon.
-    pub(crate) nt_hash: [u8; 16],
+    /// From the latest authentication.
+    pub(crate) proof: Mutex<Proof>,
     /// What its first connection has negotiated.
     pub(crate) suite: Suite,
     pub(crate) since: tokio::time::Instant,
@@ -37,10 +39,26 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// The user's current ids; `None` once the user is deleted or has another password.
-    pub(crate) fn cred(&self, config: &SmbConfig) -> Option<Cred> {
-        let user = config.logon_user(&self.user).filter(|user| user.nt_hash == self.nt_hash)?;
-        Some(Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
+    /// The user's current ids; `USER_SESSION_DELETED` once the user is deleted, has another password, or is no
+    /// longer the ticket's.
+    pub(crate) async fn cred(&self, config: &SmbConfig) -> SmbResult<Cred> {
+        let proof = self.proof.lock().clone();
+        let cred = match proof {
+            Proof::Password(nt_hash) => {
+                let user = config.logon_user(&self.user).filter(|user| user.nt_hash == nt_hash);
+                user.map(|user| Cred { uid: user.uid, gid: user.gid, groups: user.groups.into() })
+            }
+            Proof::Ticket(client) => match config.kerberos.identify(&client).await {
+                Err(Unidentified::Unavailable(_)) => return Err(Status::RETRY),
+                identity => identity.ok().filter(|it| *it.name == *self.user).map(|it| it.cred),
+            },
+        };
+        cred.ok_or(Status::USER_SESSION_DELETED)
+    }
+
+    /// Whether the client must authenticate again, because its ticket has expired.
+    pub(crate) fn is_expired(&self) -> bool {
+        matches!(&*self.proof.lock(), Proof::Ticket(client) if client.is_expired())
     }
 
     /// True once: only the first refused request of a session is logged.
@@ -81,7 +99,7 @@ impl Session {
 
     /// Ends the session if its user was revoked, and else the trees whose share was.
     pub(crate) async fn end_revoked<V: Vfs>(&self, server: &Server<V>) {
-        if self.cred(&server.config).is_none() {
+        if self.cred(&server.config).await == Err(Status::USER_SESSION_DELETED) {
             return self.end(server).await;
         }
         let trees = self.trees.lock().clone().unwrap_or_default();

@@ -7,6 +7,7 @@
 
 mod decode;
 mod encode;
+pub mod gss;
 mod macros;
 pub mod record;
 pub mod rpc;

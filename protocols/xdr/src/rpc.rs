@@ -1,6 +1,8 @@
 //! Headers of ONC RPC calls and replies (RFC 5531).
 
+use crate::gss::{GssCredential, RPCSEC_GSS};
 use crate::{Decode, Decoder, Encode, Encoder, List, Opaque, XdrError, xdr_struct};
+use bytes::Bytes;
 
 const CALL: u32 = 0;
 const REPLY: u32 = 1;
@@ -19,8 +21,14 @@ pub const AUTH_SYS: u32 = 1;
 pub enum AuthStat {
     /// The credential is malformed.
     BadCredential = 1,
+    /// The client must begin a new session.
+    RejectedCredential = 2,
     /// The flavor is not good enough here.
     TooWeak = 5,
+    /// The context of RPCSEC_GSS is unknown, or does not verify the header.
+    GssCredentialProblem = 13,
+    /// The context has expired or is used up.
+    GssContextProblem = 14,
 }
 
 xdr_struct! {
@@ -39,6 +47,17 @@ xdr_struct! {
     }
 }
 
+/// The credential of RPCSEC_GSS, with what is needed to verify it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GssCall {
+    /// The credential.
+    pub credential: GssCredential,
+    /// The call's bytes up to the end of the credential.
+    pub header: Bytes,
+    /// The MIC of `header`; empty if the verifier has another flavor.
+    pub verifier: Bytes,
+}
+
 /// Who calls.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Credential {
@@ -46,6 +65,8 @@ pub enum Credential {
     None,
     /// The user that the client says.
     Sys(AuthSys),
+    /// The owner of a security context.
+    Gss(Box<GssCall>),
     /// A flavor that is not spoken here.
     Other(u32),
 }
@@ -97,6 +118,8 @@ pub enum ReplyStatus {
     ProcedureUnavailable,
     /// The arguments cannot be decoded.
     GarbageArguments,
+    /// The server has failed.
+    SystemError,
     /// RPC versions other than 2.
     RpcMismatch,
     /// The credential was refused.
@@ -109,6 +132,7 @@ impl Call {
     /// # Errors
     /// [`CallError`] says whether and how to answer.
     pub fn decode(d: &mut Decoder) -> Result<Call, CallError> {
+        let start = d.clone();
         let xid = d.u32().map_err(|_| CallError::NotACall)?;
         if d.u32() != Ok(CALL) {
             return Err(CallError::NotACall);
@@ -124,17 +148,23 @@ impl Call {
         let bad = |_: XdrError| refuse(ReplyStatus::Denied(AuthStat::BadCredential));
         let flavor = d.u32().map_err(bad)?;
         let body = d.opaque(AUTH_BODY_BYTES_MAX).map_err(bad)?;
-        let _verifier_flavor = d.u32().map_err(bad)?;
-        let _verifier = d.opaque(AUTH_BODY_BYTES_MAX).map_err(bad)?;
+        let header_bytes = start.remaining() - d.remaining();
+        let verifier_flavor = d.u32().map_err(bad)?;
+        let verifier = d.opaque(AUTH_BODY_BYTES_MAX).map_err(bad)?;
         let credential = match flavor {
             AUTH_NONE => Credential::None,
             AUTH_SYS => Credential::Sys(AuthSys::decode(&mut Decoder::new(body)).map_err(bad)?),
+            RPCSEC_GSS => Credential::Gss(Box::new(GssCall {
+                credential: GssCredential::decode(&mut Decoder::new(body)).map_err(bad)?,
+                header: start.into_rest().slice(..header_bytes),
+                verifier: if verifier_flavor == RPCSEC_GSS { verifier } else { Bytes::new() },
+            })),
             other => Credential::Other(other),
         };
         Ok(Call { xid, program, version, procedure, credential })
     }
 
-    /// Appends the header, for clients.
+    /// Appends the header, for clients. It has no verifier.
     pub fn encode(&self, e: &mut Encoder) {
         for word in [self.xid, CALL, RPC_VERSION, self.program, self.version, self.procedure] {
             e.u32(word);
@@ -145,6 +175,11 @@ impl Call {
                 let mut body = Encoder::new();
                 sys.encode(&mut body);
                 (AUTH_SYS, body)
+            }
+            Credential::Gss(gss) => {
+                let mut body = Encoder::new();
+                gss.credential.encode(&mut body);
+                (RPCSEC_GSS, body)
             }
             Credential::Other(flavor) => (*flavor, Encoder::new()),
         };
@@ -159,9 +194,18 @@ impl Call {
 impl ReplyStatus {
     /// Appends the header of the reply to call `xid`.
     pub fn encode(self, xid: u32, e: &mut Encoder) {
+        self.encode_verified(xid, None, e);
+    }
+
+    /// As [`ReplyStatus::encode`], with a verifier of RPCSEC_GSS. A denial has no verifier.
+    pub fn encode_verified(self, xid: u32, verifier: Option<&[u8]>, e: &mut Encoder) {
         e.u32(xid);
         e.u32(REPLY);
-        let accepted = |e: &mut Encoder, status: u32| e.words(&[0, AUTH_NONE, 0, status]);
+        let accepted = |e: &mut Encoder, status: u32| {
+            e.words(&[0, if verifier.is_some() { RPCSEC_GSS } else { AUTH_NONE }]);
+            e.opaque(verifier.unwrap_or_default());
+            e.u32(status);
+        };
         match self {
             ReplyStatus::Success => {
                 accepted(e, 0);
@@ -179,6 +223,9 @@ impl ReplyStatus {
             }
             ReplyStatus::GarbageArguments => {
                 accepted(e, 4);
+            }
+            ReplyStatus::SystemError => {
+                accepted(e, 5);
             }
             ReplyStatus::RpcMismatch => {
                 e.words(&[1, 0, RPC_VERSION, RPC_VERSION]);

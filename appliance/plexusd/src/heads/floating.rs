@@ -72,7 +72,12 @@ impl<V: Vfs> Heads<V> {
         files: Arc<V>,
     ) -> Result<nfs::Server<V>, FsError> {
         let nfs = nfs_config(config, nfs::ExportTable::default(), identity);
-        self.nfs_server.open_sibling(files, nfs::NfsConfig { records_peers: true, ..nfs }).await
+        self.nfs_server
+            .open_sibling(
+                files,
+                nfs::NfsConfig { records_peers: true, kerberos: self.kerberos.service.clone(), ..nfs },
+            )
+            .await
     }
 
     /// Resets the connections that NFS clients have to the former holder of `ip`, so that they reconnect at once.
@@ -127,7 +132,14 @@ impl<V: Vfs> Heads<V> {
             let nfs = nfs.clone();
             listeners.spawn(async move { nfs.serve(listener, stopped).await });
         }
-        let smb = SmbListener(for_smb).start(config, identity, self.files.clone(), &self.users, &self.shares);
+        let smb = SmbListener(for_smb).start(
+            config,
+            identity,
+            self.files.clone(),
+            &self.users,
+            &self.shares,
+            &self.kerberos,
+        );
         Ok(AddressServers {
             _nfs_clients: identity.clients.add(Arc::new(nfs.clone())),
             nfs,

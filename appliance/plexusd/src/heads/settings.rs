@@ -5,6 +5,7 @@ use crate::audit::AuditStore;
 use crate::buckets::BucketStore;
 use crate::core::DEFAULT_FILESYSTEM;
 use crate::exports::Loaded;
+use crate::kerberos_store::{self, KerberosStore};
 use crate::s3_keys::S3Keys;
 use crate::shares::ShareStore;
 use crate::users::UserStore;
@@ -21,6 +22,7 @@ use vfs::Vfs;
 pub(crate) struct Settings {
     pub(super) audits: AuditStore,
     pub(super) exports: Loaded,
+    pub(super) kerberos: KerberosStore,
     pub(super) keys: Arc<S3Keys>,
     pub(super) users: Arc<UserStore>,
     pub(super) shares: Arc<ShareStore>,
@@ -29,8 +31,8 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 7] =
-        ["audits", "buckets", "exports", "s3-keys", "users", "groups", "shares"];
+    pub(crate) const NAMES: [&str; 8] =
+        ["audits", "buckets", "exports", kerberos_store::NAME, "s3-keys", "users", "groups", "shares"];
 
     /// From a single node's data directory.
     pub(crate) fn read(
@@ -45,6 +47,7 @@ impl Settings {
         Ok(Settings {
             audits: AuditStore::open(&config.data)?,
             exports: Loaded::read(&config.data, config.exports.clone())?,
+            kerberos: KerberosStore::open(&config.data, users.table.clone())?,
             keys,
             users,
             shares,
@@ -65,6 +68,7 @@ impl Settings {
         let buckets = BucketStore::replicated(documents.clone())?;
         Ok(Settings {
             audits: AuditStore::replicated(documents.clone())?,
+            kerberos: KerberosStore::replicated(documents.clone(), users.table.clone())?,
             exports: Loaded::replicated(documents, config.exports.clone())?,
             keys,
             users,
@@ -79,6 +83,7 @@ impl<V: Vfs> Heads<V> {
     pub(crate) fn refresh_settings(&self) {
         self.audits.refresh();
         self.exports.refresh();
+        self.kerberos.refresh();
         self.keys.refresh();
         self.users.refresh();
         self.shares.refresh();
@@ -138,6 +143,34 @@ impl<V: Vfs> admin::Control for Heads<V> {
 
     async fn export_remove(&self, path: String) -> Result<(), ControlError> {
         self.exports.remove(&Export::normal_path(&path)).await
+    }
+
+    async fn kerberos(&self) -> Result<admin::KerberosReport, ControlError> {
+        Ok(self.kerberos.report())
+    }
+
+    async fn kerberos_set(&self, request: admin::SetKerberos) -> Result<(), ControlError> {
+        self.kerberos.set(request).await
+    }
+
+    async fn kerberos_import(
+        &self,
+        request: admin::ImportKeytab,
+    ) -> Result<admin::KerberosReport, ControlError> {
+        self.kerberos.import(request).await
+    }
+
+    async fn kerberos_remove(&self, principal: String) -> Result<(), ControlError> {
+        self.kerberos.remove_keys(principal).await
+    }
+
+    async fn kerberos_map(&self, rule: admin::KerberosRule) -> Result<(), ControlError> {
+        self.users.refresh();
+        self.kerberos.map(rule).await
+    }
+
+    async fn kerberos_unmap(&self, principal: String) -> Result<(), ControlError> {
+        self.kerberos.unmap(principal).await
     }
 
     async fn audits(&self) -> Result<admin::Audits, ControlError> {

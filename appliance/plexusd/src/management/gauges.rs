@@ -32,6 +32,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
     };
     let storage = tokio::time::timeout(STORAGE_TIMEOUT, read).await.ok().and_then(Result::ok);
     telemetry::render_metrics(|scrape| {
+        for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
+            let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
+            scrape.add(name, help, &[("result", result)], tickets.get() as f64);
+        }
         scrape.add("plexus_build_info", "The release.", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
         scrape.add(
             "plexus_storage_up",

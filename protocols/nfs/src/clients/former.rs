@@ -41,7 +41,7 @@ impl Clients {
             vfs,
             owner: record.owner.0,
             verifier: record.verifier,
-            principal: record.principal.first().copied(),
+            principal: record.principal.first().copied().map(u64::from),
             recording: Arc::default(),
             state: Mutex::new(state),
         });
@@ -81,7 +81,8 @@ impl Table {
         ended: &mut Ended,
     ) -> Result<Option<Arc<Client>>, Status> {
         let Some(former) = self.former.get(&owner.ownerid.0).cloned() else { return Ok(None) };
-        if former.principal == principal {
+        // A record holds only the low half.
+        if former.principal.map(|id| id as u32) == principal.map(|id| id as u32) {
             return Ok(Some(former).filter(|former| former.verifier == owner.verifier));
         }
         if !former.state().lapsed(now, lease) {

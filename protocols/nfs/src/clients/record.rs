@@ -144,7 +144,7 @@ impl Table {
         let record = Record {
             owner: client.owner.clone().into(),
             verifier: client.verifier,
-            principal: client.principal.into_iter().collect::<Vec<_>>().into(),
+            principal: client.principal.into_iter().map(|id| id as u32).collect::<Vec<_>>().into(),
             next_ordinal: state.next_ordinal,
             sessions: sessions.collect::<Vec<_>>().into(),
         };

@@ -179,7 +179,10 @@ impl<V: Vfs> Compound<'_, V> {
     }
 
     /// OPEN. An unchecked create gives a size other than 0 only to a new file (RFC 7530 section 16.16.5).
-    async fn open_keeping_size(&mut self, mut open: OpenArgs) -> Result<Reply, Status> {
+    async fn open_keeping_size(&mut self, open: OpenArgs) -> Result<Reply, Status> {
+        let mut args = Args::Open(open);
+        self.resolve_owners(&mut args).await?;
+        let Args::Open(mut open) = args else { return Err(Status::Io) };
         if let OpenHow::Create(CreateHow::Unchecked(attrs)) = &open.how
             && crate::attrs::settable(attrs, 0, true)?.size.is_some_and(|size| size > 0)
         {

@@ -35,6 +35,7 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
             };
             let mut attributes = attrs::of_file(file, &attr, statfs.as_ref(), c.minor, lease);
             crate::acl::add(&mut attributes, wanted, &ctx.cred, &attr)?;
+            c.name_owners(&mut attributes, wanted).await;
             Ok(attributes)
         }
     }

@@ -7,7 +7,12 @@ use vfs::Vfs;
 
 pub(super) async fn putfh<V: Vfs>(c: &mut Compound<'_, V>, args: PutfhArgs) -> Result<(), Status> {
     let handle = Handle::decode(&args.object).ok_or(Status::BadHandle)?;
-    let place = c.shared.enter(c.caller, handle).await?;
-    c.set_current(place);
+    match (c.shared.enter(c.caller, handle).await, handle) {
+        // The client may ask which flavor to use (RFC 8881 section 2.6.3.1.1.5).
+        (Err(Status::WrongSec), Handle::File { export, .. }) if c.is_secinfo_next => {
+            (c.current, c.wrong_flavor) = (None, c.shared.exports().by_id(export).cloned());
+        }
+        (place, _) => c.set_current(place?),
+    }
     Ok(())
 }

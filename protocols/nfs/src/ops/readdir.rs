@@ -89,6 +89,7 @@ async fn list<V: Vfs>(
                     let mut attributes = attrs::of_file(&file, attr, statfs.as_ref(), c.minor, lease);
                     // An ACL that the caller may not read is left out.
                     let _ = crate::acl::add(&mut attributes, wanted, &ctx.cred, attr);
+                    c.name_owners(&mut attributes, wanted).await;
                     attributes
                 }
                 None => nfs_wire::Attributes {

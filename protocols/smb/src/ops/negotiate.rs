@@ -70,5 +70,7 @@ fn terms<V>(server: &Server<V>, dialect: u16) -> Terms {
 
 fn encode<V>(server: &Server<V>, terms: Terms, contexts: &[ReplyContext]) -> Vec<u8> {
     let io_bytes = if terms.capabilities & capability::LARGE_MTU == 0 { CREDIT_BYTES } else { IO_BYTES_MAX };
-    terms.encode(io_bytes as u32, server.clock.now().into(), &mechs::spnego::initial_token(), contexts)
+    let has_kerberos = server.config.kerberos.is_offered();
+    let token = if has_kerberos { mechs::kerberos::initial_token() } else { mechs::spnego::initial_token() };
+    terms.encode(io_bytes as u32, server.clock.now().into(), &token, contexts)
 }

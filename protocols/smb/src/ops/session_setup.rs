@@ -5,20 +5,17 @@ use crate::call::{Created, Reply};
 use crate::channels::check_binding;
 use crate::config::{PENDING_LOGONS_MAX, SESSIONS_MAX};
 use crate::crypto::Keys;
+use crate::logon::{Exchange, Failure, Logon, Progress};
 use crate::session::{PendingLogon, Session};
-use mechs::{Acceptor, AuthError, Step};
+use mechs::{Acceptor, AuthError};
 use parking_lot::Mutex;
 use smb_wire::flags::security_mode;
 use smb_wire::request::SessionSetup;
 use smb_wire::{FileTime, SmbResult, Status, reply};
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use vfs::Vfs;
-
-/// NTLM tokens are a few hundred bytes; the acceptor keeps a copy between the steps.
-const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 pub(super) async fn session_setup<V: Vfs>(
     scope: &Scope<'_, V>,
@@ -41,9 +38,6 @@ pub(super) async fn session_setup<V: Vfs>(
         (false, Some(_)) if !is_own => return Err(Status::USER_SESSION_DELETED),
         (false, _) => {}
     }
-    if request.token.len() > TOKEN_BYTES_MAX {
-        return Err(Status::INVALID_PARAMETER);
-    }
     if config.require_encryption && suite.cipher.is_none() {
         tracing::warn!(%peer, "SMB logon refused: encryption is required and the client offers none");
         return Err(Status::ACCESS_DENIED);
@@ -51,37 +45,30 @@ pub(super) async fn session_setup<V: Vfs>(
     let (id, mut logon) = pending_logon(scope, id)?;
     logon.preauth.add(&scope.member.message);
 
-    let (step, user) = {
-        let user = RefCell::new(None);
-        let step = logon.acceptor.step(&request.token, |name| {
-            user.replace(config.logon_user(name));
-            user.borrow().as_ref().map(|user| user.nt_hash)
-        });
-        (step, user.into_inner())
-    };
-    let outcome = match (step, user) {
-        (Ok(Step::Continue(token)), _) => {
+    let outcome = match logon.exchange.step(config, &request.token).await {
+        Ok(Progress::Continue(token)) => {
             connection.logons.lock().insert(id, logon);
             let body = reply::session_setup(false, &token);
             return Ok(
                 Reply::with_status(Status::MORE_PROCESSING_REQUIRED, body).creating(Created::Session(id))
             );
         }
-        (Ok(Step::Done { token, session_key, .. }), Some(user))
-            if session.is_none_or(|own| own.user == user.name) =>
-        {
-            Ok((token, session_key, user))
-        }
-        (Ok(Step::Done { .. }), _) if request.binding => return Err(Status::ACCESS_DENIED),
-        (Err(AuthError::Anonymous), _) if is_own => {
+        Ok(Progress::Done(done)) if session.is_none_or(|own| own.user == done.user) => Ok(done),
+        Ok(Progress::Done(_)) if request.binding => return Err(Status::ACCESS_DENIED),
+        Err(Failure::Anonymous) if is_own => {
             session.iter().for_each(|session| session.is_anonymous.store(true, Ordering::Relaxed));
             let body = reply::session_setup(config.require_encryption, &mechs::spnego::accepted_token());
             return Ok(Reply::ok(body).creating(Created::Session(id)));
         }
-        (Ok(Step::Done { .. }), _) => Err("a session cannot change its user".to_owned()),
-        (Err(error), _) => Err(error.to_string()),
+        Ok(Progress::Done(_)) => Err("a session cannot change its user".to_owned()),
+        Err(Failure::Anonymous) => Err(AuthError::Anonymous.to_string()),
+        Err(Failure::Refused(reason)) => Err(reason),
+        Err(Failure::Unavailable(reason)) => {
+            tracing::warn!(%peer, reason, "SMB logon refused");
+            return Err(Status::NO_LOGON_SERVERS);
+        }
     };
-    let (token, session_key, user) = match outcome {
+    let Logon { token, user, proof, session_key } = match outcome {
         Ok(done) => done,
         Err(reason) => {
             tracing::warn!(%peer, reason, "SMB logon refused");
@@ -105,16 +92,17 @@ pub(super) async fn session_setup<V: Vfs>(
     } else if let Some(session) = session {
         // Re-authentication keeps the session's keys.
         session.is_anonymous.store(false, Ordering::Relaxed);
+        *session.proof.lock() = proof;
     } else {
         let keys = keys()?;
         let previous = server.session(request.previous_session_id);
-        if let Some(previous) = previous.filter(|previous| previous.user == user.name) {
+        if let Some(previous) = previous.filter(|previous| previous.user == user) {
             previous.disconnect(server).await;
         }
         let session = Arc::new(Session {
             id,
-            user: user.name,
-            nt_hash: user.nt_hash,
+            user,
+            proof: Mutex::new(proof),
             suite,
             since: tokio::time::Instant::now(),
             keys,
@@ -126,8 +114,14 @@ pub(super) async fn session_setup<V: Vfs>(
             refused: false.into(),
         });
         tracing::debug!(%peer, user = session.user, ?suite, "SMB logon");
+        // Logons that wait for a ticket's check are counted nowhere, so the limit is checked again.
+        let mut sessions = connection.sessions.lock();
+        if sessions.len() >= SESSIONS_MAX {
+            return Err(Status::INSUFFICIENT_RESOURCES);
+        }
+        sessions.insert(id, session.clone());
+        drop(sessions);
         server.sessions.lock().insert(id, Arc::downgrade(&session));
-        connection.sessions.lock().insert(id, session);
     }
     Ok(Reply::ok(reply::session_setup(config.require_encryption, &token)).creating(Created::Session(id)))
 }
@@ -152,5 +146,5 @@ fn pending_logon<V: Vfs>(scope: &Scope<'_, V>, id: u64) -> SmbResult<(u64, Pendi
     let now = FileTime::from(server.clock.now());
     let acceptor = Acceptor::new(&server.config.name, server.random.next().to_le_bytes(), now.0);
     let id = if id == 0 { server.next_session_id() } else { id };
-    Ok((id, PendingLogon { acceptor, preauth: *connection.preauth.lock() }))
+    Ok((id, PendingLogon { exchange: Exchange::new(acceptor), preauth: *connection.preauth.lock() }))
 }

@@ -24,6 +24,7 @@ async fn serve<V: Vfs>(files: Arc<V>, node: u64) -> (SocketAddr, serve::Trigger)
     let user = LocalUser { name: USER.to_owned(), uid: 0, gid: 0, groups: Vec::new(), nt_hash };
     let (name, filesystem) = ("default".to_owned(), "default".to_owned());
     let config = SmbConfig {
+        kerberos: Default::default(),
         name: "PLEXUS".to_owned(),
         guid: smb::node_guid([7; 16], node),
         cluster_client: Some(ClientId(node.into())),

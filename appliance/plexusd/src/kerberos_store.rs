@@ -1,0 +1,247 @@
+//! Kerberos settings: imported keys, mapping rules and the NFSv4 domain.
+
+use crate::table::{Table, TableError};
+use crate::table_file;
+use admin::{ControlError, ErrorKind, ImportKeytab, KerberosKey, KerberosReport, KerberosRule, SetKerberos};
+use control::documents::Documents;
+use identity::LocalUsers;
+use kerberos::{Kerberos, Rule, ServiceKey};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::Arc;
+
+pub(crate) const NAME: &str = "kerberos";
+const KEYS_MAX: usize = 1000;
+const RULES_MAX: usize = 2000;
+const NAME_BYTES_MAX: usize = 255;
+/// Values of `nfs_domain` that are no domain.
+const AUTO: &str = "auto";
+const NONE: &str = "none";
+
+/// Format: docs/formats/kerberos.md.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+enum Row {
+    Key { realm: String, components: Vec<String>, version: u32, enctype: u16, key: Vec<u8> },
+    Rule { principal: String, user: Option<String> },
+    NfsDomain(String),
+}
+
+impl Row {
+    fn of_key(key: ServiceKey) -> Row {
+        let ServiceKey { realm, components, version, enctype, key } = key;
+        Row::Key { realm, components, version, enctype, key }
+    }
+
+    fn is_key_of(&self, principal: &str) -> bool {
+        matches!(self, Row::Key { realm, components, .. } if format!("{}@{realm}", components.join("/")) == principal)
+    }
+
+    fn is_rule_for(&self, wanted: &str) -> bool {
+        matches!(self, Row::Rule { principal, .. } if principal == wanted)
+    }
+}
+
+fn settings(rows: &[Row]) -> kerberos::Settings {
+    let mut settings = kerberos::Settings::default();
+    for row in rows.iter().cloned() {
+        match row {
+            Row::Key { realm, components, version, enctype, key } => {
+                settings.keys.push(ServiceKey { realm, components, version, enctype, key });
+            }
+            Row::Rule { principal, user } => settings.rules.push(Rule { principal, user }),
+            Row::NfsDomain(domain) => settings.nfs_domain = Some(domain),
+        }
+    }
+    settings
+}
+
+/// The stored settings, and the service that obeys them.
+pub(crate) struct KerberosStore {
+    rows: Arc<Table<Row>>,
+    pub(crate) service: Arc<Kerberos>,
+}
+
+impl KerberosStore {
+    pub(crate) fn open(data: &Path, users: Arc<LocalUsers>) -> Result<KerberosStore, TableError> {
+        Ok(KerberosStore::new(table_file::open(data, NAME, Vec::new())?, users))
+    }
+
+    /// The settings of a cluster.
+    pub(crate) fn replicated(
+        documents: Arc<dyn Documents>,
+        users: Arc<LocalUsers>,
+    ) -> Result<KerberosStore, TableError> {
+        Ok(KerberosStore::new(Table::replicated(documents, table_file::format(NAME), Vec::new())?, users))
+    }
+
+    fn new(rows: Arc<Table<Row>>, users: Arc<LocalUsers>) -> KerberosStore {
+        let service = Arc::new(Kerberos::new(users));
+        let published = service.clone();
+        rows.publish_to(move |rows| published.configure(settings(rows)));
+        KerberosStore { rows, service }
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) fn refresh(&self) {
+        self.rows.refresh();
+    }
+
+    pub(crate) fn report(&self) -> KerberosReport {
+        self.refresh();
+        let (settings, account) =
+            (self.service.settings(), self.service.users().directory().machine_account());
+        let key = |key: &ServiceKey| KerberosKey {
+            principal: key.principal(),
+            version: key.version,
+            encryption_type: key.enctype_name().unwrap_or("unknown").to_owned(),
+        };
+        let rule = |rule: &Rule| KerberosRule { principal: rule.principal.clone(), user: rule.user.clone() };
+        let has_keys = !settings.keys.is_empty() || account.is_some();
+        KerberosReport {
+            enabled: self.service.is_offered(),
+            problem: has_keys.then(Kerberos::check_library).and_then(Result::err),
+            machine_principals: account.map(|account| account.principals.clone()).unwrap_or_default(),
+            keys: settings.keys.iter().map(key).collect(),
+            rules: settings.rules.iter().map(rule).collect(),
+            nfs_domain: settings
+                .nfs_domain
+                .as_deref()
+                .map_or(AUTO, |it| if it.is_empty() { NONE } else { it })
+                .into(),
+            nfs_domain_in_use: self.service.nfs_domain(),
+        }
+    }
+
+    /// The file's keys replace all earlier ones of the same principals.
+    pub(crate) async fn import(&self, request: ImportKeytab) -> Result<KerberosReport, ControlError> {
+        let file = base64_simd::STANDARD.decode_to_vec(&request.keytab.0).ok();
+        let mut keys = file.and_then(|file| kerberos::read_keytab(&file)).ok_or_else(|| {
+            invalid("this is no keytab, or a damaged one; `ktadd` of kadmin and `ktpass` write such files")
+        })?;
+        keys.retain(|key| key.enctype_name().is_some());
+        if keys.is_empty() {
+            return Err(invalid("the keytab has no AES key, and other types are not accepted"));
+        }
+        if keys.len() > KEYS_MAX || keys.iter().any(|key| key.principal().len() > NAME_BYTES_MAX) {
+            return Err(invalid(format!(
+                "a keytab has at most {KEYS_MAX} keys, with names of {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        Kerberos::check_library().map_err(|why| ControlError::new(ErrorKind::Conflict, why))?;
+        let principals: Vec<String> = keys.iter().map(ServiceKey::principal).collect();
+        let is_replaced = move |row: &Row| principals.iter().any(|principal| row.is_key_of(principal));
+        self.replace(is_replaced, keys.into_iter().map(Row::of_key).collect()).await?;
+        Ok(self.report())
+    }
+
+    pub(crate) async fn remove_keys(&self, principal: String) -> Result<(), ControlError> {
+        let missing = format!("no key of {principal} was imported");
+        self.remove(move |row| row.is_key_of(&principal), missing).await
+    }
+
+    pub(crate) async fn map(&self, rule: KerberosRule) -> Result<(), ControlError> {
+        let KerberosRule { principal, user } = rule;
+        let (name, realm) = principal.split_once('@').unwrap_or_default();
+        let is_part =
+            |part: &str| !part.is_empty() && !part.contains(|c: char| c.is_control() || "*@\\".contains(c));
+        if principal.len() > NAME_BYTES_MAX || !is_part(realm) || !(name == "*" || is_part(name)) {
+            return Err(invalid("a principal is NAME@REALM or *@REALM, such as ann@EXAMPLE.COM"));
+        }
+        let users = self.service.users();
+        match &user {
+            None if name != "*" => return Err(invalid(format!("specify the user that {principal} is"))),
+            None => {}
+            Some(user) => {
+                let failed =
+                    |error: identity::Unavailable| ControlError::new(ErrorKind::Failed, error.to_string());
+                let exists = match user.contains('@') {
+                    true => users.directory().user(user).await.map_err(failed)?.is_some(),
+                    false => users.get(user).is_some(),
+                };
+                if !exists {
+                    return Err(ControlError::new(ErrorKind::NotFound, format!("there is no user {user:?}")));
+                }
+            }
+        }
+        let row = Row::Rule { principal: principal.clone(), user };
+        self.replace(move |row| row.is_rule_for(&principal), vec![row]).await
+    }
+
+    pub(crate) async fn unmap(&self, principal: String) -> Result<(), ControlError> {
+        let missing = format!("there is no rule for {principal}");
+        self.remove(move |row| row.is_rule_for(&principal), missing).await
+    }
+
+    pub(crate) async fn set(&self, request: SetKerberos) -> Result<(), ControlError> {
+        let domain = request.nfs_domain.to_ascii_lowercase();
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+        if !(1..=NAME_BYTES_MAX).contains(&domain.len()) || !domain.chars().all(is_allowed) {
+            return Err(invalid(format!("the NFS domain is a name such as example.com, {AUTO} or {NONE}")));
+        }
+        let rows = match &*domain {
+            AUTO => Vec::new(),
+            NONE => vec![Row::NfsDomain(String::new())],
+            _ => vec![Row::NfsDomain(domain)],
+        };
+        self.replace(|row| matches!(row, Row::NfsDomain(_)), rows).await
+    }
+
+    async fn replace(
+        &self,
+        is_old: impl Fn(&Row) -> bool + Send + 'static,
+        new: Vec<Row>,
+    ) -> Result<(), ControlError> {
+        let change = move |rows: &mut Vec<Row>| {
+            rows.retain(|row| !is_old(row));
+            rows.extend_from_slice(&new);
+            rows.sort();
+            rows.dedup();
+            let settings = settings(rows);
+            if settings.keys.len() > KEYS_MAX || settings.rules.len() > RULES_MAX {
+                let why = format!("there can be at most {KEYS_MAX} keys and {RULES_MAX} rules");
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
+            Ok(())
+        };
+        self.rows.update(change).await
+    }
+
+    async fn remove(
+        &self,
+        is_old: impl Fn(&Row) -> bool + Send + 'static,
+        missing: String,
+    ) -> Result<(), ControlError> {
+        let change = move |rows: &mut Vec<Row>| match rows.extract_if(.., |row| is_old(row)).count() {
+            0 => Err(ControlError::new(ErrorKind::NotFound, missing.clone())),
+            _ => Ok(()),
+        };
+        self.rows.update(change).await
+    }
+}
+
+fn invalid(why: impl Into<String>) -> ControlError {
+    ControlError::new(ErrorKind::Invalid, why.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_frozen() {
+        const TEXT: &str = concat!(
+            "plexus-kerberos 1 7c7691fd\n",
+            r#"[{"key":{"realm":"R","components":["nfs","nas"],"version":2,"enctype":17,"key":[1,2]}},"#,
+            r#"{"rule":{"principal":"*@R","user":null}},{"rule":{"principal":"a@R","user":"ann"}},"#,
+            r#"{"nfs_domain":"example.com"}]"#,
+            "\n"
+        );
+        let format = table_file::format::<Row>(NAME);
+        let rows = (format.decode)(NAME, TEXT).unwrap();
+        assert_eq!((format.encode)(NAME, &rows).unwrap(), TEXT);
+        let read = settings(&rows);
+        assert_eq!((read.keys[0].principal(), read.rules.len()), ("nfs/nas@R".to_owned(), 2));
+        assert_eq!(read.nfs_domain.as_deref(), Some("example.com"));
+    }
+}

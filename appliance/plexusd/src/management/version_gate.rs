@@ -1,0 +1,32 @@
+//! Refuses settings that an older release could not read, until the cluster's version rules that release out.
+
+use admin::{Control, ControlCall, ControlError, ErrorKind};
+
+/// The feature, if `call` stores something of cluster version 3.
+fn new_feature(call: &ControlCall) -> Option<&'static str> {
+    match call {
+        ControlCall::kerberos_import { .. }
+        | ControlCall::kerberos_map { .. }
+        | ControlCall::kerberos_set { .. } => Some("Kerberos"),
+        ControlCall::export_set { export } => export
+            .security
+            .iter()
+            .flatten()
+            .any(|flavor| !flavor.eq_ignore_ascii_case("sys"))
+            .then_some("Kerberos"),
+        _ => None,
+    }
+}
+
+/// `daemon` is asked for the cluster's version only if it matters.
+pub(super) async fn check(daemon: &impl Control, call: &ControlCall) -> Result<(), ControlError> {
+    match new_feature(call) {
+        Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
+            Err(ControlError::new(
+                ErrorKind::Conflict,
+                format!("{feature} needs format 4: run `plexus upgrade finish` first"),
+            ))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,138 @@
+//! The token exchange of one logon, by Kerberos or NTLM, and what it proves.
+
+use crate::config::SmbConfig;
+use kerberos::{Client, Context, Unidentified};
+use mechs::kerberos::{Carried, Negotiation};
+use mechs::{Acceptor, AuthError, Step};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+/// What a session's user has shown. It is checked again at each request.
+#[derive(Clone)]
+pub(crate) enum Proof {
+    /// The hash of a local user's password.
+    Password([u8; 16]),
+    /// A Kerberos ticket.
+    Ticket(Arc<Client>),
+}
+
+/// A completed logon.
+pub(crate) struct Logon {
+    /// The last token for the client.
+    pub(crate) token: Vec<u8>,
+    pub(crate) user: String,
+    pub(crate) proof: Proof,
+    /// At least 16 bytes.
+    pub(crate) session_key: Vec<u8>,
+}
+
+pub(crate) enum Progress {
+    /// The client answers this token with another.
+    Continue(Vec<u8>),
+    Done(Logon),
+}
+
+/// The texts are for the log.
+pub(crate) enum Failure {
+    Anonymous,
+    Refused(String),
+    /// No server of the directory answers.
+    Unavailable(String),
+}
+
+impl From<AuthError> for Failure {
+    fn from(error: AuthError) -> Failure {
+        if error == AuthError::Anonymous { Failure::Anonymous } else { Failure::Refused(error.to_string()) }
+    }
+}
+
+/// The server's side of one logon.
+pub(crate) struct Exchange {
+    ntlm: Acceptor,
+    is_started: bool,
+    /// Present if Kerberos was chosen.
+    negotiation: Option<Negotiation>,
+    /// The accepted ticket, while the client's mechListMIC is awaited.
+    context: Option<Box<Context>>,
+}
+
+impl Exchange {
+    pub(crate) fn new(ntlm: Acceptor) -> Exchange {
+        Exchange { ntlm, is_started: false, negotiation: None, context: None }
+    }
+
+    /// Processes the client's next token.
+    pub(crate) async fn step(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
+        let is_first = !std::mem::replace(&mut self.is_started, true);
+        if let Some(negotiation) = self.negotiation.take() {
+            let carried = Negotiation::next(token)?;
+            if carried.ticket.is_none() && carried.mic.is_none() {
+                return Err(AuthError::Malformed("SPNEGO token: no Kerberos message").into());
+            }
+            return self.kerberos(config, negotiation, carried).await;
+        }
+        match Negotiation::start(token).filter(|_| is_first && config.kerberos.is_offered()) {
+            Some((negotiation, carried)) => self.kerberos(config, negotiation, carried).await,
+            None => self.ntlm(config, token),
+        }
+    }
+
+    fn ntlm(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
+        let user = RefCell::new(None);
+        let step = self.ntlm.step(token, |name| {
+            user.replace(config.logon_user(name));
+            user.borrow().as_ref().map(|user| user.nt_hash)
+        })?;
+        match (step, user.into_inner()) {
+            (Step::Continue(token), _) => Ok(Progress::Continue(token)),
+            (Step::Done { token, session_key, .. }, Some(user)) => {
+                let (proof, session_key) = (Proof::Password(user.nt_hash), session_key.to_vec());
+                Ok(Progress::Done(Logon { token, user: user.name, proof, session_key }))
+            }
+            (Step::Done { user, .. }, None) => Err(AuthError::UnknownUser(user).into()),
+        }
+    }
+
+    async fn kerberos(
+        &mut self,
+        config: &SmbConfig,
+        mut negotiation: Negotiation,
+        carried: Carried<'_>,
+    ) -> Result<Progress, Failure> {
+        let refused = |why: &str| Failure::Refused(format!("Kerberos: {why}"));
+        let has_sent_mic = self.context.is_some();
+        let (context, reply) = match (self.context.take(), carried.ticket) {
+            (Some(context), _) => (*context, Vec::new()),
+            (None, Some(ticket)) => config.kerberos.accept(ticket).await.map_err(|why| refused(&why))?,
+            (None, None) => {
+                let token = negotiation.reply(false, &[], None);
+                self.negotiation = Some(negotiation);
+                return Ok(Progress::Continue(token));
+            }
+        };
+        let protection = &context.protection;
+        let own_mic = || protection.sign(&[negotiation.mech_list()]);
+        let mic = match carried.mic {
+            Some(mic) if protection.verify(negotiation.mech_list(), mic) => (!has_sent_mic).then(own_mic),
+            Some(_) => return Err(refused("the SPNEGO mechListMIC does not match")),
+            None if has_sent_mic => return Err(refused("the client sent no SPNEGO mechListMIC")),
+            None if negotiation.requires_mic() => {
+                let mic = own_mic();
+                let token = negotiation.reply(false, &reply, Some(&mic));
+                (self.negotiation, self.context) = (Some(negotiation), Some(Box::new(context)));
+                return Ok(Progress::Continue(token));
+            }
+            None => None,
+        };
+        let identity = config.kerberos.identify(&context.client).await.map_err(|why| match why {
+            Unidentified::Unavailable(_) => Failure::Unavailable(why.to_string()),
+            _ => refused(&why.to_string()),
+        })?;
+        Ok(Progress::Done(Logon {
+            token: negotiation.reply(true, &reply, mic.as_deref()),
+            user: identity.name.to_string(),
+            session_key: protection.session_key().to_vec(),
+            proof: Proof::Ticket(context.client),
+        }))
+    }
+}
