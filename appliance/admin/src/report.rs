@@ -126,7 +126,7 @@ pub struct DataCache {
 pub struct Integrity {
     /// Blocks with a wrong checksum.
     pub found: u64,
-    /// Those of them that were repaired.
+    /// Blocks and metadata replicas that were repaired.
     pub repaired: u64,
 }
 

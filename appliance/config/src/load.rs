@@ -292,7 +292,7 @@ impl<'a> Source<'a> {
             let hint = pasted.map_or_else(String::new, |c| {
                 format!("; the line has U+{:04X}: use plain spaces and quotes", u32::from(c))
             });
-            self.error(err.span(), format!("is not TOML here: {message}{hint}"))
+            self.error(err.span(), format!("invalid TOML: {message}{hint}"))
         })
     }
 

@@ -129,8 +129,8 @@ fn each_fault_is_one_line_with_place_and_what_fits() {
             "plexus.toml:4: /a is exported twice",
         ),
         ("[export]\npath = \"/a\"\n", "plexus.toml:1: `export` must be written as [[export]]"),
-        ("drives = \n", "plexus.toml:1: is not TOML here:"),
-        ("drives = 1\ndrives = 2\n", "plexus.toml:2: is not TOML here: duplicate key"),
+        ("drives = \n", "plexus.toml:1: invalid TOML:"),
+        ("drives = 1\ndrives = 2\n", "plexus.toml:2: invalid TOML: duplicate key"),
         (
             "[admin]\nlisten = \"127.0.0.1:12049\"\n",
             "plexus.toml: `nfs.listen` and `admin.listen` are both 127.0.0.1:12049",

@@ -6,7 +6,8 @@ use crate::text::{bytes, table};
 use admin::{AddDrive, Client, LayoutStatus, LayoutWork, SetProtection, UpgradeStatus, WorkKind};
 use clap::Subcommand;
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ResizeCommand {
@@ -33,6 +34,9 @@ pub(crate) enum ProtectionCommand {
         /// Data and parity chunks per stripe, such as 4+2; D cannot be lowered later
         #[arg(value_name = "D+P")]
         protection: String,
+        /// Confirm a change to less parity
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -71,12 +75,40 @@ pub(crate) async fn resize(command: ResizeCommand, client: &Client, out: &Output
     Ok(())
 }
 
+/// A warning if a drive is on the data directory's file system while others are not, as when no disk is mounted for it.
+pub(crate) async fn unmounted_hint(client: &Client, id: u32) -> Option<String> {
+    let drives = client.drives().await.ok()?.drives;
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|metadata| metadata.dev());
+    let path = Path::new(&drives.iter().find(|drive| drive.id == id)?.path);
+    let data = device(path.parent()?)?;
+    let others_have_disks =
+        drives.iter().filter_map(|drive| device(Path::new(&drive.path))).any(|it| it != data);
+    (device(path)? == data && others_have_disks).then(|| {
+        format!(
+            "no disk is mounted at {}, so drive {id} is on the data directory's file system; to correct that, \
+             run `plexus drive fail {id}`, mount the disk and replace the drive again",
+            path.display()
+        )
+    })
+}
+
 pub(crate) async fn protection(
     command: ProtectionCommand,
     client: &Client,
     out: &Output,
 ) -> Result<(), Failure> {
-    let ProtectionCommand::Set { protection } = command;
+    let ProtectionCommand::Set { protection, yes } = command;
+    let parity = |text: &str| text.parse::<config::Protection>().ok().map(|protection| protection.parity);
+    if !yes
+        && let Some(LayoutStatus { protection: current, .. }) = client.status().await?.layout
+        && let Some((new, old)) = parity(&protection).zip(parity(&current))
+        && new < old
+    {
+        let why = format!(
+            "{protection} survives fewer failures than {current}, and D cannot be lowered again: confirm with --yes"
+        );
+        return Err(io::Error::other(why).into());
+    }
     let request = SetProtection { protection };
     client.protection_set(&request).await?;
     Ok(out.done(&format!(

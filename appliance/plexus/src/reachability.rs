@@ -1,6 +1,6 @@
-//! The hint for an export whose clients cannot reach the NFS listener.
+//! Hints for an export that is opened to other machines.
 
-use admin::Client;
+use admin::{Client, SetExport};
 use std::net::{IpAddr, SocketAddr};
 
 /// A hint if one of these client rules names other machines while NFS listens on loopback only.
@@ -14,6 +14,16 @@ pub(crate) async fn hint(client: &Client, rules: &[String]) -> Option<String> {
             listen.port()
         )
     })
+}
+
+/// A hint if other machines were admitted to an export that has kept `squash = "none"`, as the built-in one does.
+pub(crate) async fn root_hint(client: &Client, set: &SetExport) -> Option<String> {
+    let remote = set.clients.iter().flatten().find(|rule| set.squash.is_none() && !is_loopback(rule))?;
+    let exports = client.exports().await.ok()?.exports;
+    exports
+        .iter()
+        .any(|export| export.path == set.path && export.squash == "none")
+        .then(|| format!("root on {} is root in this export; `--squash root` prevents that", remote.trim()))
 }
 
 fn is_loopback(rule: &str) -> bool {

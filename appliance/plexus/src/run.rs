@@ -76,6 +76,9 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Drive(DriveCommand::Replace { id }) => {
             client.drive_replace(id).await?;
             out.done(&format!("drive {id} is replaced and being rebuilt"))?;
+            if let Some(hint) = crate::layout::unmounted_hint(&client, id).await {
+                eprintln!("plexus: {hint}");
+            }
         }
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
         Command::Drive(DriveCommand::Resize(command)) => {
@@ -136,6 +139,9 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             let export = SetExport { path, filesystem, clients, squash, anonymous, access, ports, security };
             client.export_set(&export).await?;
             out.done(&format!("{} is exported", export.path))?;
+            if let Some(hint) = crate::reachability::root_hint(&client, &export).await {
+                eprintln!("plexus: {hint}");
+            }
             if let Some(hint) = crate::reachability::hint(&client, &export.clients.unwrap_or_default()).await
             {
                 eprintln!("plexus: {hint}");

@@ -216,7 +216,10 @@ impl S3Keys {
             if let (Some(known), Some(user)) = (known, &user)
                 && known.user != *user
             {
-                let why = format!("the account {name} uses files as {}; all its keys do", known.user);
+                let why = format!(
+                    "the account {name} already has the user {}, which all its keys share",
+                    known.user
+                );
                 return Err(ControlError::new(ErrorKind::Conflict, why));
             }
             let is_plexus_user = |user: &String| resolver.plexus_cred(user).is_some();

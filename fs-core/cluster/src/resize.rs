@@ -40,7 +40,7 @@ impl ClusterMap {
     /// others must hold. The caller checks that enough domains are left for the metadata.
     ///
     /// # Errors
-    /// `Scheme` and `Refused` if the data would not fit. The map must be discarded then.
+    /// `Refused` if the data would not fit. The map must be discarded then.
     pub fn drain(&mut self, drives: &[DriveId], stored: u64) -> Result<(), MapError> {
         if self.table().per_drive {
             return Err(MapError::Refused(
@@ -56,8 +56,18 @@ impl ClusterMap {
             }
             self.set_state(id, if is_in_service { DriveState::Draining } else { DriveState::Removed });
         }
-        self.scheme.check_drives(self.domains_up())?;
+        self.check_domains(self.scheme)?;
         self.check_room(stored)
+    }
+
+    /// Suggests no other scheme: those that fit fewer domains have less parity, or a D that the stored stripes rule out.
+    fn check_domains(&self, scheme: Scheme) -> Result<(), MapError> {
+        let (needed, up) = (scheme.domains_needed(), self.domains_up());
+        scheme.check_drives(up).map_err(|_| {
+            MapError::Refused(format!(
+                "protection {scheme} needs {needed} failure domains, and there would be {up}; add a drive or node first"
+            ))
+        })
     }
 
     /// Keeps a draining drive after all.
@@ -80,10 +90,10 @@ impl ClusterMap {
     /// bytes on drives that they take then. The caller checks that there are enough domains for the metadata.
     ///
     /// # Errors
-    /// `Scheme` and `Refused` if the data would not fit. The map must be discarded then.
+    /// `Refused` if the data would not fit. The map must be discarded then.
     pub fn change_scheme(&mut self, scheme: Scheme, stored: u64) -> Result<(), MapError> {
         self.check_successor(scheme)?;
-        scheme.check_drives(self.domains_up())?;
+        self.check_domains(scheme)?;
         if self.tables.len() >= TABLES_MAX {
             return Err(MapError::Refused("earlier changes of the protection must finish first".into()));
         }

@@ -287,7 +287,8 @@ impl DriveSet {
                 .map(|placement| drive_number(placement.drive).to_string())
                 .collect();
             return Err(format!(
-                "none of the drives that hold the metadata store ({}) can be used",
+                "none of the drives that hold the metadata store ({}) can be used; mount them, and if the files `cluster` \
+                 and `cluster-map` of the data directory were lost, restore those",
                 bays.join(", ")
             ));
         }

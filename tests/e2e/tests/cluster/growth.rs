@@ -133,6 +133,7 @@ fn a_single_node_adds_drives_drains_its_first_and_gains_parity() {
     site.crash_during(WorkKind::Reencode);
     site.settled(1);
     refused(&site, 1, &["protection", "set", "1+1"], "2 data chunks");
+    refused(&site, 1, &["protection", "set", "3+0"], "confirm with --yes");
     site.run(&["drive", "fail", "1"]);
     site.crash(1);
     let layout = |status: &Status| status.layout.clone().unwrap().bytes_by_failures_left;
