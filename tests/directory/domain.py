@@ -224,11 +224,9 @@ class Slapd(Server):
         groups = [("inner", 6001, "uid=ann"), ("staff", 6002, "cn=inner" if nested else "uid=ann")]
         groups += [("wheel", 0, "uid=ann")] + [(f"g{n}", 7000 + n, "uid=many") for n in range(MANY_GROUPS)]
         for name, gid, member in groups:
-            members = f"objectClass: groupOfNames\nmember: {member},{self.base}"
-            members = members if nested else f"memberUid: {member.removeprefix('uid=')}"
-            entries.append(
-                f"dn: cn={name},{self.base}\nobjectClass: posixGroup\ncn: {name}\ngidNumber: {gid}\n{members}\n"
-            )
+            classes = "objectClass: posixGroup" + ("\nobjectClass: groupOfNames" if nested else "")
+            members = f"member: {member},{self.base}" if nested else f"memberUid: {member.removeprefix('uid=')}"
+            entries.append(f"dn: cn={name},{self.base}\n{classes}\ncn: {name}\ngidNumber: {gid}\n{members}\n")
         run("slapadd", "-q", "-f", self.conf, stdin="\n".join(entries))
 
     def start(self):

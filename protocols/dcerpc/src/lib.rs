@@ -7,7 +7,7 @@
 
 mod bind;
 mod lsarpc;
-mod ndr;
+pub mod ndr;
 mod pdu;
 mod pipe;
 mod srvsvc;

@@ -55,6 +55,7 @@ pub const PLACES: &[Place] = &[
     place("cluster", 3, &[]),
     place("rpc", 3, &[]),
     place("identity", 3, &[]),
+    place("directory", 4, &[]),
     place("metadata", 4, &[]),
     place("data", 4, &[]),
     place("control", 4, &[]),

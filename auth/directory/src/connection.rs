@@ -1,0 +1,161 @@
+//! One LDAP connection over TLS: binds, paged searches, and their entries.
+
+use crate::{Error, Secret};
+use ldap3::adapters::{Adapter, EntriesOnly, PagedResults};
+use ldap3::asn1::StructureTag;
+use ldap3::{Ldap, LdapError, LdapResult, Scope};
+use std::net::IpAddr;
+use std::time::Duration;
+use types::Sid;
+use types::limits::GROUPS_MAX;
+
+/// For one request, with all its pages.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Below the size limits that servers commonly have.
+const PAGE_ENTRIES: i32 = 100;
+const NO_SUCH_OBJECT: u32 = 32;
+const INVALID_CREDENTIALS: u32 = 49;
+/// busy and unavailable.
+const TRY_ELSEWHERE: [u32; 2] = [51, 52];
+
+/// Clones share the connection, which closes with the last of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    pub(crate) ldap: Ldap,
+    pub(crate) url: String,
+    pub(crate) host: String,
+    pub(crate) address: IpAddr,
+}
+
+/// A search result. ldap3's own parser panics on a malformed one.
+#[derive(Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) dn: String,
+    attributes: Vec<(String, Vec<Vec<u8>>)>,
+}
+
+impl Entry {
+    fn parse(tag: StructureTag) -> Option<Entry> {
+        let text = |tag: StructureTag| String::from_utf8(tag.expect_primitive()?).ok();
+        let pair = |tag: StructureTag| {
+            let mut parts = tag.expect_constructed()?.into_iter();
+            Some((text(parts.next()?)?, parts.next()?.expect_constructed()?))
+        };
+        let attribute = |tag| {
+            let (name, values) = pair(tag)?;
+            Some((name, values.into_iter().map(StructureTag::expect_primitive).collect::<Option<_>>()?))
+        };
+        let (dn, attributes) = pair(tag)?;
+        Some(Entry { dn, attributes: attributes.into_iter().map(attribute).collect::<Option<_>>()? })
+    }
+
+    fn values(&self, name: &str) -> &[Vec<u8>] {
+        let found = self.attributes.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
+        found.map_or(&[], |(_, values)| values)
+    }
+
+    pub(crate) fn texts(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.values(name).iter().filter_map(|value| str::from_utf8(value).ok())
+    }
+
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.texts(name).next()
+    }
+
+    pub(crate) fn number<N: std::str::FromStr>(&self, name: &str) -> Option<N> {
+        self.text(name)?.parse().ok()
+    }
+
+    /// A uid or gid that may be used.
+    pub(crate) fn id(&self, name: &str) -> Option<u32> {
+        self.number(name).filter(|id| crate::idmap::is_usable(*id))
+    }
+
+    pub(crate) fn sids(&self, name: &str) -> impl Iterator<Item = Sid> {
+        self.values(name).iter().filter_map(|value| Sid::read(&mut &value[..]))
+    }
+}
+
+/// The filter `(attribute=value)`, in which the value stays text.
+pub(crate) fn equals(attribute: &str, value: &str) -> String {
+    format!("({attribute}={})", ldap3::ldap_escape(value))
+}
+
+impl Connection {
+    /// Bounds the time of a request, and classifies its failure.
+    pub(crate) async fn request(
+        &self,
+        what: &str,
+        request: impl Future<Output = Result<LdapResult, LdapError>>,
+    ) -> Result<(), Error> {
+        let failed = |why: &dyn std::fmt::Display| format!("{}: cannot {what}: {why}", self.url);
+        let result = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+            Ok(result) => result.map_err(|error| Error::Unreachable(failed(&error)))?,
+            Err(_) => return Err(Error::Unreachable(failed(&"timed out"))),
+        };
+        let detail = || result.to_string().replace(char::is_control, "");
+        match result.rc {
+            0 => Ok(()),
+            INVALID_CREDENTIALS => {
+                let why = format!("wrong name or password, or the account is disabled ({})", detail());
+                Err(Error::Credentials(failed(&why)))
+            }
+            code if TRY_ELSEWHERE.contains(&code) => Err(Error::Unreachable(failed(&detail()))),
+            _ => Err(Error::Refused(failed(&detail()))),
+        }
+    }
+
+    pub(crate) async fn bind(&self, name: &str, Secret(password): &Secret) -> Result<(), Error> {
+        // A server would take it for an anonymous bind, and report success (RFC 4513, 5.1.2).
+        if name.is_empty() || password.is_empty() {
+            return Err(Error::Credentials("the name or the password is empty".to_owned()));
+        }
+        self.request(&format!("bind as {name}"), self.ldap.clone().simple_bind(name, password)).await
+    }
+
+    /// The entries below `base`. Referrals are not followed.
+    pub(crate) async fn search(
+        &self,
+        base: &str,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<Entry>, Error> {
+        self.find(base, Scope::Subtree, filter, attributes).await
+    }
+
+    /// The entry `dn`, if it exists.
+    pub(crate) async fn read(&self, dn: &str, attributes: &[&str]) -> Result<Option<Entry>, Error> {
+        Ok(self.find(dn, Scope::Base, "(objectClass=*)", attributes).await?.pop())
+    }
+
+    async fn find(
+        &self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<Entry>, Error> {
+        let attributes: Vec<String> = attributes.iter().map(|name| (*name).to_owned()).collect();
+        let mut entries = Vec::new();
+        let search = async {
+            let mut adapters: Vec<Box<dyn Adapter<'static, String, Vec<String>>>> =
+                vec![Box::new(EntriesOnly::new())];
+            if scope != Scope::Base {
+                adapters.push(Box::new(PagedResults::new(PAGE_ENTRIES)));
+            }
+            let mut ldap = self.ldap.clone();
+            let mut stream = ldap.streaming_search_with(adapters, base, scope, filter, attributes).await?;
+            while let Some(entry) = stream.next().await? {
+                let entry = Entry::parse(entry.0).filter(|_| entries.len() < GROUPS_MAX);
+                entries.push(entry.ok_or_else(|| std::io::Error::other("a malformed entry, or too many"))?);
+            }
+            let mut result = stream.finish().await;
+            if result.rc == NO_SUCH_OBJECT && scope == Scope::Base {
+                result.rc = 0;
+            }
+            Ok(result)
+        };
+        self.request(&format!("search {base:?}"), search).await?;
+        Ok(entries)
+    }
+}

@@ -1,0 +1,140 @@
+//! The request and reply of NetrLogonSamLogonEx for a network logon (MS-NRPC 3.5.4.5.1, 2.2.1.4.5, 2.2.1.4.13).
+
+use super::malformed;
+use dcerpc::ndr::{Reader, Writer};
+use identity::{NtlmResponse, Token};
+use std::io;
+use types::Sid;
+
+const NETWORK_TRANSITIVE_INFORMATION: u16 = 6;
+const VALIDATION_SAM_INFO_4: u16 = 6;
+/// Lets computers log on, as Kerberos does.
+const ALLOW_TRUST_ACCOUNTS: u32 = 0x820;
+const LOGON_GUEST: u32 = 1;
+
+/// The statuses that are a verdict on the user.
+const REFUSALS: [(u32, &str); 12] = [
+    (0xc000_000d, "the response is not valid"),
+    (0xc000_0064, "no such user"),
+    (0xc000_006a, "wrong password"),
+    (0xc000_006d, "wrong name or password"),
+    (0xc000_006e, "the account is restricted"),
+    (0xc000_006f, "outside the account's logon hours"),
+    (0xc000_0070, "the account may not log on at this computer"),
+    (0xc000_0071, "the password has expired"),
+    (0xc000_0072, "the account is disabled"),
+    (0xc000_0193, "the account has expired"),
+    (0xc000_0224, "the password must be changed"),
+    (0xc000_0234, "the account is locked out"),
+];
+/// ACCESS_DENIED and NO_LOGON_SERVERS: the channel or the server has failed.
+const FAILURES: [u32; 2] = [0xc000_0022, 0xc000_005e];
+
+/// What the domain controller says about a user whose response is right.
+pub(crate) struct Validation {
+    name: String,
+    user: Sid,
+    primary_group: Sid,
+    groups: Vec<Sid>,
+    pub(crate) session_key: [u8; 16],
+    is_guest: bool,
+}
+
+impl Validation {
+    pub(crate) fn token(&self) -> Token<'_> {
+        Token { name: &self.name, user: &self.user, primary_group: &self.primary_group, groups: &self.groups }
+    }
+}
+
+/// `None` if it is too large for one fragment.
+pub(super) fn request(host: &str, computer: &str, response: NtlmResponse<'_>) -> Option<Vec<u8>> {
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let (domain, user, workstation) = (utf16(response.domain), utf16(response.user), utf16(computer));
+    let counted = |out: &mut Writer, bytes: &[u8]| {
+        out.u16(bytes.len() as u16).u16(bytes.len() as u16).pointer();
+    };
+    let mut out = Writer::default();
+    out.pointer().string(&format!("\\\\{host}")).pointer().string(computer);
+    out.u16(NETWORK_TRANSITIVE_INFORMATION).u16(NETWORK_TRANSITIVE_INFORMATION).pointer();
+    counted(&mut out, &domain);
+    out.u32(ALLOW_TRUST_ACCOUNTS).u32(0).u32(0);
+    counted(&mut out, &user);
+    counted(&mut out, &workstation);
+    out.bytes(&response.challenge);
+    counted(&mut out, response.response);
+    // No LM response.
+    out.u32(0).null();
+    for (bytes, unit) in [(&domain[..], 2), (&user[..], 2), (&workstation[..], 2), (response.response, 1)] {
+        let count = (bytes.len() / unit) as u32;
+        out.u32(count).u32(0).u32(count).bytes(bytes);
+    }
+    Some(out.u16(VALIDATION_SAM_INFO_4).u32(0).finish())
+        .filter(|bytes| bytes.len() <= super::rpc::REQUEST_BYTES_MAX)
+}
+
+/// The validation, or why the user is refused.
+pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, String>> {
+    let status = u32::from_le_bytes(*stub.last_chunk().ok_or_else(malformed)?);
+    let mut reader = Reader::new(stub);
+    let (level, has_validation) = (reader.u16(), reader.pointer());
+    if FAILURES.contains(&status) {
+        return Err(io::Error::other(format!("status {status:#x}")));
+    }
+    if status != 0 || (level, has_validation) != (Some(VALIDATION_SAM_INFO_4), Some(true)) {
+        let why = REFUSALS.iter().find(|(known, _)| *known == status).map_or("refused", |(_, why)| why);
+        return Ok(Err(format!("{why} (status {status:#x} from the domain controller)")));
+    }
+    let validation = validation(&mut reader).ok_or_else(malformed)?;
+    Ok(if validation.is_guest {
+        Err("the domain controller admits the user only as a guest".to_owned())
+    } else {
+        Ok(validation)
+    })
+}
+
+/// The fixed parts of `count` counted strings: whether each has characters.
+fn string_headers(reader: &mut Reader<'_>, count: usize) -> Option<Vec<bool>> {
+    (0..count).map(|_| reader.u32().and_then(|_| reader.pointer())).collect()
+}
+
+fn strings(reader: &mut Reader<'_>, headers: &[bool]) -> Option<Vec<String>> {
+    headers.iter().map(|is_present| if *is_present { reader.string() } else { Some(String::new()) }).collect()
+}
+
+fn sid(reader: &mut Reader<'_>) -> Option<Sid> {
+    let parts = reader.u32().filter(|parts| *parts as usize <= Sid::PARTS_MAX)?;
+    Sid::read(&mut reader.bytes(8 + 4 * parts as usize)?)
+}
+
+/// The first numbers of a conformant array of pairs, whose second numbers are attributes.
+fn firsts(reader: &mut Reader<'_>, is_present: bool) -> Option<Vec<u32>> {
+    let count = if is_present { reader.u32()? } else { 0 };
+    (0..count).map(|_| reader.u32().zip(reader.u32()).map(|(first, _)| first)).collect()
+}
+
+fn validation(reader: &mut Reader<'_>) -> Option<Validation> {
+    // Six times.
+    reader.bytes(48)?;
+    let names = string_headers(reader, 6)?;
+    let (_counts, user, primary_group) = (reader.u32()?, reader.u32()?, reader.u32()?);
+    let (_group_count, has_groups, flags) = (reader.u32()?, reader.pointer()?, reader.u32()?);
+    let session_key = reader.bytes(16)?.try_into().ok()?;
+    let server_and_domain = string_headers(reader, 2)?;
+    reader.pointer().filter(|has_domain| *has_domain)?;
+    // From the LM key to the number of extra SIDs.
+    reader.bytes(44)?;
+    let has_extra_sids = reader.pointer()?;
+    string_headers(reader, 12)?;
+
+    let name = strings(reader, &names)?.swap_remove(0);
+    let rids = firsts(reader, has_groups)?;
+    strings(reader, &server_and_domain)?;
+    let domain = sid(reader)?;
+    let in_domain = |rid: u32| Sid::new(domain.authority, &[&domain.parts[..], &[rid]].concat());
+    let mut groups: Vec<Sid> = rids.into_iter().map(in_domain).collect();
+    for _ in firsts(reader, has_extra_sids)?.into_iter().filter(|pointer| *pointer != 0) {
+        groups.push(sid(reader)?);
+    }
+    let (user, primary_group) = (in_domain(user), in_domain(primary_group));
+    Some(Validation { name, user, primary_group, groups, session_key, is_guest: flags & LOGON_GUEST != 0 })
+}

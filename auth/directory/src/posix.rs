@@ -1,0 +1,101 @@
+//! Users and groups of an LDAP directory. RFC 2307 lists members by name and RFC 2307bis by distinguished name, which
+//! lets groups nest; one search finds both kinds.
+
+use crate::Error;
+use crate::connection::{Connection, Entry, equals};
+use identity::{DirectoryGroup, DirectoryUser, Key};
+use std::collections::{BTreeSet, HashSet};
+use types::limits::GROUPS_MAX;
+
+/// Members in one filter.
+const BATCH: usize = 100;
+const GROUP_CLASSES: &str =
+    "(|(objectClass=posixGroup)(objectClass=groupOfNames)(objectClass=groupOfUniqueNames))";
+
+/// The entry of a class with this name or id. A name that two entries have identifies nobody; two entries with one id
+/// are the same to the file system.
+async fn find(
+    connection: &Connection,
+    base: &str,
+    key: &Key,
+    class: &str,
+    attributes: &[&str],
+) -> Result<Option<Entry>, Error> {
+    let term = match key {
+        Key::Name(name) => equals(attributes[0], name),
+        Key::Id(id) => equals(attributes[1], &id.to_string()),
+        Key::Sid(_) => return Ok(None),
+    };
+    let entries = connection.search(base, &format!("(&(objectClass={class}){term})"), attributes).await?;
+    if entries.len() > 1 && matches!(key, Key::Name(_)) {
+        tracing::warn!(?key, "several {class} entries have this name; none is used");
+        return Ok(None);
+    }
+    Ok(entries.into_iter().min_by(|a, b| a.dn.cmp(&b.dn)))
+}
+
+pub(crate) async fn user(
+    connection: &Connection,
+    base: &str,
+    key: &Key,
+) -> Result<Option<DirectoryUser>, Error> {
+    let attributes = ["uid", "uidNumber", "gidNumber", "shadowExpire", "nsAccountLock"];
+    let Some(entry) = find(connection, base, key, "posixAccount", &attributes).await? else {
+        return Ok(None);
+    };
+    let (Some(name), Some(uid), Some(gid)) =
+        (entry.text("uid"), entry.id("uidNumber"), entry.number("gidNumber"))
+    else {
+        return Ok(None);
+    };
+    // Many sites make `users` (100) the primary group. Other groups of the system become `nogroup`.
+    let gid = if gid == 100 || crate::idmap::is_usable(gid) { gid } else { 65_534 };
+    let mut groups = groups_of(connection, base, &entry).await?;
+    groups.insert(gid);
+    let has_expired =
+        entry.number("shadowExpire").is_some_and(|day: i64| day > 0 && day <= crate::unix_now() / 86_400);
+    let is_locked = entry.text("nsAccountLock").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    Ok(Some(DirectoryUser {
+        name: name.to_owned(),
+        uid,
+        gid,
+        groups: groups.into_iter().collect(),
+        sid: None,
+        enabled: !has_expired && !is_locked,
+        dn: entry.dn,
+    }))
+}
+
+/// Walks upwards from the user, so that a group's size does not matter. A group without an id still passes on its members.
+async fn groups_of(connection: &Connection, base: &str, user: &Entry) -> Result<BTreeSet<u32>, Error> {
+    let listing = |dn: &str| equals("member", dn) + &equals("uniqueMember", dn);
+    let mut members: Vec<String> = user.texts("uid").map(|name| equals("memberUid", name)).collect();
+    members.push(listing(&user.dn));
+    let (mut seen, mut gids) = (HashSet::new(), BTreeSet::new());
+    while !members.is_empty() {
+        let batch = members.split_off(members.len().saturating_sub(BATCH)).concat();
+        for group in connection.search(base, &format!("(&{GROUP_CLASSES}(|{batch}))"), &["gidNumber"]).await?
+        {
+            gids.extend(group.id("gidNumber"));
+            if seen.insert(group.dn.clone()) {
+                members.push(listing(&group.dn));
+            }
+        }
+        if seen.len() >= GROUPS_MAX {
+            return Err(Error::Refused(format!("{:?} is in {GROUPS_MAX} groups or more", user.dn)));
+        }
+    }
+    Ok(gids)
+}
+
+pub(crate) async fn group(
+    connection: &Connection,
+    base: &str,
+    key: &Key,
+) -> Result<Option<DirectoryGroup>, Error> {
+    let entry = find(connection, base, key, "posixGroup", &["cn", "gidNumber"]).await?;
+    let group = |entry: Entry| {
+        Some(DirectoryGroup { name: entry.text("cn")?.to_owned(), gid: entry.id("gidNumber")?, sid: None })
+    };
+    Ok(entry.and_then(group))
+}

@@ -1,0 +1,418 @@
+//! A joined directory in force: lookups through the cache, fail-over, and the state of the servers.
+//!
+//! While no server answers, lookups do not wait for the network. Only [`Service::probe`] ends that state.
+
+use crate::active_directory::ActiveDirectory;
+use crate::cache::{Cache, Record};
+use crate::connection::Connection;
+use crate::idmap::{self, IdMap};
+use crate::netlogon::Netlogon;
+use crate::servers::Servers;
+use crate::{Account, Error, Membership, Secret, posix};
+use identity::{
+    Answer, DirectoryGroup, DirectorySource, DirectoryUser, Domain, Key, LogonError, Lookup, MachineAccount,
+    NtlmLogon, NtlmResponse, Token, Unavailable,
+};
+use parking_lot::Mutex;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use telemetry::Counter;
+use time::macros::format_description;
+
+/// A lookup that has an old answer waits this long for a new one.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lookups in progress at most. Those of one key share a lane, so only the first asks the directory.
+const LANES: usize = 16;
+const NAME_BYTES_MAX: usize = 256;
+
+static HITS: Counter = Counter::new("directory.cache_hits");
+static QUERIES: Counter = Counter::new("directory.queries");
+static STALE: Counter = Counter::new("directory.stale_answers");
+static FAILURES: Counter = Counter::new("directory.failures");
+
+/// The state of the connection to the directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Health {
+    /// The URL of the server that is or was in use.
+    pub server: Option<String>,
+    /// Why no server can be used.
+    pub outage: Option<String>,
+    /// How far the domain controller's clock is ahead of this machine's.
+    pub clock_skew_seconds: Option<i64>,
+}
+
+/// The result of testing one server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServerCheck {
+    /// Its URL.
+    pub server: String,
+    /// Why it cannot be used.
+    pub error: Option<String>,
+}
+
+/// A joined directory. Clones share everything.
+#[derive(Clone)]
+pub struct Service(Arc<Shared>);
+
+struct Shared {
+    /// Only the machine account's passwords change.
+    membership: Mutex<(Arc<Membership>, Option<Arc<MachineAccount>>)>,
+    domain: Arc<Domain>,
+    base: String,
+    fresh_for: Duration,
+    servers: Servers,
+    active_directory: Option<ActiveDirectory>,
+    netlogon: Netlogon,
+    /// The connection in use, and how many there were before it.
+    connection: tokio::sync::Mutex<(Option<Connection>, u64)>,
+    health: Mutex<Health>,
+    users: Cache<DirectoryUser>,
+    groups: Cache<DirectoryGroup>,
+    lanes: [Arc<tokio::sync::Mutex<()>>; LANES],
+    hasher: RandomState,
+}
+
+impl std::fmt::Debug for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Service").field(&self.0.domain.name).finish()
+    }
+}
+
+/// How a kind of record is cached and fetched.
+trait Kind: Record + Sized {
+    fn cache(shared: &Shared) -> &Cache<Self>;
+    fn fetch<'a>(
+        shared: &'a Shared,
+        connection: Connection,
+        key: &'a Key,
+    ) -> Answer<'a, Result<Option<Self>, Error>>;
+}
+
+impl Kind for DirectoryUser {
+    fn cache(shared: &Shared) -> &Cache<Self> {
+        &shared.users
+    }
+
+    fn fetch<'a>(
+        shared: &'a Shared,
+        connection: Connection,
+        key: &'a Key,
+    ) -> Answer<'a, Result<Option<Self>, Error>> {
+        Box::pin(async move {
+            match &shared.active_directory {
+                Some(domain) => domain.user(&connection, key).await,
+                None => posix::user(&connection, &shared.base, key).await,
+            }
+        })
+    }
+}
+
+impl Kind for DirectoryGroup {
+    fn cache(shared: &Shared) -> &Cache<Self> {
+        &shared.groups
+    }
+
+    fn fetch<'a>(
+        shared: &'a Shared,
+        connection: Connection,
+        key: &'a Key,
+    ) -> Answer<'a, Result<Option<Self>, Error>> {
+        Box::pin(async move {
+            match &shared.active_directory {
+                Some(domain) => domain.group(&connection, key).await,
+                None => posix::group(&connection, &shared.base, key).await,
+            }
+        })
+    }
+}
+
+fn unavailable(error: Error) -> Unavailable {
+    Unavailable(error.to_string())
+}
+
+impl Shared {
+    fn membership(&self) -> Arc<Membership> {
+        self.membership.lock().0.clone()
+    }
+
+    fn refuse_during_outage(&self) -> Result<(), Error> {
+        self.health.lock().outage.clone().map_or(Ok(()), |why| Err(Error::Unreachable(why)))
+    }
+
+    /// The connection and its number. It is a new one if the current one has the number `broken`.
+    async fn connection(&self, broken: Option<u64>, is_probe: bool) -> Result<(Connection, u64), Error> {
+        let mut current = self.connection.lock().await;
+        let failed = if broken == Some(current.1) { current.0.take() } else { None };
+        if let Some(connection) = &current.0 {
+            return Ok((connection.clone(), current.1));
+        }
+        // The lookups that queued behind a failed attempt do not each make their own.
+        if !is_probe {
+            self.refuse_during_outage()?;
+        }
+        let failed = failed.map(|connection| connection.url);
+        let connected = self.servers.connect(&self.membership().account, failed.as_deref()).await;
+        let connection =
+            connected.inspect_err(|error| self.health.lock().outage = Some(error.to_string()))?;
+        self.health.lock().server = Some(connection.url.clone());
+        *current = (Some(connection.clone()), current.1 + 1);
+        Ok((connection, current.1))
+    }
+
+    /// Runs a request, and once more on a new connection if the server fails.
+    async fn ask<T, F>(&self, is_probe: bool, request: impl Fn(Connection) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        if !is_probe {
+            self.refuse_during_outage()?;
+        }
+        let (connection, number) = self.connection(None, is_probe).await?;
+        match request(connection).await {
+            Err(Error::Unreachable(_)) => {}
+            // A server that has dropped the bind refuses everything.
+            Err(_) if is_probe => {}
+            result => return result,
+        }
+        request(self.connection(Some(number), is_probe).await?.0).await
+    }
+
+    async fn refresh<T: Kind>(&self, key: Key) -> Lookup<T> {
+        QUERIES.add(1);
+        let asked = Instant::now();
+        let fetched = self.ask(false, |connection| T::fetch(self, connection, &key)).await;
+        let record = fetched.map_err(|error| {
+            FAILURES.add(1);
+            tracing::warn!(?key, "a lookup in {} failed: {error}", self.domain.name);
+            unavailable(error)
+        })?;
+        let record = record.map(Arc::new);
+        T::cache(self).put(key, asked, record.clone());
+        Ok(record)
+    }
+
+    fn may_have(&self, key: &Key) -> bool {
+        let is_valid = match key {
+            Key::Name(name) => (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control),
+            Key::Id(id) => idmap::is_usable(*id),
+            Key::Sid(sid) => self.domain.rid(sid).is_some(),
+        };
+        is_valid && self.active_directory.as_ref().is_none_or(|domain| domain.may_have(key))
+    }
+
+    /// Reads the search base, and the server's clock if it tells it.
+    async fn check(&self, connection: Connection) -> Result<Option<i64>, Error> {
+        if connection.read(&self.base, &["objectClass"]).await?.is_none() {
+            let why = format!(
+                "{}: the search base {:?} does not exist or may not be read",
+                connection.url, self.base
+            );
+            return Err(Error::Refused(why));
+        }
+        let root = connection.read("", &["currentTime"]).await?.unwrap_or_default();
+        let format = format_description!("[year][month][day][hour][minute][second]");
+        let time = root
+            .text("currentTime")
+            .and_then(|text| time::PrimitiveDateTime::parse(text.get(..14)?, format).ok());
+        Ok(time.map(|time| time.assume_utc().unix_timestamp() - crate::unix_now()))
+    }
+}
+
+impl Service {
+    /// Does not connect yet.
+    pub fn new(membership: Membership, random: Arc<dyn env::Random>) -> Result<Service, Error> {
+        let (domain, base) = (Arc::new(membership.domain()), membership.site.base.clone());
+        let active_directory = domain.sid.clone().map(|sid| ActiveDirectory {
+            domain: domain.clone(),
+            ids: IdMap::new(membership.mapping, &sid),
+            base: base.clone(),
+            sid,
+        });
+        let account = membership.machine_account().map(Arc::new);
+        Ok(Service(Arc::new(Shared {
+            servers: Servers::new(&membership.site, active_directory.is_some())?,
+            fresh_for: Duration::from_secs(membership.cache_seconds.into()),
+            membership: Mutex::new((Arc::new(membership), account)),
+            domain,
+            base,
+            active_directory,
+            netlogon: Netlogon::new(random),
+            connection: tokio::sync::Mutex::default(),
+            health: Mutex::default(),
+            users: Cache::new(),
+            groups: Cache::new(),
+            lanes: Default::default(),
+            hasher: RandomState::new(),
+        })))
+    }
+
+    /// Takes on new passwords of the machine account and keeps the cache. False if anything else differs.
+    #[must_use]
+    pub fn update(&self, new: &Membership) -> bool {
+        let mut current = self.0.membership.lock();
+        let old = &current.0;
+        let name = |membership: &Membership| membership.machine().map(|machine| machine.name.clone());
+        if **old == *new {
+            return true;
+        }
+        if new.machine().is_none()
+            || (&old.site, old.mapping, old.cache_seconds) != (&new.site, new.mapping, new.cache_seconds)
+            || (old.domain(), name(old)) != (new.domain(), name(new))
+        {
+            return false;
+        }
+        *current = (Arc::new(new.clone()), new.machine_account().map(Arc::new));
+        true
+    }
+
+    /// The state after the last lookup or probe.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.0.health.lock().clone()
+    }
+
+    /// Finds out whether a server answers. The owner of the service calls this every few seconds.
+    pub async fn probe(&self) -> Result<(), Error> {
+        let checked = self.0.ask(true, |connection| self.0.check(connection)).await;
+        let mut health = self.0.health.lock();
+        health.outage = checked.as_ref().err().map(Error::to_string);
+        health.clock_skew_seconds = checked?;
+        Ok(())
+    }
+
+    /// Connects and binds to each server anew. With Active Directory this also sets up a secure channel.
+    pub async fn test(&self) -> Result<Vec<ServerCheck>, Error> {
+        let mut checks = Vec::new();
+        for server in self.0.servers.list().await? {
+            let (shared, membership, url) = (self.0.clone(), self.0.membership(), server.url());
+            let check = async move {
+                let connection = shared.servers.open(&server).await?;
+                shared.servers.bind(&connection, &membership.account).await?;
+                shared.check(connection.clone()).await?;
+                match membership.machine() {
+                    Some(machine) => shared.netlogon.test(&connection, machine).await,
+                    None => Ok(()),
+                }
+            };
+            checks.push((url, tokio::spawn(check)));
+        }
+        let mut results = Vec::new();
+        for (server, check) in checks {
+            let checked =
+                check.await.unwrap_or_else(|_| Err(Error::Unreachable("its reply is malformed".to_owned())));
+            results.push(ServerCheck { server, error: checked.err().map(|error| error.to_string()) });
+        }
+        Ok(results)
+    }
+
+    /// The second step of a rotation: see [`Machine::begin_rotation`](crate::Machine::begin_rotation).
+    pub async fn send_password(&self, machine: &crate::Machine) -> Result<(u32, Secret), Error> {
+        crate::machine::send_password(&self.0.servers, &self.0.membership().site, machine).await
+    }
+
+    /// Has the directory check a user's password.
+    pub async fn check_password(&self, user: &DirectoryUser, password: Secret) -> Result<(), LogonError> {
+        self.0.refuse_during_outage().map_err(unavailable)?;
+        match self.0.servers.connect(&Account::Reader { dn: user.dn.clone(), password }, None).await {
+            Ok(_) => Ok(()),
+            Err(Error::Credentials(why)) => Err(LogonError::Refused(why)),
+            Err(error) => Err(unavailable(error).into()),
+        }
+    }
+
+    /// What the cache has about a user, however old.
+    #[must_use]
+    pub fn cached_user(&self, key: &Key) -> Option<Arc<DirectoryUser>> {
+        self.0.users.get(key)?.record
+    }
+
+    async fn lookup<T: Kind>(&self, key: Key) -> Lookup<T> {
+        if !self.0.may_have(&key) {
+            return Ok(None);
+        }
+        let cached = T::cache(&self.0).get(&key);
+        if let Some(cached) = cached.as_ref().filter(|cached| cached.age < self.0.fresh_for) {
+            HITS.add(1);
+            return Ok(cached.record.clone());
+        }
+        let refreshed = async {
+            self.0.refuse_during_outage().map_err(unavailable)?;
+            let lane = self.0.lanes[self.0.hasher.hash_one(&key) as usize % LANES].clone().lock_owned().await;
+            if let Some(cached) = T::cache(&self.0).get(&key).filter(|cached| cached.age < self.0.fresh_for) {
+                return Ok(cached.record);
+            }
+            // In a task of its own it finishes when the caller stops waiting, and a panic of ldap3 stays there.
+            let shared = self.0.clone();
+            let refresh = tokio::spawn(async move {
+                let _lane = lane;
+                shared.refresh::<T>(key).await
+            });
+            refresh.await.map_err(|_| Unavailable("a server's reply is malformed".to_owned()))?
+        };
+        let Some(cached) = cached else { return refreshed.await };
+        match tokio::time::timeout(REFRESH_TIMEOUT, refreshed).await {
+            Ok(Ok(record)) => Ok(record),
+            _ => {
+                STALE.add(1);
+                Ok(cached.record)
+            }
+        }
+    }
+
+    async fn user_of(&self, token: Token<'_>) -> Lookup<DirectoryUser> {
+        let Some(domain) = &self.0.active_directory else { return Ok(None) };
+        let user = match self.lookup::<DirectoryUser>(Key::Sid(token.user.clone())).await {
+            Ok(Some(user)) if user.groups.is_empty() => user,
+            Err(error) => return Ok(Some(Arc::new(domain.computed_user(token).ok_or(error)?))),
+            found => return found,
+        };
+        let gids = |connection| async move { domain.gids(&connection, token.groups).await };
+        let mut groups = self.0.ask(false, gids).await.map_err(unavailable)?;
+        groups.insert(user.gid);
+        Ok(Some(Arc::new(DirectoryUser { groups: groups.into_iter().collect(), ..(*user).clone() })))
+    }
+
+    async fn pass_through(&self, response: NtlmResponse<'_>) -> Result<NtlmLogon, LogonError> {
+        let (membership, refused) = (self.0.membership(), |why: &str| LogonError::Refused(why.to_owned()));
+        let machine =
+            membership.machine().ok_or_else(|| refused("an LDAP directory cannot check NTLM logons"))?;
+        let logon = |connection| async move { self.0.netlogon.logon(&connection, machine, response).await };
+        let validation = match self.0.ask(false, logon).await {
+            Ok(validation) => validation,
+            Err(Error::Credentials(why)) => return Err(LogonError::Refused(why)),
+            Err(error) => return Err(unavailable(error).into()),
+        };
+        match self.user_of(validation.token()).await? {
+            Some(user) if user.enabled => Ok((user, validation.session_key)),
+            Some(_) => Err(refused("the account is disabled or has expired")),
+            None => Err(refused("the user has no usable uid and gid, or is of another domain")),
+        }
+    }
+}
+
+impl DirectorySource for Service {
+    fn domain(&self) -> Arc<Domain> {
+        self.0.domain.clone()
+    }
+
+    fn machine_account(&self) -> Option<Arc<MachineAccount>> {
+        self.0.membership.lock().1.clone()
+    }
+
+    fn user(&self, key: Key) -> Answer<'_, Lookup<DirectoryUser>> {
+        Box::pin(self.lookup(key))
+    }
+
+    fn group(&self, key: Key) -> Answer<'_, Lookup<DirectoryGroup>> {
+        Box::pin(self.lookup(key))
+    }
+
+    fn user_from_token<'a>(&'a self, token: Token<'a>) -> Answer<'a, Lookup<DirectoryUser>> {
+        Box::pin(self.user_of(token))
+    }
+
+    fn check_ntlm<'a>(&'a self, response: NtlmResponse<'a>) -> Answer<'a, Result<NtlmLogon, LogonError>> {
+        Box::pin(self.pass_through(response))
+    }
+}
