@@ -23,6 +23,7 @@ mod inodes;
 mod keys;
 mod part;
 mod paths;
+mod quotas;
 mod records;
 mod removal;
 mod shards;

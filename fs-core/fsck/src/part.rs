@@ -113,6 +113,8 @@ pub(crate) struct Part {
     /// What its account says, and what there is.
     pub(crate) account: Option<Account>,
     pub(crate) counted: Account,
+    /// Its usage for quotas has been checked.
+    pub(crate) has_quota_usage: bool,
     /// In order.
     pub(crate) inodes: Vec<Seen>,
     pub(crate) uses: HashMap<(StripeId, u32), Uses>,
@@ -125,7 +127,18 @@ impl Part {
     pub(crate) fn new(slot: Slot, fs: FsId) -> Part {
         let (inodes, uses, sums) = (Vec::new(), HashMap::new(), BTreeMap::new());
         let (account, counted, extents_end) = (None, Account::default(), (u64::MAX, 0));
-        Part { slot, fs, counters: None, account, counted, inodes, uses, sums, extents_end }
+        Part {
+            slot,
+            fs,
+            counters: None,
+            account,
+            counted,
+            has_quota_usage: false,
+            inodes,
+            uses,
+            sums,
+            extents_end,
+        }
     }
 
     pub(crate) fn file(&self, ino: InodeId) -> FileId {

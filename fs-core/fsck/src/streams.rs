@@ -9,7 +9,7 @@ use types::{InodeId, Name};
 
 #[derive(Deserialize)]
 pub(crate) struct Stream {
-    ino: u64,
+    pub(crate) ino: u64,
 }
 
 impl Record for Stream {}

@@ -152,6 +152,9 @@ impl Walk<'_> {
         if (key.slot, key.fs) != (self.part.slot, self.part.fs) {
             self.begin_part(key.slot, key.fs);
         }
+        if self.of_quotas(raw, key, value)? {
+            return Ok(());
+        }
         let of_cluster = matches!(
             key.kind,
             keys::SCRUB

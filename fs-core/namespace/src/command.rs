@@ -121,6 +121,8 @@ pub enum Action {
     Create(Create),
     /// Changes how filesystems are compressed and encrypted.
     Encoding(crate::encoding::EncodingAction),
+    /// Sets or removes a quota, or keeps its usage.
+    Quota(crate::quotas::QuotaAction),
     /// Gives an inode another name.
     Link {
         /// The inode.
@@ -461,6 +463,7 @@ impl Action {
             Action::Rename { .. }
             | Action::Retain { .. }
             | Action::Guard { .. }
+            | Action::Quota(_)
             | Action::Relocate { .. }
             | Action::RenameStream { .. }
             | Action::Restripe { .. }

@@ -227,6 +227,7 @@ impl Inode {
 /// Changes records of one filesystem on somebody's behalf.
 pub(crate) struct Work<'a> {
     pub(crate) map: &'a mut dyn OrderedMapMut,
+    pub(crate) meter: &'a crate::quotas::Meter,
     pub(crate) fs: FsId,
     pub(crate) now: Time,
     pub(crate) cred: Cred,

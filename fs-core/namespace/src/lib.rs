@@ -21,6 +21,7 @@ mod machine;
 mod outcome;
 mod permissions;
 pub mod queries;
+pub mod quotas;
 pub mod records;
 pub mod snapshots;
 mod split;

@@ -11,6 +11,7 @@ use crate::inodes::{Step, Stop, Work};
 use crate::keys;
 use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
+use crate::quotas::{self, Meter, Metering, Note};
 use crate::records::{Record, Replay};
 use crate::snapshots::{self, Preserver, Preserving};
 use crate::split::Place;
@@ -53,6 +54,7 @@ impl Command {
             Action::Encoding(_) => Slot(0),
             Action::SplitDirectory { dir } => dir.slot(),
             Action::CloneRange { to, .. } => to.slot(),
+            Action::Quota(action) => action.home(),
             Action::SetAttr { ino, .. }
             | Action::SetXattr { ino, .. }
             | Action::SetSystem { ino, .. }
@@ -99,6 +101,7 @@ impl Command {
                 matches!(create.node, crate::NodeSpec::Directory | crate::NodeSpec::DirectoryAmong(_))
             }
             Action::Link { ino, .. } => away(*ino),
+            Action::Quota(action) => action.crosses(),
             Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
             Action::Rename { to_dir, seen, .. } => away(self.places[1].of(*to_dir)) || seen.is_some_and(away),
             Action::Clone(action) => matches!(action, CloneAction::Create { .. }),
@@ -125,6 +128,8 @@ pub struct Applied {
     pub outcome: Outcome,
     /// The slots whose accounts it changed; none where the answer is that of an earlier try.
     pub accounts: Vec<Slot>,
+    /// What it changed about quotas; nothing where the answer is that of an earlier try.
+    pub notes: Vec<Note>,
 }
 
 /// Reads what the machine answered.
@@ -132,8 +137,8 @@ pub struct Applied {
 /// # Errors
 /// [`MapError`] when it is no answer: the machine that made it is of another version.
 pub fn applied(encoded: &[u8]) -> Result<Applied, MapError> {
-    let (outcome, accounts) = stored::decode_outcome(encoded).map_err(MapError::Broken)?;
-    Ok(Applied { outcome, accounts })
+    let (outcome, accounts, notes) = stored::decode_outcome(encoded).map_err(MapError::Broken)?;
+    Ok(Applied { outcome, accounts, notes })
 }
 
 /// The outcome in what the machine answered.
@@ -157,7 +162,9 @@ impl Machine for Namespace {
     }
 
     fn is_counted(&self, key: &[u8]) -> bool {
-        !snapshots::keys::is_of_copy(key) && !clones::keys::is_whiteout(key)
+        !snapshots::keys::is_of_copy(key)
+            && !clones::keys::is_whiteout(key)
+            && !quotas::keys::is_of_quotas(key)
     }
 
     fn apply(&self, map: &mut dyn OrderedMapMut, command: &Bytes) -> Result<Bytes, MapError> {
@@ -185,8 +192,12 @@ impl Machine for Namespace {
         let inheritance = &Inheritance::new(home, !matches!(action, Action::EmptySlot { .. }));
         let mut layer = Layer { map: &mut overlay, inheritance };
         let mut preserving = Preserving { map: &mut layer, preserver };
+        // The usage of a filesystem that is being removed goes with it.
+        let meter = &Meter::new(fs, home, matches!(action, Action::EmptySlot { .. }));
+        let mut metering = Metering { map: &mut preserving, meter };
         let mut work = Work {
-            map: &mut preserving,
+            map: &mut metering,
+            meter,
             fs,
             now,
             cred,
@@ -202,6 +213,7 @@ impl Machine for Namespace {
             Err(Stop::Map(error)) => return Err(error),
         };
         let accounts = work.keep_accounts()?;
+        let notes = meter.finish(&mut work)?;
         for append in appends {
             remember_append(&mut overlay, &keys::replay(fs, home, &append.request), append)?;
         }
@@ -216,7 +228,7 @@ impl Machine for Namespace {
                 None => map.delete(key),
             }
         }
-        Ok(with_accounts(&reply, &accounts))
+        Ok(with_accounts(&reply, &accounts, &notes))
     }
 }
 
@@ -324,6 +336,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::Clone(action) => clones::run(work, action),
         Action::Snapshot(action) => snapshots::run(work, action),
         Action::Create(args) => create::create(work, places[0], args),
+        Action::Quota(action) => quotas::run(work, action),
         Action::Link { ino, dir, name } => link::link(work, places[0], ino, dir, name),
         Action::Remove { dir, name, directory, seen, keep } => {
             remove::remove(work, places[0], dir, &name, directory, seen, keep)

@@ -13,6 +13,7 @@ pub(crate) use permissions::{decode_acl, encode_acl};
 
 use crate::command::{Action, Append, Command};
 use crate::outcome::Outcome;
+use crate::quotas::Note;
 use crate::split::Place;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -84,24 +85,28 @@ pub(crate) fn encode_outcome(outcome: &Outcome) -> Bytes {
     out.into()
 }
 
-/// An encoded outcome, followed by the slots whose usage counters changed.
-pub(crate) fn with_accounts(outcome: &Bytes, accounts: &[Slot]) -> Bytes {
-    if accounts.is_empty() {
+/// An encoded outcome, followed by the slots whose usage counters changed, and by the notes about quotas.
+pub(crate) fn with_accounts(outcome: &Bytes, accounts: &[Slot], notes: &[Note]) -> Bytes {
+    if accounts.is_empty() && notes.is_empty() {
         return outcome.clone();
     }
     let mut out = outcome.to_vec();
     write_list(accounts, &mut out);
+    if !notes.is_empty() {
+        write_list(notes, &mut out);
+    }
     out.into()
 }
 
-pub(crate) fn decode_outcome(bytes: &[u8]) -> Decoded<(Outcome, Vec<Slot>)> {
+pub(crate) fn decode_outcome(bytes: &[u8]) -> Decoded<(Outcome, Vec<Slot>, Vec<Note>)> {
     let is_extended = bytes.first() > Some(&OUTCOME_VERSION);
     versioned("reply", if is_extended { EXTENDED_OUTCOME_VERSION } else { OUTCOME_VERSION }, bytes, |input| {
         let mut outcome = Stored::read(input)?;
         if is_extended {
             permissions::read_attr_tail(&mut outcome, input)?;
         }
-        Ok((outcome, if input.is_empty() { Vec::new() } else { Stored::read(input)? }))
+        let accounts = if input.is_empty() { Vec::new() } else { Stored::read(input)? };
+        Ok((outcome, accounts, if input.is_empty() { Vec::new() } else { Stored::read(input)? }))
     })
 }
 

@@ -18,6 +18,7 @@ impl Action {
         match self {
             Action::Clone(_) => VERSION_3,
             Action::Snapshot(_) => VERSION_2,
+            Action::Quota(_) => VERSION_3,
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {
                 VERSION_2
             }

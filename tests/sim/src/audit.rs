@@ -145,6 +145,10 @@ impl Audit {
         let stripe = || file().map(|file| (fs, StripeId(file.ino.0)));
         let rest = || body.get(6..);
         let is = *key.get(keys::PREFIX_BYTES - 1)?;
+        // `fsck` checks these.
+        if namespace::quotas::keys::is_of_quotas(key) {
+            return Some(());
+        }
         if self.going.filesystems.contains(&fs)
             && !matches!(is, kind::COUNTERS | kind::ACCOUNT | kind::GARBAGE)
         {

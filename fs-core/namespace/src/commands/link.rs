@@ -34,6 +34,7 @@ pub(crate) fn link(
     }
     permissions::refuse_flags(&inode, Flags::PROTECTING)?;
     work.enter(&mut inode, dir_ino);
+    work.join_project(ino, &mut inode, dir.extension.project)?;
     inode.links += 1;
     inode.touch(work.now);
     let change = work.add_entry(holder, &mut dir, Entry { name, ino, kind: inode.kind })?;

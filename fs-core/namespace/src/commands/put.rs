@@ -35,6 +35,7 @@ pub(crate) fn put(work: &mut Work<'_>, places: [Place; 2], put: Put) -> Step<Rep
     work.add_entry(holder, &mut dir, entry)?;
     work.put_holder(holder, &dir);
     work.enter(&mut inode, put.dir);
+    work.join_project(ino, &mut inode, dir.extension.project)?;
     inode.modify(work.now);
     inode.mark_content();
     inode.as_file_mut()?.retention = put.retention;

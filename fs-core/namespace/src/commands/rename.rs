@@ -255,6 +255,10 @@ fn replace(
     let (to_ino, to) = dirs.to();
     let entry = Entry { name: args.to_name.clone(), ..source.entry.clone() };
     work.add_entry(to_ino, to, entry)?;
+    // A version of an object stays in its bucket's project when it moves to the system directory.
+    if args.exists != Exists::Restore || to.extension.project != 0 {
+        work.join_project(source.entry.ino, &mut source.inode, to.extension.project)?;
+    }
     settle(work, &mut source, dirs.from_ino, to_ino)?;
     Ok(removed)
 }
@@ -266,6 +270,8 @@ fn exchange(work: &mut Work<'_>, dirs: &mut Dirs, mut source: Side, mut target: 
     work.add_entry(to_ino, to, Entry { name: target.entry.name.clone(), ..source.entry.clone() })?;
     let back = Entry { name: source.entry.name.clone(), ..target.entry.clone() };
     work.add_entry(dirs.from_ino, &mut dirs.from, back)?;
+    work.join_project(source.entry.ino, &mut source.inode, dirs.to().1.extension.project)?;
+    work.join_project(target.entry.ino, &mut target.inode, dirs.from.extension.project)?;
     settle(work, &mut source, dirs.from_ino, to_ino)?;
     settle(work, &mut target, to_ino, dirs.from_ino)
 }

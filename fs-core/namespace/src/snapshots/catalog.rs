@@ -168,6 +168,9 @@ pub(super) fn thaw(work: &mut Work<'_>, number: u32, complete: bool) -> Step<Rep
     if load(work)?.state.restore != Some(Restore { number, decided: complete }) {
         return Err(FsError::NotFound.into());
     }
+    if complete {
+        crate::quotas::after_restore(work)?;
+    }
     publish(work, None)
 }
 

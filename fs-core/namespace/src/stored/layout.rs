@@ -83,6 +83,7 @@ macro_rules! enums {
 
 mod clones;
 mod encoding;
+mod quotas;
 mod snapshots;
 
 numbers!(Slot(u16), InodeId(u64), FsId(u32), GroupId(u16), StripeId(u64), Mode(u16));
@@ -165,6 +166,7 @@ enums! {
         128 => Clone(value: crate::clones::CloneAction),
         96 => Snapshot(value: crate::snapshots::SnapshotAction),
         4 => Create(value: Create),
+        120 => Quota(value: crate::quotas::QuotaAction),
         5 => Link { ino: InodeId, dir: InodeId, name: Name },
         6 => Remove { dir: InodeId, name: Name, directory: bool, seen: InodeId, keep: bool },
         7 => Rename {

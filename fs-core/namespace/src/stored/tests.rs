@@ -27,6 +27,8 @@ fn frozen<T: Stored + std::fmt::Debug>(value: T, expected: &str) {
     assert!(input.is_empty() && T::read(&mut &bytes[..bytes.len() - 1]).is_err());
 }
 
+mod quotas;
+
 #[test]
 fn actions_are_frozen() {
     frozen(
@@ -512,9 +514,9 @@ fn whole_commands_and_replies_are_frozen() {
         assert_eq!(format!("{:?}", decode_command(&bytes).unwrap()), format!("{command:?}"));
     }
     assert_eq!(hex(&encode_outcome(&Err(Failure::Moved))), "010101");
-    let reply = with_accounts(&encode_outcome(&Ok(Reply::Done)), &[Slot(5)]);
+    let reply = with_accounts(&encode_outcome(&Ok(Reply::Done)), &[Slot(5)], &[]);
     assert_eq!(hex(&reply), "0100000105");
-    assert_eq!(decode_outcome(&reply), Ok((Ok(Reply::Done), vec![Slot(5)])));
+    assert_eq!(decode_outcome(&reply), Ok((Ok(Reply::Done), vec![Slot(5)], Vec::new())));
 }
 
 #[test]
