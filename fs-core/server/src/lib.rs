@@ -31,6 +31,7 @@ mod notify;
 mod ops;
 mod parts;
 mod propose;
+mod quotas;
 mod read_cache;
 mod recall;
 mod removals;
@@ -53,6 +54,7 @@ pub use parts::{
     ListFrom, ListedStripe, PlacedStripe, Purpose, Room, Shards, ShardsView, StripeError, StripePage,
     Stripes, Usage, Verified,
 };
+pub use quotas::{QuotaAmount, QuotaInfo, QuotaLimit, QuotaLimits, QuotaList, QuotaTarget, TENANT_QUOTAS};
 pub use read_cache::ReadCacheUse;
 pub use recall::coherent::Coherent;
 pub use recall::coherent::mount_list::MountClient;
@@ -158,6 +160,7 @@ struct Inner<S, D> {
     folded_names: NameLocks,
     locks: LockTable,
     watches: watch::Watches,
+    quotas: Arc<quotas::Quotas>,
     removals: Arc<Removals>,
     snapshots: Arc<snapshots::Snapshots>,
     stripe_ids: StripeIds,
@@ -233,6 +236,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         random.fill(&mut fold_key);
         let read_cache = ReadCache::new(options.read_cache_bytes);
         let inner = Inner {
+            quotas: quotas::Quotas::new(clock.monotonic()),
             shards,
             stripes,
             options,
@@ -274,6 +278,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         // Load the usage counters now, so that inline and preallocated bytes count from the first write.
         frontend.with_ledger(|_| ()).await?;
         frontend.load_snapshots().await?;
+        frontend.load_quotas().await?;
         maintenance::start(&frontend, receiver, ended).await?;
         Ok(frontend)
     }
@@ -303,7 +308,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         let action = namespace::Action::MakeFilesystem { name: name.to_owned(), hash_key };
         match self.propose_as(owner, types::FsId(0), action).await? {
-            namespace::Reply::Filesystem(fs) => Ok(fs),
+            namespace::Reply::Filesystem(fs) => {
+                // The background task does this too, and repeats it if it fails.
+                let _ = Box::pin(self.meter_tenants()).await;
+                Ok(fs)
+            }
             reply => Err(propose::unexpected(&reply)),
         }
     }

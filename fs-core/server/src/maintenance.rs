@@ -85,6 +85,7 @@ async fn upkeep<S: Shards, D: Stripes>(
         tokio::spawn(encrypt::run(weak.clone(), more));
     }
     tokio::spawn(usage_audit::run(weak.clone()));
+    tokio::spawn(crate::quotas::run(weak.clone()));
     tokio::spawn(filesystem_removal::run(weak.clone()));
     tokio::spawn(crate::snapshots::run(weak.clone()));
     tokio::spawn(scrub::run(weak, options.scrub_period));

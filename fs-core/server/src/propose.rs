@@ -79,10 +79,18 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Submits a command to its shard. With `again`, only looks up its original reply.
     pub(crate) async fn submit(&self, command: &Command, again: bool) -> Result<Outcome, FsError> {
         let may = if again { Err(FsError::NotDone) } else { self.room_to_change(&command.action).await };
-        if let Err(refusal) = may {
-            let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
-            return Box::pin(self.unlocked(|| self.look(first))).await?.ok_or(refusal);
-        }
+        let may = match may {
+            Ok(()) => self.admit(command).await,
+            Err(refusal) => Err(refusal),
+        };
+        let _reservation = match may {
+            Ok(reservation) => reservation,
+            Err(refusal) => {
+                let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
+                return Box::pin(self.unlocked(|| self.look(first))).await?.ok_or(refusal);
+            }
+        };
+        let mut awaited = self.0.quotas.await_reply(command.fs);
         let (home, course) = (command.home(), course(command));
         let submitted = self.0.shards.submit(home, command.encode()?, course).await;
         let encoded = submitted.map_err(|error| match error {
@@ -102,11 +110,19 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 FsError::Uncertain
             }
         })?;
-        let Applied { outcome, accounts } = namespace::applied(&encoded).map_err(|error| {
+        let Applied { outcome, accounts, notes } = namespace::applied(&encoded).map_err(|error| {
             tracing::error!(%error, "cannot decode shard reply");
             FsError::Io
         })?;
         self.0.ledger.mark(&accounts);
+        if notes.is_empty() || Box::pin(self.enter_notes(command.fs, &notes)).await.is_ok() {
+            awaited.settle();
+        }
+        if matches!(outcome, Ok(Reply::Filesystem(_)))
+            || matches!(command.action, Action::RemoveFilesystem { .. })
+        {
+            self.0.quotas.review_filesystems();
+        }
         if let Ok(reply) = &outcome
             && self.0.watches.are_active()
         {

@@ -21,6 +21,7 @@ mod delegation;
 mod locks;
 mod ops;
 mod path;
+pub mod tenant;
 
 pub use ctx::{ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};

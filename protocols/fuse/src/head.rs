@@ -200,8 +200,8 @@ impl<V: Vfs> Filesystem for Head<V> {
         ops::attributes::access(self, request, ino, mask, reply);
     }
 
-    fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        ops::attributes::statfs(self, request, reply);
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        ops::attributes::statfs(self, request, ino, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {

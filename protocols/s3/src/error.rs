@@ -38,7 +38,8 @@ pub(crate) fn from_fs(error: FsError) -> S3Error {
         FsError::NameTooLong => {
             s3_error!(KeyTooLongError, "A part of the key between slashes is over 255 bytes long.")
         }
-        FsError::NoSpace | FsError::QuotaExceeded => {
+        FsError::QuotaExceeded => custom("QuotaExceeded", StatusCode::FORBIDDEN, "A quota is used up."),
+        FsError::NoSpace => {
             custom("InsufficientStorage", StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
         FsError::FileTooLarge => s3_error!(EntityTooLarge, "The object is larger than a file can be."),

@@ -176,6 +176,12 @@ impl<V: Vfs> Head<V> {
             return Ok(());
         }
         let root = self.files(Cred::root());
+        // Joined parts would count twice for as long as the upload takes.
+        let space = root.vfs.statfs(&root.ctx, vfs::StatFs { fs: bucket.dir.fs, at: None }).await;
+        if space.map_err(from_fs)?.has_quotas {
+            *whole = None;
+            return Ok(());
+        }
         loop {
             let joined = whole.as_ref().map_or(0, |whole| whole.parts);
             let first = i32::try_from(joined).unwrap_or(i32::MAX);

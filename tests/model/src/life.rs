@@ -17,7 +17,14 @@ impl State {
             .sum();
         let files = self.inodes.len() as u64;
         let free = TOTAL_BYTES.saturating_sub(used);
-        StatFsReply { total: TOTAL_BYTES, free, available: free, files, files_free: TOTAL_FILES - files }
+        StatFsReply {
+            total: TOTAL_BYTES,
+            free,
+            available: free,
+            files,
+            files_free: TOTAL_FILES - files,
+            has_quotas: false,
+        }
     }
 
     pub(crate) fn restart(&mut self) {

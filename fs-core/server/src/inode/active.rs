@@ -30,6 +30,8 @@ pub(crate) struct State {
     pub(crate) in_flight: Option<Dirty>,
     /// Bytes of drive space reserved for `dirty` and `in_flight`.
     pub(crate) promised: u64,
+    /// What `dirty` and `in_flight` will add to the usage of quotas.
+    pub(crate) quota: Option<crate::quotas::Reservation>,
     /// When the oldest of `dirty` was written, on the monotonic clock.
     pub(crate) dirty_since: Option<Duration>,
     /// Consecutive failed write-backs.

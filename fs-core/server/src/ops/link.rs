@@ -1,6 +1,7 @@
 //! Creating hard links.
 
 use super::create::change;
+use super::refusal::Checked;
 use crate::propose::unexpected;
 use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Reply};
@@ -23,7 +24,10 @@ pub(crate) async fn link<S: Shards, D: Stripes>(
         None => None,
     };
     let action = Action::Link { ino: file.ino, dir: dir.ino, name };
-    match fe.propose(ctx, dir.fs, || Ok(action.clone())).await? {
+    let check =
+        if fe.has_directory_quotas(dir.fs) { Box::pin(fe.check_link(file, dir)).await } else { Ok(()) };
+    let checked = Checked::new(ctx, check)?;
+    match checked.result(fe.propose(&checked.ctx, dir.fs, || Ok(action.clone())).await)? {
         Reply::Created { attr, dir, .. } => {
             fe.note_change(file, attr.change);
             Ok(LinkReply { attr: fe.laid_over(attr), dir: change(dir) })

@@ -61,6 +61,12 @@ pub(super) async fn move_entry<S: Shards, D: Stripes>(
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..to_dir }, &inode));
         let _other =
             seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| fe.0.nodes.get(attr.file));
+        let exchanged = seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| attr.file);
+        let (moves, admitted) = if from_dir != to_dir && how != RenameHow::Restore {
+            fe.admit_moves(ctx, [(source, from_dir), (exchanged, to_dir)]).await
+        } else {
+            (Vec::new(), Ok(()))
+        };
         let replaced = seen.as_ref().filter(|_| matches!(how, RenameHow::Replace | RenameHow::Whiteout));
         let victim = Victim::hold(fe, (to_dir, &to_name), replaced).await;
         let action = Action::Rename {
@@ -79,9 +85,10 @@ pub(super) async fn move_entry<S: Shards, D: Stripes>(
             let target = fe.0.locks.check_removal(displaced.map(|attr| attr.file), to_dir, &to_name);
             fe.0.locks.check_removal(source, from_dir, &from_name).and(target)
         };
-        let checked = Checked::new(ctx, check)?;
+        let checked = Checked::new(ctx, check.and(admitted))?;
         match checked.result(fe.outcome(&checked.ctx, from_dir.fs, action).await)? {
             Ok(Reply::Renamed { from, to, moved, removed }) => {
+                moves.into_iter().for_each(|tree| tree.keep());
                 for ino in moved {
                     fe.note_some_change(FileId { ino, ..from_dir });
                 }

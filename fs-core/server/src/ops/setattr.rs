@@ -76,6 +76,10 @@ async fn change<S: Shards, D: Stripes>(
     if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {
         return fe.attr(node.file).await;
     }
+    // Dirty data is reserved in the quotas of the old owners.
+    if (set.uid.is_some() || set.gid.is_some()) && fe.0.quotas.apply_to(node.file.fs) {
+        fe.flush_held(node).await?;
+    }
     let mut ctx = ctx.clone();
     let meets_writes = |request: &RequestId| {
         let state = node.state.lock();

@@ -32,13 +32,18 @@ const KEPT_TIMES: u32 = 100;
 
 pub(crate) async fn statfs<S: Shards, D: Stripes>(
     fe: &Frontend<S, D>,
-    _: &Ctx,
+    ctx: &Ctx,
     request: StatFs,
 ) -> Result<StatFsReply, FsError> {
     let Space { total, free, available } = fe.space();
-    let files = fe.usage_of(fe.0.snapshots.live_of(request.fs)?).await?.inodes;
+    let fs = fe.0.snapshots.live_of(request.fs)?;
+    let files = fe.usage_of(fs).await?.inodes;
     let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
-    Ok(StatFsReply { total, free, available, files, files_free })
+    let mut reply = StatFsReply { total, free, available, files, files_free, has_quotas: false };
+    if fe.0.quotas.apply_to(fs) {
+        Box::pin(fe.show_quotas(&ctx.cred, fs, request.at, &mut reply)).await;
+    }
+    Ok(reply)
 }
 
 /// Bytes for file data, net of parity. All filesystems share them.

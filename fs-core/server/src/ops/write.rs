@@ -6,6 +6,7 @@ use crate::inode::active::{Held, State};
 use crate::maintenance::Work;
 use crate::metadata_read::{Stop, answer};
 use crate::propose::TRIES;
+use crate::quotas::{Growth, Patience, Refusal, growth};
 use crate::writeback::reservation::{CounterGuard, GarbageWait};
 use crate::{Frontend, Shards, Stripes};
 use map::OrderedMap;
@@ -52,7 +53,7 @@ pub(crate) async fn write<S: Shards, D: Stripes>(
     let offset = match taken {
         Taken::At(offset) => offset,
         Taken::Before(offset) => return Box::pin(done_before(fe, &node, offset)).await,
-        Taken::HasPrivileges => return Err(FsError::Delay),
+        Taken::HasPrivileges | Taken::OverQuota(_) => return Err(FsError::Delay),
     };
     let durability = settle(fe, &node, request.durability).await?;
     Ok(WriteReply { offset, durability, verifier: fe.0.verifier })
@@ -184,6 +185,8 @@ enum Taken {
     Before(u64),
     /// Setuid, setgid or capabilities must be cleared first.
     HasPrivileges,
+    /// A quota does not admit the bytes.
+    OverQuota(Refusal),
 }
 
 /// Buffers the bytes in memory.
@@ -193,8 +196,17 @@ async fn take<S: Shards, D: Stripes>(
     node: &Held,
     request: &Write,
 ) -> Result<Taken, FsError> {
-    let _pass = node.gate.read().await;
-    fe.unlocked(|| take_now(fe, ctx, node, request)).await
+    let mut patience = Patience::default();
+    loop {
+        let pass = node.gate.read().await;
+        match fe.unlocked(|| take_now(fe, ctx, node, request)).await? {
+            Taken::OverQuota(refusal) => {
+                drop(pass);
+                Box::pin(fe.wait_for_quota(refusal, &mut patience)).await?;
+            }
+            taken => return Ok(taken),
+        }
+    }
 }
 
 async fn take_now<S: Shards, D: Stripes>(
@@ -211,7 +223,13 @@ async fn take_now<S: Shards, D: Stripes>(
         let inode = inode::inode(map, request.file)?;
         let has_privileges = xattr::has_privileges(map, &ctx.cred, request.file, &inode)?;
         let appended = known_now(map, state, request.file, append)?;
-        Ok(Seen { inode, has_privileges, append, appended })
+        let growth = if fe.0.quotas.apply_to(request.file.fs) {
+            let offset = offset_of(request, appended, inode.size.max(state.end()));
+            growth(map, (request.file, &inode), state, ByteRange::new(offset, request.data.len() as u64))?
+        } else {
+            None
+        };
+        Ok(Seen { inode, has_privileges, append, appended, growth })
     };
     let take = |seen, state: &mut State| take_seen(fe, ctx, request, seen, state);
     // Concurrent writes do no harm, and the gate excludes truncation.
@@ -225,6 +243,18 @@ struct Seen {
     /// The request ID, if this is an append that may be retried, and how far an earlier attempt got.
     append: Option<RequestId>,
     appended: Option<Appended>,
+    /// What the write adds to the usage, if any quota applies.
+    growth: Option<Growth>,
+}
+
+/// Where a write goes in a file that ends at `at_end`.
+fn offset_of(request: &Write, appended: Option<Appended>, at_end: u64) -> u64 {
+    match (request.offset, appended) {
+        (WriteOffset::At(offset), _) => offset,
+        // A crash left only the start of this append, and nothing has been appended after it.
+        (WriteOffset::End, Some(part)) if part.offset + part.bytes == at_end => part.offset,
+        (WriteOffset::End, _) => at_end,
+    }
 }
 
 fn take_seen<S: Shards, D: Stripes>(
@@ -234,19 +264,14 @@ fn take_seen<S: Shards, D: Stripes>(
     seen: Seen,
     state: &mut State,
 ) -> Result<Taken, Stop> {
-    let Seen { inode, has_privileges, append, appended } = seen;
+    let Seen { inode, has_privileges, append, appended, growth } = seen;
     if let Some(Appended { offset, whole: true, .. }) = appended {
         return Ok(Taken::Before(offset));
     }
     may_use_inode(fe, ctx, (request.file, &inode), request.open, WRITE)?;
     answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
     let at_end = inode.size.max(state.end());
-    let offset = match (request.offset, appended) {
-        (WriteOffset::At(offset), _) => offset,
-        // A crash left only the start of this append, and nothing has been appended after it.
-        (WriteOffset::End, Some(part)) if part.offset + part.bytes == at_end => part.offset,
-        (WriteOffset::End, _) => at_end,
-    };
+    let offset = offset_of(request, appended, at_end);
     if offset < at_end && appended.is_none() && inode.extension.flags.has(types::Flags::APPEND_ONLY) {
         return Err(FsError::NotPermitted.into());
     }
@@ -260,6 +285,9 @@ fn take_seen<S: Shards, D: Stripes>(
     check_locks(fe, request.file, request.open, ByteRange::new(offset, request.data.len() as u64), true)?;
     if has_privileges {
         return Ok(Taken::HasPrivileges);
+    }
+    if let Some(Err(refusal)) = growth.map(|growth| fe.admit_write(ctx, request.file, growth, state)) {
+        return Ok(Taken::OverQuota(refusal));
     }
     if let Some(append) = append {
         state.dirty.note_append(append, ByteRange::new(offset, request.data.len() as u64));

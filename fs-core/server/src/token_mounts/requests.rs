@@ -30,7 +30,8 @@ impl<'a> Names<'a> {
     /// `None` for an operation that mounts may not use.
     fn of(request: &'a mut Request) -> Option<Names<'a>> {
         Some(match request {
-            Request::Filesystem(_) | Request::StatFs(_) => Names::default(),
+            Request::Filesystem(_) | Request::StatFs(vfs::StatFs { at: None, .. }) => Names::default(),
+            Request::StatFs(vfs::StatFs { at: Some(file), .. }) => Names::file(file),
             Request::Lookup(Lookup { dir, .. })
             | Request::Find(Find { dir, .. })
             | Request::LookupParent(LookupParent { dir })

@@ -58,6 +58,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let now = self.needed(state.dirty.bytes()) + taken;
         let before = std::mem::replace(&mut state.promised, now);
         self.0.promised.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        let bytes = state.dirty.bytes() + state.in_flight.as_ref().map_or(0, |dirty| dirty.bytes());
+        crate::quotas::Reservation::shrink(&mut state.quota, bytes);
     }
 
     /// Reserves space for `bytes` more of a file, if available. Drop the guard once the bytes are counted

@@ -1,16 +1,18 @@
 //! Capacity and counts of a filesystem.
 
 use serde::{Deserialize, Serialize};
-use types::FsId;
+use types::{FileId, FsId};
 
 /// Which filesystem.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatFs {
     /// The filesystem.
     pub fs: FsId,
+    /// The file or directory whose directory quotas are to be shown.
+    pub at: Option<FileId>,
 }
 
-/// What it has; bytes are net of protection.
+/// What it has, or what the tightest of the caller's quotas allows; bytes are net of protection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StatFsReply {
     /// Bytes in all.
@@ -23,4 +25,6 @@ pub struct StatFsReply {
     pub files: u64,
     /// Inodes that may still be made.
     pub files_free: u64,
+    /// The filesystem or its tenant has a quota, which need not apply to the caller.
+    pub has_quotas: bool,
 }

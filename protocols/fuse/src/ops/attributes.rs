@@ -102,12 +102,12 @@ pub(crate) fn access<V: Vfs>(
     );
 }
 
-pub(crate) fn statfs<V: Vfs>(head: &Head<V>, request: &Request, reply: ReplyStatfs) {
-    let (ctx, fs) = (head.ctx(request), head.numbers.root.fs);
+pub(crate) fn statfs<V: Vfs>(head: &Head<V>, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+    let (ctx, fs, at) = (head.ctx(request), head.numbers.root.fs, Some(head.numbers.file(ino)));
     head.serve(
         request.pid(),
         reply,
-        |vfs| Ok(async move { vfs.statfs(&ctx, StatFs { fs }).await }),
+        |vfs| Ok(async move { vfs.statfs(&ctx, StatFs { fs, at }).await }),
         |reply, has| {
             let units = |bytes: u64| bytes / u64::from(STATFS_UNIT);
             let (total, free, available) = (units(has.total), units(has.free), units(has.available));

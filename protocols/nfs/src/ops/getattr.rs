@@ -29,7 +29,12 @@ pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> 
                 c.shared.seen.told(ctx.client, file.file, c.sight(&attr)?);
             }
             let statfs = if attrs::wants_statfs(wanted) {
-                Some(c.vfs().statfs(&ctx, StatFs { fs: file.file.fs }).await.or_status()?)
+                Some(
+                    c.vfs()
+                        .statfs(&ctx, StatFs { fs: file.file.fs, at: Some(file.file) })
+                        .await
+                        .or_status()?,
+                )
             } else {
                 None
             };

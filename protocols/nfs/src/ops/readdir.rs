@@ -70,7 +70,7 @@ async fn list<V: Vfs>(
     let ctx = c.ctx(dir)?;
     let lease = c.shared.config.lease;
     let statfs = if attrs::wants_statfs(wanted) {
-        Some(c.vfs().statfs(&ctx, StatFs { fs: dir.file.fs }).await.or_status()?)
+        Some(c.vfs().statfs(&ctx, StatFs { fs: dir.file.fs, at: Some(dir.file) }).await.or_status()?)
     } else {
         None
     };

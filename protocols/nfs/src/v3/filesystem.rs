@@ -14,7 +14,11 @@ const READDIR_BYTES_PREFERRED: u32 = 64 * 1024;
 impl<V: Vfs> Procedure<'_, V> {
     pub(super) async fn fsstat(&self, root: &Handle) -> Result<FsstatOk, Status> {
         let file = self.enter(root).await?;
-        let stat = self.vfs().statfs(&context(&file), StatFs { fs: file.file.fs }).await.or_status()?;
+        let stat = self
+            .vfs()
+            .statfs(&context(&file), StatFs { fs: file.file.fs, at: Some(file.file) })
+            .await
+            .or_status()?;
         Ok(FsstatOk {
             attrs: self.post_op(&file).await,
             tbytes: stat.total,

@@ -62,7 +62,10 @@ pub(crate) async fn create<V: Vfs>(
     let uploads = head.kept_dir(&bucket, b"uploads", true).await?.ok_or_else(|| s3_error!(InternalError))?;
     let id = format!("{:016x}{:016x}", record.begun.max(0), head.random());
     let own = Name::new(id.clone()).map_err(|_| s3_error!(InternalError))?;
-    let (attr, _) = root.sub(uploads, &own, crate::versions::MODE).await.map_err(from_fs)?;
+    // The parts count for the bucket's directory quota.
+    let project = root.kept(bucket.dir).await.map_err(from_fs)?.attr.project;
+    let set = types::SetAttr { project: (project != 0).then_some(project), ..Default::default() };
+    let attr = root.mkdir(uploads, &own, crate::versions::MODE, set).await.map_err(from_fs)?;
     root.keep(attr.file, name(of_object::UPLOAD), Some(encode(&record))).await.map_err(from_fs)?;
     reply(CreateMultipartUploadOutput {
         bucket: Some(input.bucket),

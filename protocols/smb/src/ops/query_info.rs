@@ -51,7 +51,7 @@ pub(super) async fn query_info<V: Vfs>(
         info_type::FILESYSTEM => {
             let share = &call.tree.disk()?.share;
             let StatFsReply { total, free, available, .. } =
-                call.vfs.statfs(call.ctx, StatFs { fs }).await.map_err(status)?;
+                call.vfs.statfs(call.ctx, StatFs { fs, at: Some(open.file) }).await.map_err(status)?;
             let has_streams =
                 request.class == fs_info::ATTRIBUTE && stream::are_supported(call, open.shown()).await;
             let object_id = file_control::volume_id(call, fs);

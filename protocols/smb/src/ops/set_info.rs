@@ -57,10 +57,27 @@ async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult
         return Err(Status::INVALID_PARAMETER);
     }
     let core = open.for_data(access::WRITE_DATA)?;
+    if size > 0 {
+        check_quota(call, open, size).await?;
+    }
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     let change = SetAttrOf { file: open.file, open: Some(core), set, if_ctime: None };
     call.vfs.setattr(call.ctx, change).await.map_err(status)?;
     open.restore_mtime(call.vfs).await
+}
+
+/// Windows sets a file's size before it buffers writes under a lease, and expects a full disk to show then.
+async fn check_quota<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult<()> {
+    let request = vfs::StatFs { fs: open.file.fs, at: Some(open.file) };
+    let space = call.vfs.statfs(call.ctx, request).await.map_err(status)?;
+    if space.has_quotas && size > space.free {
+        let attr = getattr(call, open.file).await?;
+        if size.saturating_sub(attr.size.max(attr.used)) > space.free && !attr.flags.has(types::Flags::SPARSE)
+        {
+            return Err(Status::DISK_FULL);
+        }
+    }
+    Ok(())
 }
 
 /// The change time cannot be set.

@@ -158,7 +158,7 @@ fn what_others_have_gone_on_without_does_not_come_back_in_another_life_of_the_da
     let expected = at_the_daemon_now(&others, &daemon, file);
     let daemon = others.block_on(daemon.reborn());
     stopped.block_on(async {
-        one.statfs(&ctx(), StatFs { fs: root.fs }).await.unwrap();
+        one.statfs(&ctx(), StatFs { fs: root.fs, at: None }).await.unwrap();
         assert_eq!(one.settle(file, opened.open).await, Err(FsError::Io), "who wrote it is told");
     });
     daemon.model.end_grace();
@@ -176,7 +176,7 @@ fn what_others_have_gone_on_without_does_not_come_back_in_another_life_of_the_da
     });
     let daemon = others.block_on(daemon.reborn());
     stopped.block_on(async {
-        one.statfs(&ctx(), StatFs { fs: root.fs }).await.unwrap();
+        one.statfs(&ctx(), StatFs { fs: root.fs, at: None }).await.unwrap();
         one.settle(file, opened.open).await.unwrap();
     });
     assert_eq!(at_the_daemon_now(&others, &daemon, file).len(), written);

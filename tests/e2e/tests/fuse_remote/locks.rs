@@ -155,7 +155,7 @@ async fn two_mounts_that_decide_on_locks_agree() {
                 3 if random.below(4) == 0 => {
                     daemon = daemon.reborn().await;
                     for vfs in &mounts {
-                        vfs.statfs(&ctx(), StatFs { fs: lock.file.fs }).await.unwrap();
+                        vfs.statfs(&ctx(), StatFs { fs: lock.file.fs, at: None }).await.unwrap();
                     }
                     daemon.model.end_grace();
                 }

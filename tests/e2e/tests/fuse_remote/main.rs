@@ -86,7 +86,7 @@ impl Daemon {
     async fn die_and_live(self, vfs: &VfsClient) -> Daemon {
         let daemon = self.reborn().await;
         // Answered when everything has been claimed again; attributes a mount may know without asking.
-        vfs.statfs(&ctx(), StatFs { fs: daemon.model.root().fs }).await.unwrap();
+        vfs.statfs(&ctx(), StatFs { fs: daemon.model.root().fs, at: None }).await.unwrap();
         daemon.model.end_grace();
         daemon
     }

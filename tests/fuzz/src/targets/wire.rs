@@ -66,7 +66,7 @@ pub(crate) fn fabric(bytes: &[u8]) {
 
 pub(crate) fn fabric_seeds() -> Vec<Vec<u8>> {
     let ctx = Ctx::new(types::Cred::root());
-    let request = Request::StatFs(vfs::StatFs { fs: types::FsId(1) });
+    let request = Request::StatFs(vfs::StatFs { fs: types::FsId(1), at: None });
     // The second of the questions: see the wire module of `rpc`.
     let ask = postcard::to_extend(&(ctx, request), vec![1]).unwrap_or_default();
     let mut frame = b"PLXF".to_vec();

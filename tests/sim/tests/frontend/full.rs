@@ -81,7 +81,7 @@ async fn small_writes_count_until_they_are_in_stripes() {
         assert!(at < 400_000, "they are taken without bound");
     }
     assert!(at > 8192, "what is free is for them, too");
-    let stat = real.statfs(&root(), StatFs { fs: top.fs }).await.unwrap();
+    let stat = real.statfs(&root(), StatFs { fs: top.fs, at: None }).await.unwrap();
     assert_eq!(stat.free - stat.available, at);
     refused(append(at).await, FsError::NoSpace);
     assert_eq!(read(&real, log, 0, 1 << 20).await.len() as u64, at);
@@ -106,8 +106,9 @@ async fn what_was_reserved_can_be_written_on_a_full_drive() {
         let range = types::ByteRange::new(offset, length);
         real.allocate(&root(), Allocate { file: one, open: None, range, how }).await
     };
-    let free =
-        async |real: &crate::rig::Real| real.statfs(&root(), StatFs { fs: top.fs }).await.unwrap().free;
+    let free = async |real: &crate::rig::Real| {
+        real.statfs(&root(), StatFs { fs: top.fs, at: None }).await.unwrap().free
+    };
     refused(allocate(&real, 0, 1 << 40, AllocateHow::Reserve).await, FsError::NoSpace);
     refused(allocate(&real, 0, 1_900_000, AllocateHow::Reserve).await, FsError::NoSpace);
     let before = free(&real).await;
@@ -175,7 +176,7 @@ async fn where_logs_and_maps_have_no_room_only_what_frees_space_is_taken() {
     );
     refused(real.link(&root(), Link { file: old, dir: top, name: name("link") }).await, FsError::NoSpace);
     refused(write(&real, old, 5, &[3; 5]).await, FsError::NoSpace);
-    let stat = real.statfs(&root(), StatFs { fs: top.fs }).await.unwrap();
+    let stat = real.statfs(&root(), StatFs { fs: top.fs, at: None }).await.unwrap();
     assert_eq!((stat.free, stat.available), (0, 0));
     // What was acknowledged before has its place.
     commit(&real, kept).await.unwrap();

@@ -90,7 +90,7 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     refused(real.read(&root(), late).await, FsError::Stale);
     refused(commit(&real, files[4]).await, FsError::Stale);
     refused(real.mkdir(&ctx, mkdir).await, FsError::Stale);
-    refused(real.statfs(&root(), StatFs { fs: second.fs }).await, FsError::Stale);
+    refused(real.statfs(&root(), StatFs { fs: second.fs, at: None }).await, FsError::Stale);
     assert_eq!(real.promised(), 0, "nothing waits to be written");
     assert_eq!(real.remove_filesystem(second.fs, true, false).await, Err(FsError::NotFound.into()));
     let going = real.removals().await.unwrap();

@@ -66,7 +66,7 @@ async fn a_token_opens_one_filesystem() {
     let raw = cluster.raw(cluster.token(cluster.root, Any, false)).await;
     let found = raw.ask(user(0), Filesystem { name: "other".into() }).await;
     assert_eq!(found.err(), Some(FsError::AccessDenied));
-    assert_eq!(raw.ask(user(0), StatFs { fs: other }).await.err(), Some(FsError::Stale));
+    assert_eq!(raw.ask(user(0), StatFs { fs: other, at: None }).await.err(), Some(FsError::Stale));
     // The roots of all filesystems have the same inode number.
     for file in [FileId { fs: other, ..raw.root }, FileId::root(other)] {
         assert_eq!(raw.ask(user(0), GetAttr { file }).await.err(), Some(FsError::Stale));

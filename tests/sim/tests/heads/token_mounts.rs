@@ -49,7 +49,7 @@ async fn opens_locks_and_unstable_writes_survive_a_fail_over_without_root() {
 
         for _ in 0..2 {
             cluster.fail_over().await;
-            vfs.statfs(&user(9), StatFs { fs: root.fs }).await.unwrap();
+            vfs.statfs(&user(9), StatFs { fs: root.fs, at: None }).await.unwrap();
             assert_eq!(content(&*heads.vfs, dir, "own").await, "data");
             assert_eq!(content(&*heads.vfs, dir, "of-group").await, "data");
             eventually("the grace period ends", async || !cluster.files().may_claim(None)).await;

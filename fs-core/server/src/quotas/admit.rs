@@ -1,0 +1,225 @@
+//! Checks commands and writes against the quotas, and reserves what they will add.
+
+use super::Reservation;
+use super::books::{Key, Need, Refusal};
+use crate::inode::active::State;
+use crate::maintenance::Work;
+use crate::{Frontend, Shards, Stripes};
+use bytes::Bytes;
+use map::{MapError, OrderedMap};
+use namespace::queries::reserved::held;
+use namespace::queries::{Answer, QueryError, inode, system};
+use namespace::quotas::records::{Amount, Owners};
+use namespace::quotas::{Note, queries};
+use namespace::records::{Body, Inode};
+use namespace::{Action, Applied, Command, Exists, Space};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use types::limits::INLINE_FILE_BYTES_MAX;
+use types::{ByteRange, FileId, FsError, InodeId, Name};
+use vfs::Ctx;
+
+/// How long a request waits for other changes to show what they need, and how often it checks.
+const PATIENCE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+/// For how long after the grace period clients may still replay writes that an earlier run acknowledged.
+const REPLAY_TIME: Duration = Duration::from_secs(60);
+/// The extents that are read for one range of a write. Any beyond count as holes.
+const EXTENTS: usize = 1024;
+/// The levels between a directory and the system directory above it, at most: those of a key of S3.
+const SYSTEM_DEPTH_MAX: usize = 1024;
+/// The system attribute of the parts of S3's multipart uploads.
+const UPLOAD_PART: &str = "s3.part";
+
+/// What a write adds to the usage.
+pub(crate) struct Growth {
+    owners: Owners,
+    bytes: u64,
+}
+
+/// The bytes of `range` that are neither allocated nor dirty.
+pub(crate) fn growth(
+    map: &dyn OrderedMap,
+    (file, inode): (FileId, &Inode),
+    state: &State,
+    range: ByteRange,
+) -> Answer<Option<Growth>> {
+    let Body::File(body) = &inode.body else { return Ok(None) };
+    let mut dirty = state.dirty.within(range);
+    dirty.extend(state.in_flight.iter().flat_map(|taken| taken.within(range)));
+    let mut covered: Vec<_> = dirty.iter().map(|(at, data)| (*at, at + data.len() as u64)).collect();
+    covered.sort_unstable();
+    let (mut at, mut bytes) = (range.offset, 0);
+    // A file that is stored in its inode has no holes.
+    if body.inline.is_some() && range.end.max(state.end()) <= INLINE_FILE_BYTES_MAX as u64 {
+        at = at.min(state.end());
+    }
+    for (begin, end) in covered.into_iter().chain([(range.end, range.end)]) {
+        if begin > at {
+            let has = held(map, file, ByteRange { offset: at, end: begin }, EXTENTS)?;
+            bytes += (begin - at).saturating_sub(has.reserved + has.written);
+        }
+        at = at.max(end);
+    }
+    if bytes == 0 { Ok(None) } else { Ok(Some(Growth { owners: queries::owners(map, file, inode)?, bytes })) }
+}
+
+/// The state of one request's wait for other changes.
+#[derive(Default)]
+pub(crate) struct Patience(Option<Instant>);
+
+/// Whether a command can add to any usage, other than by writing back data that was admitted.
+fn may_grow(action: &Action) -> bool {
+    match action {
+        Action::Create(_) | Action::Stage { .. } | Action::Put(_) | Action::Link { .. } => true,
+        Action::CloneRange { .. } => true,
+        Action::Space { space, .. } => *space != Space::Punch,
+        Action::SetAttr { set, .. } => set.uid.is_some() || set.gid.is_some(),
+        // S3 restores a version when it deletes a newer one.
+        Action::Rename { exists: Exists::Restore, .. } => false,
+        Action::Rename { from_dir, to_dir, exists, .. } => from_dir != to_dir || *exists == Exists::Whiteout,
+        _ => false,
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Reserves the growth of a write with the file's dirty data.
+    pub(crate) fn admit_write(
+        &self,
+        ctx: &Ctx,
+        file: FileId,
+        Growth { owners, bytes }: Growth,
+        state: &mut State,
+    ) -> Result<(), Refusal> {
+        let quotas = &self.0.quotas;
+        let keys = quotas.books.lock().quotas_over(file.fs, owners);
+        let need = keys.into_iter().map(|key| (key, Amount { bytes, files: 0 })).collect();
+        let uptime = self.0.clock.monotonic().saturating_sub(quotas.started);
+        let is_replay = ctx.restores && uptime < self.0.options.grace + REPLAY_TIME;
+        let reservation = quotas.reserve(need, self.0.clock.now(), is_replay)?;
+        match &mut state.quota {
+            Some(earlier) => earlier.merge(reservation),
+            none => *none = Some(reservation),
+        }
+        Ok(())
+    }
+
+    /// Call after a refusal, and try again if this succeeds. It flushes nothing itself, since the caller may
+    /// hold a file's locks.
+    pub(crate) async fn wait_for_quota(&self, refusal: Refusal, wait: &mut Patience) -> Result<(), FsError> {
+        let is_first = wait.0.is_none();
+        let end = *wait.0.get_or_insert_with(|| Instant::now() + PATIENCE);
+        match refusal {
+            Refusal::Undecided(key) if Instant::now() < end => {
+                if is_first {
+                    self.flush_soon(key);
+                }
+                tokio::time::sleep(POLL).await;
+                Ok(())
+            }
+            _ => {
+                self.0.quotas.refused.fetch_add(1, Ordering::Relaxed);
+                Err(FsError::QuotaExceeded)
+            }
+        }
+    }
+
+    fn flush_soon(&self, key: Key) {
+        let holds = |state: &State| !state.queued && state.quota.as_ref().is_some_and(|it| it.holds(key));
+        for party in self.parties(self.0.nodes.chosen(holds)) {
+            party.iter().for_each(|node| node.state.lock().queued = true);
+            self.later(Work::Flush(party));
+        }
+    }
+
+    pub(super) async fn reserve_quota(&self, need: Need) -> Result<Reservation, FsError> {
+        let mut patience = Patience::default();
+        loop {
+            match self.0.quotas.reserve(need.clone(), self.0.clock.now(), false) {
+                Ok(reservation) => return Ok(reservation),
+                Err(refusal) => self.wait_for_quota(refusal, &mut patience).await?,
+            }
+        }
+    }
+
+    /// Reserves what a command will add. Drop the reservation once the notes of its reply are entered.
+    pub(crate) async fn admit(&self, command: &Command) -> Result<Option<Reservation>, FsError> {
+        if !may_grow(&command.action) || !self.0.quotas.apply_to(command.fs) {
+            return Ok(None);
+        }
+        Box::pin(self.admit_growing(command)).await
+    }
+
+    async fn admit_growing(&self, command: &Command) -> Result<Option<Reservation>, FsError> {
+        let encoded = command.encode()?;
+        let run = |map: &dyn OrderedMap| dry_run(map, &encoded);
+        // First without waiting for transactions. The command may fail there because one has not finished.
+        let notes = match self.past(run).await? {
+            Some(Applied { outcome: Ok(_), notes, .. }) => notes,
+            _ => self.read_quotas(run).await?.map(|applied| applied.notes).unwrap_or_default(),
+        };
+        let changes = notes.into_iter().filter_map(|note| match note {
+            Note::Usage { owner, before, after, .. } => Some((owner, before, after.amount)),
+            Note::Quota(_) | Note::Relabel(_) => None,
+        });
+        let mut need = self.0.quotas.books.lock().need(command.fs, changes);
+        if need.is_empty() {
+            return Ok(None);
+        }
+        if let Ok(reservation) = self.0.quotas.reserve(need.clone(), self.0.clock.now(), false) {
+            return Ok(Some(reservation));
+        }
+        self.exempt(command, &mut need).await?;
+        self.reserve_quota(need).await.map(Some)
+    }
+
+    /// Takes out of a need what the heads must be able to do in a full filesystem.
+    async fn exempt(&self, command: &Command, need: &mut Need) -> Result<(), FsError> {
+        let file = |ino| FileId { fs: command.fs, ino };
+        match &command.action {
+            // The parts of an upload are deleted once they are joined.
+            Action::CloneRange { from, .. } if command.cred.uid == 0 => {
+                let name = Name::new(UPLOAD_PART).map_err(|_| FsError::Io)?;
+                let part = || self.look(|map| system::of(map, file(*from), Some(&name)));
+                if let (inode, Some(_)) = self.unlocked(part).await? {
+                    let charged = self.0.quotas.books.lock().quotas_over(command.fs, Owners::of(&inode));
+                    need.retain(|(key, _)| !charged.contains(key));
+                }
+            }
+            // A delete in a bucket with versions makes an empty file and directories there.
+            Action::Create(namespace::Create { dir, .. })
+            | Action::Put(namespace::Put { dir, .. })
+            | Action::Stage { near: dir, .. } => {
+                let is_system = self.is_in_system_directory(file(*dir)).await?;
+                need.iter_mut().filter(|_| is_system).for_each(|(_, amount)| amount.files = 0);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn is_in_system_directory(&self, mut dir: FileId) -> Result<bool, FsError> {
+        let fs = dir.fs;
+        let Some(top) = self.unlocked(|| self.look(|map| system::directory(map, fs))).await? else {
+            return Ok(false);
+        };
+        for _ in 0..SYSTEM_DEPTH_MAX {
+            if dir == top || dir.ino == InodeId::ROOT {
+                break;
+            }
+            let inode = self.unlocked(|| self.look(|map| inode::inode(map, dir))).await?;
+            dir.ino = inode.parent().unwrap_or(InodeId::ROOT);
+        }
+        Ok(dir == top)
+    }
+}
+
+/// A dry run reads the shards at different moments, so records may not fit together. That is no damage: the
+/// command itself will tell.
+fn dry_run(map: &dyn OrderedMap, command: &Bytes) -> Answer<Option<Applied>> {
+    match queries::dry_run(map, command) {
+        Err(QueryError::Map(MapError::Broken(_))) => Ok(None),
+        ran => ran.map(Some),
+    }
+}

@@ -1,0 +1,161 @@
+//! Fills the books from the metadata store, and keeps them up to date from the notes in replies.
+
+use super::{Quotas, TENANT_QUOTAS};
+use crate::{Frontend, Shards, Stripes};
+use map::OrderedMap;
+use namespace::queries::{Answer, accounts};
+use namespace::quotas::records::Target;
+use namespace::quotas::{Note, queries};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use types::{FsError, FsId, Slot};
+
+/// How often the records are read again after a reply was lost: its command may take effect later.
+const RELOADS: u8 = 3;
+
+/// A command whose reply is awaited. If this is dropped, the command's notes are taken to be lost.
+pub(crate) struct Awaited<'a> {
+    quotas: &'a Quotas,
+    fs: Option<FsId>,
+}
+
+impl Awaited<'_> {
+    /// The command has not taken effect, or its notes have been entered.
+    pub(crate) fn settle(&mut self) {
+        self.fs = None;
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        let Some(fs) = self.fs.filter(|fs| self.quotas.has_book(*fs)) else { return };
+        self.quotas.edit(fs, |book| book.reloads = RELOADS);
+        self.quotas.more.notify_one();
+    }
+}
+
+impl Quotas {
+    pub(crate) fn await_reply(&self, fs: FsId) -> Awaited<'_> {
+        Awaited { quotas: self, fs: Some(fs) }
+    }
+
+    /// A filesystem may have been created or removed.
+    pub(crate) fn review_filesystems(&self) {
+        if self.has_book(TENANT_QUOTAS) {
+            self.filesystems_changed.store(true, Ordering::Release);
+            self.more.notify_one();
+        }
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Loads the quotas and usage of all metered filesystems, at startup.
+    pub(crate) async fn load_quotas(&self) -> Result<(), FsError> {
+        if self.cluster_version() < namespace::VERSION_3 {
+            return Ok(());
+        }
+        let (now, mut slots, mut tenants) = (self.0.clock.now().seconds, None, Vec::new());
+        for (name, fs) in self.filesystems().await? {
+            if self.read_quotas(|map| queries::state(map, fs)).await?.is_some() {
+                if slots.is_none() {
+                    slots = Some(self.slots_in_use().await?);
+                }
+                self.0.quotas.edit(fs, |book| (book.is_metered, book.counting) = (true, true));
+                self.load_book(fs, slots.as_deref().unwrap_or_default()).await?;
+                tenants.push((fs, Target::tenant(vfs::tenant::of(&name))));
+            }
+        }
+        // The tenants' quotas come last, so that no grace time ends on partial usage.
+        for (fs, tenant) in tenants {
+            self.0.quotas.books.lock().set_tenant(fs, tenant, now);
+        }
+        if !self.read_quotas(|map| queries::quotas_in(map, TENANT_QUOTAS, Slot(0))).await?.is_empty() {
+            self.load_book(TENANT_QUOTAS, &[Slot(0)]).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads records of quotas, which stay readable while a restore hides the files.
+    pub(super) async fn read_quotas<T>(
+        &self,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Result<T, FsError> {
+        self.unlocked(|| self.look_behind(&query)).await
+    }
+
+    /// The slots that have any record, or are about to get one.
+    pub(super) async fn slots_in_use(&self) -> Result<Vec<Slot>, FsError> {
+        let mut slots = self.0.shards.held().await.map_err(|_| FsError::Delay)?;
+        let mut from = Some(Slot(0));
+        while let Some(first) = from
+            && let Some(slot) = self.past(|map| accounts::used_slot(map, first)).await?
+        {
+            slots.push(slot);
+            from = slot.0.checked_add(1).map(Slot);
+        }
+        slots.sort_unstable();
+        slots.dedup();
+        Ok(slots)
+    }
+
+    /// Reads all records of a filesystem into its book. Commands may run meanwhile.
+    pub(super) async fn load_book(&self, fs: FsId, slots: &[Slot]) -> Result<(), FsError> {
+        let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
+        let _alone = quotas.loading.lock().await;
+        let mut records: BTreeMap<_, _> =
+            quotas.edit(fs, |book| book.quotas.keys().map(|target| (*target, None)).collect());
+        for &slot in slots {
+            let usage = self.read_quotas(|map| queries::usage_in(map, fs, slot)).await?;
+            for (owner, usage) in usage {
+                quotas.books.lock().set_usage(fs, (slot, owner), usage, now);
+            }
+            let found = self.read_quotas(|map| queries::quotas_in(map, fs, slot)).await?;
+            records.extend(found.into_iter().map(|(target, quota)| (target, Some(quota))));
+            if !self.read_quotas(|map| queries::to_relabel(map, fs, slot, 1)).await?.is_empty() {
+                quotas.edit(fs, |book| book.queue_relabel(slot));
+            }
+        }
+        // A quota in a slot that came into use after `slots` was made.
+        for (target, record) in records.iter_mut().filter(|(_, record)| record.is_none()) {
+            *record = self.read_quotas(|map| queries::quota(map, fs, *target)).await?;
+        }
+        let mut books = quotas.books.lock();
+        books.open(fs).enter(records);
+        books.review(fs, now);
+        Ok(())
+    }
+
+    /// Enters the notes of a reply.
+    pub(crate) async fn enter_notes(&self, fs: FsId, notes: &[Note]) -> Result<(), FsError> {
+        let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
+        let (mut targets, mut has_work) = (Vec::new(), false);
+        {
+            let mut books = quotas.books.lock();
+            for note in notes {
+                match *note {
+                    Note::Usage { slot, owner, after, .. } => books.set_usage(fs, (slot, owner), after, now),
+                    Note::Quota(target) => targets.push(target),
+                    Note::Relabel(slot) => {
+                        books.open(fs).queue_relabel(slot);
+                        has_work = true;
+                    }
+                }
+            }
+        }
+        if has_work {
+            quotas.more.notify_one();
+        }
+        if targets.is_empty() { Ok(()) } else { Box::pin(self.load_records(fs, targets)).await }
+    }
+
+    async fn load_records(&self, fs: FsId, targets: Vec<Target>) -> Result<(), FsError> {
+        let _alone = self.0.quotas.loading.lock().await;
+        let mut records = Vec::new();
+        for target in targets {
+            records.push((target, self.read_quotas(|map| queries::quota(map, fs, target)).await?));
+        }
+        self.0.quotas.edit(fs, |book| book.enter(records));
+        self.0.quotas.books.lock().review(fs, self.0.clock.now().seconds);
+        Ok(())
+    }
+}

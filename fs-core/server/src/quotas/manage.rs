@@ -1,0 +1,272 @@
+//! Setting, removing and listing quotas, and their effect on `statfs`.
+
+use super::books::ceilings;
+use crate::propose::whole;
+use crate::{Frontend, Shards, Stripes};
+use namespace::Action;
+use namespace::queries::directory;
+use namespace::quotas::QuotaAction;
+use namespace::quotas::records::{Amount, Limits, Owners, Target};
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, Name};
+use vfs::StatFsReply;
+
+/// The filesystem number under which the quotas of tenants are kept.
+pub const TENANT_QUOTAS: FsId = FsId(0);
+/// Quotas of one filesystem, and of tenants.
+const QUOTAS_MAX: usize = 10_000;
+const PAGE: usize = 1024;
+const DEPTH_MAX: usize = 4096;
+
+/// A quota and its usage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct QuotaInfo {
+    /// What it limits.
+    pub target: Target,
+    /// A tenant's name, or a directory's path below the root. Empty for others, and for a directory that has
+    /// been removed and is still open.
+    pub name: Vec<u8>,
+    /// Its limits.
+    pub limits: Limits,
+    /// The committed usage.
+    pub used: Amount,
+    /// When the grace times for bytes and for files end, in seconds since 1970, if they have begun.
+    pub grace_ends: [Option<i64>; 2],
+}
+
+/// The quotas of a filesystem, or of all tenants.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct QuotaList {
+    /// In the order of their targets.
+    pub quotas: Vec<QuotaInfo>,
+    /// Existing files are still being counted or relabelled, so usage may be too low.
+    pub counting: bool,
+}
+
+/// The names of the subdirectories of the directories that one listing has searched.
+type Subdirectories = HashMap<InodeId, HashMap<InodeId, Name>>;
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    pub(super) async fn change_quotas(
+        &self,
+        fs: FsId,
+        action: QuotaAction,
+    ) -> Result<namespace::Reply, FsError> {
+        self.propose_as(Cred::root(), fs, Action::Quota(action)).await
+    }
+
+    /// Turns metering on, and has the existing files counted.
+    pub(super) async fn meter(&self, fs: FsId, name: &str, projects: bool) -> Result<(), FsError> {
+        let quotas = &self.0.quotas;
+        // The book comes first, so that it gets all notes. The count comes after the command, or it would
+        // miss the slots that come into use in between.
+        let tenant = Target::tenant(vfs::tenant::of(name));
+        let is_new = quotas.edit(fs, |book| !book.is_metered);
+        quotas.books.lock().set_tenant(fs, tenant, self.0.clock.now().seconds);
+        self.change_quotas(fs, QuotaAction::Enable { projects }).await?;
+        quotas.edit(fs, |book| (book.is_metered, book.counting) = (true, book.counting || is_new));
+        quotas.more.notify_one();
+        Ok(())
+    }
+
+    /// Meters the filesystems of all tenants that have a quota.
+    pub(crate) async fn meter_tenants(&self) -> Result<(), FsError> {
+        let quotas = &self.0.quotas;
+        if !quotas.has_book(TENANT_QUOTAS) {
+            return Ok(());
+        }
+        for (name, fs) in self.filesystems().await? {
+            let is_due = {
+                let books = quotas.books.lock();
+                books.quota((TENANT_QUOTAS, Target::tenant(vfs::tenant::of(&name)))).is_some()
+                    && !books.get(fs).is_some_and(|book| book.is_metered)
+            };
+            if is_due {
+                match self.meter(fs, &name, false).await {
+                    Ok(()) | Err(FsError::Stale) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_new_quota(&self, fs: FsId, target: Target) -> Result<(), FsError> {
+        self.require_version(namespace::VERSION_3)?;
+        let books = self.0.quotas.books.lock();
+        let quotas = books.get(fs).map(|book| &book.quotas);
+        let is_full = quotas.is_some_and(|all| all.len() >= QUOTAS_MAX && !all.contains_key(&target));
+        if is_full { Err(FsError::QuotaExceeded) } else { Ok(()) }
+    }
+
+    /// Adds a quota, or replaces its limits. Existing files are counted in the background.
+    ///
+    /// # Errors
+    /// [`FsError::NotSupported`] below cluster version 3, [`FsError::QuotaExceeded`] if there are too many,
+    /// [`FsError::Stale`] if the filesystem or directory is gone, [`FsError::Invalid`] for a tenant or the root.
+    pub async fn set_quota(&self, fs: FsId, target: Target, limits: Limits) -> Result<(), FsError> {
+        self.check_new_quota(fs, target)?;
+        let this = self.clone();
+        whole(async move {
+            let found = this.filesystems().await?.into_iter().find(|(_, other)| *other == fs);
+            this.meter(fs, &found.ok_or(FsError::Stale)?.0, matches!(target, Target::Directory(_))).await?;
+            this.change_quotas(fs, QuotaAction::Set { target, limits, name: String::new() }).await.map(drop)
+        })
+        .await
+    }
+
+    /// Like [`Self::set_quota`], over all present and future filesystems of a tenant.
+    ///
+    /// # Errors
+    /// As [`Self::set_quota`].
+    pub async fn set_tenant_quota(&self, name: &str, limits: Limits) -> Result<(), FsError> {
+        let (this, target, name) = (self.clone(), Target::tenant(name), name.to_owned());
+        self.check_new_quota(TENANT_QUOTAS, target)?;
+        self.0.quotas.edit(TENANT_QUOTAS, |_| ());
+        self.0.quotas.more.notify_one();
+        whole(async move {
+            this.change_quotas(TENANT_QUOTAS, QuotaAction::Set { target, limits, name }).await?;
+            this.meter_tenants().await
+        })
+        .await
+    }
+
+    /// Removes a quota of a filesystem or of [`TENANT_QUOTAS`].
+    ///
+    /// # Errors
+    /// [`FsError::NotFound`]; any error from the shards.
+    pub async fn remove_quota(&self, fs: FsId, target: Target) -> Result<(), FsError> {
+        if !self.0.quotas.has_book(fs) {
+            return Err(FsError::NotFound);
+        }
+        self.change_quotas(fs, QuotaAction::Remove { target }).await.map(drop)
+    }
+
+    /// The quotas of a filesystem or of [`TENANT_QUOTAS`]; with `only`, that one.
+    ///
+    /// # Errors
+    /// Any error from reading the paths of directories.
+    pub async fn quotas(&self, fs: FsId, only: Option<Target>) -> Result<QuotaList, FsError> {
+        let mut list = QuotaList::default();
+        {
+            let books = self.0.quotas.books.lock();
+            let Some(book) = books.get(fs) else { return Ok(list) };
+            list.counting = !book.is_settled();
+            for (&target, quota) in book.quotas.iter().filter(|(it, _)| only.is_none_or(|only| only == **it))
+            {
+                list.counting |= matches!(target, Target::Tenant(_)) && !books.is_counted(target);
+                let end = |since: i64| since.saturating_add_unsigned(quota.limits.grace_seconds);
+                list.quotas.push(QuotaInfo {
+                    target,
+                    name: quota.name.clone().into_bytes(),
+                    limits: quota.limits,
+                    used: book.used(target),
+                    grace_ends: quota.exceeded.map(|since| since.map(end)),
+                });
+            }
+        }
+        let mut searched = Subdirectories::new();
+        for quota in &mut list.quotas {
+            let Target::Directory(ino) = quota.target else { continue };
+            match self.path_of_quota(FileId { fs, ino }, &mut searched).await {
+                Ok(path) => quota.name = path.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/'),
+                Err(FsError::Stale) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(list)
+    }
+
+    /// The requests that quotas have refused since startup.
+    #[must_use]
+    pub fn quota_refusals(&self) -> u64 {
+        self.0.quotas.refused.load(Ordering::Relaxed)
+    }
+
+    /// A directory records its parent but not its name, so a path is searched only when the last one is wrong.
+    async fn path_of_quota(&self, dir: FileId, searched: &mut Subdirectories) -> Result<Vec<Name>, FsError> {
+        let known = self.0.quotas.books.lock().get(dir.fs).and_then(|book| book.paths.get(&dir.ino).cloned());
+        if let Some(path) = known
+            && self.resolve(dir.fs, &path).await == Some(dir.ino)
+        {
+            return Ok(path);
+        }
+        let (mut path, mut at) = (Vec::new(), dir);
+        while at.ino != InodeId::ROOT && path.len() < DEPTH_MAX {
+            let parent = FileId { ino: self.inode(at).await?.parent().ok_or(FsError::Stale)?, ..dir };
+            if !searched.get(&parent.ino).is_some_and(|names| names.contains_key(&at.ino)) {
+                searched.insert(parent.ino, self.subdirectories(parent).await?);
+            }
+            path.push(
+                searched.get(&parent.ino).and_then(|names| names.get(&at.ino)).ok_or(FsError::Stale)?.clone(),
+            );
+            at = parent;
+        }
+        path.reverse();
+        if let Some(book) = self.0.quotas.books.lock().get_mut(dir.fs) {
+            book.paths.insert(dir.ino, path.clone());
+        }
+        Ok(path)
+    }
+
+    async fn resolve(&self, fs: FsId, path: &[Name]) -> Option<InodeId> {
+        let mut at = FileId::root(fs);
+        for name in path {
+            at.ino = self.unlocked(|| self.look(|map| directory::named(map, at, name))).await.ok()??.0;
+        }
+        Some(at.ino)
+    }
+
+    async fn subdirectories(&self, dir: FileId) -> Result<HashMap<InodeId, Name>, FsError> {
+        let (root, mut names, mut next) = (Cred::root(), HashMap::new(), Some(Cookie::START));
+        while let Some(after) = next {
+            let list = || self.look(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
+            let (page, is_all) = self.unlocked(list).await?;
+            next = page.last().filter(|_| !is_all).map(|last| last.cookie);
+            let found = page.into_iter().filter(|entry| entry.kind == FileKind::Directory);
+            names.extend(found.map(|entry| (entry.file.ino, entry.name)));
+            tokio::task::yield_now().await;
+        }
+        Ok(names)
+    }
+
+    /// Makes a reply to `statfs` show the quota that leaves the least for the caller's files in or beside `at`.
+    pub(crate) async fn show_quotas(
+        &self,
+        cred: &Cred,
+        fs: FsId,
+        at: Option<FileId>,
+        reply: &mut StatFsReply,
+    ) {
+        let mut owners = Owners { uid: cred.uid, gid: cred.gid, project: 0 };
+        // A file that is gone, or in a snapshot, shows the filesystem.
+        if let Some(at) = at.filter(|at| at.fs == fs)
+            && let Ok(inode) = self.inode(at).await
+        {
+            owners.project = inode.extension.project;
+            if inode.kind == FileKind::Directory && inode.mode.0 & access::SETGID != 0 {
+                owners.gid = inode.gid;
+            }
+        }
+        let (books, now) = (self.0.quotas.books.lock(), self.0.clock.now().seconds);
+        let keys = books.quotas_over(fs, owners);
+        // What is left, and the size.
+        let tightest = |at: usize| {
+            let room = |key: &_| {
+                let quota = books.quota(*key)?;
+                let (limit, used) = (quota.limits.both()[at], books.used(*key).plus(books.reserved(*key)));
+                let size = limit.hard.or(limit.soft)?.min(ceilings(quota, now)[at]);
+                Some((size.saturating_sub(used.both()[at]), size))
+            };
+            keys.iter().filter_map(room).min()
+        };
+        if let Some((left, size)) = tightest(0) {
+            (reply.total, reply.free, reply.available) = (size, left, left.min(reply.available));
+        }
+        if let Some((left, size)) = tightest(1) {
+            (reply.files, reply.files_free) = (size - left, left);
+        }
+        reply.has_quotas = true;
+    }
+}

@@ -1,0 +1,176 @@
+//! Renames and links across directory quotas.
+//!
+//! The command moves one inode to its new project, and is checked like any other. The entries of a directory
+//! follow in the background, so their usage is added up and reserved here. Where that cannot be done the answer is
+//! [`FsError::CrossFilesystem`], on which `mv` and Explorer copy the files.
+
+use super::Reservation;
+use crate::{Frontend, Shards, Stripes};
+use namespace::queries::{directory, stream};
+use namespace::quotas::records::{Amount, Target};
+use namespace::records::Inode;
+use std::collections::HashMap;
+use types::{Cookie, Cred, FileId, FileKind, FsError, InodeId};
+use vfs::Ctx;
+
+/// The entries of a tree that a rename adds up, at most.
+const TREE_ENTRIES_MAX: u64 = 10_000;
+const PAGE: usize = 256;
+
+/// The reservation for a tree that is being moved.
+pub(crate) struct Move(FileId, Reservation);
+
+impl Move {
+    /// The rename has taken effect: the reservation stays until the tree is relabelled.
+    pub(crate) fn keep(self) {
+        let Move(dir, mut reservation) = self;
+        let held = std::mem::take(&mut reservation.held);
+        reservation.quotas.books.lock().keep_for_move(dir.fs, held);
+    }
+}
+
+/// The result of adding up a tree.
+enum Tree {
+    Uses(Amount),
+    TooLarge,
+    /// A file in it has a name outside it.
+    Linked,
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    pub(crate) fn has_directory_quotas(&self, fs: types::FsId) -> bool {
+        let quotas = &self.0.quotas;
+        quotas.apply_to(fs) && quotas.books.lock().get(fs).is_some_and(|book| book.has_projects())
+    }
+
+    /// Refuses a link that would give a file names in different directory quotas.
+    pub(crate) async fn check_link(&self, file: FileId, dir: FileId) -> Result<(), FsError> {
+        // The command reports any error.
+        let (Ok(inode), Ok(to)) = (self.inode(file).await, self.inode(dir).await) else { return Ok(()) };
+        if inode.kind == FileKind::Directory || inode.parent() == Some(dir.ino) {
+            return Ok(());
+        }
+        let books = self.0.quotas.books.lock();
+        // While trees are relabelled, projects differ within one quota.
+        let crosses = books.get(dir.fs).is_some_and(|book| {
+            book.relabels.is_empty()
+                && book.chain(inode.extension.project) != book.chain(to.extension.project)
+        });
+        if crosses { Err(FsError::CrossFilesystem) } else { Ok(()) }
+    }
+
+    /// Prepares a rename in which the file of each side, if it has one, moves to the other side's directory.
+    pub(crate) async fn admit_moves(
+        &self,
+        ctx: &Ctx,
+        sides: [(Option<FileId>, FileId); 2],
+    ) -> (Vec<Move>, Result<(), FsError>) {
+        let mut moves = Vec::new();
+        for (at, (file, from)) in sides.into_iter().enumerate() {
+            let Some(file) = file.filter(|_| !ctx.again && self.has_directory_quotas(from.fs)) else {
+                continue;
+            };
+            match Box::pin(self.admit_move(file, from, sides[1 - at].1)).await {
+                Ok(admitted) => moves.extend(admitted),
+                Err(refusal) => return (Vec::new(), Err(refusal)),
+            }
+        }
+        (moves, Ok(()))
+    }
+
+    async fn admit_move(&self, file: FileId, from: FileId, to: FileId) -> Result<Option<Move>, FsError> {
+        let inodes = (self.inode(file).await, self.inode(from).await, self.inode(to).await);
+        let (Ok(inode), Ok(from), Ok(to)) = inodes else { return Ok(None) };
+        let (gaining, has_quota, is_relabelling) = {
+            let books = self.0.quotas.books.lock();
+            let Some(book) = books.get(file.fs) else { return Ok(None) };
+            let (old, mut new) = (book.chain(from.extension.project), book.chain(to.extension.project));
+            if old == new {
+                return Ok(None);
+            }
+            let target = Target::Directory(file.ino);
+            new.retain(|other| !old.contains(other) && *other != target);
+            (new, book.quotas.contains_key(&target), !book.relabels.is_empty())
+        };
+        if inode.kind != FileKind::Directory {
+            if inode.links > 1 && !is_relabelling {
+                return Err(FsError::CrossFilesystem);
+            }
+            // Its dirty data is reserved in the old quotas.
+            if let Some(node) = self.0.nodes.find(file) {
+                self.flush(&node).await?;
+            }
+            return Ok(None);
+        }
+        let dirty = self.0.nodes.chosen(|state| state.dirty.bytes() > 0 || state.in_flight.is_some());
+        for node in dirty.iter().filter(|node| node.file.fs == file.fs && !gaining.is_empty()) {
+            // Data that cannot be written now stays dirty, and is no reason to refuse the rename.
+            let _ = self.flush(node).await;
+        }
+        let tree = if has_quota {
+            Tree::Uses(self.0.quotas.books.lock().used((file.fs, Target::Directory(file.ino))))
+        } else {
+            self.add_up(file).await?
+        };
+        let amount = match tree {
+            Tree::Uses(amount) => amount,
+            Tree::TooLarge if gaining.is_empty() => return Ok(None),
+            Tree::TooLarge | Tree::Linked => return Err(FsError::CrossFilesystem),
+        };
+        let need = |amount| gaining.iter().map(|target| ((file.fs, *target), amount)).collect();
+        if !has_quota {
+            // The command reserves the directory itself, and would wait for the tree's reservation in vain.
+            let itself = Amount { bytes: self.bytes_with_streams(file, &inode).await?, files: 1 };
+            drop(self.reserve_quota(need(amount.plus(itself))).await?);
+        }
+        Ok(Some(Move(file, self.reserve_quota(need(amount)).await?)))
+    }
+
+    /// The usage of all that is below a directory.
+    async fn add_up(&self, top: FileId) -> Result<Tree, FsError> {
+        let (root, mut sum, mut entries) = (Cred::root(), Amount::default(), 0);
+        // The names that have not been seen yet, of the files that have several.
+        let mut unseen: HashMap<InodeId, u32> = HashMap::new();
+        let mut pages = vec![(top, Cookie::START)];
+        while let Some((dir, after)) = pages.pop() {
+            let list = || self.look(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
+            let Some((page, is_all)) = unless_gone(self.unlocked(list).await)? else { continue };
+            pages.extend(page.last().filter(|_| !is_all).map(|last| (dir, last.cookie)));
+            entries += page.len() as u64;
+            if entries > TREE_ENTRIES_MAX {
+                return Ok(Tree::TooLarge);
+            }
+            for entry in page {
+                let Some(inode) = unless_gone(self.inode(entry.file).await)? else { continue };
+                if inode.kind == FileKind::Directory {
+                    pages.push((entry.file, Cookie::START));
+                } else if inode.links > 1 {
+                    let names = unseen.entry(entry.file.ino).or_insert(inode.links);
+                    let is_first = *names == inode.links;
+                    *names = names.saturating_sub(1);
+                    if !is_first {
+                        continue;
+                    }
+                }
+                sum =
+                    sum.plus(Amount { bytes: self.bytes_with_streams(entry.file, &inode).await?, files: 1 });
+            }
+        }
+        Ok(if unseen.values().any(|names| *names > 0) { Tree::Linked } else { Tree::Uses(sum) })
+    }
+
+    async fn bytes_with_streams(&self, file: FileId, inode: &Inode) -> Result<u64, FsError> {
+        if inode.xattrs == 0 {
+            return Ok(inode.used);
+        }
+        let streams = unless_gone(self.unlocked(|| self.look(|map| stream::list(map, file, None))).await)?;
+        Ok(streams.iter().flatten().fold(inode.used, |sum, (_, _, hidden)| sum.saturating_add(hidden.used)))
+    }
+}
+
+fn unless_gone<T>(result: Result<T, FsError>) -> Result<Option<T>, FsError> {
+    match result {
+        Err(FsError::Stale) => Ok(None),
+        result => result.map(Some),
+    }
+}
