@@ -84,6 +84,23 @@ crate::declare::operations! {
     snapshot_schedule_remove(path name: String, path schedule: String) -> SnapshotSchedule,
         DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
 
+    /// The quotas of all tenants and filesystems, with their usage.
+    all_quotas() -> AllQuotas, GET "/v1/quotas", ReadOnly;
+    /// The quotas of a filesystem, with their usage.
+    quotas(path name: String) -> QuotaList, GET "/v1/filesystems/{name}/quotas", ReadOnly;
+    /// Adds a quota, or replaces its limits. Existing files are counted in the background.
+    quota_set(path name: String, body request: SetQuota) -> QuotaReport, PUT "/v1/filesystems/{name}/quotas", Admin;
+    /// Removes the quota of a directory, a user or a group, or else that of the whole filesystem.
+    quota_remove(path name: String, query directory: Option<String>, query uid: Option<u32>, query gid: Option<u32>)
+        -> QuotaReport, DELETE "/v1/filesystems/{name}/quotas", Admin;
+    /// The quotas of tenants, with their usage.
+    tenant_quotas() -> QuotaList, GET "/v1/tenant-quotas", ReadOnly;
+    /// Adds a quota over all filesystems of a tenant, or replaces its limits.
+    tenant_quota_set(path name: String, body limits: QuotaLimits) -> QuotaReport,
+        PUT "/v1/tenant-quotas/{name}", Admin;
+    /// Removes a tenant's quota.
+    tenant_quota_remove(path name: String) -> QuotaReport, DELETE "/v1/tenant-quotas/{name}", Admin;
+
     /// All NFS exports.
     exports() -> Exports, GET "/v1/exports", ReadOnly;
     /// Adds an export, or changes the one of the same path.

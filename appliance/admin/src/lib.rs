@@ -29,6 +29,7 @@ mod mount_tokens;
 mod openapi;
 mod operation;
 mod permissions;
+mod quotas;
 #[cfg(test)]
 mod reference_tests;
 mod report;
@@ -64,6 +65,7 @@ pub use mount_tokens::*;
 pub use openapi::openapi;
 pub use operation::{Download, Operation};
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
+pub use quotas::*;
 pub use report::*;
 pub use server::{AdminDoors, AdminError};
 pub use shares::*;

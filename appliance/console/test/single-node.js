@@ -60,6 +60,19 @@ async function download(page, name) {
 }
 
 /** @param {Page} page */
+async function setAndRemoveAQuota(page) {
+  await visit(page, "Quotas");
+  await button(page, "Set quota").click();
+  await page.getByLabel("Kind").selectOption("user");
+  await confirm(page, { "User id": "4321", "Hard limit in GiB (optional)": "2" });
+  await row(page, "4321 in").getByText("of 2").waitFor();
+  await screenshot(page, "quotas");
+  await row(page, "4321 in").getByRole("button", { name: "Remove" }).click();
+  await confirm(page);
+  await page.getByText("No quotas").waitFor();
+}
+
+/** @param {Page} page */
 async function setUp(page) {
   await firstLogin(page, url, data);
   await screenshot(page, "wizard");
@@ -372,6 +385,7 @@ await inBrowser(async (page) => {
   const smbclient = await share(page);
   await browse(page, smbclient);
   await restoreFromASnapshot(page, smbclient);
+  await setAndRemoveAQuota(page);
   await namesAndContentsStayInert(page);
   await otherOriginsAreRefused(page);
   await failAndReplaceADrive(page);

@@ -17,6 +17,7 @@ import { Filesystems } from "./pages/filesystems";
 import { Maintenance } from "./pages/maintenance";
 import { MountTokens } from "./pages/mount-tokens";
 import { Nodes } from "./pages/nodes";
+import { Quotas } from "./pages/quotas";
 import { Shares } from "./pages/shares";
 import { Snapshots } from "./pages/snapshots";
 import { Users } from "./pages/users";
@@ -34,6 +35,7 @@ const SECTIONS: [string, Entry[]][] = [
     [
       ["filesystems", "Filesystems", icons.Database, Filesystems],
       ["files", "Files", icons.FolderOpen, Files, "admin"],
+      ["quotas", "Quotas", icons.PieChart, Quotas],
       ["snapshots", "Snapshots", icons.Camera, Snapshots],
     ],
   ],

@@ -143,6 +143,9 @@ pub(crate) enum Command {
     /// Take, compare and restore snapshots
     #[command(subcommand)]
     Snapshot(crate::snapshot::SnapshotCommand),
+    /// Limit the bytes and files of tenants, filesystems, directories, users and groups
+    #[command(subcommand)]
+    Quota(crate::quota::QuotaCommand),
     /// Change how data are protected
     #[command(subcommand)]
     Protection(crate::layout::ProtectionCommand),

@@ -25,6 +25,7 @@ mod mount_token;
 mod permissions;
 mod printable;
 mod progress;
+mod quota;
 mod reachability;
 mod reference;
 mod remote;

@@ -81,6 +81,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
         }
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
+        Command::Quota(command) => crate::quota::run(command, &client, &out).await?,
         Command::Drive(DriveCommand::Resize(command)) => {
             crate::layout::resize(command, &client, &out).await?
         }

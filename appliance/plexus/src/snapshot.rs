@@ -147,7 +147,7 @@ pub(crate) fn origins(all: &admin::Filesystems) -> String {
     all.filesystems.iter().filter_map(line).collect()
 }
 
-fn duration(text: &str) -> Result<u64, String> {
+pub(crate) fn duration(text: &str) -> Result<u64, String> {
     config::duration_seconds(text).ok_or_else(|| "expected a duration such as 15m, 12h or 30d".to_owned())
 }
 
@@ -161,7 +161,7 @@ fn deadline(text: &str) -> Result<i64, String> {
     Ok(date.midnight().assume_utc().unix_timestamp())
 }
 
-fn utc(seconds: i64) -> String {
+pub(crate) fn utc(seconds: i64) -> String {
     let format = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
     let text = OffsetDateTime::from_unix_timestamp(seconds).ok().and_then(|time| time.format(format).ok());
     text.unwrap_or_else(|| seconds.to_string())

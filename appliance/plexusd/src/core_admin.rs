@@ -23,6 +23,7 @@ pub(crate) struct CoreAdmin {
     pub(crate) files: Arc<Files>,
     shared: Arc<Shared>,
     pub(crate) rebuilt: Arc<rebuild::Progress>,
+    quotas: crate::quota_admin::QuotaAdmin,
     checker: Checker,
     snapshots: crate::snapshot_admin::SnapshotAdmin,
     random: Arc<dyn Random>,
@@ -56,6 +57,7 @@ impl CoreAdmin {
     ) -> CoreAdmin {
         let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
+            quotas: crate::quota_admin::QuotaAdmin::start(&files),
             files,
             shared,
             snapshots,
@@ -286,6 +288,9 @@ impl CoreAdmin {
 /// The operations that need only the frontend. Each calls the inherent method of its name.
 impl admin::Control for CoreAdmin {
     fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
+        if call.operation().name.contains("quota") {
+            return call.run(&self.quotas);
+        }
         call.run(&self.snapshots)
     }
 

@@ -29,6 +29,7 @@ mod kerberos_store;
 mod layout_admin;
 mod management;
 mod memory;
+mod quota_admin;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;

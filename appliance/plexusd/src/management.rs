@@ -15,6 +15,7 @@ mod monitor;
 mod passwords;
 mod peers;
 mod performance;
+mod quota_gauges;
 mod sinks;
 mod version_gate;
 

@@ -31,6 +31,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         tokio::try_join!(daemon.status(), daemon.drives(), daemon.drive_health(), daemon.filesystems())
     };
     let storage = tokio::time::timeout(STORAGE_TIMEOUT, read).await.ok().and_then(Result::ok);
+    let quotas = match storage {
+        Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.all_quotas()).await.ok().and_then(Result::ok),
+        None => None,
+    };
     telemetry::render_metrics(|scrape| {
         for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
             let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
@@ -54,6 +58,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         }
         let Some((status, drives, health, filesystems)) = &storage else { return };
         of_status(scrape, status);
+        quotas.iter().for_each(|quotas| super::quota_gauges::add(scrape, quotas));
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }

@@ -1,0 +1,173 @@
+//! `plexus quota`: limits on the bytes and files of tenants, filesystems, directories, users and groups.
+
+use crate::printable::printable;
+use crate::run::{Failure, Output};
+use crate::snapshot::{duration, utc};
+use crate::text::{bytes, table};
+use admin::{AllQuotas, Client, QuotaLimits, QuotaList, QuotaReport, QuotaState, QuotaUsage, SetQuota};
+use clap::{Args, Subcommand};
+use std::io;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum QuotaCommand {
+    /// Add a quota, or replace all its limits; existing files are counted in the background
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// The hard limit on bytes, such as 500G
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        bytes: Option<u64>,
+        /// Bytes that may be exceeded only for the grace time
+        #[arg(long, value_name = "SIZE", value_parser = size)]
+        soft_bytes: Option<u64>,
+        /// The hard limit on files and directories
+        #[arg(long, value_name = "N")]
+        files: Option<u64>,
+        /// Files and directories that may be exceeded only for the grace time
+        #[arg(long, value_name = "N")]
+        soft_files: Option<u64>,
+        /// The grace time of the soft limits [default: 7d]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        grace: Option<u64>,
+    },
+    /// List quotas and their usage
+    List {
+        /// Only those of this filesystem
+        #[arg(value_name = "FS")]
+        filesystem: Option<String>,
+    },
+    /// Remove a quota
+    Remove {
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Target {
+    /// A filesystem, a directory in it, or "TENANT:" for all filesystems of a tenant
+    #[arg(value_name = "FS[/DIR]")]
+    path: String,
+    /// The files of this user in the filesystem: a uid, or a local user's name
+    #[arg(long, conflicts_with = "group")]
+    user: Option<String>,
+    /// The files of this group in the filesystem: a gid, or a local group's name
+    #[arg(long)]
+    group: Option<String>,
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    let size = text.parse::<config::Size>().map_err(|()| "expected a size such as 500M, 20G or 1.5T")?;
+    Ok(size.0)
+}
+
+fn unknown(what: &str, name: &str) -> Failure {
+    io::Error::other(format!("there is no local {what} {}: give its number", printable(name))).into()
+}
+
+impl Target {
+    fn tenant(&self) -> Result<Option<&str>, Failure> {
+        let tenant = self.path.strip_suffix(':').filter(|name| !name.contains('/'));
+        if tenant.is_some() && (self.user.is_some() || self.group.is_some()) {
+            return Err(io::Error::other("--user and --group need a filesystem").into());
+        }
+        Ok(tenant)
+    }
+
+    /// The filesystem, and a request without limits.
+    async fn resolve(&self, client: &Client) -> Result<(&str, SetQuota), Failure> {
+        let (filesystem, directory) = self.path.split_once('/').unwrap_or((&self.path, ""));
+        let directory = (!directory.is_empty()).then(|| directory.to_owned());
+        let mut request = SetQuota { directory, ..SetQuota::default() };
+        if let Some(name) = &self.user {
+            request.uid = name.parse().ok();
+            if request.uid.is_none() {
+                let found = client.users().await?.users.into_iter().find(|user| user.name == *name);
+                request.uid = Some(found.ok_or_else(|| unknown("user", name))?.uid);
+            }
+        }
+        if let Some(name) = &self.group {
+            request.gid = name.parse().ok();
+            if request.gid.is_none() {
+                let found = client.groups().await?.groups.into_iter().find(|group| group.name == *name);
+                request.gid = Some(found.ok_or_else(|| unknown("group", name))?.gid);
+            }
+        }
+        Ok((filesystem, request))
+    }
+}
+
+pub(crate) async fn run(command: QuotaCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    let line = |verb: &str, filesystem: &str, quota: &QuotaReport| {
+        printable(&format!("{verb} the quota of {}", quota.describe(filesystem))) + "\n"
+    };
+    match command {
+        QuotaCommand::Set { target, bytes, soft_bytes, files, soft_files, grace } => {
+            let limits = QuotaLimits { bytes, soft_bytes, files, soft_files, grace_seconds: grace };
+            let (filesystem, quota) = match target.tenant()? {
+                Some(tenant) => ("", client.tenant_quota_set(tenant, &limits).await?),
+                None => {
+                    let (filesystem, request) = target.resolve(client).await?;
+                    (filesystem, client.quota_set(filesystem, &SetQuota { limits, ..request }).await?)
+                }
+            };
+            out.say(&quota, |quota| line("set", filesystem, quota))?;
+        }
+        QuotaCommand::Remove { target } => {
+            let (filesystem, quota) = match target.tenant()? {
+                Some(tenant) => ("", client.tenant_quota_remove(tenant).await?),
+                None => {
+                    let (filesystem, SetQuota { directory, uid, gid, .. }) = target.resolve(client).await?;
+                    (filesystem, client.quota_remove(filesystem, directory.as_deref(), uid, gid).await?)
+                }
+            };
+            out.say(&quota, |quota| line("removed", filesystem, quota))?;
+        }
+        QuotaCommand::List { filesystem: Some(name) } => {
+            out.say(&client.quotas(&name).await?, |it: &QuotaList| {
+                list([(&name[..], &it.quotas, it.counting)])
+            })?;
+        }
+        QuotaCommand::List { filesystem: None } => {
+            out.say(&client.all_quotas().await?, |all: &AllQuotas| {
+                let filesystems = all.filesystems.iter().map(|it| (&it.name[..], &it.quotas, it.counting));
+                list([("", &all.tenants.quotas, all.tenants.counting)].into_iter().chain(filesystems))
+            })?
+        }
+    }
+    Ok(())
+}
+
+fn limits(usage: &QuotaUsage, show: fn(u64) -> String) -> String {
+    match (usage.hard.map(show), usage.soft.map(show)) {
+        (Some(hard), Some(soft)) => format!("{hard} (soft {soft})"),
+        (Some(hard), None) => hard,
+        (None, Some(soft)) => format!("soft {soft}"),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+fn list<'a>(lists: impl IntoIterator<Item = (&'a str, &'a Vec<QuotaReport>, bool)>) -> String {
+    let mut rows = Vec::new();
+    for (filesystem, quotas, counting) in lists {
+        for quota in quotas {
+            let end = quota.bytes.grace_ends.into_iter().chain(quota.files.grace_ends).min();
+            let state = match quota.state {
+                QuotaState::Full => "full".to_owned(),
+                _ if counting => "counting".to_owned(),
+                QuotaState::Grace => format!("grace until {}", utc(end.unwrap_or_default())),
+                QuotaState::NearlyFull => "nearly full".to_owned(),
+                QuotaState::Ok => "ok".to_owned(),
+            };
+            rows.push([
+                quota.describe(filesystem),
+                bytes(quota.bytes.used),
+                limits(&quota.bytes, bytes),
+                quota.files.used.to_string(),
+                limits(&quota.files, |files| files.to_string()),
+                state,
+            ]);
+        }
+    }
+    table(["QUOTA", "USED", "LIMIT", "FILES", "FILE LIMIT", "STATE"], &rows)
+}
