@@ -27,6 +27,21 @@ fn monitoring() {
 }
 
 #[test]
+fn quotas_in_all_protocols() {
+    run("test_quotas.Protocols", &[]);
+}
+
+#[test]
+fn quotas_under_kills() {
+    run("test_quotas.Kills", &[]);
+}
+
+#[test]
+fn quotas_in_a_cluster() {
+    run("test_quotas.Cluster", &[]);
+}
+
+#[test]
 fn cluster() {
     run("test_monitoring.Cluster", &[]);
 }

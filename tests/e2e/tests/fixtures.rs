@@ -43,6 +43,13 @@ fn format_1_protected_killed() {
 }
 
 #[test]
+fn earlier_formats_take_quotas() {
+    for name in ["format-1/one-drive-killed", "format-3/grown-killed"] {
+        run(&["quotas.py"], name);
+    }
+}
+
+#[test]
 fn format_2_cluster_stopped() {
     check("format-2/cluster-stopped");
 }
