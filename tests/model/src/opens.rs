@@ -186,7 +186,8 @@ impl State {
         if request.access.write || cut.is_some() {
             self.demand_free(file)?;
         }
-        self.share(file.ino, None, request.access, request.deny)?;
+        let access = vfs::OpenAccess { write: request.access.write || cut.is_some(), ..request.access };
+        self.share(file.ino, None, access, request.deny)?;
         if let Some(size) = cut {
             self.resize(ctx, file, size)?;
         }

@@ -71,7 +71,9 @@ async fn open_found<S: Shards, D: Stripes>(
                 answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
             }
         }
-        fe.0.locks.open(file, open, ctx.client, request.access, request.deny)?;
+        // A truncation is a write, also with `O_RDONLY`.
+        let access = vfs::OpenAccess { write: request.access.write || size.is_some(), ..request.access };
+        fe.0.locks.open(file, open, ctx.client, access, request.deny)?;
         fe.0.opens.add(open, Opened { file, client: ctx.client, access: request.access, role: Role::Posix });
         let mut state = node.state.lock();
         state.opens += 1;
@@ -85,10 +87,16 @@ async fn open_found<S: Shards, D: Stripes>(
         Box::pin(super::close::close_open(fe, open)).await?;
         return Err(error);
     }
-    let opened = match size {
-        Some(size) => Box::pin(super::setattr::resize(fe, ctx, &node, size)).await,
-        None => Ok(()),
-    };
+    let opened =
+        match size {
+            Some(size) => Box::pin(super::setattr::resize(fe, ctx, &node, size)).await.and_then(|()| {
+                match request.access.write {
+                    true => Ok(()),
+                    false => fe.0.locks.open(file, open, ctx.client, request.access, request.deny),
+                }
+            }),
+            None => Ok(()),
+        };
     let opened = match opened {
         Ok(()) => fe.attr(file).await,
         Err(error) => Err(error),

@@ -193,6 +193,8 @@ fn locks_and_deny_modes_block_the_other_protocols_on_other_nodes() {
         assert_eq!(nfs.open(&denied, 2, 0), Err(nfs_wire::Status::ShareDenied));
         assert_eq!(nfs.remove(&denied), Err(nfs_wire::Status::FileOpen));
         assert!(is_busy(open_posix(&path)) && is_busy(fs::remove_file(&path)));
+        let truncating = rustix::fs::open(&path, rustix::fs::OFlags::TRUNC, rustix::fs::Mode::empty());
+        assert!(is_busy(truncating.map_err(io::Error::from)));
         assert_eq!(fs::read(&path).unwrap(), b"mine");
         smb.close(writer).unwrap();
         // The kernel releases the reader after close(2) has returned.
