@@ -158,7 +158,7 @@ fn write(file: &Path, state: &NodeState) -> Result<(), DataDirectoryError> {
     let marker: &[u8] = if state.snapshot.cluster_version() > 1 { &[UPGRADED] } else { &[] };
     let body = [marker, &snapshot::encode(state)].concat();
     let content = [MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat();
-    durable::replace_secret(file, &content)
+    durable::replace_secret(file, &crypto::cluster_key::seal_file(content))
         .map_err(|error| DataDirectoryError::Io { path: file.into(), error })
 }
 
@@ -169,6 +169,7 @@ fn read(file: &Path) -> Result<NodeState, DataDirectoryError> {
         return Err(damaged("too large"));
     }
     let content = std::fs::read(file).map_err(io)?;
+    let content = crypto::cluster_key::open_file(content).ok_or_else(|| damaged("it does not decrypt"))?;
     let parts = content.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
     let (crc, body) = parts.ok_or_else(|| damaged("no header"))?;
     if u32::from_be_bytes(*crc) != crc_fast::crc32_iscsi(body) {

@@ -22,6 +22,8 @@ const DATA_FILES: &[&str] = &[
     "lock",
     "cluster",
     "cluster-map",
+    "cluster-key",
+    "encryption.key",
     "node",
     "exports",
     "trusted",

@@ -4,12 +4,26 @@
 //! reach all of them at once, so it is a value of the process.
 
 use crate::{Cipher, Key};
-use std::sync::OnceLock;
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+/// The name of the file with the wrapped key, in the data directory and beside the metadata stores of each drive.
+pub const ENVELOPE_FILE: &str = "cluster-key";
 /// Precedes a file that [`seal_file`] has encrypted.
 const FILE_MAGIC: &[u8] = b"plexus-sealed 1\n";
 
 static INSTALLED: OnceLock<ClusterKey> = OnceLock::new();
+static SHARED: Mutex<Shared> = Mutex::new(Shared { envelope: String::new(), waiting: Vec::new() });
+
+struct Shared {
+    envelope: String,
+    waiting: Vec<Box<dyn FnOnce() + Send>>,
+}
+
+fn shared() -> MutexGuard<'static, Shared> {
+    SHARED.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The key, and the ciphers derived from it.
 pub struct ClusterKey {
@@ -23,19 +37,41 @@ pub struct ClusterKey {
 }
 
 impl ClusterKey {
-    /// Derives the ciphers.
-    #[must_use]
-    pub fn new(key: Key) -> ClusterKey {
+    fn new(key: Key) -> ClusterKey {
         let [log, store, files] = ["log", "store", "files"].map(|purpose| Cipher::new(&key, purpose));
         ClusterKey { key, log, store, files }
     }
 }
 
-/// Everything written from now on is encrypted, so `key` must be durable. Returns `false`, and changes nothing, if
-/// another key is installed.
-#[must_use]
-pub fn install(key: &Key) -> bool {
-    INSTALLED.get_or_init(|| ClusterKey::new(key.clone())).key == *key
+/// Everything written from now on is encrypted, so `envelope`, the wrapped `key`, must be durable. A later call only
+/// replaces the envelope.
+pub fn install(key: &Key, envelope: String) {
+    let mut shared = shared();
+    shared.envelope = envelope;
+    INSTALLED.get_or_init(|| ClusterKey::new(key.clone()));
+    let waiting = std::mem::take(&mut shared.waiting);
+    drop(shared);
+    waiting.into_iter().for_each(|wake| wake());
+}
+
+/// Calls `wake` when the key is installed, unless it is already.
+pub fn on_install(wake: impl FnOnce() + Send + 'static) {
+    let mut shared = shared();
+    if get().is_none() {
+        shared.waiting.push(Box::new(wake));
+    }
+}
+
+/// Makes the file `path` hold the current envelope, if there is one.
+///
+/// # Errors
+/// Those of `replace`.
+pub fn copy_envelope(path: &Path, replace: fn(&Path, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    let envelope = shared().envelope.clone();
+    if envelope.is_empty() || std::fs::read(path).is_ok_and(|stored| stored == envelope.as_bytes()) {
+        return Ok(());
+    }
+    replace(path, envelope.as_bytes())
 }
 
 /// The key, if it is installed.

@@ -11,6 +11,8 @@ mod fence;
 mod large_tables;
 mod open;
 mod recent;
+mod sealed;
+mod sealing;
 mod shard;
 pub mod sim;
 mod tables;
@@ -21,6 +23,7 @@ mod verify;
 mod workers;
 
 pub use open::DriveMap;
+pub use sealing::unencrypted_stores;
 pub use shard::{MARK_KEY, MapSnapshot, ShardMap};
 pub use tables::COPIES;
 

@@ -273,7 +273,10 @@ impl ClusterNode {
         let directory = self.directory.clone();
         let saving = self.runtime.spawn_blocking(move || directory.save(&mut next).map(|()| next));
         *state = saving.await.map_err(NodeError::failed)??;
-        self.local.copy_to_drives(&state).await;
+        // The state holds the cluster's secrets.
+        if !self.awaits_cluster_key() {
+            self.local.copy_to_drives(&state).await;
+        }
         Ok(())
     }
 }

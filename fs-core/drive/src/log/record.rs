@@ -2,9 +2,12 @@
 
 use super::{BODY_BYTES_MAX, LogError};
 use bytes::{Buf, BufMut, Bytes};
+use crypto::{Cipher, cluster_key};
 
 /// Version of records and marks.
 const VERSION: u8 = 1;
+/// The version of a record whose body is encrypted under the cluster key, and bound to its head.
+const ENCRYPTED: u8 = 0xe1;
 
 /// Bytes before a record's body: index, version, term.
 const HEAD: usize = 8 + 1 + 8;
@@ -61,25 +64,37 @@ pub(super) const NOWHERE: u64 = u64::MAX;
 impl LogRecord {
     /// The engine finds the index in the first 8 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEAD + self.body.len());
+        self.encode_with(cluster_key::get().map(|key| &key.log))
+    }
+
+    fn encode_with(&self, cipher: Option<&Cipher>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(HEAD + self.body.len() + Cipher::OVERHEAD);
         out.put_u64(self.index);
-        out.put_u8(VERSION);
+        out.put_u8(if cipher.is_some() { ENCRYPTED } else { VERSION });
         out.put_u64(self.term);
-        out.put_slice(&self.body);
+        let sealed = cipher.map(|cipher| cipher.seal(&out, &self.body));
+        out.put_slice(sealed.as_deref().unwrap_or(&self.body));
         out
     }
 
-    pub(crate) fn decode(mut bytes: Bytes) -> Result<LogRecord, LogError> {
-        if bytes.len() < HEAD || bytes.len() > HEAD + BODY_BYTES_MAX {
+    pub(crate) fn decode(bytes: Bytes) -> Result<LogRecord, LogError> {
+        LogRecord::decode_with(bytes, cluster_key::get().map(|key| &key.log))
+    }
+
+    fn decode_with(mut bytes: Bytes, cipher: Option<&Cipher>) -> Result<LogRecord, LogError> {
+        if bytes.len() < HEAD || bytes.len() > HEAD + BODY_BYTES_MAX + Cipher::OVERHEAD {
             return Err(LogError::Damaged(format!("a record of {} bytes", bytes.len())));
         }
-        let index = bytes.get_u64();
-        match bytes.get_u8() {
-            VERSION => {}
-            other => return Err(LogError::UnknownVersion(other)),
-        }
-        let term = bytes.get_u64();
-        Ok(LogRecord { index, term, body: bytes })
+        let head = bytes.split_to(HEAD);
+        let mut fields = &head[..];
+        let (index, version, term) = (fields.get_u64(), fields.get_u8(), fields.get_u64());
+        let forged = || LogError::Damaged(format!("entry {index} fails authentication"));
+        let body = match (version, cipher) {
+            (VERSION, _) => bytes,
+            (ENCRYPTED, Some(cipher)) => cipher.open(&head, &bytes).ok_or_else(forged)?.into(),
+            (other, _) => return Err(LogError::UnknownVersion(other)),
+        };
+        Ok(LogRecord { index, term, body })
     }
 }
 
@@ -119,6 +134,19 @@ mod tests {
         for cut in 0..HEAD {
             assert!(LogRecord::decode(Bytes::copy_from_slice(&encoded[..cut])).is_err());
         }
+    }
+
+    #[test]
+    fn an_encrypted_record_needs_its_key_and_is_bound_to_its_place() {
+        let cipher = Cipher::new(&crypto::Key::generate(), "log");
+        let record = LogRecord { index: 7, term: 3, body: Bytes::from_static(b"body") };
+        let mut encoded = record.encode_with(Some(&cipher));
+        let head = b"\0\0\0\0\0\0\0\x07\xe1\0\0\0\0\0\0\0\x03";
+        assert_eq!(cipher.open(head, encoded.strip_prefix(head).unwrap()).unwrap(), b"body");
+        assert_eq!(LogRecord::decode_with(encoded.clone().into(), Some(&cipher)), Ok(record));
+        assert_eq!(LogRecord::decode_with(encoded.clone().into(), None), Err(LogError::UnknownVersion(0xe1)));
+        encoded[7] = 8;
+        assert!(matches!(LogRecord::decode_with(encoded.into(), Some(&cipher)), Err(LogError::Damaged(_))));
     }
 
     #[test]

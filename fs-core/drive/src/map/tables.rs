@@ -2,15 +2,17 @@
 
 use super::cells::{Cells, Copies, Stored};
 use super::dead::Last;
+use super::sealing::SealingCells;
 use super::tree::{self, LATEST, Moment, Tree};
 use super::workers::{Order, Workers};
 use super::{MapOpenError, MapOptions, StoreDamage, verify};
 use crate::directory::Keeper;
 use bytes::Bytes;
+use crypto::cluster_key::{self, ENVELOPE_FILE};
 use env::durable::{self, FileLock};
 use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{Cache, DescriptorTable};
-use map::{MapError, OrderedMap, Visit, WriteSet};
+use map::{MapError, OrderedMap, Visit};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,10 +35,12 @@ const SHARES: u64 = 16;
 /// What a table takes beside what was in memory, at most.
 const TABLE_BYTES: u64 = 1 << 20;
 
+type Trees = BTreeMap<(ShardId, u64), Arc<Tree>>;
+
 /// All of a drive's tables.
 pub(super) struct Tables {
     dir: PathBuf,
-    copies: Mutex<BTreeMap<(ShardId, u64), Arc<Tree>>>,
+    copies: Arc<Mutex<Trees>>,
     workers: Arc<Workers>,
     common: Arc<Common>,
 }
@@ -84,7 +88,7 @@ impl Common {
     }
 
     /// Sees to it that there is space for a table.
-    fn leave_space(&self) {
+    pub(super) fn leave_space(&self) {
         // Others may write one at the same time.
         let bytes = TABLE_BYTES + self.in_memory.load(Ordering::Relaxed);
         let left = self.drive.as_ref().map(|drive| drive.headroom.leave(bytes));
@@ -116,6 +120,10 @@ impl Tables {
         let lock = durable::lock(&dir.join(LOCK)).map_err(io(dir))?;
         let _lock = lock.ok_or_else(|| MapOpenError::InUse(dir.to_path_buf()))?;
         refuse_other_versions(dir)?;
+        // Without the key, an encrypted store would pass for a damaged one.
+        if cluster_key::get().is_none() && dir.join(ENVELOPE_FILE).exists() {
+            return Err(MapOpenError::UnknownFormat("encrypted, with a key that this node lacks".to_owned()));
+        }
         let common = Arc::new(Common {
             cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
             files: Arc::new(DescriptorTable::new(options.open_files)),
@@ -128,7 +136,16 @@ impl Tables {
             drive,
         });
         let workers = Arc::new(Workers::start().map_err(io(dir))?);
-        let tables = Tables { dir: dir.to_path_buf(), copies: Mutex::default(), workers, common };
+        let tables = Tables { dir: dir.to_path_buf(), copies: Arc::default(), workers, common };
+        let (copies, workers) = (Arc::downgrade(&tables.copies), Arc::downgrade(&tables.workers));
+        // An order starts the conversion.
+        cluster_key::on_install(move || {
+            let (Some(copies), Some(workers)) = (copies.upgrade(), workers.upgrade()) else { return };
+            copies.lock().values().for_each(|tree| workers.order(Order { tree: tree.clone(), memory: None }));
+        });
+        if let Err(error) = cluster_key::copy_envelope(&dir.join(ENVELOPE_FILE), durable::replace_secret) {
+            tracing::warn!(path = %dir.display(), %error, "cannot copy the wrapped cluster key to this drive");
+        }
         tables.open_all()?;
         Ok(tables)
     }
@@ -207,7 +224,10 @@ impl Copies for Tables {
     }
 
     fn open(&self, shard: ShardId, generation: u64) -> Result<Arc<dyn Cells>, MapOpenError> {
-        Ok(Arc::new(Table { tree: self.tree(shard, generation)?, workers: self.workers.clone() }))
+        Ok(Arc::new(SealingCells(Table {
+            tree: self.tree(shard, generation)?,
+            workers: self.workers.clone(),
+        })))
     }
 
     fn keep_new(&self) -> Result<(), MapOpenError> {
@@ -245,8 +265,8 @@ impl Copies for Tables {
 }
 
 /// A copy that can be written to.
-struct Table {
-    tree: Arc<Tree>,
+pub(super) struct Table {
+    pub(super) tree: Arc<Tree>,
     workers: Arc<Workers>,
 }
 
@@ -270,24 +290,16 @@ impl Table {
         }
         Ok(())
     }
-}
 
-impl Cells for Table {
-    fn commit(&self, changes: &WriteSet, mark: &[u8]) -> Result<(), MapError> {
-        self.tree.check()?;
-        let own = self.tree.commit(changes, mark);
+    /// Call after a commit, which has left `own` bytes in memory.
+    pub(super) fn committed(&self, own: u64) {
         if self.is_full(own) {
             // It is committed; the next one is told.
             let _ = self.begin_table();
         }
-        Ok(())
     }
 
-    fn snapshot(&self) -> Box<dyn Stored> {
-        Box::new(Moment::of(self.tree.clone()))
-    }
-
-    fn persist(&self) -> Result<(), MapError> {
+    pub(super) fn persist(&self) -> Result<(), MapError> {
         self.begin_table()?;
         // Whoever has begun with it is waited for.
         self.tree.write_table()

@@ -5,6 +5,7 @@
 use super::cell;
 use super::dead::Dead;
 use super::recent::Recent;
+use super::sealing::Sealing;
 use super::shard::{KEY_BYTES_MAX, MARK_KEY};
 use super::tables::Common;
 use super::verify;
@@ -39,6 +40,9 @@ const OVERLAPPING_MAX: usize = 20;
 /// A shorter value is copied: its block would stay in memory for it, which may have several times as many bytes.
 const SHARED_BYTES_MIN: usize = 4096;
 
+/// The size of the tables that [`Tree::merge_all`] writes, as in the engine's leveled compaction.
+const MERGED_TABLE_BYTES: u64 = 64 << 20;
+
 /// How long a commit waits for that before it looks whether the drive has failed.
 const PATIENCE: Duration = Duration::from_millis(100);
 
@@ -62,6 +66,7 @@ pub(super) struct Tree {
     /// Bytes that are in no table yet.
     in_memory: AtomicU64,
     is_deleted: AtomicBool,
+    pub(super) sealing: Sealing,
     // Last: the drive's lock goes when nothing can write into its folder any more.
     pub(super) common: Arc<Common>,
 }
@@ -88,7 +93,7 @@ pub(super) fn has_lost_current(path: &Path) -> io::Result<bool> {
 impl Tree {
     /// Opens the copy in the folder `path`, or makes one there.
     pub(super) fn open(path: PathBuf, common: Arc<Common>) -> lsm_tree::Result<Tree> {
-        let numbers = SequenceNumberCounter::default();
+        let (numbers, is_new) = (SequenceNumberCounter::default(), !is_whole(&path)?);
         // The engine would let a moment begin in the midst of a commit, so it has a counter for that which nobody reads.
         let engine = Config::new(&path, numbers.clone(), SequenceNumberCounter::default())
             .use_cache(common.cache.clone())
@@ -112,6 +117,7 @@ impl Tree {
         numbers.fetch_max(now);
         Ok(Tree {
             engine,
+            sealing: Sealing::open(&path, is_new)?,
             path,
             numbers,
             writing: Mutex::default(),
@@ -217,6 +223,21 @@ impl Tree {
         Ok(self.engine.current_version().id() != before.id())
     }
 
+    /// Rewrites all tables, without the versions that no reader sees any more.
+    pub(super) fn merge_all(&self) -> Result<(), MapError> {
+        self.common.leave_space();
+        self.forget();
+        let merged = self.engine.major_compact(MERGED_TABLE_BYTES, self.first_moment());
+        merged.map_err(|error| self.unreadable(&error)).inspect_err(|error| self.common.fail(error))?;
+        self.forget();
+        self.go_on();
+        Ok(())
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Forgets what only moments have seen that nobody looks at any more. Says whether that is all there was.
     pub(super) fn forget(&self) -> bool {
         {
@@ -233,7 +254,7 @@ impl Tree {
     }
 
     /// The first moment that somebody looks at, or may from now on.
-    fn first_moment(&self) -> SeqNo {
+    pub(super) fn first_moment(&self) -> SeqNo {
         let moments = self.moments.lock();
         moments.held.first_key_value().map_or(moments.now, |(first, _)| *first)
     }

@@ -42,7 +42,9 @@ impl Workers {
         let ((orders, to_write), (merges, to_merge)) = (channel(), channel());
         let mut workers = Workers { orders: Some(orders), is_over: is_over.clone(), threads: Vec::new() };
         let over = is_over.clone();
-        workers.begin("map-merges", move || run(&to_merge, &over, |tree| tree.merge()))?;
+        workers.begin("map-merges", move || {
+            run(&to_merge, &over, |tree| Ok(tree.merge()? | super::sealing::convert_some(tree)?))
+        })?;
         workers.begin("map-tables", move || {
             run(&to_write, &is_over, |tree| {
                 tree.write_table()?;

@@ -13,6 +13,7 @@ use cluster::SlotTable;
 use control::node_directory::{NodeDirectory, NodeState};
 use control::snapshot::{CONTROL_SHARD, ControlMachine};
 use control::topology::{Layout, Topology, Voter, drive_number};
+use crypto::cluster_key;
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
 use fabric::Registration;
@@ -147,6 +148,7 @@ impl ClusterNode {
         }
         if let (Some(voter), Some(layout)) = (voter, &topology.layout)
             && running.voter.is_none()
+            && !self.awaits_cluster_key()
             && self.local.failed_voter() != Some(voter.id)
         {
             results.push(self.open_voter(&mut running, voter, layout).await);
@@ -154,6 +156,20 @@ impl ClusterNode {
         results.push(self.save(|_| {}).await);
         let gravest = results.into_iter().filter_map(Result::err).min_by_key(NodeError::is_of_one_drive);
         gravest.map_or(Ok(()), Err)
+    }
+
+    /// Whether the cluster is encrypted and this node has yet to get the key. It puts no metadata on its drives then.
+    pub fn awaits_cluster_key(&self) -> bool {
+        cluster_key::get().is_none()
+            && self.snapshot.read().documents.contains_key(cluster_key::ENVELOPE_FILE)
+    }
+
+    /// Call when the cluster key has been installed: opens a voter that waited, and encrypts the file `node`.
+    pub async fn cluster_key_installed(self: &Arc<Self>) -> Result<(), NodeError> {
+        match self.converge().await {
+            Err(error) if error.is_of_one_drive() => Ok(()),
+            converged => converged,
+        }
     }
 
     /// Creates this node's next drive in the directory `path`, and adds it to the topology.
