@@ -147,12 +147,12 @@ impl Sinks {
                 sending.spawn(async move { (send(&sink, &changes).await, sink.name, changes) });
             }
             for (sent, name, changes) in sending.join_all().await {
-                let Err(why) = sent else {
+                if sent.is_ok() {
                     alerts::clear("sink_failing", &name);
                     continue;
-                };
-                // The reply stays out of the alert, which the read-only role sees: it may repeat the URL.
-                tracing::warn!(sink = name, why, "cannot send alerts");
+                }
+                // The reply stays out of the alert and the log: it may repeat a webhook's secret URL.
+                tracing::warn!(sink = name, "cannot send alerts; `plexus alert sink test` shows why");
                 let message = format!("alerts cannot be sent to {name}; see `plexus alert sink test {name}`");
                 alerts::raise("sink_failing", &name, alerts::Severity::Warning, message);
                 let mut outboxes = self.outboxes.lock();
