@@ -131,6 +131,8 @@ pub struct Config {
     pub directory_split: u64,
     /// Within which everything is read again from the drives; zero is never.
     pub scrub_period: Duration,
+    /// How long a request waits for an object store that fails.
+    pub tier_wait: Duration,
     /// How roles reach each other.
     pub fabric_transport: Transport,
     /// What NFS clients may mount, by path.

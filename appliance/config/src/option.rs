@@ -118,6 +118,7 @@ impl Default for Config {
             fold_age: Duration::from_secs(10),
             directory_split: 1_000_000,
             scrub_period: Duration::from_secs(7 * 86_400),
+            tier_wait: Duration::from_secs(20),
             fabric_transport: Transport::Local,
             exports: vec![Export::default_filesystem()],
         }
@@ -519,6 +520,21 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
             Some(())
         },
         show: |config| config.directory_split.to_string(),
+    },
+    OptionSpec {
+        key: "tier.wait",
+        flag: None,
+        default: "20",
+        unit: "seconds",
+        meaning: "How long a read of tiered data, or a write that needs data to move out, waits for an object \
+                  store that fails.",
+        fits: "a number from 1 to 3600",
+        reload: Reload::Cold,
+        read: |config, value| {
+            config.tier_wait = value.duration(1..=3600)?;
+            Some(())
+        },
+        show: |config| config.tier_wait.as_secs().to_string(),
     },
     OptionSpec {
         key: "scrub.period",

@@ -135,6 +135,7 @@ pub(crate) async fn start_frontend(
         fold_age: config.fold_age,
         split_entries: config.directory_split,
         scrub_period: config.scrub_period,
+        tier_wait: config.tier_wait,
         ..Options::default()
     };
     let files = Frontend::start(shards, plane, options, clock, random).await.map_err(|e| e.to_string())?;

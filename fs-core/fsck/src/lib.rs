@@ -31,6 +31,7 @@ mod snapshots;
 mod split;
 mod streams;
 mod stripes;
+mod tier;
 mod transactions;
 mod walk;
 

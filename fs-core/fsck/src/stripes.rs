@@ -237,6 +237,9 @@ impl Walk<'_> {
         if sums.end > u64::from(record.length) {
             wrong(format!("is {} bytes long and has a piece that ends at {}", record.length, sums.end));
         }
+        if crate::tier::is_tiered(&record) {
+            return self.tiered_stripe(fs, stripe, &record);
+        }
         let placed = self.chunks.live(&mut self.findings, &mut self.doubts, (fs, stripe), &record);
         if let Err(why) = placed {
             self.findings.add(Kind::Stripe, None, || format!("stripe {id} of filesystem {} {why}", fs.0));

@@ -152,7 +152,7 @@ impl Walk<'_> {
         if (key.slot, key.fs) != (self.part.slot, self.part.fs) {
             self.begin_part(key.slot, key.fs);
         }
-        if self.of_quotas(raw, key, value)? {
+        if self.of_quotas(raw, key, value)? || self.of_tier(raw, key, value) {
             return Ok(());
         }
         let of_cluster = matches!(

@@ -335,6 +335,8 @@ pub enum Action {
         /// The stripes.
         stripes: Vec<StripeId>,
     },
+    /// Moves stripes to the object tier, or keeps its records.
+    Tier(crate::tier::TierAction),
     /// A live stripe has been re-encoded: its record gets the new place, and its pieces and extents stay.
     Restripe {
         /// The group that the record must name, unless it has the new place already.
@@ -468,6 +470,7 @@ impl Action {
             | Action::RenameStream { .. }
             | Action::Restripe { .. }
             | Action::NoteScrub { .. }
+            | Action::Tier(_)
             | Action::Bury { .. }
             | Action::Unbury { .. } => Claim::Other,
             // What is committed was promised, and what a client may have has to be known before it can remove anything.

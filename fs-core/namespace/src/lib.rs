@@ -26,6 +26,7 @@ pub mod records;
 pub mod snapshots;
 mod split;
 mod stored;
+pub mod tier;
 mod version;
 
 pub use command::{

@@ -73,6 +73,7 @@ impl Command {
             | Action::DropOrphan { ino }
             | Action::Drain { ino } => ino.slot(),
             Action::Restripe { new, .. } => InodeId(new.stripe.0).slot(),
+            Action::Tier(action) => action.home(),
             Action::Relocate { stripe, .. } => InodeId(stripe.0).slot(),
             Action::ForgetStripes { stripes } | Action::Bury { stripes } | Action::Unbury { stripes } => {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
@@ -100,6 +101,7 @@ impl Command {
             Action::Create(create) => {
                 matches!(create.node, crate::NodeSpec::Directory | crate::NodeSpec::DirectoryAmong(_))
             }
+            Action::Tier(action) => matches!(action, crate::tier::TierAction::SetPolicy { .. }),
             Action::Link { ino, .. } => away(*ino),
             Action::Quota(action) => action.crosses(),
             Action::Remove { seen, .. } => seen.0 != 0 && away(*seen),
@@ -380,6 +382,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::ForgetStripes { stripes } => stripes::forget(work, &stripes),
         Action::Restripe { from, new } => stripes::restripe(work, from, &new),
         Action::Bury { stripes } => stripes::bury(work, &stripes),
+        Action::Tier(action) => crate::tier::run(work, action),
         Action::Unbury { stripes } => stripes::unbury(work, &stripes),
         Action::NoteScrub { near, scrub } => {
             work.put(&keys::scrub(near.slot()), &scrub);

@@ -379,7 +379,7 @@ pub struct Piece {
 /// A stripe with at least one live piece.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stripe {
-    /// The row of the group table that its chunks are on.
+    /// The row of the group table that its chunks are on. See [`Stripe::is_tiered`] for a stripe without chunks.
     pub group: GroupId,
     /// Data chunks.
     pub data_chunks: u8,

@@ -8,6 +8,8 @@ use types::{ByteRange, FileId, FsError, FsId, StripeId};
 
 /// Maximum number of runs read in one step.
 const RUNS_MAX: usize = 1024;
+/// The fewest records read in one step, since tiered stripes are passed over.
+const TIERED_PAGE: usize = 64;
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// The stripes that hold a file's data, each listed once. Content stored inline in the metadata has none.
@@ -32,6 +34,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             (size, (runs, told)) = self.unlocked(look).await?;
             for run in runs {
                 if let Place::Stripe { stripe, record, .. } = run.place
+                    && !record.is_tiered()
                     && !stripes.iter().any(|known| known.stripe == stripe)
                 {
                     stripes.push(PlacedStripe::of(stripe, &record));
@@ -42,7 +45,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(stripes)
     }
 
-    /// A filesystem's live stripes, in order, starting at `from`. Returns fewer than `limit` only at the end.
+    /// A filesystem's live stripes on the drives, in order, from `from` on. Returns fewer than `limit` only at the end.
     ///
     /// # Errors
     /// Any error from reading the metadata.
@@ -52,8 +55,19 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         from: StripeId,
         limit: usize,
     ) -> Result<Vec<PlacedStripe>, FsError> {
-        let found = self.past(|map| pending::live_stripes(map, fs, from, limit)).await?;
-        Ok(found.iter().map(|(stripe, record)| PlacedStripe::of(*stripe, record)).collect())
+        let (mut stripes, mut from) = (Vec::new(), Some(from));
+        while let Some(first) = from.filter(|_| stripes.len() < limit) {
+            let page = limit.max(TIERED_PAGE);
+            let found = self.past(|map| pending::live_stripes(map, fs, first, page)).await?;
+            from = found.get(page - 1).and_then(|(last, _)| last.0.checked_add(1)).map(StripeId);
+            let on_drives = found.iter().filter(|(_, record)| !record.is_tiered());
+            stripes.extend(on_drives.map(|(stripe, record)| PlacedStripe::of(*stripe, record)));
+            if from.is_some() {
+                tokio::task::yield_now().await;
+            }
+        }
+        stripes.truncate(limit);
+        Ok(stripes)
     }
 
     /// Whether the metadata still has a record of the stripe, even if only as garbage to be freed.

@@ -16,6 +16,7 @@
 //! - `writeback`: dirty data, its space reservations and its write-back to stripes.
 //! - `notify`: callbacks to mounts: their subscriptions and pending notifications.
 //! - `watch`: change notification for heads.
+//! - `tier`: stripes in object stores.
 //! - `maintenance`: background work such as garbage collection, destaging, compaction and scrubbing.
 
 #![forbid(unsafe_code)]
@@ -40,6 +41,7 @@ mod routing;
 mod sessions;
 pub mod sim;
 mod snapshots;
+mod tier;
 mod token_mounts;
 mod usage;
 mod version;
@@ -67,6 +69,7 @@ pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
 pub use snapshots::CloneOrigin;
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
+pub use tier::{TierJob, TierJobKind, TierPolicy, TierReport, TierUsage};
 pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};
 
 use env::{Clock, Random, Workers};
@@ -114,6 +117,8 @@ pub struct Options {
     pub clean_period: Duration,
     /// Period within which all data is scrubbed; zero disables scrubbing.
     pub scrub_period: Duration,
+    /// How long a request waits for an object store that fails or does not answer.
+    pub tier_wait: Duration,
     /// Number of entries at which a directory is split over shards; zero disables splitting.
     pub split_entries: u64,
     /// The threads that run background work.
@@ -132,6 +137,7 @@ impl Default for Options {
             fold_bytes: 1 << 20,
             clean_period: Duration::from_secs(3),
             scrub_period: Duration::from_secs(7 * 86_400),
+            tier_wait: Duration::from_secs(20),
             split_entries: 1_000_000,
             workers: Workers::default(),
         }
@@ -188,6 +194,7 @@ struct Inner<S, D> {
     ledger: Ledger,
     users: Arc<Activity>,
     progress: Progress,
+    tier: tier::Tier,
     laying: InFlightStripes,
     /// The key for digests in this run's commands.
     fold_key: [u8; 16],
@@ -267,6 +274,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             ledger: Ledger::default(),
             users: Arc::default(),
             progress: Progress::default(),
+            tier: tier::Tier::default(),
             laying: InFlightStripes::default(),
             fold_key,
             work: sender,
@@ -279,6 +287,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         frontend.with_ledger(|_| ()).await?;
         frontend.load_snapshots().await?;
         frontend.load_quotas().await?;
+        frontend.load_tier_policies().await?;
         maintenance::start(&frontend, receiver, ended).await?;
         Ok(frontend)
     }

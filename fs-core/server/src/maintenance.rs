@@ -14,7 +14,7 @@ mod progress;
 mod scrub;
 mod usage_audit;
 
-pub(crate) use pace::Activity;
+pub(crate) use pace::{Activity, Pace};
 pub(crate) use progress::Progress;
 pub use progress::{Background, Checks, Taken};
 pub use scrub::ScrubReport;
@@ -86,6 +86,7 @@ async fn upkeep<S: Shards, D: Stripes>(
     }
     tokio::spawn(usage_audit::run(weak.clone()));
     tokio::spawn(crate::quotas::run(weak.clone()));
+    crate::tier::start(weak.clone());
     tokio::spawn(filesystem_removal::run(weak.clone()));
     tokio::spawn(crate::snapshots::run(weak.clone()));
     tokio::spawn(scrub::run(weak, options.scrub_period));

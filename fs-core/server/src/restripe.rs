@@ -19,7 +19,7 @@ pub struct StripeTotals {
 }
 
 impl<S: Shards, D: Stripes> Frontend<S, D> {
-    /// Sums over all live stripes.
+    /// Sums over all live stripes on the drives.
     ///
     /// # Errors
     /// Any error from reading the metadata.
@@ -27,7 +27,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let totals = self.with_ledger(|sums| {
             (sums.total.stripes, sums.total.data.saturating_sub(sums.total.saved), sums.total.stored)
         });
-        totals.await.map(|(count, data, stored)| StripeTotals { count, data, stored })
+        let (count, data, stored) = totals.await?;
+        let tiered = self.0.tier.total_usage();
+        Ok(StripeTotals { count: count.saturating_sub(tiered.stripes), data: data.saturating_sub(tiered.live), stored })
     }
 
     /// The group of a stripe that a file refers to; `None` if none does.

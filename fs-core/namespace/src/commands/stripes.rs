@@ -50,6 +50,9 @@ pub(crate) fn restripe(work: &mut Work<'_>, from: GroupId, new: &NewStripe) -> S
     let &NewStripe { stripe, group, data_chunks, parity_chunks, cells, length, .. } = new;
     let (key, slot) = (keys::stripe(work.fs, stripe), InodeId(stripe.0).slot());
     let old: Stripe = work.read().record(&key)?.ok_or(FsError::NotFound)?;
+    if old.is_tiered() {
+        return Err(FsError::NotFound.into());
+    }
     let record = Stripe { group, data_chunks, parity_chunks, cells, ..old.clone() };
     if length != old.stored_length()
         || data_chunks == 0

@@ -85,6 +85,7 @@ mod clones;
 mod encoding;
 mod quotas;
 mod snapshots;
+mod tier;
 
 numbers!(Slot(u16), InodeId(u64), FsId(u32), GroupId(u16), StripeId(u64), Mode(u16));
 
@@ -213,6 +214,7 @@ enums! {
         112 => Restripe { from: GroupId, new: NewStripe },
         24 => Bury { stripes: Vec<StripeId> },
         25 => Unbury { stripes: Vec<StripeId> },
+        148 => Tier(value: crate::tier::TierAction),
         26 => NoteScrub { near: InodeId, scrub: Scrub },
         27 => ForgetReplays { channels: Vec<Channels>, near: InodeId },
         28 => KeepClient { client: u128, holds: Option<Holds>, kept: Option<Kept> },

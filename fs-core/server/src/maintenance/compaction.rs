@@ -207,7 +207,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             tables += encodings.map(|it| it.lengths.len() + it.tags.len()).sum::<usize>();
             // A stripe that is not in flight now, after the view was taken, will get no more pieces.
             let still = |stripe: &StripeId| !self.0.laying.has(*stripe);
-            let here = page.into_iter().filter(|(at, _)| at.fs == fs && still(&at.stripe));
+            let here = page.into_iter().filter(|(at, it)| at.fs == fs && still(&at.stripe) && !it.is_tiered());
             let counted = |record| Counted { record, needed: 0, extents: 0, longest: 0 };
             found.extend(here.map(|(at, record)| (at.stripe, counted(record))));
             tokio::task::yield_now().await;
@@ -371,7 +371,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     /// Repoints extents to a new in-flight stripe that was written for them, and frees the stripe if no
     /// extent moved. Adds the bytes moved to `moved`.
-    pub(super) async fn relocate(
+    pub(crate) async fn relocate(
         &self,
         fs: FsId,
         written: NewStripe,

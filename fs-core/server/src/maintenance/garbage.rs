@@ -36,6 +36,7 @@ struct Found {
     place: PlacedStripe,
     /// Bytes on drives.
     stored: u64,
+    is_tiered: bool,
 }
 
 /// State kept between scans.
@@ -81,8 +82,14 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
 impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn free_garbage(&self, looks: &mut Looks) -> Result<(), FsError> {
         let mut freed: BTreeMap<(FsId, Slot), Vec<StripeId>> = BTreeMap::new();
-        let (mut failed, mut why) = (0u64, None);
+        let (mut failed, mut why, mut has_tiered) = (0u64, None, false);
         for batch in std::mem::take(&mut looks.found).chunks(FREE_AT_ONCE) {
+            // A tiered stripe has no chunks. Its object is deleted when no record points to it.
+            let (tiered, batch): (Vec<&Found>, Vec<&Found>) = batch.iter().partition(|found| found.is_tiered);
+            for StripeAt { fs, stripe } in tiered.iter().map(|found| found.at) {
+                freed.entry((fs, InodeId(stripe.0).slot())).or_default().push(stripe);
+                has_tiered = true;
+            }
             let places: Vec<PlacedStripe> = batch.iter().map(|found| found.place).collect();
             let results = self.0.stripes.free(&places).await;
             for (found, result) in batch.iter().zip(results) {
@@ -104,7 +111,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         looks.vain = if failed > 0 && freed.is_empty() { (looks.vain + 1).min(REST_MAX) } else { 0 };
         looks.rest = (1 << looks.vain) - 1;
-        self.forget(freed).await?;
+        let forgotten = self.forget(freed).await;
+        if has_tiered {
+            self.0.tier.stripes_died();
+        }
+        forgotten?;
         self.look_for_garbage(looks).await
     }
 
@@ -153,7 +164,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let left = most - looks.found.len();
             for (at, record) in read(&view, |map| pending::garbage(map, slot, after, left)).await? {
                 let (place, stored) = (PlacedStripe::of(at.stripe, &record), record.stored_bytes());
-                looks.found.push(Found { at, place, stored });
+                looks.found.push(Found { at, place, stored, is_tiered: record.is_tiered() });
             }
             if looks.found.len() >= most {
                 looks.last = looks.found.last().map(|found| found.at);

@@ -33,7 +33,7 @@ pub(crate) struct Activity {
 }
 
 /// Spreads steps over time, to match the rate at which clients create work.
-pub(super) struct Pace {
+pub(crate) struct Pace {
     /// `None` if a caller waits for the work, which then runs at full speed.
     beside: Option<Beside>,
     /// Bytes per second spent on the backlog when no client reads; infinite when pacing is off.
@@ -81,7 +81,7 @@ impl Pace {
     }
 
     /// Pace for work that a caller waits for: full speed.
-    pub(super) fn awaited() -> Pace {
+    pub(crate) fn awaited() -> Pace {
         Pace { beside: None, left_over: f64::INFINITY, due: Instant::now(), worked: 0 }
     }
 

@@ -110,6 +110,11 @@ async fn pass<S: Shards, D: Stripes>(
             }
             drop(this);
             for (place, record) in page {
+                if record.is_tiered() {
+                    at.after = Some(place);
+                    tokio::task::yield_now().await;
+                    continue;
+                }
                 let Some(inner) = weak.upgrade() else { return Ok(false) };
                 let this = Frontend(inner);
                 let begin = this.0.clock.monotonic();

@@ -70,6 +70,10 @@ async fn set_aside<S: Shards, D: Stripes>(
     if let Some(taking) = fe.room_to_reserve(more) {
         return Ok(Some(taking));
     }
+    if more > fe.0.stripes.usage().total {
+        // Moving all data to the tier would not help.
+        return Err(FsError::NoSpace);
+    }
     // Flushing to free space would block on this file, so only check for space freed meanwhile.
     fe.0.stripes.look_at_usage().await;
     fe.with_ledger(|_| ()).await?;

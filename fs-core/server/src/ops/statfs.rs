@@ -35,8 +35,8 @@ pub(crate) async fn statfs<S: Shards, D: Stripes>(
     ctx: &Ctx,
     request: StatFs,
 ) -> Result<StatFsReply, FsError> {
-    let Space { total, free, available } = fe.space();
     let fs = fe.0.snapshots.live_of(request.fs)?;
+    let Space { total, free, available } = fe.space_with_tier(fs);
     let files = fe.usage_of(fs).await?.inodes;
     let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
     let mut reply = StatFsReply { total, free, available, files, files_free, has_quotas: false };

@@ -90,7 +90,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// Call after a reservation has failed, and try again when it returns. The space of removed data becomes
-    /// free only after two garbage scans. Fails with [`FsError::NoSpace`] when no more can be expected soon.
+    /// free only after two garbage scans, and that of cold data when they have moved to the tier. Fails with
+    /// [`FsError::NoSpace`] when no more can be expected soon.
     pub(crate) async fn wait_for_garbage(&self, wait: &mut GarbageWait) -> Result<(), FsError> {
         let progress = &self.0.progress;
         let is_pending = self.with_ledger(|sums| sums.total.garbage > 0).await?
@@ -101,6 +102,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         wait.polls += 1;
         let can_help = (is_pending || has_freed) && self.0.stripes.metadata_room() == Room::Ample;
         if !can_help || wait.polls > GARBAGE_POLLS_MAX {
+            if self.wait_for_tier(freed).await {
+                wait.polls = 0;
+                return Ok(());
+            }
             return Err(FsError::NoSpace);
         }
         if !has_freed {

@@ -1,0 +1,257 @@
+//! Deletes the objects that no stripe is in, sums up the others, and checks that the store still has them.
+//!
+//! It never lists a store. It deletes only an object whose record says that it is retired, which the shard decides
+//! and never takes back. So a deposed owner, a stale view or another cluster's objects in the bucket cannot cost data.
+
+use super::{TierError, TierUsage, layout};
+use crate::{Frontend, Inner, Shards, Stripes};
+use namespace::keys;
+use namespace::tier::records::{Member, Object, ObjectId, ObjectState};
+use namespace::tier::{TierAction, queries};
+use objects::StoreError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use types::{FsError, FsId};
+
+/// The shortest pause between passes; after a long pass it is `REST_FACTOR` times as long as that took.
+const PERIOD: Duration = Duration::from_secs(3);
+const REST_FACTOR: u32 = 4;
+/// The record of an abandoned upload stays this long, since the upload may still arrive.
+const UPLOAD_SECONDS_MAX: i64 = 1800;
+/// How often a pass is repeated for the sake of such records and of damaged objects.
+const REVISIT: Duration = Duration::from_secs(30);
+/// Objects read in one step.
+const PAGE: usize = 8;
+/// The longest delay of the first scrub, and the pause after each object.
+const SCRUB_FIRST_MAX: Duration = Duration::from_secs(3600);
+const SCRUB_PAUSE: Duration = Duration::from_millis(50);
+
+/// All objects in the order of their ids.
+struct ObjectWalk(Vec<ObjectId>);
+
+impl ObjectWalk {
+    fn new() -> ObjectWalk {
+        ObjectWalk(ObjectId::ranges().map(|range| ObjectId { range, number: 0 }).collect())
+    }
+
+    /// The next page, which may be empty; `None` at the end.
+    async fn next<S: Shards, D: Stripes>(
+        &mut self,
+        frontend: &Frontend<S, D>,
+    ) -> Result<Option<Vec<(ObjectId, Object)>>, FsError> {
+        tokio::task::yield_now().await;
+        let Some(&after) = self.0.first() else { return Ok(None) };
+        let page = frontend.past(|map| queries::objects(map, after, PAGE)).await?;
+        match page.get(PAGE - 1) {
+            Some((last, _)) => self.0[0] = *last,
+            None => drop(self.0.remove(0)),
+        }
+        Ok(Some(page))
+    }
+}
+
+/// What one pass has found.
+#[derive(Default)]
+struct Pass {
+    usage: BTreeMap<FsId, TierUsage>,
+    /// Stores that are not asked again in this pass.
+    failing: BTreeSet<String>,
+    needs_revisit: bool,
+}
+
+pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+    let mut revisit = None;
+    loop {
+        let Some(inner) = weak.upgrade() else { return };
+        let this = Frontend(inner);
+        let (tier, begun) = (&this.0.tier, this.0.clock.monotonic());
+        if let Err(error) = this.drop_dead_policies().await {
+            tracing::debug!(%error, "cannot drop the tier policy of a deleted filesystem yet");
+        }
+        this.probe_failing_stores().await;
+        if revisit.is_none() && !tier.damaged.lock().is_empty() {
+            revisit = Some(begun + REVISIT);
+        }
+        let mut took = Duration::ZERO;
+        if this.cluster_version() >= namespace::VERSION_3
+            && (tier.needs_reclaim.swap(false, Ordering::Relaxed) || revisit.is_some_and(|at| begun >= at))
+        {
+            let start = this.0.clock.monotonic();
+            let pass = this.reclaim().await.inspect_err(|error| {
+                tracing::warn!(%error, "objects not reclaimed; will retry");
+            });
+            took = this.0.clock.monotonic().saturating_sub(start);
+            revisit = match pass {
+                Ok(pass) if pass.failing.is_empty() => pass.needs_revisit.then_some(start + REVISIT),
+                _ => Some(start),
+            };
+        }
+        drop(this);
+        tokio::time::sleep(PERIOD.max(took * REST_FACTOR)).await;
+    }
+}
+
+/// Asks for the length of each object once in each scrub period. Reading them would cost as much as storing them.
+pub(super) async fn scrub<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+    let period = weak.upgrade().map_or(Duration::ZERO, |inner| inner.options.scrub_period);
+    let mut pause = (period / 8).min(SCRUB_FIRST_MAX);
+    while !period.is_zero() {
+        tokio::time::sleep(pause).await;
+        pause = period;
+        let mut walk = ObjectWalk::new();
+        loop {
+            let Some(inner) = weak.upgrade() else { return };
+            let this = Frontend(inner);
+            if this.0.tier.usage.lock().is_empty() {
+                break;
+            }
+            let Ok(Some(page)) = walk.next(&this).await else { break };
+            for (id, object) in page.iter().filter(|(_, object)| object.state == ObjectState::Stored) {
+                match this.has_object(object).await {
+                    Ok(true) => {}
+                    Ok(false) => this.note_missing(*id, object).await,
+                    Err(_) => pause = (period / 16).min(SCRUB_FIRST_MAX),
+                }
+                tokio::time::sleep(SCRUB_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Whether a policy or an object's record names the store.
+    ///
+    /// # Errors
+    /// Any error from reading or changing the metadata.
+    pub async fn uses_object_store(&self, name: &str) -> Result<bool, FsError> {
+        self.drop_dead_policies().await?;
+        // Policies first: an object is begun only under one.
+        let policies = self.unlocked(|| self.look_behind(queries::policies)).await?;
+        let mut is_used = policies.iter().any(|(_, policy)| policy.store == name);
+        let mut walk = ObjectWalk::new();
+        while !is_used && let Some(page) = walk.next(self).await? {
+            is_used = page.iter().any(|(_, it)| it.store == name && it.state != ObjectState::Abandoned);
+        }
+        Ok(is_used)
+    }
+
+    async fn drop_dead_policies(&self) -> Result<(), FsError> {
+        let filesystems: Vec<FsId> = self.0.tier.policies.read().keys().copied().collect();
+        for fs in filesystems {
+            if self.past(|map| Ok(map.get(&keys::filesystem(fs))?)).await?.is_none() {
+                self.set_tier_policy(fs, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the outage of a store that works again, or that has been removed and is not needed.
+    async fn probe_failing_stores(&self) {
+        let failing: Vec<String> = self.0.tier.outages.lock().keys().cloned().collect();
+        for name in failing {
+            if self.0.tier.stores.get(&name).is_err() && self.uses_object_store(&name).await == Ok(false) {
+                self.0.tier.outages.lock().remove(&name);
+            } else {
+                let _ = self.probe(&name).await;
+            }
+        }
+    }
+
+    async fn reclaim(&self) -> Result<Pass, FsError> {
+        let (mut pass, mut walk) = (Pass::default(), ObjectWalk::new());
+        while let Some(page) = walk.next(self).await? {
+            for (id, object) in page {
+                match self.reclaim_object(id, &object, &mut pass).await {
+                    Ok(()) => {}
+                    Err(TierError::Fs(FsError::Busy)) => pass.needs_revisit = true,
+                    Err(TierError::Fs(error)) => return Err(error),
+                    Err(_) => drop(pass.failing.insert(object.store)),
+                }
+            }
+        }
+        // An upload that this pass has missed has asked for another.
+        *self.0.tier.usage.lock() = std::mem::take(&mut pass.usage);
+        Ok(pass)
+    }
+
+    async fn reclaim_object(&self, id: ObjectId, object: &Object, pass: &mut Pass) -> Result<(), TierError> {
+        let tier = &self.0.tier;
+        let failed = |error| TierError::Store(object.store.clone(), error);
+        if object.state == ObjectState::Uploading && tier.uploading.lock().contains(&id) {
+            return Ok(());
+        }
+        let contents = self.past(|map| Ok(queries::contents(map, id, object)?)).await?;
+        if !contents.is_empty() {
+            let live: Vec<Member> = contents.into_iter().filter(|(_, is_live)| *is_live).map(|it| it.0).collect();
+            *pass.usage.entry(object.fs).or_default() += TierUsage {
+                objects: 1,
+                bytes: layout::length(object),
+                stripes: live.len() as u64,
+                live: live.iter().map(|member| u64::from(member.length)).sum(),
+            };
+            let is_suspect = tier.damaged.lock().contains_key(&id) && !pass.failing.contains(&object.store);
+            if is_suspect && self.is_intact(object, &live).await.map_err(failed)? {
+                tier.damaged.lock().remove(&id);
+            }
+            return Ok(());
+        }
+        if !object.state.is_retired() {
+            self.propose_tier(TierAction::Retire { id }).await?;
+        }
+        tier.damaged.lock().remove(&id);
+        let is_early = matches!(object.state, ObjectState::Uploading | ObjectState::Abandoned)
+            && self.0.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
+        // The store of an abandoned upload may have been removed.
+        let is_unreachable = object.state == ObjectState::Abandoned && tier.stores.get(&object.store).is_err();
+        if pass.failing.contains(&object.store) {
+            return Ok(());
+        }
+        if !is_unreachable {
+            let key = layout::key(object);
+            let delete = |store: objects::Store| async move { store.delete(&key).await };
+            self.request(&object.store, (self.0.options.tier_wait, false), delete).await.map_err(failed)?;
+        }
+        if is_early {
+            pass.needs_revisit = true;
+            return Ok(());
+        }
+        self.propose_tier(TierAction::Forget { id }).await?;
+        tier.records.remove(&id);
+        tier.deleted.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn has_object(&self, object: &Object) -> Result<bool, StoreError> {
+        let key = layout::key(object);
+        let size = |store: objects::Store| async move { store.size(&key).await };
+        match self.request(&object.store, (self.0.options.tier_wait, false), size).await {
+            Err(StoreError::NotFound) => Ok(false),
+            size => Ok(size? == layout::length(object)),
+        }
+    }
+
+    /// An object that was retired since its record was read is not missing.
+    async fn note_missing(&self, id: ObjectId, object: &Object) {
+        let now = self.past(|map| queries::object(map, id)).await;
+        if now.is_ok_and(|now| now.is_some_and(|now| now.state == ObjectState::Stored)) {
+            self.0.tier.note_damage(id, object, "is missing or has the wrong length");
+        }
+    }
+
+    /// Reads and verifies `members`.
+    async fn is_intact(&self, object: &Object, members: &[Member]) -> Result<bool, StoreError> {
+        if !self.has_object(object).await? {
+            return Ok(false);
+        }
+        for &Member { stripe, length } in members {
+            let Some(at) = layout::locate(object, stripe, &(0..length)) else { return Ok(false) };
+            let framed = self.download(object, at, self.0.options.tier_wait).await?;
+            if layout::unframe(&object.nonce, stripe, &(0..length), &framed).is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,197 @@
+//! Moves stripes of one filesystem into objects: record, upload, commit, and only then free the chunks.
+
+use super::{Tier, TierError, TierPolicy, TierUsage, layout};
+use crate::{Frontend, PlacedStripe, Shards, StripeError, Stripes};
+use bytes::Bytes;
+use namespace::queries::accounts;
+use namespace::tier::records::{Member, ObjectId};
+use namespace::tier::{MEMBERS_MAX, TierAction, queries};
+use objects::StoreError;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use types::{FsError, FsId};
+
+/// An object is closed when it has this many bytes.
+const OBJECT_BYTES: u64 = 32 << 20;
+/// An upload may take [`crate::Options::tier_wait`], and a second more for each so many bytes.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// How long chunks stay for reads that have looked them up. A later read looks again.
+const READER_GRACE: Duration = Duration::from_secs(1);
+/// Attempts at a commit whose outcome is unknown.
+const COMMITS_MAX: u32 = 3;
+/// Bundles that wait, are uploaded or are being freed at one time.
+const BUNDLES_MAX: usize = 32;
+
+/// Keeps the reclaimer from abandoning an upload.
+struct Uploading<'a> {
+    tier: &'a Tier,
+    id: ObjectId,
+}
+
+impl Drop for Uploading<'_> {
+    fn drop(&mut self) {
+        self.tier.uploading.lock().remove(&self.id);
+        self.tier.needs_reclaim.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Splits stripes into objects. Ids grow as a file is written, so in their order a file's data stay together.
+fn bundles(mut stripes: Vec<PlacedStripe>) -> Vec<Vec<PlacedStripe>> {
+    stripes.sort_unstable_by_key(|place| place.stripe);
+    stripes.dedup_by_key(|place| place.stripe);
+    let (mut bundles, mut bytes): (Vec<Vec<PlacedStripe>>, u64) = (Vec::new(), 0);
+    for place in stripes {
+        let has_room = |bundle: &Vec<PlacedStripe>| {
+            let is_same_range = ObjectId::range_of(bundle[0].stripe) == ObjectId::range_of(place.stripe);
+            is_same_range && bytes < OBJECT_BYTES && bundle.len() < MEMBERS_MAX
+        };
+        match bundles.last_mut().filter(|bundle| has_room(bundle)) {
+            Some(bundle) => bundle.push(place),
+            None => {
+                bundles.push(vec![place]);
+                bytes = 0;
+            }
+        }
+        bytes += u64::from(place.length);
+    }
+    bundles
+}
+
+impl<S: Shards, D: Stripes> Frontend<S, D> {
+    /// Moves stripes whose records are in `fs`, as far as its capacity allows. Those that have died or moved since are
+    /// left out. After an error no further object is begun.
+    pub(super) async fn move_out(&self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
+        let policy = self.0.tier.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
+        if self.0.tier.outages.lock().contains_key(&policy.store) {
+            // Each failed upload leaves a record until the store is back.
+            self.probe(&policy.store).await.map_err(|error| TierError::Store(policy.store.clone(), error))?;
+        }
+        let (mut room, wanted) = (Some(self.0.tier.room(fs, &policy)), stripes.len());
+        stripes.retain(|place| {
+            let needed = layout::framed_length(place.length) + layout::HEADER.len() as u64;
+            room = room.and_then(|room| room.checked_sub(needed));
+            room.is_some()
+        });
+        let is_full = stripes.len() < wanted;
+        let (mut bundles, mut running, mut result) = (bundles(stripes).into_iter(), JoinSet::new(), Ok(()));
+        loop {
+            while running.len() < BUNDLES_MAX
+                && result.is_ok()
+                && let Some(bundle) = bundles.next()
+            {
+                let (this, policy) = (self.clone(), policy.clone());
+                running.spawn(async move { this.move_bundle(fs, &policy, bundle).await });
+            }
+            let Some(ended) = running.join_next().await else { break };
+            result = result.and(ended.unwrap_or(Err(FsError::Io.into())));
+        }
+        result.and(if is_full { Err(TierError::Full) } else { Ok(()) })
+    }
+
+    pub(super) async fn probe(&self, name: &str) -> Result<(), StoreError> {
+        let [a, b, c, d, e, f, g, h, ..] = namespace::digest(&self.0.fold_key, [&b"probe"[..]]);
+        let probe = |store: objects::Store| async move { store.probe(u64::from_le_bytes([a, b, c, d, e, f, g, h])).await };
+        let _one = self.0.tier.probing.lock().await;
+        self.request(name, (self.0.options.tier_wait, false), probe).await
+    }
+
+    async fn move_bundle(&self, fs: FsId, policy: &TierPolicy, bundle: Vec<PlacedStripe>) -> Result<(), TierError> {
+        let queued = self.0.clock.monotonic();
+        let permit = self.0.tier.uploads.acquire().await;
+        if let Some(outage) = self.0.tier.outages.lock().get(&policy.store).filter(|outage| outage.last > queued) {
+            return Err(TierError::Store(policy.store.clone(), StoreError::Failed(outage.error.clone())));
+        }
+        let (mut stripes, mut unreadable) = (Vec::new(), Ok(()));
+        for place in bundle {
+            if !self.is_live_at(place).await? {
+                continue;
+            }
+            match self.0.stripes.read(place, 0..place.length).await {
+                Ok(data) => stripes.push((place, data)),
+                Err(_) if !self.is_live_at(place).await? => {}
+                // A lost stripe must not hold up the others.
+                Err(error @ StripeError::Gone(_)) => unreadable = Err(error.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let places: Vec<PlacedStripe> = stripes.iter().map(|(place, _)| *place).collect();
+        if !places.is_empty() {
+            self.upload(fs, &policy.store, stripes).await?;
+            drop(permit);
+            self.free_moved(places).await?;
+        }
+        unreadable
+    }
+
+    async fn is_live_at(&self, place: PlacedStripe) -> Result<bool, FsError> {
+        let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+        Ok(known.is_some_and(|known| known.live && PlacedStripe::of(place.stripe, &known.record) == place))
+    }
+
+    /// `stripes` is a bundle, and not empty.
+    async fn upload(&self, fs: FsId, store: &str, stripes: Vec<(PlacedStripe, Bytes)>) -> Result<(), TierError> {
+        let tier = &self.0.tier;
+        let members = stripes.iter().map(|(place, _)| Member { stripe: place.stripe, length: place.length });
+        let (members, range): (Vec<Member>, _) = (members.collect(), ObjectId::range_of(stripes[0].0.stripe));
+        let from: Vec<_> = stripes.iter().map(|(place, _)| (place.group, place.cells)).collect();
+
+        let numbering = tier.numbering.lock().await;
+        let last = self.unlocked(|| self.look_behind(|map| queries::last_object(map, range))).await?;
+        let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
+        // The key is random for each run, so no other cluster, owner or copy of this one has the same.
+        let nonce = namespace::digest(&self.0.fold_key, [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()]);
+        tier.uploading.lock().insert(id);
+        let _uploading = Uploading { tier, id };
+        self.propose_tier(TierAction::Begin { id, fs, store: store.to_owned(), nonce, members }).await?;
+        drop(numbering);
+        let object = self.unlocked(|| self.look_behind(|map| queries::object(map, id))).await?;
+        let object = object.ok_or(FsError::Stale)?;
+
+        let mut parts = vec![Bytes::from_static(layout::HEADER)];
+        for (place, data) in stripes {
+            parts.push(layout::frame(&nonce, place.stripe, &data));
+            tokio::task::yield_now().await;
+        }
+        let (key, bytes) = (layout::key(&object), layout::length(&object));
+        let put = |store: objects::Store| async move {
+            store.put(&key, parts).await?;
+            // The drives' copy is about to go, so a store that has dropped the object must be noticed now.
+            match store.size(&key).await? {
+                size if size == bytes => Ok(()),
+                size => Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}"))),
+            }
+        };
+        let timeout = self.0.options.tier_wait + Duration::from_secs(bytes / UPLOAD_BYTES_PER_SECOND_MIN);
+        let uploaded = self.request(store, (timeout, true), put).await;
+        uploaded.map_err(|error| TierError::Store(store.to_owned(), error))?;
+        tier.uploaded.fetch_add(bytes, Ordering::Relaxed);
+
+        for attempt in 1.. {
+            match self.propose_tier(TierAction::Commit { id, from: from.clone() }).await {
+                Ok(()) => break,
+                Err(FsError::Uncertain | FsError::Delay) if attempt < COMMITS_MAX => {}
+                // If it has taken effect, the usage audit frees the chunks.
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let live = object.members.iter().map(|member| u64::from(member.length)).sum();
+        *tier.usage.lock().entry(fs).or_default() += TierUsage { objects: 1, bytes, stripes: from.len() as u64, live };
+        Ok(())
+    }
+
+    /// Frees the chunks of those stripes whose records no longer name any.
+    async fn free_moved(&self, places: Vec<PlacedStripe>) -> Result<(), FsError> {
+        tokio::time::sleep(READER_GRACE).await;
+        let mut moved = Vec::new();
+        for place in places {
+            let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+            moved.extend(known.is_none_or(|known| known.record.is_tiered()).then_some(place));
+        }
+        self.free_unneeded(&moved).await;
+        self.0.stripes.look_at_usage().await;
+        let freed = moved.iter().map(|place| place.chunk_stored_bytes() * place.width()).sum();
+        self.0.progress.freed.fetch_add(freed, Ordering::Relaxed);
+        Ok(())
+    }
+}
