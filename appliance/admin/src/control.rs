@@ -100,6 +100,26 @@ crate::declare::operations! {
         PUT "/v1/tenant-quotas/{name}", Admin;
     /// Removes a tenant's quota.
     tenant_quota_remove(path name: String) -> QuotaReport, DELETE "/v1/tenant-quotas/{name}", Admin;
+    /// All object stores, without their credentials.
+    object_stores() -> ObjectStores, GET "/v1/object-stores", ReadOnly;
+    /// Adds an object store, after writing, reading and deleting an object in it.
+    object_store_add(body request: AddObjectStore) -> (), POST "/v1/object-stores", Admin;
+    /// Replaces an object store's credentials, after testing them.
+    object_store_set_credentials(path name: String, body request: SetStoreCredentials) -> (),
+        PUT "/v1/object-stores/{name}/credentials", Admin;
+    /// Removes an object store that no policy and no tiered data need.
+    object_store_remove(path name: String) -> (), DELETE "/v1/object-stores/{name}", Admin;
+    /// The tier policies, what has moved, and the state of the object stores.
+    tier_status() -> TierStatus, GET "/v1/tier", ReadOnly;
+    /// Moves a filesystem's cold data to an object store, in place of any earlier policy.
+    tier_policy_set(path filesystem: String, body request: SetTierPolicy) -> (),
+        PUT "/v1/tier/policies/{filesystem}", Admin;
+    /// Stops moving a filesystem's data. What has moved stays readable.
+    tier_policy_remove(path filesystem: String) -> (), DELETE "/v1/tier/policies/{filesystem}", Admin;
+    /// The running and recent jobs of the tier, with their progress.
+    tier_jobs() -> TierJobs, GET "/v1/tier/jobs", ReadOnly;
+    /// Starts counting, fetching or releasing the data of a file or directory.
+    tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin;
 
     /// All NFS exports.
     exports() -> Exports, GET "/v1/exports", ReadOnly;

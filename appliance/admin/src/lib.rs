@@ -38,6 +38,7 @@ mod server;
 mod shares;
 mod snapshots;
 mod socket;
+mod tier;
 mod token;
 mod users;
 
@@ -71,4 +72,5 @@ pub use server::{AdminDoors, AdminError};
 pub use shares::*;
 pub use snapshots::*;
 pub use socket::socket_path;
+pub use tier::*;
 pub use users::*;

@@ -146,6 +146,12 @@ pub(crate) enum Command {
     /// Limit the bytes and files of tenants, filesystems, directories, users and groups
     #[command(subcommand)]
     Quota(crate::quota::QuotaCommand),
+    /// Move cold data to an object store
+    #[command(subcommand)]
+    Tier(crate::tier::TierCommand),
+    /// Manage external object stores
+    #[command(subcommand)]
+    ObjectStore(crate::object_store::ObjectStoreCommand),
     /// Change how data are protected
     #[command(subcommand)]
     Protection(crate::layout::ProtectionCommand),

@@ -22,6 +22,7 @@ mod layout;
 mod mount;
 mod mount_options;
 mod mount_token;
+mod object_store;
 mod permissions;
 mod printable;
 mod progress;
@@ -34,6 +35,7 @@ mod share;
 mod snapshot;
 mod status;
 mod text;
+mod tier;
 mod top;
 mod user;
 

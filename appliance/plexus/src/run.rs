@@ -85,6 +85,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Drive(DriveCommand::Resize(command)) => {
             crate::layout::resize(command, &client, &out).await?
         }
+        Command::Tier(command) => crate::tier::run(command, &client, &out).await?,
+        Command::ObjectStore(command) => crate::object_store::run(command, &client, &out).await?,
         Command::Protection(command) => crate::layout::protection(command, &client, &out).await?,
         Command::Upgrade(command) => crate::layout::upgrade(command, &client, &out).await?,
         Command::Fsck => {

@@ -168,7 +168,7 @@ pub(crate) fn utc(seconds: i64) -> String {
 }
 
 /// In the largest unit that divides it.
-fn period(seconds: u64) -> String {
+pub(crate) fn period(seconds: u64) -> String {
     let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
     let (factor, unit) = units.find(|(factor, _)| seconds.is_multiple_of(*factor)).unwrap_or((1, 's'));
     format!("{}{unit}", seconds / factor)

@@ -32,13 +32,14 @@ pub(crate) struct Daemon {
 impl Daemon {
     pub(crate) fn new(
         core: &Core,
+        object_stores: crate::object_stores::ObjectStoreTable,
         heads: Arc<Heads<Shared>>,
         enroller: Arc<Enroller>,
         random: Arc<dyn Random>,
     ) -> Daemon {
         let frontend = (core.files.clone(), heads.files.clone());
         Daemon {
-            core: CoreAdmin::new(frontend, core.drives.clone(), core.rebuilt.clone(), random),
+            core: CoreAdmin::new(frontend, core.drives.clone(), object_stores, core.rebuilt.clone(), random),
             drives: core.drives.clone(),
             headrooms: core.headrooms.clone(),
             heads,

@@ -49,6 +49,7 @@ struct Context {
     clients: Arc<crate::clients::ClientDirectory>,
     random: Arc<dyn Random>,
     mount_tokens: Arc<MountTokenStore>,
+    object_stores: crate::object_stores::ObjectStoreTable,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
 }
@@ -92,6 +93,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         addresses,
         config,
         mount_tokens,
+        object_stores: crate::object_stores::ObjectStoreTable::replicated(node.clone())?,
         node: node.clone(),
         random,
         heads: watch::Sender::new(None),

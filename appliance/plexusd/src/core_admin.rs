@@ -25,6 +25,7 @@ pub(crate) struct CoreAdmin {
     pub(crate) rebuilt: Arc<rebuild::Progress>,
     quotas: crate::quota_admin::QuotaAdmin,
     checker: Checker,
+    tier: crate::tier_admin::TierAdmin,
     snapshots: crate::snapshot_admin::SnapshotAdmin,
     random: Arc<dyn Random>,
     started: Instant,
@@ -52,12 +53,14 @@ impl CoreAdmin {
     pub(crate) fn new(
         (files, shared): (Arc<Files>, Arc<Shared>),
         storage: Arc<dyn Subject>,
+        object_stores: crate::object_stores::ObjectStoreTable,
         rebuilt: Arc<rebuild::Progress>,
         random: Arc<dyn Random>,
     ) -> CoreAdmin {
         let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
             quotas: crate::quota_admin::QuotaAdmin::start(&files),
+            tier: crate::tier_admin::TierAdmin::start(&files, object_stores, random.clone()),
             files,
             shared,
             snapshots,
@@ -290,6 +293,9 @@ impl admin::Control for CoreAdmin {
     fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
         if call.operation().name.contains("quota") {
             return call.run(&self.quotas);
+        }
+        if crate::tier_admin::TierAdmin::answers(&call) {
+            return call.run(&self.tier);
         }
         call.run(&self.snapshots)
     }

@@ -47,6 +47,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let listeners = Listeners::bind(&config).await?;
     let cluster = data_dir.cluster();
     let settings = Settings::read(&config, cluster, random.clone())?;
+    let object_stores = crate::object_stores::ObjectStoreTable::open(&config.data)?;
     let transport = match config.fabric_transport {
         config::Transport::Local => Transport::Local,
         config::Transport::Tcp => Transport::tcp(&*random),
@@ -81,7 +82,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let s3_jobs = tokio::spawn(heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
-    let control = Daemon::new(&core, heads.clone(), enroller.clone(), random.clone());
+    let control = Daemon::new(&core, object_stores, heads.clone(), enroller.clone(), random.clone());
     let control = Arc::new(crate::disks::commands::WithDisks::new(control, config.data.clone(), 0));
     let of_console = shared.clone();
     let doors = crate::console::add(doors, move || Some(of_console.clone()));

@@ -30,6 +30,7 @@ mod layout_admin;
 mod management;
 mod memory;
 mod quota_admin;
+mod object_stores;
 mod rebuild;
 mod s3_certificate;
 mod s3_keys;
@@ -41,6 +42,7 @@ mod smb;
 mod snapshot_admin;
 mod table;
 mod table_file;
+mod tier_admin;
 mod users;
 mod webhooks;
 

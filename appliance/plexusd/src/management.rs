@@ -42,7 +42,8 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 /// The tables that are files on a single node and documents in a cluster.
-pub(crate) const TABLES: [&str; 3] = [accounts::ADMINISTRATORS, accounts::TOKENS, sinks::TABLE];
+pub(crate) const TABLES: [&str; 4] =
+    [accounts::ADMINISTRATORS, accounts::TOKENS, sinks::TABLE, crate::object_stores::TABLE];
 const NAME_BYTES_MAX: usize = 64;
 
 /// The state of the management, before it is served.
@@ -176,7 +177,7 @@ fn failed(why: impl std::fmt::Display) -> ControlError {
 }
 
 /// The rule for the names of administrators, tokens and sinks.
-fn check_name(name: &str) -> Result<(), ControlError> {
+pub(crate) fn check_name(name: &str) -> Result<(), ControlError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
     if name.len() <= NAME_BYTES_MAX && name.chars().all(is_allowed) && name.starts_with(char::is_alphanumeric)
     {

@@ -98,7 +98,10 @@ impl Walk<'_> {
         };
         if !object.is_some_and(holds_it) {
             self.findings.add(Kind::Stripe, None, || {
-                format!("stripe {id} of filesystem {} is in object {}, which does not hold it", fs.0, record.cells)
+                format!(
+                    "stripe {id} of filesystem {} is in object {}, which does not hold it",
+                    fs.0, record.cells
+                )
             });
         }
     }

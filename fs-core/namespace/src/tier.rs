@@ -92,7 +92,9 @@ impl TierAction {
 pub(crate) fn run(work: &mut Work<'_>, action: TierAction) -> Step<Reply> {
     match action {
         TierAction::SetPolicy { fs, policy } => set_policy(work, fs, policy)?,
-        TierAction::NoteAges { slot, ages } if ages.marks.len() <= MARKS_MAX => work.put(&Ages::key(slot), &ages),
+        TierAction::NoteAges { slot, ages } if ages.marks.len() <= MARKS_MAX => {
+            work.put(&Ages::key(slot), &ages)
+        }
         TierAction::NoteAges { .. } => return Err(FsError::Invalid.into()),
         TierAction::Begin { id, fs, store, nonce, members } => {
             let (created, state) = (work.now.seconds, ObjectState::Uploading);
@@ -157,8 +159,11 @@ fn commit(work: &mut Work<'_>, id: ObjectId, from: &[(GroupId, u32)]) -> Step<()
     for (member, from) in object.members.iter().zip(from) {
         let (key, slot) = (keys::stripe(object.fs, member.stripe), InodeId(member.stripe.0).slot());
         let old = work.read().record::<Stripe>(&key)?;
-        let Some(old) = old.filter(|old| !old.is_tiered() && (old.group, old.cells) == *from) else { continue };
-        let new = Stripe { group: TIERED_GROUP, data_chunks: 0, parity_chunks: 0, cells: id.number, ..old.clone() };
+        let Some(old) = old.filter(|old| !old.is_tiered() && (old.group, old.cells) == *from) else {
+            continue;
+        };
+        let new =
+            Stripe { group: TIERED_GROUP, data_chunks: 0, parity_chunks: 0, cells: id.number, ..old.clone() };
         work.put(&key, &new);
         work.lose(slot).add_live(&old);
         work.gain(slot).add_live(&new);

@@ -332,7 +332,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
         }
         let range = span.as_ref().map_or(range, blocks::Span::stored);
-        let stored = self.0.stripes.read(PlacedStripe::of(stripe, record), range).await?;
+        let stored = match record.object(stripe) {
+            Some(object) => Box::pin(self.read_tiered(object, stripe, range)).await?,
+            None => self.0.stripes.read(PlacedStripe::of(stripe, record), range).await?,
+        };
         let Some(span) = span else { return Ok(stored) };
         span.decode(&stored, key.as_ref())
             .ok_or_else(|| undecodable("fails authentication or decompression: its bytes were changed"))

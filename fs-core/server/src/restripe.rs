@@ -29,7 +29,11 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         });
         let (count, data, stored) = totals.await?;
         let tiered = self.0.tier.total_usage();
-        Ok(StripeTotals { count: count.saturating_sub(tiered.stripes), data: data.saturating_sub(tiered.live), stored })
+        Ok(StripeTotals {
+            count: count.saturating_sub(tiered.stripes),
+            data: data.saturating_sub(tiered.live),
+            stored,
+        })
     }
 
     /// The group of a stripe that a file refers to; `None` if none does.

@@ -252,7 +252,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     #[must_use]
     pub fn tier_report(&self) -> TierReport {
         let (tier, now) = (&self.0.tier, self.0.clock.monotonic());
-        let outage = |(name, it): (&String, &Outage)| (name.clone(), (now.saturating_sub(it.since), it.error.clone()));
+        let outage =
+            |(name, it): (&String, &Outage)| (name.clone(), (now.saturating_sub(it.since), it.error.clone()));
         let mut report = TierReport {
             uploaded: tier.uploaded.load(Ordering::Relaxed),
             downloaded: tier.downloaded.load(Ordering::Relaxed),
@@ -280,7 +281,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     pub(crate) fn space_with_tier(&self, fs: FsId) -> Space {
         let Space { total, free, available } = self.space();
         let policy = self.0.tier.policies.read().get(&fs).cloned();
-        let (capacity, room) = policy.map_or((0, 0), |policy| (policy.capacity, self.0.tier.room(fs, &policy)));
+        let (capacity, room) =
+            policy.map_or((0, 0), |policy| (policy.capacity, self.0.tier.room(fs, &policy)));
         let room = if self.0.stripes.metadata_room() == Room::Ample { room } else { 0 };
         Space {
             total: total.saturating_add(capacity),

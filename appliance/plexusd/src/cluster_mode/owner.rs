@@ -114,7 +114,13 @@ async fn serve(
     let handler = server::ClusterHandler::new(shared.clone(), options, has_lease.clone())
         .with_holdings(move |holding| addresses.is_current(holding));
     let clients = handler.serve_with_tokens(node.port(), context.mount_tokens.clone());
-    let core = CoreAdmin::new((files.clone(), shared.clone()), ownership.clone(), rebuilt, random.clone());
+    let core = CoreAdmin::new(
+        (files.clone(), shared.clone()),
+        ownership.clone(),
+        context.object_stores.clone(),
+        rebuilt,
+        random.clone(),
+    );
     let admin = forward::serve(node, OwnerAdmin::new(context.clone(), ownership.clone(), core), has_lease);
     let (_s3_jobs, s3_stopped) = serve::shutdown();
     daemon.spawn(run_s3_jobs(context.clone(), s3_stopped));

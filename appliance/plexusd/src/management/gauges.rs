@@ -33,6 +33,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
     let storage = tokio::time::timeout(STORAGE_TIMEOUT, read).await.ok().and_then(Result::ok);
     let quotas = match storage {
         Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.all_quotas()).await.ok().and_then(Result::ok),
+    let tier = match storage {
+        Some(_) => {
+            tokio::time::timeout(STORAGE_TIMEOUT, daemon.tier_status()).await.ok().and_then(Result::ok)
+        }
         None => None,
     };
     telemetry::render_metrics(|scrape| {
@@ -59,6 +63,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         let Some((status, drives, health, filesystems)) = &storage else { return };
         of_status(scrape, status);
         quotas.iter().for_each(|quotas| super::quota_gauges::add(scrape, quotas));
+        tier.iter().for_each(|tier| crate::tier_admin::add_metrics(scrape, tier));
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }

@@ -78,7 +78,11 @@ pub fn ages(map: &dyn OrderedMap, slot: Slot) -> Answer<Ages> {
 ///
 /// # Errors
 /// Those of the map.
-pub fn contents(map: &dyn OrderedMap, id: ObjectId, object: &Object) -> Result<Vec<(Member, bool)>, MapError> {
+pub fn contents(
+    map: &dyn OrderedMap,
+    id: ObjectId,
+    object: &Object,
+) -> Result<Vec<(Member, bool)>, MapError> {
     let mut found = Vec::new();
     for member in &object.members {
         let live = get::<Stripe>(map, &keys::stripe(object.fs, member.stripe))?;

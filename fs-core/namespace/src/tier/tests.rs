@@ -46,7 +46,8 @@ fn keys_and_records_are_frozen() {
     frozen(&Ages { marks: vec![(StripeId(9), 1)] }, "01010902");
     use ObjectState::{Abandoned, Emptied, Stored, Uploading};
     for (number, state) in [Uploading, Stored, Emptied, Abandoned].into_iter().enumerate() {
-        let object = Object { fs: FS, store: "a".into(), nonce: [7; 16], created: 1, state, members: vec![MEMBER] };
+        let object =
+            Object { fs: FS, store: "a".into(), nonce: [7; 16], created: 1, state, members: vec![MEMBER] };
         frozen(&object, &format!("01030161{}020{number}010905", "07".repeat(16)));
     }
 }
@@ -55,7 +56,10 @@ fn keys_and_records_are_frozen() {
 fn commands_are_frozen() {
     for (action, expected) in [
         (TierAction::SetPolicy { fs: FS, policy: Some(policy()) }, "000301016101025004".to_owned()),
-        (TierAction::NoteAges { slot: Slot(5), ages: Ages { marks: vec![(StripeId(9), 1)] } }, "0105010902".into()),
+        (
+            TierAction::NoteAges { slot: Slot(5), ages: Ages { marks: vec![(StripeId(9), 1)] } },
+            "0105010902".into(),
+        ),
         (begin(ID), format!("020001030161{}010905", "07".repeat(16))),
         (commit(ID, 2), "030001010203".into()),
         (TierAction::Retire { id: ID }, "040001".into()),
@@ -89,7 +93,9 @@ fn with_stripe() -> MemoryMap {
 }
 
 fn object_of_stripe(map: &MemoryMap) -> Option<ObjectId> {
-    Stripe::decode(&map.get(&keys::stripe(FS, MEMBER.stripe)).unwrap().unwrap()).unwrap().object(MEMBER.stripe)
+    Stripe::decode(&map.get(&keys::stripe(FS, MEMBER.stripe)).unwrap().unwrap())
+        .unwrap()
+        .object(MEMBER.stripe)
 }
 
 #[test]

@@ -207,7 +207,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             tables += encodings.map(|it| it.lengths.len() + it.tags.len()).sum::<usize>();
             // A stripe that is not in flight now, after the view was taken, will get no more pieces.
             let still = |stripe: &StripeId| !self.0.laying.has(*stripe);
-            let here = page.into_iter().filter(|(at, it)| at.fs == fs && still(&at.stripe) && !it.is_tiered());
+            let here =
+                page.into_iter().filter(|(at, it)| at.fs == fs && still(&at.stripe) && !it.is_tiered());
             let counted = |record| Counted { record, needed: 0, extents: 0, longest: 0 };
             found.extend(here.map(|(at, record)| (at.stripe, counted(record))));
             tokio::task::yield_now().await;

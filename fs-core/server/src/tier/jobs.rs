@@ -101,7 +101,8 @@ impl TreeWalk {
             Err(FsError::Stale | FsError::NotFound) => return Ok(Some(Vec::new())),
             listing => listing?,
         };
-        self.directories.extend(listing.entries.last().filter(|_| !listing.end).map(|last| (dir, last.cookie)));
+        self.directories
+            .extend(listing.entries.last().filter(|_| !listing.end).map(|last| (dir, last.cookie)));
         // A directory of snapshots is another filesystem.
         for entry in listing.entries.into_iter().filter(|entry| entry.file.fs == dir.fs) {
             match entry.kind {
@@ -157,7 +158,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         while let Some(parts) = walk.next(self).await? {
             let mut job = job.lock();
             for (part, record) in parts {
-                *if record.is_tiered() { &mut job.tiered } else { &mut job.on_drives } += u64::from(part.length);
+                *if record.is_tiered() { &mut job.tiered } else { &mut job.on_drives } +=
+                    u64::from(part.length);
             }
         }
         match kind {
@@ -240,7 +242,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn fetch_parts(&self, fs: FsId, parts: Vec<(Part, Stripe)>) -> Result<(), TierError> {
         let (mut data, mut moves) = (BytesMut::new(), Vec::new());
         for (part, record) in parts {
-            match self.read_plain(part.stripe, &record, part.at()..part.at().saturating_add(part.length)).await {
+            match self
+                .read_plain(part.stripe, &record, part.at()..part.at().saturating_add(part.length))
+                .await
+            {
                 Ok(bytes) => {
                     let (ino, offset, length, seen) = (part.ino, part.offset, part.length, part.seen());
                     // A stripe is at most 16 MiB long.

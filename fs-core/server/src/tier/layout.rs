@@ -41,7 +41,8 @@ fn checksum(nonce: &[u8; 16], stripe: StripeId, block: u32, data: &[u8]) -> [u8;
 
 /// A stripe's stored bytes as they are in the object.
 pub(super) fn frame(nonce: &[u8; 16], stripe: StripeId, data: &[u8]) -> Bytes {
-    let mut framed = BytesMut::with_capacity(data.len() + data.len().div_ceil(BLOCK as usize) * CHECKSUM as usize);
+    let mut framed =
+        BytesMut::with_capacity(data.len() + data.len().div_ceil(BLOCK as usize) * CHECKSUM as usize);
     for (index, block) in (0..).zip(data.chunks(BLOCK as usize)) {
         framed.put_slice(block);
         framed.put_slice(&checksum(nonce, stripe, index, block));
@@ -56,11 +57,17 @@ pub(super) fn locate(object: &Object, stripe: StripeId, range: &Range<u32>) -> O
     let before = object.members[..at].iter().map(|member| framed_length(member.length)).sum::<u64>();
     let start = HEADER.len() as u64 + before;
     let end = (u64::from(range.end.div_ceil(BLOCK)) * FRAME).min(framed_length(length));
-    (range.start < range.end && range.end <= length).then(|| start + u64::from(range.start / BLOCK) * FRAME..start + end)
+    (range.start < range.end && range.end <= length)
+        .then(|| start + u64::from(range.start / BLOCK) * FRAME..start + end)
 }
 
 /// Verifies the bytes that [`locate`] has named, and returns `range` of the stripe.
-pub(super) fn unframe(nonce: &[u8; 16], stripe: StripeId, range: &Range<u32>, framed: &[u8]) -> Option<Bytes> {
+pub(super) fn unframe(
+    nonce: &[u8; 16],
+    stripe: StripeId,
+    range: &Range<u32>,
+    framed: &[u8],
+) -> Option<Bytes> {
     let mut data = BytesMut::with_capacity(range.len());
     for (index, frame) in (range.start / BLOCK..).zip(framed.chunks(FRAME as usize)) {
         let (block, stored) = frame.split_last_chunk::<4>()?;
@@ -86,7 +93,10 @@ mod tests {
     fn version_1_is_frozen() {
         assert_eq!(key_of(3, &NONCE), "tier/3/07070707070707070707070707070707");
         assert_eq!(frame(&NONCE, StripeId(9), b"abc"), b"abc\xb6\xcb\xcc\x33"[..]);
-        assert_eq!((HEADER, framed_length(16_384), framed_length(16_385)), (b"plexus-tier 1\n\0\0", 16_388, 16_393));
+        assert_eq!(
+            (HEADER, framed_length(16_384), framed_length(16_385)),
+            (b"plexus-tier 1\n\0\0", 16_388, 16_393)
+        );
     }
 
     proptest! {

@@ -98,10 +98,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 continue;
             }
             if is_too_full {
-                excess = excess.max(used.saturating_sub(total / 100 * percent.saturating_sub(HYSTERESIS_PERCENT)));
+                excess =
+                    excess.max(used.saturating_sub(total / 100 * percent.saturating_sub(HYSTERESIS_PERCENT)));
             }
             self.find_candidates(fs, policy, is_pressed, &mut candidates).await?;
-            let period = policy.age_seconds.map_or(SCAN_PERIOD_MAX, |age| Duration::from_secs(age) / SCANS_PER_AGE);
+            let period =
+                policy.age_seconds.map_or(SCAN_PERIOD_MAX, |age| Duration::from_secs(age) / SCANS_PER_AGE);
             schedule.scans.insert(fs, (policy.clone(), now + period.min(SCAN_PERIOD_MAX)));
         }
         if candidates.len() == CANDIDATES_MAX {
@@ -144,11 +146,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             return Ok(());
         }
         let on_drives = self.with_ledger(|sums| {
-            sums.slots.iter().filter(|(_, account)| account.stored > 0).map(|(slot, _)| *slot).collect::<Vec<Slot>>()
+            sums.slots
+                .iter()
+                .filter(|(_, account)| account.stored > 0)
+                .map(|(slot, _)| *slot)
+                .collect::<Vec<Slot>>()
         });
         for slot in on_drives.await? {
             let mut ages = self.past(|map| queries::ages(map, slot)).await?;
-            let (mut after, mut unmarked) = (Some(StripeAt { fs, stripe: StripeId(InodeId::new(slot, 0).0) }), None);
+            let (mut after, mut unmarked) =
+                (Some(StripeAt { fs, stripe: StripeId(InodeId::new(slot, 0).0) }), None);
             while after.is_some() {
                 let mut page = self.past(|map| pending::live_in(map, slot, after, PAGE)).await?;
                 page.retain(|(at, _)| at.fs == fs);
@@ -165,7 +172,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     let idle = u64::try_from(now.saturating_sub(last_use)).unwrap_or(0);
                     let is_old = policy.age_seconds.is_some_and(|age| idle >= age);
                     if is_old || is_pressed {
-                        candidates.insert((last_use, stripe), (fs, PlacedStripe::of(stripe, &record), is_old));
+                        candidates
+                            .insert((last_use, stripe), (fs, PlacedStripe::of(stripe, &record), is_old));
                     }
                     if candidates.len() > CANDIDATES_MAX {
                         candidates.pop_last();

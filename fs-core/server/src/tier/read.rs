@@ -112,7 +112,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                     self.0.tier.note_damage(id, &object, "is missing");
                     return Err(failed(&StoreError::NotFound));
                 }
-                Err(error) if self.0.clock.monotonic() + RETRY_PAUSE >= deadline => return Err(failed(&error)),
+                Err(error) if self.0.clock.monotonic() + RETRY_PAUSE >= deadline => {
+                    return Err(failed(&error));
+                }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }

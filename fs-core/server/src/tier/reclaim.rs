@@ -184,7 +184,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
         let contents = self.past(|map| Ok(queries::contents(map, id, object)?)).await?;
         if !contents.is_empty() {
-            let live: Vec<Member> = contents.into_iter().filter(|(_, is_live)| *is_live).map(|it| it.0).collect();
+            let live: Vec<Member> =
+                contents.into_iter().filter(|(_, is_live)| *is_live).map(|it| it.0).collect();
             *pass.usage.entry(object.fs).or_default() += TierUsage {
                 objects: 1,
                 bytes: layout::length(object),
@@ -204,7 +205,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let is_early = matches!(object.state, ObjectState::Uploading | ObjectState::Abandoned)
             && self.0.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
         // The store of an abandoned upload may have been removed.
-        let is_unreachable = object.state == ObjectState::Abandoned && tier.stores.get(&object.store).is_err();
+        let is_unreachable =
+            object.state == ObjectState::Abandoned && tier.stores.get(&object.store).is_err();
         if pass.failing.contains(&object.store) {
             return Ok(());
         }

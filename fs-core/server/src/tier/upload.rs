@@ -91,15 +91,24 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     pub(super) async fn probe(&self, name: &str) -> Result<(), StoreError> {
         let [a, b, c, d, e, f, g, h, ..] = namespace::digest(&self.0.fold_key, [&b"probe"[..]]);
-        let probe = |store: objects::Store| async move { store.probe(u64::from_le_bytes([a, b, c, d, e, f, g, h])).await };
+        let probe = |store: objects::Store| async move {
+            store.probe(u64::from_le_bytes([a, b, c, d, e, f, g, h])).await
+        };
         let _one = self.0.tier.probing.lock().await;
         self.request(name, (self.0.options.tier_wait, false), probe).await
     }
 
-    async fn move_bundle(&self, fs: FsId, policy: &TierPolicy, bundle: Vec<PlacedStripe>) -> Result<(), TierError> {
+    async fn move_bundle(
+        &self,
+        fs: FsId,
+        policy: &TierPolicy,
+        bundle: Vec<PlacedStripe>,
+    ) -> Result<(), TierError> {
         let queued = self.0.clock.monotonic();
         let permit = self.0.tier.uploads.acquire().await;
-        if let Some(outage) = self.0.tier.outages.lock().get(&policy.store).filter(|outage| outage.last > queued) {
+        if let Some(outage) =
+            self.0.tier.outages.lock().get(&policy.store).filter(|outage| outage.last > queued)
+        {
             return Err(TierError::Store(policy.store.clone(), StoreError::Failed(outage.error.clone())));
         }
         let (mut stripes, mut unreadable) = (Vec::new(), Ok(()));
@@ -130,7 +139,12 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// `stripes` is a bundle, and not empty.
-    async fn upload(&self, fs: FsId, store: &str, stripes: Vec<(PlacedStripe, Bytes)>) -> Result<(), TierError> {
+    async fn upload(
+        &self,
+        fs: FsId,
+        store: &str,
+        stripes: Vec<(PlacedStripe, Bytes)>,
+    ) -> Result<(), TierError> {
         let tier = &self.0.tier;
         let members = stripes.iter().map(|(place, _)| Member { stripe: place.stripe, length: place.length });
         let (members, range): (Vec<Member>, _) = (members.collect(), ObjectId::range_of(stripes[0].0.stripe));
@@ -140,7 +154,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let last = self.unlocked(|| self.look_behind(|map| queries::last_object(map, range))).await?;
         let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
         // The key is random for each run, so no other cluster, owner or copy of this one has the same.
-        let nonce = namespace::digest(&self.0.fold_key, [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()]);
+        let nonce =
+            namespace::digest(&self.0.fold_key, [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()]);
         tier.uploading.lock().insert(id);
         let _uploading = Uploading { tier, id };
         self.propose_tier(TierAction::Begin { id, fs, store: store.to_owned(), nonce, members }).await?;
@@ -176,7 +191,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
         }
         let live = object.members.iter().map(|member| u64::from(member.length)).sum();
-        *tier.usage.lock().entry(fs).or_default() += TierUsage { objects: 1, bytes, stripes: from.len() as u64, live };
+        *tier.usage.lock().entry(fs).or_default() +=
+            TierUsage { objects: 1, bytes, stripes: from.len() as u64, live };
         Ok(())
     }
 

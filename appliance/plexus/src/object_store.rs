@@ -1,0 +1,139 @@
+//! `plexus object-store`: the external buckets that hold tiered data and uploaded snapshots.
+
+use crate::arguments::with_home;
+use crate::printable::printable;
+use crate::run::{Failure, Output};
+use crate::text::{table, word};
+use admin::{AddObjectStore, Client, ObjectStoreReport, Password, SetStoreCredentials, StoreProvider};
+use clap::{Subcommand, ValueEnum};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::PathBuf;
+
+/// The longest secret or file of certificates.
+const TEXT_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Provider {
+    S3,
+    Azure,
+    Gcs,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ObjectStoreCommand {
+    /// Add a bucket, after testing it; the secret key, account key or service account key is read from standard input
+    Add {
+        /// The name by which policies refer to it
+        name: String,
+        /// Its protocol
+        #[arg(long, value_enum, default_value_t = Provider::S3)]
+        provider: Provider,
+        /// The server [default: the provider's public service]
+        #[arg(long, value_name = "URL")]
+        endpoint: Option<String>,
+        /// The region, for S3 [default: us-east-1]
+        #[arg(long)]
+        region: Option<String>,
+        /// The bucket or container, which must exist
+        #[arg(long)]
+        bucket: String,
+        /// A directory in the bucket for all objects
+        #[arg(long)]
+        prefix: Option<String>,
+        /// The access key for S3, or the storage account for Azure
+        #[arg(long, value_name = "KEY")]
+        access_key: Option<String>,
+        /// Trust these PEM certificates instead of the system's
+        #[arg(long, value_name = "FILE")]
+        ca_file: Option<PathBuf>,
+    },
+    /// List the object stores and their state
+    List,
+    /// Replace a store's credentials, after testing them; the secret is read from standard input
+    SetCredentials {
+        /// The store
+        name: String,
+        /// The new access key for S3
+        #[arg(long, value_name = "KEY")]
+        access_key: Option<String>,
+        /// Trust these PEM certificates from now on
+        #[arg(long, value_name = "FILE")]
+        ca_file: Option<PathBuf>,
+    },
+    /// Remove a store that no policy and no tiered data need
+    Remove {
+        /// The store
+        name: String,
+    },
+}
+
+fn read_text(input: impl Read, what: &str) -> io::Result<String> {
+    let mut text = String::new();
+    match input.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text) {
+        Ok(length) if length as u64 <= TEXT_BYTES_MAX => Ok(text.trim().to_owned()),
+        Ok(_) => Err(io::Error::other(format!("{what} is longer than 16 KiB"))),
+        Err(error) => Err(io::Error::other(format!("cannot read {what}: {error}"))),
+    }
+}
+
+fn read_secret() -> io::Result<Password> {
+    if io::stdin().is_terminal() {
+        eprintln!("Enter the secret, then Ctrl-D:");
+    }
+    read_text(io::stdin().lock(), "the secret").map(Password)
+}
+
+fn read_certificates(path: PathBuf) -> io::Result<String> {
+    let path = with_home(path);
+    let name = path.display().to_string();
+    read_text(File::open(&path).map_err(|error| io::Error::other(format!("{name}: {error}")))?, &name)
+}
+
+pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        ObjectStoreCommand::Add { name, provider, endpoint, region, bucket, prefix, access_key, ca_file } => {
+            let request = AddObjectStore {
+                name,
+                provider: match provider {
+                    Provider::S3 => StoreProvider::S3,
+                    Provider::Azure => StoreProvider::Azure,
+                    Provider::Gcs => StoreProvider::Gcs,
+                },
+                endpoint,
+                region,
+                bucket,
+                prefix: prefix.unwrap_or_default(),
+                access_key: access_key.unwrap_or_default(),
+                ca_certificate: ca_file.map(read_certificates).transpose()?,
+                secret: read_secret()?,
+            };
+            client.object_store_add(&request).await?;
+            out.done(&format!("added the object store {}", request.name))?;
+        }
+        ObjectStoreCommand::List => out.say(&client.object_stores().await?, |all| list(&all.stores))?,
+        ObjectStoreCommand::SetCredentials { name, access_key, ca_file } => {
+            let ca_certificate = ca_file.map(read_certificates).transpose()?;
+            let request = SetStoreCredentials { access_key, ca_certificate, secret: read_secret()? };
+            client.object_store_set_credentials(&name, &request).await?;
+            out.done(&format!("changed the credentials of {name}"))?;
+        }
+        ObjectStoreCommand::Remove { name } => {
+            client.object_store_remove(&name).await?;
+            out.done(&format!("removed the object store {name}"))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn list(stores: &[ObjectStoreReport]) -> String {
+    let row = |it: &ObjectStoreReport| {
+        let (endpoint, state) =
+            (it.endpoint.as_deref().unwrap_or("-"), it.problem.as_deref().unwrap_or("ok"));
+        [&it.name, &word(&it.provider), endpoint, &it.bucket, &it.prefix, state].map(printable)
+    };
+    table(
+        ["STORE", "PROVIDER", "ENDPOINT", "BUCKET", "PREFIX", "STATE"],
+        &stores.iter().map(row).collect::<Vec<_>>(),
+    )
+}

@@ -1,0 +1,191 @@
+//! The table of named object stores, which the whole cluster shares. Format: docs/formats/tier.md.
+
+use crate::table::{Table, TableError};
+use crate::table_file;
+use admin::{AddObjectStore, ControlError, ErrorKind, ObjectStoreReport, SetStoreCredentials, StoreProvider};
+use control::documents::Documents;
+use objects::{Provider, Store, StoreError, StoreSettings, Stores};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const TABLE: &str = "object-stores";
+const STORES_MAX: usize = 32;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Row {
+    name: String,
+    provider: StoreProvider,
+    endpoint: Option<String>,
+    region: Option<String>,
+    bucket: String,
+    prefix: String,
+    access_key: String,
+    secret: String,
+    ca_certificate: Option<String>,
+}
+
+impl Row {
+    fn open(&self) -> Result<Store, StoreError> {
+        let Row { provider, endpoint, region, bucket, prefix, access_key, secret, ca_certificate, .. } =
+            self.clone();
+        let provider = match provider {
+            StoreProvider::S3 => Provider::S3,
+            StoreProvider::Azure => Provider::Azure,
+            StoreProvider::Gcs => Provider::Gcs,
+        };
+        StoreSettings { provider, endpoint, region, bucket, prefix, access_key, secret, ca_certificate }
+            .open()
+    }
+
+    /// Checks that the store takes, returns and deletes an object.
+    async fn probe(&self, nonce: u64) -> Result<(), ControlError> {
+        let store = self.open().map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
+        let why = match tokio::time::timeout(PROBE_TIMEOUT, store.probe(nonce)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "it does not answer".to_owned(),
+        };
+        Err(conflict(format!("cannot use the bucket {}: {why}", self.bucket)))
+    }
+}
+
+fn conflict(why: String) -> ControlError {
+    ControlError::new(ErrorKind::Conflict, why)
+}
+
+pub(crate) fn no_such_store(name: &str) -> ControlError {
+    ControlError::new(ErrorKind::NotFound, format!("there is no object store {name:?}"))
+}
+
+/// The stored table.
+#[derive(Clone)]
+pub(crate) struct ObjectStoreTable(Arc<Table<Row>>);
+
+impl ObjectStoreTable {
+    pub(crate) fn open(data: &Path) -> Result<ObjectStoreTable, TableError> {
+        table_file::open(data, TABLE, Vec::new()).map(ObjectStoreTable)
+    }
+
+    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<ObjectStoreTable, TableError> {
+        Table::replicated(documents, table_file::format(TABLE), Vec::new()).map(ObjectStoreTable)
+    }
+
+    /// Makes `stores` equal to the table, unless that still has the rows `opened`.
+    pub(crate) fn apply(&self, stores: &Stores, opened: &mut Vec<Row>) {
+        let rows = self.0.rows();
+        if rows == *opened {
+            return;
+        }
+        let mut all = BTreeMap::new();
+        for row in &rows {
+            match stores.get(&row.name).ok().filter(|_| opened.contains(row)).map_or_else(|| row.open(), Ok) {
+                Ok(store) => drop(all.insert(row.name.clone(), store)),
+                Err(error) => tracing::error!(store = row.name, %error, "cannot open an object store"),
+            }
+        }
+        stores.replace(all);
+        *opened = rows;
+    }
+
+    pub(crate) fn list(&self) -> Vec<ObjectStoreReport> {
+        let report = |Row { name, provider, endpoint, bucket, prefix, .. }| ObjectStoreReport {
+            name,
+            provider,
+            endpoint,
+            bucket,
+            prefix,
+            problem: None,
+        };
+        self.0.rows().into_iter().map(report).collect()
+    }
+
+    pub(crate) async fn add(&self, request: AddObjectStore, nonce: u64) -> Result<(), ControlError> {
+        let AddObjectStore {
+            name,
+            provider,
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            access_key,
+            secret,
+            ca_certificate,
+        } = request;
+        crate::management::check_name(&name)?;
+        let row = Row {
+            name,
+            provider,
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            access_key,
+            secret: secret.0,
+            ca_certificate,
+        };
+        row.probe(nonce).await?;
+        let add = move |rows: &mut Vec<Row>| {
+            if rows.iter().any(|other| other.name == row.name) {
+                return Err(conflict(format!("the object store {} already exists", row.name)));
+            }
+            if rows.len() >= STORES_MAX {
+                return Err(conflict(format!("the limit of {STORES_MAX} object stores is reached")));
+            }
+            rows.insert(rows.partition_point(|other| other.name < row.name), row.clone());
+            Ok(())
+        };
+        self.0.update(add).await
+    }
+
+    /// The place stays, since objects are there.
+    pub(crate) async fn set_credentials(
+        &self,
+        name: &str,
+        request: SetStoreCredentials,
+        nonce: u64,
+    ) -> Result<(), ControlError> {
+        let old =
+            self.0.rows().into_iter().find(|row| row.name == name).ok_or_else(|| no_such_store(name))?;
+        let access_key = request.access_key.unwrap_or_else(|| old.access_key.clone());
+        if old.provider == StoreProvider::Azure && access_key != old.access_key {
+            return Err(conflict("the storage account of a store cannot change".to_owned()));
+        }
+        let ca_certificate = request.ca_certificate.or_else(|| old.ca_certificate.clone());
+        let new = Row { access_key, secret: request.secret.0, ca_certificate, ..old.clone() };
+        new.probe(nonce).await?;
+        let set = move |rows: &mut Vec<Row>| {
+            *rows.iter_mut().find(|row| **row == old).ok_or_else(|| no_such_store(&old.name))? = new.clone();
+            Ok(())
+        };
+        self.0.update(set).await
+    }
+
+    pub(crate) async fn remove(&self, name: String) -> Result<(), ControlError> {
+        let remove = move |rows: &mut Vec<Row>| {
+            rows.remove(rows.iter().position(|row| row.name == name).ok_or_else(|| no_such_store(&name))?);
+            Ok(())
+        };
+        self.0.update(remove).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_frozen() {
+        let frozen = concat!(
+            "plexus-object-stores 1 017207f1\n",
+            r#"[{"name":"n","provider":"s3","endpoint":"http://h","region":"r","bucket":"b","prefix":"p","access_key":"a","secret":"s","ca_certificate":null}]"#,
+            "\n"
+        );
+        let format = table_file::format::<Row>(TABLE);
+        assert_eq!((format.encode)(TABLE, &(format.decode)(TABLE, frozen).unwrap()).unwrap(), frozen);
+    }
+}

@@ -1,0 +1,308 @@
+//! The administration of object stores and the object tier, on a single node or on a cluster's owner.
+
+use crate::core::Files;
+use crate::core_admin::failed;
+use crate::object_stores::{ObjectStoreTable, Row, no_such_store};
+use admin::{
+    AddObjectStore, Control, ControlCall, ControlError, DamagedObject, ErrorKind, ObjectStoreReport,
+    ObjectStores, SetStoreCredentials, SetTierPolicy, StartTierJob, TierJob, TierJobKind, TierJobs,
+    TierPolicy, TierStatus, TieredFilesystem,
+};
+use env::Random;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use telemetry::Scrape;
+use telemetry::alerts::{self, Severity};
+use types::{Cred, FileId, FsError, FsId, Name};
+use vfs::{Ctx, Lookup, Vfs};
+
+const FULL_PERCENT: u8 = 80;
+const CAPACITY: u64 = 1 << 50;
+/// Clients multiply sizes, so they stay well below 2^63.
+const CAPACITIES: std::ops::RangeInclusive<u64> = 64 << 20..=1 << 60;
+const AGE_SECONDS_MAX: u64 = 100 * 365 * 86_400;
+/// How often the table and the alerts are brought up to date.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A store that fails for this long raises an alert.
+const OUTAGE_ALERT: Duration = Duration::from_secs(5);
+
+pub(crate) struct TierAdmin {
+    files: Arc<Files>,
+    table: ObjectStoreTable,
+    /// The rows from which the frontend's stores were opened.
+    opened: Arc<Mutex<Vec<Row>>>,
+    /// Held while a store is removed, or a policy begins to use one.
+    using: tokio::sync::Mutex<()>,
+    random: Arc<dyn Random>,
+}
+
+fn conflict(why: impl Into<String>) -> ControlError {
+    ControlError::new(ErrorKind::Conflict, why.into())
+}
+
+/// The alerts that this owner has raised, by kind and subject. They end with it.
+#[derive(Default)]
+struct Raised(BTreeSet<(&'static str, String)>);
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(kind, subject)| alerts::clear(kind, subject));
+    }
+}
+
+impl Raised {
+    fn raise(&mut self, kind: &'static str, subject: String, severity: Severity, message: String) {
+        alerts::raise(kind, &subject, severity, message);
+        self.0.insert((kind, subject));
+    }
+}
+
+/// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
+async fn watch(files: Weak<Files>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
+    let mut raised = Raised::default();
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let Some(files) = files.upgrade() else { return };
+        table.apply(files.object_stores(), &mut opened.lock());
+        let (report, mut now) = (files.tier_report(), Raised::default());
+        for (name, (_, error)) in report.outages.iter().filter(|(_, (since, _))| *since >= OUTAGE_ALERT) {
+            let message =
+                format!("the object store {name} fails, so cold data cannot be read or moved out: {error}");
+            now.raise("object_store_failing", format!("object store {name}"), Severity::Critical, message);
+        }
+        for (name, _) in &report.damaged {
+            let message =
+                format!("objects in the store {name} are missing or damaged; see `plexus tier status`");
+            now.raise("tier_object_damaged", format!("object store {name}"), Severity::Critical, message);
+        }
+        for (fs, policy) in &report.policies {
+            if report.usage.get(fs).is_some_and(|usage| usage.bytes >= policy.capacity / 10 * 9) {
+                let name = names(&files).await.unwrap_or_default().remove(fs).unwrap_or_default();
+                let message =
+                    format!("the objects of {name} take 90 % or more of its tier policy's capacity");
+                now.raise("tier_full", format!("filesystem {name}"), Severity::Warning, message);
+            }
+        }
+        raised.0.retain(|alert| !now.0.contains(alert));
+        raised = now;
+    }
+}
+
+async fn names(files: &Files) -> Result<BTreeMap<FsId, String>, ControlError> {
+    let known = files.filesystems().await.map_err(|error| failed("filesystems", error))?;
+    Ok(known.into_iter().map(|(name, fs)| (fs, name)).collect())
+}
+
+fn job_report(job: server::TierJob) -> TierJob {
+    let server::TierJob { id, kind, path, on_drives, tiered, moved, result } = job;
+    let kind = match kind {
+        server::TierJobKind::Count => TierJobKind::Count,
+        server::TierJobKind::Fetch => TierJobKind::Fetch,
+        server::TierJobKind::Release => TierJobKind::Release,
+    };
+    let (finished, error) = (result.is_some(), result.and_then(Result::err));
+    TierJob {
+        id,
+        kind,
+        path,
+        drive_bytes: on_drives,
+        tier_bytes: tiered,
+        moved_bytes: moved,
+        finished,
+        error,
+    }
+}
+
+/// Reference: docs/reference/metrics.md.
+pub(crate) fn add_metrics(scrape: &Scrape, status: &TierStatus) {
+    for filesystem in &status.filesystems {
+        let labels = [("filesystem", filesystem.filesystem.as_str())];
+        scrape.add("plexus_tier_objects", "Objects in the tier.", &labels, filesystem.objects as f64);
+        scrape.add("plexus_tier_bytes", "Bytes of these objects.", &labels, filesystem.object_bytes as f64);
+        scrape.add("plexus_tier_live_bytes", "Live stripes in them.", &labels, filesystem.live_bytes as f64);
+    }
+    for store in &status.stores {
+        let (labels, is_up) = ([("store", store.name.as_str())], store.problem.is_none());
+        scrape.add("plexus_object_store_up", "Whether the last request succeeded.", &labels, is_up.into());
+    }
+    for (name, help, value) in [
+        ("plexus_tier_uploaded_bytes_total", "Bytes moved to the tier.", status.uploaded_bytes),
+        ("plexus_tier_downloaded_bytes_total", "Bytes read from the tier.", status.downloaded_bytes),
+        ("plexus_tier_deleted_objects_total", "Objects reclaimed.", status.deleted_objects),
+        ("plexus_tier_damaged_objects", "Objects that are missing or damaged.", status.damaged.len() as u64),
+    ] {
+        scrape.add(name, help, &[], value as f64);
+    }
+}
+
+impl TierAdmin {
+    /// Gives the frontend its object stores, and keeps them equal to `table`.
+    pub(crate) fn start(files: &Arc<Files>, table: ObjectStoreTable, random: Arc<dyn Random>) -> TierAdmin {
+        let this = TierAdmin {
+            files: files.clone(),
+            table,
+            opened: Arc::default(),
+            using: Default::default(),
+            random,
+        };
+        this.apply();
+        tokio::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
+        this
+    }
+
+    /// Whether `call` is one of its operations.
+    pub(crate) fn answers(call: &ControlCall) -> bool {
+        ["/v1/object-stores", "/v1/tier"].iter().any(|prefix| call.operation().path.starts_with(prefix))
+    }
+
+    fn apply(&self) {
+        self.table.apply(self.files.object_stores(), &mut self.opened.lock());
+    }
+
+    fn require_version(&self) -> Result<(), ControlError> {
+        let refused = |_| conflict("object stores need cluster version 3: run `plexus upgrade finish`");
+        self.files.require_version(namespace::VERSION_3).map_err(refused)
+    }
+
+    fn stores(&self, report: &server::TierReport) -> Vec<ObjectStoreReport> {
+        let mut stores = self.table.list();
+        for store in &mut stores {
+            store.problem = report.outages.get(&store.name).map(|(_, error)| error.clone());
+        }
+        stores
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        let found = names(&self.files).await?.into_iter().find(|(_, other)| other == name).map(|(fs, _)| fs);
+        found
+            .ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name:?}")))
+    }
+
+    /// The filesystem that `path` begins with, and the file that it names.
+    async fn find(&self, path: &str) -> Result<(FsId, FileId), ControlError> {
+        let mut parts = path.split('/').filter(|part| !part.is_empty());
+        let fs = self.filesystem(parts.next().unwrap_or_default()).await?;
+        let (ctx, mut file) = (Ctx::new(Cred::root()), FileId::root(fs));
+        for part in parts {
+            let name = Name::new(part.as_bytes().to_vec()).map_err(|_| failed(path, FsError::Invalid))?;
+            let found = self.files.lookup(&ctx, Lookup { dir: file, name }).await;
+            file = found.map_err(|error| failed(path, error))?.attr.file;
+        }
+        Ok((fs, file))
+    }
+}
+
+impl Control for TierAdmin {
+    async fn object_stores(&self) -> Result<ObjectStores, ControlError> {
+        Ok(ObjectStores { stores: self.stores(&self.files.tier_report()) })
+    }
+
+    async fn object_store_add(&self, request: AddObjectStore) -> Result<(), ControlError> {
+        self.require_version()?;
+        self.table.add(request, self.random.next()).await.map(|()| self.apply())
+    }
+
+    async fn object_store_set_credentials(
+        &self,
+        name: String,
+        request: SetStoreCredentials,
+    ) -> Result<(), ControlError> {
+        self.table.set_credentials(&name, request, self.random.next()).await.map(|()| self.apply())
+    }
+
+    async fn object_store_remove(&self, name: String) -> Result<(), ControlError> {
+        let _alone = self.using.lock().await;
+        if self.files.uses_object_store(&name).await.map_err(|error| failed("the tier's objects", error))? {
+            return Err(conflict(format!(
+                "the object store {name} is in use: remove its tier policies, and fetch or delete its data"
+            )));
+        }
+        self.table.remove(name).await.map(|()| self.apply())
+    }
+
+    async fn tier_status(&self) -> Result<TierStatus, ControlError> {
+        let (names, report) = (names(&self.files).await?, self.files.tier_report());
+        let known: BTreeSet<&FsId> = report.policies.keys().chain(report.usage.keys()).collect();
+        let filesystem = |fs: &FsId| {
+            let usage = report.usage.get(fs).copied().unwrap_or_default();
+            let policy = |server::TierPolicy { store, age_seconds, full_percent, capacity }| TierPolicy {
+                store,
+                age_seconds,
+                full_percent,
+                capacity,
+            };
+            TieredFilesystem {
+                filesystem: names.get(fs).cloned().unwrap_or_else(|| format!("#{}", fs.0)),
+                policy: report.policies.get(fs).cloned().map(policy),
+                objects: usage.objects,
+                object_bytes: usage.bytes,
+                live_bytes: usage.live,
+            }
+        };
+        let mut filesystems: Vec<TieredFilesystem> = known.into_iter().map(filesystem).collect();
+        filesystems.sort_by(|a, b| a.filesystem.cmp(&b.filesystem));
+        Ok(TierStatus {
+            filesystems,
+            stores: self.stores(&report),
+            damaged: report.damaged.into_iter().map(|(store, key)| DamagedObject { store, key }).collect(),
+            uploaded_bytes: report.uploaded,
+            downloaded_bytes: report.downloaded,
+            deleted_objects: report.deleted,
+        })
+    }
+
+    async fn tier_policy_set(&self, filesystem: String, request: SetTierPolicy) -> Result<(), ControlError> {
+        self.require_version()?;
+        let SetTierPolicy { store, age_seconds, full_percent, capacity } = request;
+        let (full_percent, capacity) = (full_percent.unwrap_or(FULL_PERCENT), capacity.unwrap_or(CAPACITY));
+        for (is_valid, rule) in [
+            ((10..=99).contains(&full_percent), "the fullness is from 10 to 99 percent"),
+            (CAPACITIES.contains(&capacity), "the capacity is from 64 MiB to 1 EiB"),
+            (age_seconds.is_none_or(|age| age <= AGE_SECONDS_MAX), "the age is at most 100 years"),
+        ] {
+            if !is_valid {
+                return Err(ControlError::new(ErrorKind::Invalid, rule));
+            }
+        }
+        let fs = self.filesystem(&filesystem).await?;
+        let _alone = self.using.lock().await;
+        self.apply();
+        self.files.object_stores().get(&store).map_err(|_| no_such_store(&store))?;
+        let policy = server::TierPolicy { store, age_seconds, full_percent, capacity };
+        self.files.set_tier_policy(fs, Some(policy)).await.map_err(|error| failed(&filesystem, error))
+    }
+
+    async fn tier_policy_remove(&self, filesystem: String) -> Result<(), ControlError> {
+        let fs = self.filesystem(&filesystem).await?;
+        if !self.files.tier_report().policies.contains_key(&fs) {
+            return Err(ControlError::new(ErrorKind::NotFound, format!("{filesystem} has no tier policy")));
+        }
+        self.files.set_tier_policy(fs, None).await.map_err(|error| failed(&filesystem, error))
+    }
+
+    async fn tier_jobs(&self) -> Result<TierJobs, ControlError> {
+        Ok(TierJobs { jobs: self.files.tier_jobs().into_iter().map(job_report).collect() })
+    }
+
+    async fn tier_job_start(&self, request: StartTierJob) -> Result<TierJob, ControlError> {
+        let StartTierJob { kind, path } = request;
+        let (fs, top) = self.find(&path).await?;
+        let kind = match kind {
+            TierJobKind::Count => server::TierJobKind::Count,
+            TierJobKind::Fetch => server::TierJobKind::Fetch,
+            TierJobKind::Release if self.files.tier_report().policies.contains_key(&fs) => {
+                server::TierJobKind::Release
+            }
+            TierJobKind::Release => {
+                return Err(conflict("the filesystem has no tier policy: run `plexus tier set`"));
+            }
+        };
+        self.files.start_tier_job(kind, top, path.clone()).map(job_report).map_err(|error| match error {
+            FsError::Busy => conflict("four jobs are running: wait for one to end"),
+            FsError::ReadOnly => conflict("a snapshot cannot be fetched; it can be read where it is"),
+            error => failed(&path, error),
+        })
+    }
+}
