@@ -124,18 +124,18 @@ class Daemon:
     def alerts(self):
         return {alert["kind"] for alert in self.get("/v1/alerts")["alerts"]}
 
-    def s3(self, key):
+    def s3(self, key, attempts=5):
         return boto3.client(
             "s3",
             endpoint_url=f"http://127.0.0.1:{self.ports['s3.']}",
             aws_access_key_id=key["access_key"],
             aws_secret_access_key=key["secret_key"],
             region_name="us-east-1",
-            config=Config(s3={"addressing_style": "path"}, proxies={}),
+            config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"total_max_attempts": attempts}),
         )
 
-    def s3_key(self):
-        return self.request("POST", "/v1/s3/keys", {"name": "main", "user": str(os.geteuid())}).json()
+    def s3_key(self, name="main"):
+        return self.request("POST", "/v1/s3/keys", {"name": name, "user": str(os.geteuid())}).json()
 
 
 class Case(unittest.TestCase):

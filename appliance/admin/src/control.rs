@@ -100,6 +100,7 @@ crate::declare::operations! {
         PUT "/v1/tenant-quotas/{name}", Admin;
     /// Removes a tenant's quota.
     tenant_quota_remove(path name: String) -> QuotaReport, DELETE "/v1/tenant-quotas/{name}", Admin;
+
     /// All object stores, without their credentials.
     object_stores() -> ObjectStores, GET "/v1/object-stores", ReadOnly;
     /// Adds an object store, after writing, reading and deleting an object in it.

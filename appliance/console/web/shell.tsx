@@ -20,6 +20,7 @@ import { Nodes } from "./pages/nodes";
 import { Quotas } from "./pages/quotas";
 import { Shares } from "./pages/shares";
 import { Snapshots } from "./pages/snapshots";
+import { Tier } from "./pages/tier";
 import { Users } from "./pages/users";
 import { link, useRoute } from "./route";
 import { toggleTheme, useTheme } from "./theme";
@@ -37,6 +38,7 @@ const SECTIONS: [string, Entry[]][] = [
       ["files", "Files", icons.FolderOpen, Files, "admin"],
       ["quotas", "Quotas", icons.PieChart, Quotas],
       ["snapshots", "Snapshots", icons.Camera, Snapshots],
+      ["tier", "Object tier", icons.Cloud, Tier],
     ],
   ],
   [

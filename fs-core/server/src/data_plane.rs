@@ -230,7 +230,7 @@ impl Stripes for DataPlane {
     }
 
     fn is_reencoding(&self, group: types::GroupId) -> bool {
-        !self.store.is_current(group)
+        group != namespace::tier::records::TIERED_GROUP && !self.store.is_current(group)
     }
 
     fn usage(&self) -> Usage {

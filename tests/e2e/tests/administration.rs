@@ -42,6 +42,17 @@ fn quotas_in_a_cluster() {
 }
 
 #[test]
+fn tier() {
+    run("test_tier.Tier", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn tier_with_changing_layouts() {
+    run("test_tier.Layout", &[]);
+}
+
+#[test]
 fn cluster() {
     run("test_monitoring.Cluster", &[]);
 }

@@ -8,6 +8,7 @@ use namespace::records::{
 };
 use namespace::snapshots::keys::{self as snapshot_keys, kind as snapshot_kind};
 use namespace::snapshots::records::Preserved;
+use namespace::tier::records::{AGES, POLICY};
 use namespace::whole_of;
 use std::collections::{BTreeMap, BTreeSet};
 use types::limits::INLINE_FILE_BYTES_MAX;
@@ -101,10 +102,11 @@ impl Audit {
         Ok(audit)
     }
 
-    /// Stripes that the map knows, with their lengths.
+    /// Stripes that the map knows to be on the drives, with their lengths.
     #[must_use]
     pub fn known_stripes(&self) -> BTreeMap<StripeId, usize> {
         let all = self.stripes.iter().chain(&self.garbage).chain(&self.going.stripes);
+        let all = all.filter(|(_, record)| !record.is_tiered());
         all.map(|((_, stripe), record)| (*stripe, record.stored_length() as usize)).collect()
     }
 
@@ -163,6 +165,8 @@ impl Audit {
             snapshot_kind::COPY..=snapshot_kind::SCHEDULE => self.take_of_snapshots(key, is, value)?,
             kind::CLIENT => drop(Client::decode(value).ok()?),
             namespace::encoding::kind::SETTINGS | namespace::encoding::kind::KEY_SERVERS => {}
+            // fsck checks the records of the tier.
+            POLICY..=AGES => {}
             kind::SCRUB => drop(Scrub::decode(value).ok()?),
             kind::ENDED => drop(Ended::decode(value).ok()?),
             kind::ACCOUNT => drop(self.accounts.insert((fs, slot), Account::decode(value).ok()?)),

@@ -33,6 +33,8 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
     let storage = tokio::time::timeout(STORAGE_TIMEOUT, read).await.ok().and_then(Result::ok);
     let quotas = match storage {
         Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.all_quotas()).await.ok().and_then(Result::ok),
+        None => None,
+    };
     let tier = match storage {
         Some(_) => {
             tokio::time::timeout(STORAGE_TIMEOUT, daemon.tier_status()).await.ok().and_then(Result::ok)

@@ -5,10 +5,12 @@ use crate::records::{Record, Stripe};
 use serde::{Deserialize, Serialize};
 use types::{FsId, GroupId, InodeId, Slot, StripeId};
 
-pub(super) const POLICY: u8 = 0xc0;
+/// The kind of a [`Policy`], and the first of the tier's kinds.
+pub const POLICY: u8 = 0xc0;
 pub(super) const LAST_OBJECT: u8 = 0xc1;
 pub(super) const OBJECT: u8 = 0xc2;
-pub(super) const AGES: u8 = 0xc3;
+/// The kind of [`Ages`], and the last of the tier's kinds.
+pub const AGES: u8 = 0xc3;
 
 /// The group in the record of a tiered stripe. No table has it.
 pub const TIERED_GROUP: GroupId = GroupId(u16::MAX);

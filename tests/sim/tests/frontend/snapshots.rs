@@ -3,6 +3,7 @@
 mod clones;
 mod model;
 mod random;
+mod tier;
 
 use crate::rig::{
     Real, Rig, attr, clear, commit, directory, file, name, open, read, refused, root, unlink, write,
