@@ -165,6 +165,25 @@ crate::declare::operations! {
     /// Deletes a local user.
     user_delete(path name: String) -> (), DELETE "/v1/users/{name}", Admin;
 
+    /// The joined LDAP or Active Directory domain, and whether this node reaches it.
+    directory() -> DirectoryStatus, GET "/v1/directory", ReadOnly;
+    /// Joins a domain, or replaces the settings of the joined one.
+    directory_join(body request: JoinDirectory) -> DirectoryStatus, POST "/v1/directory/join", Admin;
+    /// Leaves the domain, and returns its last state.
+    directory_leave(body request: LeaveDirectory) -> DirectoryStatus, POST "/v1/directory/leave", Admin;
+    /// Connects from this node to each server of the domain.
+    directory_test() -> DirectoryTest, POST "/v1/directory/test", Admin;
+    /// Has the directory check a user's password.
+    directory_check_login(body request: Login) -> UserExplanation, POST "/v1/directory/check-login", Admin;
+    /// Changes the password of the computer account.
+    directory_rotate() -> (), POST "/v1/directory/rotate", Admin;
+    /// Lets the members of a directory group log in with a role.
+    directory_role_set(body request: GroupRole) -> (), PUT "/v1/directory/roles", Admin;
+    /// Takes a directory group's role away.
+    directory_role_remove(query group: String) -> (), DELETE "/v1/directory/roles", Admin;
+    /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
+    explain_user(query name: String, query numeric: bool) -> UserExplanation, GET "/v1/identity", ReadOnly;
+
     /// All local groups.
     groups() -> Groups, GET "/v1/groups", ReadOnly;
     /// Creates a local group.

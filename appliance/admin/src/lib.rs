@@ -16,6 +16,7 @@ mod clients;
 mod cluster;
 mod control;
 mod declare;
+mod directory;
 mod disks;
 mod endpoint;
 mod error;
@@ -52,6 +53,7 @@ pub use clients::*;
 pub use cluster::*;
 pub use control::{Control, ControlCall, OPERATIONS};
 pub use declare::{Answer, Parameter};
+pub use directory::*;
 pub use disks::{
     AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
 };

@@ -7,7 +7,7 @@ use std::fmt;
 pub enum GroupSource {
     /// The client, up to 16 of them.
     Client,
-    /// This machine's /etc/passwd and /etc/group; the client for users that they do not have.
+    /// This machine's name service (NSS); the client for users that it does not know.
     Server,
 }
 

@@ -238,7 +238,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         default: "\"client\"",
         unit: "",
         meaning: "The source of a user's groups: the client (the protocol carries at most 16), or the \
-                  server's /etc/passwd and /etc/group (the client, for users not listed there).",
+                  server's name service, NSS (the client, for users that it does not know).",
         fits: "\"client\" or \"server\"",
         reload: Reload::Cold,
         read: |config, value| {

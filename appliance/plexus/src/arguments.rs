@@ -181,6 +181,9 @@ pub(crate) enum Command {
     /// Manage local users for SMB logon
     #[command(subcommand)]
     User(crate::user::UserCommand),
+    /// Join an Active Directory domain or an LDAP directory
+    #[command(subcommand)]
+    Directory(crate::directory::DirectoryCommand),
     /// Manage local groups
     #[command(subcommand)]
     Group(crate::permissions::GroupCommand),
@@ -253,8 +256,13 @@ pub(crate) enum ExplainCommand {
     Access {
         /// The file: FILESYSTEM/PATH
         path: String,
-        /// A local user's name, root, or UID:GID with further GIDs after commas
+        /// A local or directory user's name, root, or UID:GID with further GIDs after commas
         user: String,
+    },
+    /// Show a user's ids and groups, and where the user is defined
+    User {
+        /// A local user, NAME@DOMAIN or DOMAIN\NAME, or a user of the server
+        name: String,
     },
     /// Show who has a file open, and its leases, delegations and locks
     Locks {

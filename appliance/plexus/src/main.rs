@@ -14,6 +14,7 @@ mod clients;
 mod cluster;
 mod delete;
 mod demo;
+mod directory;
 mod disk;
 mod events;
 mod fsck;

@@ -169,6 +169,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Explain(ExplainCommand::Access { path, user }) => {
             out.say(&client.explain_access(&path, &user).await?, crate::permissions::access)?;
         }
+        Command::Directory(command) => return crate::directory::run(command, &client, &out).await,
+        Command::Explain(ExplainCommand::User { name }) => {
+            out.say(&client.explain_user(&name, false).await?, crate::directory::user)?;
+        }
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Audit(command) => crate::audit::run(command, &client, &out).await?,
         Command::Address(command) => crate::address::run(command, &client, &out).await?,

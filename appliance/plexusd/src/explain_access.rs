@@ -36,8 +36,18 @@ pub(crate) async fn explain<V: Vfs>(
     path: &str,
     user: &str,
 ) -> Result<AccessReport, ControlError> {
-    let cred = credential(users, user).ok_or_else(|| {
-        let message = format!("there is no user {user:?}; name a local user, or give UID:GID[,GID...]");
+    let cred = match credential(users, user) {
+        None => users
+            .directory()
+            .user(user)
+            .await
+            .map_err(crate::directories::unavailable)?
+            .map(|user| user.cred()),
+        local => local,
+    };
+    let cred = cred.ok_or_else(|| {
+        let message =
+            format!("there is no user {user:?}; name a local or directory user, or give UID:GID[,GID...]");
         ControlError::new(ErrorKind::NotFound, message)
     })?;
     let (way, attr) = walk(files, path).await.map_err(|error| {

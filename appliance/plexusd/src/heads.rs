@@ -21,7 +21,6 @@ use crate::users::UserStore;
 use crate::webhooks::webhooks;
 use config::{Config, GroupSource};
 use env::{Clock, Random};
-use identity::LocalFiles;
 use nfs::NfsConfig;
 use s3::S3Config;
 use std::error::Error;
@@ -279,7 +278,7 @@ fn nfs_config(config: &Config, exports: nfs::ExportTable, identity: &ServerIdent
     nfs.connections = descriptors::connections(nfs.connections, descriptors::raise());
     nfs.lease = config.nfs_lease;
     nfs.courtesy = config.nfs_lease;
-    nfs.groups = (config.nfs_groups == GroupSource::Server).then(|| Arc::new(LocalFiles::system()));
+    nfs.groups = (config.nfs_groups == GroupSource::Server).then_some(identity::host_user_by_uid);
     nfs.scope = format!("plexus-{}", drive::directory::hex(&identity.cluster));
     nfs.version3 = config.nfs_version3;
     nfs.server_id = identity.node;

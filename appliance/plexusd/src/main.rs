@@ -17,10 +17,12 @@ mod core;
 mod core_admin;
 mod daemon;
 mod descriptors;
+mod directories;
 mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
 mod explain_access;
+mod explain_user;
 mod exports;
 mod file_store;
 mod fsck;

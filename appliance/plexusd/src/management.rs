@@ -8,6 +8,7 @@ mod backup;
 mod bundle;
 mod certificate;
 mod conditions;
+mod directory_logins;
 mod event_log;
 mod gauges;
 mod logins;
@@ -56,6 +57,7 @@ struct State {
     config: Config,
     accounts: Arc<Accounts>,
     logins: Logins,
+    directory_logins: directory_logins::DirectoryLogins,
     events: EventLog,
     sinks: Sinks,
     certificate: Option<AdminCertificate>,
@@ -102,6 +104,7 @@ impl Management {
             config: config.clone(),
             logins: Logins::open(&config.data, accounts.clone())?,
             accounts,
+            directory_logins: Default::default(),
             events: EventLog::new(&config.data),
             sinks: Sinks::new(table(config, &node, sinks::TABLE)?),
             certificate,
@@ -138,6 +141,7 @@ impl Management {
         let front = Front { state: state.clone(), daemon };
         let mut background = JoinSet::new();
         background.spawn(monitor::run(front.clone()));
+        background.spawn(directory_logins::review(front.clone()));
         background.spawn(performance::run(state.clone()));
         background.spawn(async move { state.sinks.deliver().await });
         let stop = async move {
@@ -228,12 +232,16 @@ impl Gate for State {
     }
 
     fn session(&self, secret: &str) -> Option<Session> {
-        self.logins.session_holder(secret, admin::unix_now())
+        let now = admin::unix_now();
+        self.logins.session_holder(secret, now).or_else(|| self.directory_logins.session_holder(secret, now))
     }
 
     fn record(&self, mut event: Event) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         // People type their password into the name field.
-        if event.action.ends_with("login") && self.accounts.find(&event.actor).is_none() {
+        if event.action.ends_with("login")
+            && self.accounts.find(&event.actor).is_none()
+            && !self.directory_logins.knows(&event.actor)
+        {
             event.actor = "(unknown)".to_owned();
         }
         if event.error.is_none() {
@@ -262,6 +270,9 @@ impl Control for Front {
     }
 
     async fn login(&self, request: admin::Login) -> Result<Session, ControlError> {
+        if request.name.contains(['@', '\\']) && self.state.accounts.find(&request.name).is_none() {
+            return self.state.directory_logins.login(&self.daemon, request).await;
+        }
         self.state.logins.login(request).await
     }
 
@@ -271,7 +282,10 @@ impl Control for Front {
 
     async fn logout(&self) -> Result<(), ControlError> {
         match admin::caller().and_then(|caller| caller.cookie) {
-            Some(secret) => self.state.logins.logout(&secret).await,
+            Some(secret) => {
+                self.state.directory_logins.logout(&secret);
+                self.state.logins.logout(&secret).await
+            }
             None => Ok(()),
         }
     }
@@ -285,6 +299,14 @@ impl Control for Front {
     async fn session_set_password(&self, request: admin::ChangePassword) -> Result<(), ControlError> {
         let caller = admin::caller().filter(|caller| caller.cookie.is_some());
         let caller = caller.ok_or_else(|| conflict("a token has no password; use `plexus admin set`"))?;
+        if self
+            .state
+            .directory_logins
+            .session_holder(caller.cookie.as_deref().unwrap_or_default(), admin::unix_now())
+            .is_some()
+        {
+            return Err(conflict("the password of a directory user is changed in the directory"));
+        }
         self.state.logins.change_password(caller.name, request).await
     }
 

@@ -1,10 +1,12 @@
 //! Access keys of S3 clients: validation, storage, and the accounts that the S3 server reads.
 
+mod directory_users;
+
 use crate::table::{Format, Table, TableError};
 use admin::{ControlError, CreateS3Key, ErrorKind, S3KeyReport};
 use control::documents::Documents;
 use env::{Random, durable};
-use identity::{LocalFiles, LocalUsers};
+use identity::LocalUsers;
 use s3::{AccessKey, Account, Accounts, canonical_id};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -20,6 +22,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const VERSION: u32 = 1;
 /// Adds `plexus_user`, and is written only if a key has it.
 const VERSION_WITH_USERS: u32 = 2;
+/// Adds `directory_user`, likewise.
+const VERSION_WITH_DIRECTORY: u32 = 3;
 const KEYS_MAX: usize = 10_000;
 const NAME_CHARS_MAX: usize = 64;
 /// Whom an account uses files as when nobody has said so: nobody and nogroup.
@@ -59,6 +63,9 @@ struct Key {
     /// `user` is the name of a Plexus user instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     plexus_user: bool,
+    /// `user` is the `name@domain` of a directory user instead, who has this SID or uid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directory_user: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     email: Option<String>,
 }
@@ -74,7 +81,7 @@ pub(crate) struct S3Keys {
 /// Turns stored keys into accounts with this machine's users.
 struct Resolver {
     cluster: [u8; 16],
-    users: LocalFiles,
+    directory_users: parking_lot::Mutex<directory_users::Creds>,
     plexus_users: OnceLock<Arc<LocalUsers>>,
 }
 
@@ -93,7 +100,15 @@ impl Resolver {
             canonical_id: canonical_id(&self.cluster, &key.name),
             display_name: key.name.clone(),
             email: key.email.clone(),
-            cred: if key.plexus_user { self.plexus_cred(&key.user) } else { self.cred(&key.user) },
+            cred: self.cred_of(key),
+        }
+    }
+
+    fn cred_of(&self, key: &Key) -> Option<Cred> {
+        match &key.directory_user {
+            Some(subject) => self.directory_users.lock().get(&(key.user.clone(), subject.clone())).cloned(),
+            None if key.plexus_user => self.plexus_cred(&key.user),
+            None => self.cred(&key.user),
         }
     }
 
@@ -104,19 +119,11 @@ impl Resolver {
 
     /// A user of this machine with all its groups.
     fn cred(&self, user: &str) -> Option<Cred> {
-        let accounts = match self.users.accounts() {
-            Ok(accounts) => accounts,
-            Err(error) => {
-                tracing::error!(%error, "users cannot be looked up");
-                return None;
-            }
-        };
-        let uid = match user.parse() {
-            Ok(uid) => uid,
-            Err(_) => accounts.uid(user)?,
-        };
-        let gid = accounts.primary_gid(uid).or((uid == NOBODY).then_some(NOBODY)).unwrap_or(uid);
-        Some(Cred { uid, gid, groups: accounts.groups_of(uid).unwrap_or_else(|| Arc::from([])) })
+        let uid = user.parse().ok();
+        let found = uid.map_or_else(|| identity::host_user(user), identity::host_user_by_uid);
+        let found =
+            found.inspect_err(|error| tracing::error!(user, %error, "a user cannot be looked up")).ok()?;
+        found.or(uid.map(|uid| Cred::user(uid, uid)))
     }
 }
 
@@ -146,8 +153,11 @@ impl S3Keys {
     }
 
     fn new(rows: Arc<Table<Key>>, cluster: [u8; 16], random: Arc<dyn Random>) -> S3Keys {
-        let resolver =
-            Arc::new(Resolver { cluster, users: LocalFiles::system(), plexus_users: OnceLock::new() });
+        let resolver = Arc::new(Resolver {
+            cluster,
+            directory_users: Default::default(),
+            plexus_users: OnceLock::new(),
+        });
         let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
         let accounts = keys.accounts();
         keys.rows.publish_to(move |keys| {
@@ -161,6 +171,53 @@ impl S3Keys {
         self.resolver.plexus_users.get_or_init(|| users.table.clone());
         let rows = self.rows.clone();
         users.on_change(move || rows.republish());
+        let (rows, directory) = (Arc::downgrade(&self.rows), users.table.directory().clone());
+        tokio::spawn(directory_users::follow(rows, self.resolver.clone(), directory));
+    }
+
+    /// A user of this machine, by name or number. It may block.
+    pub(crate) fn host_user(&self, user: &str) -> Option<Cred> {
+        self.resolver.cred(user)
+    }
+
+    /// Deletes the keys of the local user `name` if there is no such user, so that a new one of that name gets none.
+    pub(crate) async fn delete_orphans(
+        &self,
+        users: &Arc<crate::users::UserStore>,
+        name: &str,
+    ) -> Result<(), ControlError> {
+        let (users, name) = (users.clone(), name.to_owned());
+        let is_orphan = move |key: &Key| {
+            key.plexus_user && key.user.eq_ignore_ascii_case(&name) && {
+                users.refresh();
+                users.table.get(&name).is_none()
+            }
+        };
+        if !self.rows.rows().iter().any(&is_orphan) {
+            return Ok(());
+        }
+        let delete = move |keys: &mut Vec<Key>| {
+            keys.retain(|key| !is_orphan(key));
+            Ok(())
+        };
+        self.rows.update(delete).await
+    }
+
+    /// The `name@domain` and the subject of a directory user, if `user` names the domain.
+    async fn directory_user(&self, user: Option<&str>) -> Result<Option<(String, String)>, ControlError> {
+        let user = user.filter(|user| user.contains(['@', '\\']));
+        let Some((user, users)) = user.zip(self.resolver.plexus_users.get()) else { return Ok(None) };
+        let found = users.directory().user(user).await.map_err(crate::directories::unavailable)?;
+        let Some((found, domain)) = found.zip(users.directory().domain()) else { return Ok(None) };
+        if !found.enabled {
+            return Err(ControlError::new(
+                ErrorKind::Conflict,
+                format!("the account {user} is disabled or has expired"),
+            ));
+        }
+        let named = (domain.qualify(&found.name), directory_users::subject(&found));
+        self.resolver.directory_users.lock().insert(named.clone(), found.cred());
+        Ok(Some(named))
     }
 
     /// Puts the changes of other nodes in force.
@@ -210,6 +267,8 @@ impl S3Keys {
         if email.as_ref().is_some_and(|email| email.len() > 254 || !email.contains('@')) {
             return invalid("invalid e-mail address");
         }
+        let (qualified, subject) = self.directory_user(user.as_deref()).await?.unzip();
+        let user = qualified.or(user);
         let (access_key, secret_key, resolver) = (self.draw(20), self.draw(40), self.resolver.clone());
         let add = move |keys: &mut Vec<Key>| {
             let known = keys.iter().find(|key| key.name == name);
@@ -227,13 +286,6 @@ impl S3Keys {
                 known.map_or(user.as_ref().is_some_and(is_plexus_user), |known| known.plexus_user);
             let user =
                 user.clone().or(known.map(|known| known.user.clone())).unwrap_or_else(|| NOBODY.to_string());
-            let cred = if plexus_user { resolver.plexus_cred(&user) } else { resolver.cred(&user) };
-            if cred.is_none() {
-                return Err(ControlError::new(
-                    ErrorKind::NotFound,
-                    format!("neither Plexus nor this machine has a user {user}"),
-                ));
-            }
             if keys.len() >= KEYS_MAX {
                 let why = "the limit of 10,000 keys is reached; delete unused keys";
                 return Err(ControlError::new(ErrorKind::Conflict, why));
@@ -244,8 +296,13 @@ impl S3Keys {
                 name: name.clone(),
                 user,
                 plexus_user,
+                directory_user: known.map_or(subject.clone(), |known| known.directory_user.clone()),
                 email: email.clone().or(known.and_then(|known| known.email.clone())),
             };
+            if resolver.cred_of(&key).is_none() {
+                let why = format!("neither Plexus nor this machine has a user {}", key.user);
+                return Err(ControlError::new(ErrorKind::NotFound, why));
+            }
             keys.push(key.clone());
             Ok(key)
         };
@@ -275,14 +332,19 @@ impl S3Keys {
 }
 
 fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
-    let version = if keys.iter().any(|key| key.plexus_user) { VERSION_WITH_USERS } else { VERSION };
+    let version_of = |key: &Key| match key {
+        Key { directory_user: Some(_), .. } => VERSION_WITH_DIRECTORY,
+        Key { plexus_user: true, .. } => VERSION_WITH_USERS,
+        _ => VERSION,
+    };
+    let version = keys.iter().map(version_of).max().unwrap_or(VERSION);
     toml::to_string(&Kept { version, key: keys.to_vec() })
         .map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
 }
 
 fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
     let kept: Kept = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-    if !matches!(kept.version, VERSION | VERSION_WITH_USERS) {
+    if !matches!(kept.version, VERSION..=VERSION_WITH_DIRECTORY) {
         return Err(format!("version {}", kept.version));
     }
     Ok(kept.key)
@@ -348,6 +410,12 @@ mod tests {
         assert_eq!(encode(FILE, &decode(FILE, text).unwrap()).unwrap(), text);
     }
 
+    #[test]
+    fn version_3_is_frozen() {
+        let text = "version = 3\n\n[[key]]\naccess_key = \"A\"\nsecret_key = \"S\"\nname = \"n\"\nuser = \"ann@corp.test\"\ndirectory_user = \"S-1-5-21-1-2-3-1103\"\n";
+        assert_eq!(encode(FILE, &decode(FILE, text).unwrap()).unwrap(), text);
+    }
+
     #[tokio::test]
     async fn what_makes_no_key_is_refused() {
         let folder = tempfile::tempdir().unwrap();
@@ -367,7 +435,7 @@ mod tests {
     fn a_file_of_another_version_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         for (text, why) in [
-            ("version = 3\n", "version 3"),
+            ("version = 4\n", "version 4"),
             ("version = 1\nmore = 1\n", "unknown field"),
             ("", "missing field"),
         ] {

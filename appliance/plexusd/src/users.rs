@@ -2,6 +2,7 @@
 
 mod groups;
 
+use crate::directories::DirectoryStore;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
@@ -42,29 +43,37 @@ pub(crate) struct UserStore {
     groups: Arc<Table<GroupRow>>,
     /// The current users, for protocol servers.
     pub(crate) table: Arc<LocalUsers>,
+    /// The domain whose users `table` also finds.
+    pub(crate) directory: DirectoryStore,
 }
 
 impl UserStore {
     pub(crate) fn open(data: &Path) -> Result<UserStore, TableError> {
-        Ok(UserStore::new(
+        UserStore::new(
             table_file::open(data, NAME, Vec::new())?,
             table_file::open(data, groups::NAME, Vec::new())?,
-        ))
+            |directory| DirectoryStore::open(data, directory),
+        )
     }
 
     /// The users of a cluster.
     pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
         let groups = Table::replicated(documents.clone(), table_file::format(groups::NAME), Vec::new())?;
-        Ok(UserStore::new(Table::replicated(documents, table_file::format(NAME), Vec::new())?, groups))
+        let rows = Table::replicated(documents.clone(), table_file::format(NAME), Vec::new())?;
+        UserStore::new(rows, groups, |directory| DirectoryStore::replicated(documents, directory))
     }
 
-    fn new(rows: Arc<Table<Row>>, groups: Arc<Table<GroupRow>>) -> UserStore {
+    fn new(
+        rows: Arc<Table<Row>>,
+        groups: Arc<Table<GroupRow>>,
+        directory: impl FnOnce(Arc<identity::Directory>) -> Result<DirectoryStore, TableError>,
+    ) -> Result<UserStore, TableError> {
         let table = Arc::new(LocalUsers::default());
         let published = table.clone();
         rows.publish_to(move |rows| published.replace(rows.iter().map(Row::user)));
         let published = table.clone();
         groups.publish_to(move |rows| published.replace_groups(rows.iter().map(GroupRow::group)));
-        UserStore { rows, groups, table }
+        Ok(UserStore { rows, groups, directory: directory(table.directory().clone())?, table })
     }
 
     /// Calls `changed` after each change of the users, from now on.
@@ -80,6 +89,7 @@ impl UserStore {
     pub(crate) fn refresh(&self) {
         self.rows.refresh();
         self.groups.refresh();
+        self.directory.refresh();
     }
 
     pub(crate) fn list(&self) -> Vec<UserReport> {

@@ -2,17 +2,15 @@
 
 #![forbid(unsafe_code)]
 
-mod accounts;
 mod directory;
-mod files;
+mod host_users;
 mod local_users;
 mod mapper;
 
-pub use accounts::Accounts;
 pub use directory::{
     Answer, Directory, DirectoryGroup, DirectorySource, DirectoryUser, Domain, Key, LogonError, Lookup,
     MachineAccount, MachinePassword, NtlmLogon, NtlmResponse, Token, Unavailable,
 };
-pub use files::{IdentityError, LocalFiles};
+pub use host_users::{host_user, host_user_by_uid};
 pub use local_users::{LocalGroup, LocalUser, LocalUsers};
 pub use mapper::{Account, Mapper};

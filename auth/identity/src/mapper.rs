@@ -4,6 +4,8 @@
 //! an account's name or existence: relative id `2 * uid + 1000` or `2 * gid + 1001` in the server's domain. Ids
 //! too large for that are `S-1-22-1-uid` and `S-1-22-2-gid`, which are accepted for all ids.
 
+mod domain;
+
 use crate::LocalUsers;
 use std::sync::Arc;
 use types::{Sid, Who};
@@ -38,12 +40,14 @@ pub struct Account {
     pub name: String,
 }
 
-/// The one place where protocols translate identities. Its source is the local users and groups.
+/// The one place where protocols translate identities. Its source is the local users and groups,
+/// and those of the directory that this clone has resolved.
 #[derive(Clone, Debug)]
 pub struct Mapper {
     name: String,
     domain: [u32; 4],
     local: Arc<LocalUsers>,
+    resolved: Vec<domain::Resolved>,
 }
 
 impl Mapper {
@@ -52,7 +56,12 @@ impl Mapper {
     pub fn new(name: &str, cluster: [u8; 16], local: Arc<LocalUsers>) -> Mapper {
         let (words, _) = cluster.as_chunks::<4>();
         let word = |at: usize| u32::from_be_bytes(words[at]);
-        Mapper { name: name.to_uppercase(), domain: [21, word(0), word(1), word(2)], local }
+        Mapper {
+            name: name.to_uppercase(),
+            domain: [21, word(0), word(1), word(2)],
+            local,
+            resolved: Vec::new(),
+        }
     }
 
     /// The name and SID of the server's own domain.
@@ -64,6 +73,9 @@ impl Mapper {
     /// The SID of a principal. The owner and the owning group are CREATOR OWNER and CREATOR GROUP.
     #[must_use]
     pub fn sid(&self, who: &Who) -> Sid {
+        if let Some(sid) = self.resolved(who).and_then(|known| known.sid.clone()) {
+            return sid;
+        }
         let of_id = |id: u32, is_group: u32| match id
             .checked_mul(2)
             .and_then(|n| n.checked_add(FIRST_RID + is_group))
@@ -84,6 +96,9 @@ impl Mapper {
     /// The user or group that a SID stands for, [`Who::Everyone`], or else the SID itself.
     #[must_use]
     pub fn who(&self, sid: &Sid) -> Who {
+        if let Some(known) = self.resolved.iter().find(|known| known.sid.as_ref() == Some(sid)) {
+            return known.account.who.clone();
+        }
         match (sid.authority, &*sid.parts) {
             (1, [0]) => Who::Everyone,
             (UNIX_AUTHORITY, &[1, uid]) if uid != u32::MAX => Who::User(uid),
@@ -99,6 +114,9 @@ impl Mapper {
     /// The account of a principal; `None` for an unknown SID.
     #[must_use]
     pub fn account(&self, who: &Who) -> Option<Account> {
+        if let Some(known) = self.resolved(who) {
+            return Some(known.account.clone());
+        }
         let unnamed = |what: &str, id: u32| if id == 0 { "root".to_owned() } else { format!("{what} {id}") };
         let (domain, name) = match who {
             Who::User(uid) => {
@@ -134,7 +152,8 @@ impl Mapper {
                 WELL_KNOWN.into_iter().find(|known| is_in(known.0) && known.1.eq_ignore_ascii_case(name));
             known.map(|(_, _, authority, parts)| self.who(&Sid::new(authority, parts)))
         };
-        self.account(&local().filter(|_| is_in(&self.name)).or_else(well_known)?)
+        let own = local().filter(|_| is_in(&self.name)).or_else(well_known);
+        own.map_or_else(|| self.resolved_name(text), |who| self.account(&who))
     }
 }
 

@@ -56,8 +56,29 @@ impl Acceptor {
     /// `now_filetime` counts 100 ns since 1601.
     #[must_use]
     pub fn new(server_name: &str, challenge: [u8; 8], now_filetime: u64) -> Acceptor {
-        let server = Server { name: server_name.to_owned(), nonce: challenge, now_filetime };
+        let server = Server { name: server_name.to_owned(), domain: None, nonce: challenge, now_filetime };
         Acceptor { server, state: State::First }
+    }
+
+    /// Makes the challenge that of a domain member.
+    #[must_use]
+    pub fn in_domain(mut self, netbios_name: &str, dns_name: &str) -> Acceptor {
+        self.server.domain = Some((netbios_name.to_owned(), dns_name.to_owned()));
+        self
+    }
+
+    /// The NTLMv2 response in the client's next token, for a domain controller to verify.
+    #[must_use]
+    pub fn response(&self, token: &[u8]) -> Option<ntlm::Response> {
+        let State::Authenticate { mech_list, ntlm } = &self.state else { return None };
+        ntlm.response(if mech_list.is_some() { unwrap_token(token).ok()?.0 } else { token })
+    }
+
+    /// Records that a domain controller has verified [`Self::response`]. The next [`Self::step`] must get the same token.
+    pub fn vouch(&mut self, session_base_key: [u8; 16]) {
+        if let State::Authenticate { ntlm, .. } = &mut self.state {
+            ntlm.vouched = Some(session_base_key);
+        }
     }
 
     /// Processes the client's next token. `nt_hash_of` looks up a user name as the client sent it.

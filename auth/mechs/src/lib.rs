@@ -15,4 +15,5 @@ pub mod spnego;
 
 pub use acceptor::{Acceptor, Step};
 pub use error::AuthError;
+pub use ntlm::Response;
 pub use ntlm_keys::nt_hash;

@@ -58,6 +58,8 @@ const VERSION: [u8; 8] = [6, 1, 0, 0, 0, 0, 0, 15];
 /// The inputs of a CHALLENGE_MESSAGE.
 pub(crate) struct Server {
     pub(crate) name: String,
+    /// The NetBIOS and DNS names of the domain that the server is a member of.
+    pub(crate) domain: Option<(String, String)>,
     pub(crate) nonce: [u8; 8],
     pub(crate) now_filetime: u64,
 }
@@ -69,6 +71,20 @@ pub(crate) struct Challenged {
     pub(crate) challenge: Vec<u8>,
     nonce: [u8; 8],
     flags: u32,
+    /// The session base key, if a domain controller has verified the response.
+    pub(crate) vouched: Option<[u8; 16]>,
+}
+
+/// An NTLMv2 response that is not verified yet.
+pub struct Response {
+    /// As the client sent it.
+    pub user: String,
+    /// As the client sent it.
+    pub domain: String,
+    /// The server's challenge.
+    pub challenge: [u8; 8],
+    /// The NT response.
+    pub response: Vec<u8>,
 }
 
 /// A verified logon.
@@ -92,10 +108,13 @@ impl Server {
         let netbios = utf16(&host.collect::<String>().to_uppercase());
         let dns = utf16(&self.name.chars().take(NAME_CHARS_MAX).collect::<String>().to_lowercase());
         // A standalone server is its own domain. The timestamp makes clients send a MIC.
+        let own = || (netbios.clone(), dns.clone());
+        let (netbios_domain, dns_domain) =
+            self.domain.as_ref().map_or_else(own, |it| (utf16(&it.0), utf16(&it.1)));
         let pairs: [(u16, &[u8]); 6] = [
-            (av::NETBIOS_DOMAIN, &netbios),
+            (av::NETBIOS_DOMAIN, &netbios_domain),
             (av::NETBIOS_COMPUTER, &netbios),
-            (av::DNS_DOMAIN, &dns),
+            (av::DNS_DOMAIN, &dns_domain),
             (av::DNS_COMPUTER, &dns),
             (av::TIMESTAMP, &self.now_filetime.to_le_bytes()),
             (av::END, &[]),
@@ -117,7 +136,7 @@ impl Server {
             &info,
         ]
         .concat();
-        Ok(Challenged { negotiate: negotiate.to_vec(), challenge, nonce: self.nonce, flags })
+        Ok(Challenged { negotiate: negotiate.to_vec(), challenge, nonce: self.nonce, flags, vouched: None })
     }
 }
 
@@ -143,7 +162,17 @@ impl Authenticate<'_> {
 }
 
 impl Challenged {
-    /// Verifies an AUTHENTICATE_MESSAGE. The domain is not checked: all users are local.
+    pub(crate) fn response(&self, message: &[u8]) -> Option<Response> {
+        let Authenticate { nt_response, domain, user, .. } = Authenticate::decode(message)?;
+        (!user.is_empty() && nt_response.len() > V1_RESPONSE_BYTES).then(|| Response {
+            user,
+            domain,
+            challenge: self.nonce,
+            response: nt_response.to_vec(),
+        })
+    }
+
+    /// Verifies an AUTHENTICATE_MESSAGE. The domain of a local user is not checked.
     pub(crate) fn authenticate(
         &self,
         message: &[u8],
@@ -166,14 +195,14 @@ impl Challenged {
             .map(|domain| response_key(&nt_hash.unwrap_or_default(), &user, domain))
             .into_iter()
             .find(|key| verify_hmac_md5(key, &[&self.nonce, blob], proof));
-        let key = match (nt_hash, key) {
-            (None, _) => return Err(AuthError::UnknownUser(user)),
-            (Some(_), None) => return Err(AuthError::WrongPassword(user)),
-            (Some(_), Some(key)) => key,
+        let base_key = match (self.vouched, nt_hash, key) {
+            (Some(base_key), ..) => base_key,
+            (None, None, _) => return Err(AuthError::UnknownUser(user)),
+            (None, Some(_), None) => return Err(AuthError::WrongPassword(user)),
+            (None, Some(_), Some(key)) => hmac_md5(&key, &[proof]),
         };
 
         let flags = flags & self.flags;
-        let base_key = hmac_md5(&key, &[proof]);
         let session_key = match <[u8; 16]>::try_from(encrypted_key) {
             _ if flags & flag::KEY_EXCHANGE == 0 => base_key,
             Ok(encrypted) => rc4(&base_key, encrypted),

@@ -12,7 +12,7 @@ mod pdu;
 mod pipe;
 mod srvsvc;
 
-pub use lsarpc::{Account, AccountKind, Accounts};
+pub use lsarpc::{Account, AccountKind, Accounts, Lookups};
 pub use pipe::Pipe;
 
 /// Why a pipe is broken. It accepts no more writes afterwards.

@@ -152,12 +152,8 @@ impl Lsa {
 
     /// MS-LSAT 3.1.4.10 and 3.1.4.11. The name of an unknown SID is its text form.
     fn lookup_sids(&self, operation: u16, mut request: Reader<'_>, reply: &mut Writer) -> Option<u32> {
-        let (count, has_array) = (request.u32()?, request.pointer()?);
-        if (has_array && request.u32()? != count) || (!has_array && count != 0) {
-            return None;
-        }
-        (0..count).try_for_each(|_| request.pointer()?.then_some(()))?;
-        let sids = (0..count).map(|_| request.sid()).collect::<Option<Vec<_>>>()?;
+        let sids = read_sids(&mut request)?;
+        let count = sids.len() as u32;
         let found: Vec<Option<Account>> = sids.iter().map(|sid| self.accounts.by_sid(sid)).collect();
         let name = |(account, sid): (&Option<Account>, &Sid)| {
             account.as_ref().map_or_else(|| sid.to_string(), |account| account.name.clone())
@@ -177,16 +173,9 @@ impl Lsa {
 
     /// MS-LSAT 3.1.4.6 to 3.1.4.8.
     fn lookup_names(&self, operation: u16, mut request: Reader<'_>, reply: &mut Writer) -> Option<u32> {
-        let count = request.u32()?;
-        if request.u32()? != count {
-            return None;
-        }
-        // Each name has its two lengths, then a pointer.
-        let present = (0..count).map(|_| request.u32().and(request.pointer())).collect::<Option<Vec<_>>>()?;
-        let find = |is_present| {
-            if is_present { Some(self.accounts.by_name(&request.string()?)) } else { Some(None) }
-        };
-        let found = present.into_iter().map(find).collect::<Option<Vec<Option<Account>>>>()?;
+        let names = read_names(&mut request)?;
+        let found: Vec<_> = names.iter().map(|name| self.accounts.by_name(name.as_ref()?)).collect();
+        let count = found.len() as u32;
         let domains = write_domains(&found, reply);
         reply.u32(count).pointer().u32(count);
         for (account, domain) in found.iter().zip(domains) {
@@ -206,6 +195,50 @@ impl Lsa {
         }
         Some(write_count(&found, reply))
     }
+}
+
+/// The SIDs and names that a request asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Lookups {
+    /// For [`Accounts::by_sid`].
+    pub sids: Vec<Sid>,
+    /// For [`Accounts::by_name`].
+    pub names: Vec<String>,
+}
+
+pub(crate) fn lookups(operation: u16, stub: &[u8]) -> Option<Lookups> {
+    let (mut request, mut lookups) = (Reader::new(stub), Lookups::default());
+    request.bytes(HANDLE_BYTES)?;
+    match operation {
+        LOOKUP_SIDS | LOOKUP_SIDS_2 => lookups.sids = read_sids(&mut request)?,
+        LOOKUP_NAMES | LOOKUP_NAMES_2 | LOOKUP_NAMES_3 => {
+            lookups.names.extend(read_names(&mut request)?.into_iter().flatten())
+        }
+        _ => {}
+    }
+    Some(lookups)
+}
+
+fn read_sids(request: &mut Reader<'_>) -> Option<Vec<Sid>> {
+    let (count, has_array) = (request.u32()?, request.pointer()?);
+    if (has_array && request.u32()? != count) || (!has_array && count != 0) {
+        return None;
+    }
+    (0..count).try_for_each(|_| request.pointer()?.then_some(()))?;
+    (0..count).map(|_| request.sid()).collect()
+}
+
+fn read_names(request: &mut Reader<'_>) -> Option<Vec<Option<String>>> {
+    let count = request.u32()?;
+    if request.u32()? != count {
+        return None;
+    }
+    // Each name has its two lengths, then a pointer.
+    let present = (0..count).map(|_| request.u32().and(request.pointer())).collect::<Option<Vec<_>>>()?;
+    present
+        .into_iter()
+        .map(|is_present| if is_present { request.string().map(Some) } else { Some(None) })
+        .collect()
 }
 
 fn kind(account: Option<&Account>) -> u32 {

@@ -74,6 +74,22 @@ impl Pipe {
         self.consume(bytes, shares).inspect_err(|_| self.is_broken = true)
     }
 
+    /// What the [`Accounts`] would be asked if `bytes`, one whole PDU, were written next. It lets the caller fetch
+    /// them first.
+    #[must_use]
+    pub fn lookups(&self, bytes: &[u8]) -> lsarpc::Lookups {
+        let find = || {
+            let (header, body) = bytes.split_first_chunk().filter(|_| self.lsa.is_some())?;
+            let header = Header::decode(header)
+                .ok()
+                .filter(|it| it.kind == kind::REQUEST && it.flags & flag::LAST != 0)?;
+            let (_, operation, stub) = decode_request(&header, body.get(..header.length - HEADER_BYTES)?)?;
+            let earlier = self.call.as_ref().map_or(&[][..], |call| &call.stub);
+            lsarpc::lookups(operation, &[earlier, stub].concat())
+        };
+        find().unwrap_or_default()
+    }
+
     /// Up to `max` bytes of the next message, and whether more of that message follows. `None` if nothing is queued.
     pub fn read(&mut self, max: usize) -> Option<(Vec<u8>, bool)> {
         let mut message = self.messages.pop_front()?;

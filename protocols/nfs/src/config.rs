@@ -1,7 +1,6 @@
 //! What the daemon tells the server.
 
 use crate::ExportTable;
-use identity::LocalFiles;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ pub struct NfsConfig {
     /// What is served to whom; [`crate::Server::set_exports`] replaces it at run time.
     pub exports: ExportTable,
     /// Where the groups of users are looked up; `None` believes what clients say, up to 16 of them.
-    pub groups: Option<Arc<LocalFiles>>,
+    pub groups: Option<crate::HostUsers>,
     /// Accepts tickets, and knows the users and the directory.
     pub kerberos: Arc<kerberos::Kerberos>,
     /// How long a client may be silent before it may lose its state (RFC 8881 section 8.3).

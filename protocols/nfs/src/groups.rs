@@ -1,64 +1,81 @@
 //! Groups of users as this machine knows them: the wire of AUTH_SYS carries no more than 16 (RFC 5531, appendix A).
 
-use identity::{Accounts, LocalFiles};
-use std::sync::{Arc, Mutex, PoisonError};
+use quick_cache::sync::Cache;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use types::Cred;
 
-/// Whether the files have changed is looked at this often at most.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Looks up a user of this machine by uid. It may block.
+pub type HostUsers = fn(u32) -> io::Result<Option<Cred>>;
 
-/// The groups of users, from files that are looked at now and then.
+/// How long an answer is used.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+const USERS_MAX: usize = 10_000;
+/// Threads that may wait for the name service.
+const LOOKUPS_MAX: usize = 8;
+
+type Found = Option<Arc<[u32]>>;
+
+/// The groups of users, cached briefly.
 #[derive(Debug)]
 pub(crate) struct Groups {
-    files: Arc<LocalFiles>,
-    last: Mutex<Last>,
-}
-
-#[derive(Debug, Default)]
-struct Last {
-    looked: Option<Instant>,
-    accounts: Arc<Accounts>,
+    users: HostUsers,
+    cache: Cache<u32, (Instant, Found)>,
+    lookups: Arc<Semaphore>,
 }
 
 impl Groups {
-    pub(crate) fn new(files: Arc<LocalFiles>) -> Groups {
-        Groups { files, last: Mutex::default() }
+    pub(crate) fn new(users: HostUsers) -> Groups {
+        Groups { users, cache: Cache::new(USERS_MAX), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 
-    /// The groups of a user; `None` for one that is not known here.
-    pub(crate) fn of(&self, uid: u32, now: Instant) -> Option<Arc<[u32]>> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.looked.is_none_or(|looked| now.duration_since(looked) >= LOOK_EVERY) {
-            last.looked = Some(now);
-            match self.files.accounts() {
-                Ok(accounts) => last.accounts = accounts,
-                // What was known stays known.
-                Err(error) => tracing::warn!(%error, "groups of users cannot be read"),
+    /// The groups of a user; `None` for one that is not known here. After a failure the old answer stays.
+    pub(crate) async fn of(&self, uid: u32, now: Instant) -> Found {
+        let old = match self.cache.get(&uid) {
+            Some((asked, groups)) if now.duration_since(asked) < FRESH_FOR => return groups,
+            Some((_, groups)) => {
+                // Other requests use the old answer meanwhile.
+                self.cache.insert(uid, (now, groups.clone()));
+                groups
             }
-        }
-        last.accounts.groups_of(uid)
+            None => None,
+        };
+        let (users, permit) = (self.users, self.lookups.clone().acquire_owned().await);
+        let lookup = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            users(uid)
+        });
+        let groups = match lookup.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(user) => user.map(|user| user.groups),
+            Err(error) => {
+                tracing::warn!(uid, %error, "the groups of a user cannot be looked up");
+                old
+            }
+        };
+        self.cache.insert(uid, (now, groups.clone()));
+        groups
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
-    #[test]
-    fn changes_are_seen_after_a_while_and_a_file_that_is_gone_changes_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let (passwd, group) = (folder.path().join("passwd"), folder.path().join("group"));
-        std::fs::write(&passwd, "ann:x:1:5::/:\n").unwrap();
-        std::fs::write(&group, "a:x:5:\n").unwrap();
-        let groups = Groups::new(Arc::new(LocalFiles::at(&passwd, &group)));
+    #[tokio::test]
+    async fn changes_are_seen_after_a_while_and_a_failure_changes_nothing() {
+        static CALLS: AtomicU32 = AtomicU32::new(0);
+        let groups = Groups::new(|uid| match CALLS.fetch_add(1, Ordering::Relaxed) {
+            call @ 0..2 => Ok(Some(Cred { uid, gid: 5, groups: [call].into() })),
+            _ => Err(io::ErrorKind::TimedOut.into()),
+        });
         let start = Instant::now();
-        assert_eq!(groups.of(1, start).as_deref(), Some(&[5][..]));
-        assert_eq!(groups.of(2, start), None);
-        std::fs::write(&group, "a:x:5:\nb:x:6:ann\n").unwrap();
-        assert_eq!(groups.of(1, start + LOOK_EVERY / 2).as_deref(), Some(&[5][..]));
-        assert_eq!(groups.of(1, start + LOOK_EVERY).as_deref(), Some(&[5, 6][..]));
-        std::fs::remove_file(&group).unwrap();
-        assert_eq!(groups.of(1, start + 2 * LOOK_EVERY).as_deref(), Some(&[5, 6][..]));
+        for (later, group) in [(Duration::ZERO, 0), (FRESH_FOR / 2, 0), (FRESH_FOR, 1), (2 * FRESH_FOR, 1)] {
+            assert_eq!(groups.of(1, start + later).await.as_deref(), Some(&[group][..]));
+        }
+        assert_eq!(groups.of(2, start).await, None);
     }
 }

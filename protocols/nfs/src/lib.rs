@@ -47,6 +47,7 @@ mod version3;
 pub use clients::listing::NfsClient;
 pub use config::NfsConfig;
 pub use exports::{ExportError, ExportTable};
+pub use groups::HostUsers;
 pub use rpcbind::Registration;
 pub use server::Server;
 pub use version3::{Rpcbind, Version3Sockets};

@@ -116,7 +116,7 @@ impl<V: Vfs> Server<V> {
             requests: Arc::new(Semaphore::new(config.requests)),
             is_replying: AtomicBool::new(true),
             exports,
-            groups: config.groups.clone().map(Groups::new),
+            groups: config.groups.map(Groups::new),
             config,
         };
         shared.recall().await?;
@@ -233,7 +233,10 @@ impl<V: Vfs> Shared<V> {
         {
             return user.groups.clone();
         }
-        let known = self.groups.as_ref().and_then(|groups| groups.of(caller.uid, Instant::now()));
+        let known = match &self.groups {
+            Some(groups) => Box::pin(groups.of(caller.uid, Instant::now())).await,
+            None => None,
+        };
         known.unwrap_or_else(|| caller.gids.iter().copied().collect())
     }
 

@@ -31,6 +31,7 @@ mod metered;
 mod names;
 mod open;
 mod ops;
+mod pass_through;
 mod path;
 mod persistent;
 mod refused_writes;

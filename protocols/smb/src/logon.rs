@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub(crate) enum Proof {
     /// The hash of a local user's password.
     Password([u8; 16]),
+    /// An NTLM response that a domain controller has verified.
+    Domain(Arc<identity::DirectoryUser>),
     /// A Kerberos ticket.
     Ticket(Arc<Client>),
 }
@@ -73,11 +75,22 @@ impl Exchange {
         }
         match Negotiation::start(token).filter(|_| is_first && config.kerberos.is_offered()) {
             Some((negotiation, carried)) => self.kerberos(config, negotiation, carried).await,
-            None => self.ntlm(config, token),
+            None => self.ntlm(config, token).await,
         }
     }
 
-    fn ntlm(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
+    async fn ntlm(&mut self, config: &SmbConfig, token: &[u8]) -> Result<Progress, Failure> {
+        if let Some((user, known)) = Box::pin(config.pass_through(&mut self.ntlm, token)).await? {
+            let Step::Done { token, session_key, .. } = self.ntlm.step(token, |_| None)? else {
+                return Err(AuthError::Ended.into());
+            };
+            return Ok(Progress::Done(Logon {
+                token,
+                user,
+                proof: Proof::Domain(known),
+                session_key: session_key.to_vec(),
+            }));
+        }
         let user = RefCell::new(None);
         let step = self.ntlm.step(token, |name| {
             user.replace(config.logon_user(name));

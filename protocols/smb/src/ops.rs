@@ -112,7 +112,7 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         session.end_tree(server, head.tree_id).await;
         return Err(Status::NETWORK_NAME_DELETED);
     }
-    tree_connect::check_request(scope, session, &cred, &tree)?;
+    tree_connect::check_request(scope, session, &cred, &tree).await?;
     let ctx =
         &vfs::Ctx { origin: Some(crate::audit::origin(connection.peer, &session.user)), ..server.ctx(cred) };
     let call = &Call {

@@ -6,6 +6,7 @@ use crate::open::Open;
 use crate::status::status;
 use access::Object;
 use identity::Mapper;
+use parking_lot::Mutex;
 use smb_wire::flags::access::{SYSTEM_SECURITY, expand_generic};
 use smb_wire::request::{QueryInfo, SetInfo};
 use smb_wire::security::{self, Descriptor, control, part};
@@ -20,6 +21,26 @@ const CONTROL: [(u8, u16); 3] = [
     (Acl::PROTECTED, control::DACL_PROTECTED),
     (Acl::DEFAULTED, control::DACL_DEFAULTED),
 ];
+
+/// The mapper that knows the directory's users and groups in an inode's descriptor and in a new one.
+async fn resolve<V: Vfs>(
+    call: &Call<'_, V>,
+    old: Option<&Object<'_>>,
+    new: Option<&Descriptor>,
+) -> SmbResult<Mapper> {
+    let mut mapper = call.server.mapper.clone();
+    if let Some(old) = old {
+        let named = old.acl.iter().flat_map(|acl| &acl.entries).map(|ace| ace.who.clone());
+        let principals = named.chain([Who::User(old.uid), Who::Group(old.gid)]).collect();
+        Box::pin(mapper.resolve_ids(principals)).await;
+    }
+    if let Some(new) = new {
+        let named = new.dacl.iter().flatten().map(|ace| &ace.sid);
+        let sids = named.chain(&new.owner).chain(&new.group).cloned().collect();
+        Box::pin(mapper.resolve_sids(sids)).await.map_err(|_| Status::NO_LOGON_SERVERS)?;
+    }
+    Ok(mapper)
+}
 
 /// The parts of the inode's descriptor that `parts` names.
 fn describe(mapper: &Mapper, object: &Object<'_>, parts: u32) -> Descriptor {
@@ -149,7 +170,11 @@ fn change(
 }
 
 /// The attributes that the descriptor of a create context gives to a new inode.
-pub(crate) fn first_attributes<V>(call: &Call<'_, V>, bytes: &[u8], kind: FileKind) -> SmbResult<SetAttr> {
+pub(crate) async fn first_attributes<V: Vfs>(
+    call: &Call<'_, V>,
+    bytes: &[u8],
+    kind: FileKind,
+) -> SmbResult<SetAttr> {
     let (new, cred) = (Descriptor::decode(bytes)?, &call.ctx.cred);
     if new.has_sacl {
         return Err(Status::PRIVILEGE_NOT_HELD);
@@ -160,7 +185,7 @@ pub(crate) fn first_attributes<V>(call: &Call<'_, V>, bytes: &[u8], kind: FileKi
     let parts = parts.into_iter().filter(|(has, _)| *has).fold(0, |all, (_, part)| all | part);
     // The directory may decide the group.
     let object = Object { uid: cred.uid, gid: u32::MAX, mode: Mode(0), kind, flags: Flags(0), acl: None };
-    let set = change(&call.server.mapper, cred, &object, &new, parts)?;
+    let set = change(&resolve(call, None, Some(&new)).await?, cred, &object, &new, parts)?;
     let acl = has_dacl.then(|| set.acl.clone().unwrap_or(AclChange { acl: None, mode: object.mode }));
     Ok(SetAttr { acl, ..set })
 }
@@ -173,7 +198,8 @@ pub(crate) async fn query<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Que
         open.require(right::READ_ACL)?;
     }
     let attr = getattr(call, open.file).await?;
-    let bytes = describe(&call.server.mapper, &(&attr).into(), request.additional).encode()?;
+    let object = Object::from(&attr);
+    let bytes = describe(&resolve(call, Some(&object), None).await?, &object, request.additional).encode()?;
     if bytes.len() > request.output_max {
         return Ok(Reply::with_status(Status::BUFFER_TOO_SMALL, security::too_small(bytes.len())));
     }
@@ -195,7 +221,8 @@ pub(crate) async fn set<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetIn
         return Err(Status::NOT_SUPPORTED);
     }
     let attr = getattr(call, open.file).await?;
-    let set = change(&call.server.mapper, &call.ctx.cred, &(&attr).into(), &new, parts)?;
+    let object = Object::from(&attr);
+    let set = change(&resolve(call, Some(&object), Some(&new)).await?, &call.ctx.cred, &object, &new, parts)?;
     if set != SetAttr::default() {
         let changed =
             call.vfs.setattr(call.ctx, SetAttrOf { file: open.file, open: None, set, if_ctime: None });
@@ -207,10 +234,29 @@ pub(crate) async fn set<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetIn
 }
 
 /// The mapper as the LSA service uses it.
-#[derive(Debug)]
-pub(crate) struct Names(pub(crate) Mapper);
+#[derive(Clone, Debug)]
+pub(crate) struct Names {
+    own: Mapper,
+    /// Knows the directory's accounts that the current request asks for.
+    resolved: Arc<Mutex<Mapper>>,
+}
 
 impl Names {
+    pub(crate) fn new(own: Mapper) -> Names {
+        Names { resolved: Arc::new(Mutex::new(own.clone())), own }
+    }
+
+    /// What cannot be looked up is reported as unknown.
+    pub(crate) async fn resolve(&self, lookups: dcerpc::Lookups) {
+        let mut mapper = self.own.clone();
+        mapper.resolve_ids(lookups.sids.iter().map(|sid| self.own.who(sid)).collect()).await;
+        drop(mapper.resolve_sids(lookups.sids.into_iter().collect()).await);
+        for name in &lookups.names {
+            mapper.resolve_name(name).await;
+        }
+        *self.resolved.lock() = mapper;
+    }
+
     fn for_lsa(
         &self,
         identity::Account { who, domain, name }: identity::Account,
@@ -233,16 +279,18 @@ impl Names {
 
 impl dcerpc::Accounts for Names {
     fn domain(&self) -> (&str, Sid) {
-        self.0.domain()
+        self.own.domain()
     }
 
     fn by_sid(&self, sid: &Sid) -> Option<dcerpc::Account> {
-        Some(self.for_lsa(self.0.account(&self.0.who(sid))?, sid.clone()))
+        let mapper = self.resolved.lock();
+        Some(self.for_lsa(mapper.account(&mapper.who(sid))?, sid.clone()))
     }
 
     fn by_name(&self, name: &str) -> Option<dcerpc::Account> {
-        let account = self.0.find(name)?;
-        let sid = self.0.sid(&account.who);
+        let mapper = self.resolved.lock();
+        let account = mapper.find(name)?;
+        let sid = mapper.sid(&account.who);
         Some(self.for_lsa(account, sid))
     }
 }

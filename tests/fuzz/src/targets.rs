@@ -34,7 +34,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "commands", run: commands::run, seeds: commands::seeds },
     Target { name: "keys", run: keys::run, seeds: keys::seeds },
     Target { name: "config", run: text::config, seeds: text::config_seeds },
-    Target { name: "accounts", run: text::accounts, seeds: text::accounts_seeds },
     Target { name: "smb", run: smb::frame, seeds: smb::frame_seeds },
     Target { name: "logon", run: smb_support::logon, seeds: smb_support::logon_seeds },
     Target { name: "dcerpc", run: smb_support::dcerpc, seeds: smb_support::dcerpc_seeds },

@@ -61,7 +61,6 @@ replays! {
     commands "commands" 10
     keys "keys" 10
     config "config" 20
-    accounts "accounts" 100
     smb "smb" 1000
     logon "logon" 2000
     dcerpc "dcerpc" 2000

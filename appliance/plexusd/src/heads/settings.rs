@@ -31,8 +31,17 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 8] =
-        ["audits", "buckets", "exports", kerberos_store::NAME, "s3-keys", "users", "groups", "shares"];
+    pub(crate) const NAMES: [&str; 9] = [
+        "audits",
+        "buckets",
+        "exports",
+        kerberos_store::NAME,
+        "s3-keys",
+        "users",
+        "directory",
+        "groups",
+        "shares",
+    ];
 
     /// From a single node's data directory.
     pub(crate) fn read(
@@ -218,6 +227,8 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        // A deletion may have been interrupted, or made by a release that kept the keys.
+        self.keys.delete_orphans(&self.users, &request.name).await?;
         self.users.create(request).await
     }
 
@@ -226,7 +237,57 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn user_delete(&self, name: String) -> Result<(), ControlError> {
-        self.users.delete(name).await
+        self.users.delete(name.clone()).await?;
+        self.keys.delete_orphans(&self.users, &name).await
+    }
+
+    async fn directory(&self) -> Result<admin::DirectoryStatus, ControlError> {
+        Ok(self.users.directory.status())
+    }
+
+    async fn directory_join(
+        &self,
+        request: admin::JoinDirectory,
+    ) -> Result<admin::DirectoryStatus, ControlError> {
+        self.users.directory.join(request).await
+    }
+
+    async fn directory_leave(
+        &self,
+        request: admin::LeaveDirectory,
+    ) -> Result<admin::DirectoryStatus, ControlError> {
+        self.users.directory.leave(request).await
+    }
+
+    async fn directory_test(&self) -> Result<admin::DirectoryTest, ControlError> {
+        self.users.directory.test().await
+    }
+
+    async fn directory_check_login(
+        &self,
+        request: admin::Login,
+    ) -> Result<admin::UserExplanation, ControlError> {
+        self.users.directory.check_login(request).await
+    }
+
+    async fn directory_rotate(&self) -> Result<(), ControlError> {
+        self.users.directory.rotate().await
+    }
+
+    async fn directory_role_set(&self, request: admin::GroupRole) -> Result<(), ControlError> {
+        self.users.directory.set_role(request).await
+    }
+
+    async fn directory_role_remove(&self, group: String) -> Result<(), ControlError> {
+        self.users.directory.remove_role(group).await
+    }
+
+    async fn explain_user(
+        &self,
+        name: String,
+        numeric: bool,
+    ) -> Result<admin::UserExplanation, ControlError> {
+        crate::explain_user::explain(&self.users, &self.keys, name, numeric).await
     }
 
     async fn buckets(&self) -> Result<admin::Buckets, ControlError> {

@@ -23,9 +23,9 @@ const SESSIONS: &str = "sessions";
 const FIRST_PASSWORD: &str = "first-password";
 /// A shorter file is not accepted as the first password.
 const FIRST_PASSWORD_BYTES_MIN: usize = 12;
-const SESSION_SECONDS: i64 = 12 * 3600;
+pub(super) const SESSION_SECONDS: i64 = 12 * 3600;
 /// Per administrator; a further login ends the oldest.
-const SESSIONS_MAX: usize = 32;
+pub(super) const SESSIONS_MAX: usize = 32;
 const FAILURES_MAX: u32 = 5;
 const LOCK_OUT: Duration = Duration::from_secs(300);
 
@@ -42,24 +42,29 @@ struct Row {
 
 /// The number of wrong passwords in a row and the time of the last, by administrator in lower case.
 #[derive(Default)]
-struct Failures(Mutex<HashMap<String, (u32, Instant)>>);
+pub(super) struct Failures(Mutex<HashMap<String, (u32, Instant)>>);
 
 impl Failures {
-    fn is_locked(&self, name: &str, now: Instant) -> bool {
+    pub(super) fn is_locked(&self, name: &str, now: Instant) -> bool {
         let failures = self.0.lock().get(&name.to_ascii_lowercase()).copied();
         failures.is_some_and(|(count, last)| count >= FAILURES_MAX && now < last + LOCK_OUT)
     }
 
-    fn add(&self, name: &str, now: Instant) {
+    pub(super) fn add(&self, name: &str, now: Instant) {
         let mut all = self.0.lock();
         all.retain(|_, (_, last)| now < *last + LOCK_OUT);
         let failures = all.entry(name.to_ascii_lowercase()).or_insert((0, now));
         *failures = (failures.0 + 1, now);
     }
 
-    fn forget(&self, name: &str) {
+    pub(super) fn forget(&self, name: &str) {
         self.0.lock().remove(&name.to_ascii_lowercase());
     }
+}
+
+pub(super) fn wrong_login() -> ControlError {
+    let why = "wrong name or password; five wrong passwords lock an administrator out for five minutes";
+    ControlError::new(ErrorKind::Denied, why)
 }
 
 pub(super) struct Logins {
@@ -146,11 +151,7 @@ impl Logins {
             }
             is_right.then_some(account)
         };
-        in_turn(check).await?.ok_or_else(|| {
-            let why =
-                "wrong name or password; five wrong passwords lock an administrator out for five minutes";
-            ControlError::new(ErrorKind::Denied, why)
-        })
+        in_turn(check).await?.ok_or_else(wrong_login)
     }
 
     async fn begin_session(&self, account: Account) -> Result<Session, ControlError> {

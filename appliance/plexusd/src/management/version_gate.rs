@@ -8,6 +8,7 @@ fn new_feature(call: &ControlCall) -> Option<&'static str> {
         ControlCall::kerberos_import { .. }
         | ControlCall::kerberos_map { .. }
         | ControlCall::kerberos_set { .. } => Some("Kerberos"),
+        ControlCall::directory_join { .. } => Some("a directory"),
         ControlCall::export_set { export } => export
             .security
             .iter()

@@ -175,11 +175,12 @@ async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
         (false, true) => (FileKind::File, Mode(FILE_MODE.0 & !0o222)),
         (false, false) => (FileKind::File, FILE_MODE),
     };
-    let secured =
-        request.contexts.security.as_ref().map(|bytes| security::first_attributes(call, bytes, kind));
+    let secured = match &request.contexts.security {
+        Some(bytes) => Box::pin(security::first_attributes(call, bytes, kind)).await?,
+        None => SetAttr::default(),
+    };
     let flags = dos::first_flags(kind, request.attributes);
-    let set =
-        SetAttr { flags, mode_before_umask: Some(Mode(0o777)), ..secured.transpose()?.unwrap_or_default() };
+    let set = SetAttr { flags, mode_before_umask: Some(Mode(0o777)), ..secured };
     let target = |set| HandleTarget::New { entry: entry.clone(), directory, mode, set };
     let core = match open_handle(call, request, access, target(set)).await {
         // Cluster version 1 stores neither flags nor ACLs.

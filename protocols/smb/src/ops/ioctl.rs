@@ -34,7 +34,7 @@ pub(super) async fn ioctl<V: vfs::Vfs>(
         }
         fsctl::PIPE_WAIT => return Err(Status::NOT_SUPPORTED),
         code => match (code, call.tree.handle(id)?) {
-            (fsctl::PIPE_TRANSCEIVE, Handle::Pipe(pipe)) => pipe::transceive(call, &pipe, request)?,
+            (fsctl::PIPE_TRANSCEIVE, Handle::Pipe(pipe)) => pipe::transceive(call, &pipe, request).await?,
             (fsctl::ENUMERATE_SNAPSHOTS, Handle::File(_)) => {
                 (Status::SUCCESS, super::previous_versions::enumerate(call, request).await?)
             }

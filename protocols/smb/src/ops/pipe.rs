@@ -21,14 +21,20 @@ const NOBODY: u32 = 65_534;
 
 pub(crate) struct OpenPipe {
     pipe: Mutex<dcerpc::Pipe>,
+    names: Names,
     written: Notify,
     _permit: OwnedSemaphorePermit,
 }
 
 impl OpenPipe {
-    fn write<V>(&self, call: &Call<'_, V>, bytes: &[u8]) -> SmbResult<()> {
-        let shares =
-            call.server.config.listed_shares(&call.tree.pipe_user, &call.ctx.cred, call.connection.peer.ip());
+    async fn write<V: Vfs>(&self, call: &Call<'_, V>, bytes: &[u8]) -> SmbResult<()> {
+        let shares = call
+            .server
+            .config
+            .listed_shares(&call.tree.pipe_user, &call.ctx.cred, call.connection.peer.ip())
+            .await;
+        let lookups = self.pipe.lock().lookups(bytes);
+        Box::pin(self.names.resolve(lookups)).await;
         self.pipe.lock().write(bytes, &shares).map_err(|error| {
             tracing::debug!(peer = %call.connection.peer, %error, "RPC request refused");
             Status::PIPE_DISCONNECTED
@@ -47,23 +53,24 @@ fn info() -> FileInfo {
 
 pub(super) fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
     // Guests are not told the names of users.
-    let names = (call.ctx.cred.uid != NOBODY).then(|| Box::new(Names(call.server.mapper.clone())));
+    let names = Names::new(call.server.mapper.clone());
+    let told = (call.ctx.cred.uid != NOBODY).then(|| Box::new(names.clone()));
     let pipe = dcerpc::Pipe::open(&request.path, &call.server.config.name)
-        .or_else(|| dcerpc::Pipe::open_lsa(&request.path, names?))
+        .or_else(|| dcerpc::Pipe::open_lsa(&request.path, told?))
         .ok_or(Status::OBJECT_NAME_NOT_FOUND)?;
     let permit =
         call.connection.pipes.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
-    let pipe = OpenPipe { pipe: Mutex::new(pipe), written: Notify::new(), _permit: permit };
+    let pipe = OpenPipe { pipe: Mutex::new(pipe), names, written: Notify::new(), _permit: permit };
     let handle = call.tree.add(call.server.next_id(), Handle::Pipe(Arc::new(pipe)))?;
     Ok(Reply::ok(reply::create(CreateAction::Opened, &info(), handle, &[])).creating(Created::Handle(handle)))
 }
 
-pub(super) fn transceive<V>(
+pub(super) async fn transceive<V: Vfs>(
     call: &Call<'_, V>,
     pipe: &OpenPipe,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
-    pipe.write(call, &request.input)?;
+    pipe.write(call, &request.input).await?;
     Ok(pipe.read(request.output_max).unwrap_or((Status::SUCCESS, Vec::new())))
 }
 
@@ -80,7 +87,7 @@ pub(super) async fn run<V: Vfs>(
             Ok(Reply::ok(reply::close(None)))
         }
         HandleRequest::Write(write) => {
-            pipe.write(call, &write.data)?;
+            pipe.write(call, &write.data).await?;
             pipe.written.notify_waiters();
             Ok(Reply::ok(reply::write(write.data.len())))
         }

@@ -7,7 +7,7 @@ use crate::config::{PENDING_LOGONS_MAX, SESSIONS_MAX};
 use crate::crypto::Keys;
 use crate::logon::{Exchange, Failure, Logon, Progress};
 use crate::session::{PendingLogon, Session};
-use mechs::{Acceptor, AuthError};
+use mechs::AuthError;
 use parking_lot::Mutex;
 use smb_wire::flags::security_mode;
 use smb_wire::request::SessionSetup;
@@ -144,7 +144,7 @@ fn pending_logon<V: Vfs>(scope: &Scope<'_, V>, id: u64) -> SmbResult<(u64, Pendi
         logons.remove(&oldest);
     }
     let now = FileTime::from(server.clock.now());
-    let acceptor = Acceptor::new(&server.config.name, server.random.next().to_le_bytes(), now.0);
+    let acceptor = server.config.ntlm_acceptor(server.random.next().to_le_bytes(), now.0);
     let id = if id == 0 { server.next_session_id() } else { id };
     Ok((id, PendingLogon { exchange: Exchange::new(acceptor), preauth: *connection.preauth.lock() }))
 }

@@ -36,7 +36,7 @@ pub(super) async fn tree_connect<V: Vfs>(
             crate::audit::connect_refused(peer, &session.user, &share, reason);
             Err(Status::ACCESS_DENIED)
         };
-        if !server.config.admits(&share, &session.user, cred, peer.ip()) {
+        if !server.config.admits(&share, &session.user, cred, peer.ip()).await {
             return refuse("it does not admit this user from this address");
         }
         let can_encrypt = scope.connection.negotiated.get().is_some_and(|it| it.suite.cipher.is_some());
@@ -70,14 +70,15 @@ fn flags(share: &Share) -> u32 {
 
 /// Checks a request against the options of its share. The user's groups and, with several channels, the address may
 /// differ from those at TREE_CONNECT.
-pub(super) fn check_request<V>(
+pub(super) async fn check_request<V: Vfs>(
     scope: &Scope<'_, V>,
     session: &Session,
     cred: &Cred,
     tree: &Tree,
 ) -> SmbResult<()> {
     let Some(Disk { share, .. }) = &tree.disk else { return Ok(()) };
-    let is_admitted = scope.server.config.admits(share, &session.user, cred, scope.connection.peer.ip());
+    let is_admitted =
+        scope.server.config.admits(share, &session.user, cred, scope.connection.peer.ip()).await;
     if is_admitted && (scope.is_encrypted || !share.options.require_encryption) {
         Ok(())
     } else {

@@ -96,11 +96,9 @@ async fn the_squashed_are_somebody_else() {
 
 #[tokio::test]
 async fn groups_of_users_are_those_of_the_server_where_it_is_asked() {
-    let folder = tempfile::tempdir().unwrap();
-    let (passwd, group) = (folder.path().join("passwd"), folder.path().join("group"));
-    let groups: String = (100..140).map(|gid| format!("g{gid}:x:{gid}:ann\n")).collect();
-    std::fs::write(&passwd, "ann:x:1000:1000::/:\n").unwrap();
-    std::fs::write(&group, groups).unwrap();
+    let users: nfs::HostUsers = |uid| {
+        Ok((uid == 1000).then(|| types::Cred { uid, gid: 1000, groups: (100..140).chain([1000]).collect() }))
+    };
     let model = Arc::new(Model::new());
     let private = |gid: &str| {
         let (mode, owner_group) =
@@ -110,7 +108,7 @@ async fn groups_of_users_are_those_of_the_server_where_it_is_asked() {
     };
     for by_server in [false, true] {
         let mut asked = config(1 + u64::from(by_server));
-        asked.groups = by_server.then(|| Arc::new(identity::LocalFiles::at(&passwd, &group)));
+        asked.groups = by_server.then_some(users);
         let server = start(&model, asked).await;
         let mut client = Client::new(server.address, "a").await;
         if !by_server {

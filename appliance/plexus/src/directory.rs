@@ -1,0 +1,231 @@
+//! `plexus directory` and `plexus explain user`.
+
+use crate::administrators::RoleName;
+use crate::printable::printable;
+use crate::run::{Failure, Output};
+use crate::text::{table, word};
+use crate::user::read_password;
+use admin::{
+    Client, DirectoryKind, DirectoryStatus, DirectoryTest, GroupRole, JoinDirectory, LeaveDirectory, Login,
+    UserExplanation,
+};
+use clap::{Args, Subcommand};
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// More than the daemon accepts.
+const CA_BYTES_MAX: u64 = 128 << 10;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum DirectoryCommand {
+    /// Join an Active Directory domain or an LDAP directory, or replace the settings of the joined one
+    Join(Box<Join>),
+    /// Show the joined directory
+    Status,
+    /// Connect to each server; exits with 1 if one fails
+    Test {
+        /// Check this user's password instead
+        #[arg(long, value_name = "NAME", requires = "password_stdin")]
+        user: Option<String>,
+        /// Read the password from the first line of standard input
+        #[arg(long, requires = "user")]
+        password_stdin: bool,
+    },
+    /// Change the password of the computer account now; it is also changed every 30 days
+    Rotate,
+    /// Let the members of a group log in to the console
+    Grant {
+        /// The group
+        group: String,
+        /// What its members may do
+        #[arg(long)]
+        role: RoleName,
+    },
+    /// Take a group's role away
+    Revoke {
+        /// The group
+        group: String,
+    },
+    /// Leave the directory; files keep their owners' ids
+    Leave {
+        /// Also delete the computer account, as this user
+        #[arg(long, value_name = "NAME", requires = "password_stdin")]
+        user: Option<String>,
+        /// Read the password from the first line of standard input
+        #[arg(long, requires = "user")]
+        password_stdin: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Join {
+    /// The DNS name of the domain
+    domain: String,
+    /// It is an LDAP directory (RFC 2307 or 2307bis), not Active Directory
+    #[arg(long, conflicts_with_all = ["name", "aliases", "container", "reuse_account"])]
+    ldap: bool,
+    /// A user who may create computers; with --ldap, the distinguished name to read the directory as
+    #[arg(long, value_name = "NAME", requires = "password_stdin", required_unless_present = "ldap")]
+    user: Option<String>,
+    /// Read the password from the first line of standard input
+    #[arg(long, requires = "user")]
+    password_stdin: bool,
+    /// HOST or ldap://HOST with StartTLS, or ldaps://HOST; may be repeated [default: those in DNS]
+    #[arg(long = "server", value_name = "URL")]
+    servers: Vec<String>,
+    /// A DNS server to use instead of the nodes' own; may be repeated
+    #[arg(long = "dns-server", value_name = "IP")]
+    dns_servers: Vec<String>,
+    /// Trust the certificate authorities in this PEM file instead of the nodes' own
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Search for users and groups below this entry [default: that of the domain]
+    #[arg(long, value_name = "DN")]
+    base: Option<String>,
+    /// How uids and gids are found: sssd, rid:FIRST-LAST or rfc2307 [default: sssd; with --ldap, rfc2307]
+    #[arg(long, value_name = "MAPPING")]
+    id_mapping: Option<String>,
+    /// How long an answer of the directory is used [default: 60]
+    #[arg(long, value_name = "N")]
+    cache_seconds: Option<u32>,
+    /// The name of the computer account [default: PLEXUS]
+    #[arg(long)]
+    name: Option<String>,
+    /// A further DNS name under which clients reach the server; may be repeated
+    #[arg(long = "alias", value_name = "HOST")]
+    aliases: Vec<String>,
+    /// Create the computer account in this container or organizational unit
+    #[arg(long, value_name = "DN")]
+    container: Option<String>,
+    /// Take over an existing computer account of that name
+    #[arg(long)]
+    reuse_account: bool,
+}
+
+impl Join {
+    fn request(self) -> io::Result<JoinDirectory> {
+        let read = |path: PathBuf| {
+            let text =
+                std::fs::File::open(&path).and_then(|file| io::read_to_string(file.take(CA_BYTES_MAX)));
+            text.map_err(|error| io::Error::other(format!("cannot read {}: {error}", path.display())))
+        };
+        Ok(JoinDirectory {
+            domain: self.domain,
+            kind: if self.ldap { DirectoryKind::Ldap } else { DirectoryKind::ActiveDirectory },
+            user: self.user,
+            password: password(self.password_stdin)?,
+            servers: self.servers,
+            dns_servers: self.dns_servers,
+            ca_content: self.ca_file.map(read).transpose()?,
+            base: self.base,
+            id_mapping: self.id_mapping,
+            cache_seconds: self.cache_seconds,
+            name: self.name,
+            aliases: self.aliases,
+            container: self.container,
+            reuse_account: self.reuse_account,
+        })
+    }
+}
+
+fn password(is_given: bool) -> io::Result<Option<admin::Password>> {
+    is_given.then(|| read_password(io::stdin().lock())).transpose()
+}
+
+pub(crate) async fn run(
+    command: DirectoryCommand,
+    client: &Client,
+    out: &Output,
+) -> Result<ExitCode, Failure> {
+    match command {
+        DirectoryCommand::Join(join) => {
+            let note =
+                "no share admits its users yet: name them with `plexus share set --group GROUP@DOMAIN`\n";
+            out.say(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
+        }
+        DirectoryCommand::Status => out.say(&client.directory().await?, status)?,
+        DirectoryCommand::Test { user: Some(name), .. } => {
+            let login = Login { name, password: read_password(io::stdin().lock())? };
+            let user = client.directory_check_login(&login).await?;
+            out.say(&user, |user| format!("the password of {} is right\n", printable(&user.name)))?;
+        }
+        DirectoryCommand::Test { user: None, .. } => {
+            let tested = client.directory_test().await?;
+            out.say(&tested, test)?;
+            return Ok(ExitCode::from(u8::from(tested.servers.iter().any(|server| server.error.is_some()))));
+        }
+        DirectoryCommand::Rotate => {
+            client.directory_rotate().await?;
+            out.done("changed the password of the computer account")?;
+        }
+        DirectoryCommand::Grant { group, role } => {
+            let request = GroupRole { group, role: role.into() };
+            client.directory_role_set(&request).await?;
+            out.done(&format!("the members of {} have the role {}", request.group, word(&request.role)))?;
+        }
+        DirectoryCommand::Revoke { group } => {
+            client.directory_role_remove(&group).await?;
+            out.done(&format!("{group} has no role"))?;
+        }
+        DirectoryCommand::Leave { user, password_stdin } => {
+            let left =
+                client.directory_leave(&LeaveDirectory { user, password: password(password_stdin)? }).await?;
+            let is_ad = left.directory.is_some_and(|left| left.kind == DirectoryKind::ActiveDirectory);
+            let stays =
+                if is_ad && !password_stdin { "; its computer account stays in the domain" } else { "" };
+            out.done(&format!("left the directory{stays}"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A line for each field that is present.
+fn fields<const N: usize>(fields: [(&str, Option<String>); N]) -> String {
+    let line = |(name, value): (&str, Option<String>)| Some(format!("{name:<12}{}\n", printable(&value?)));
+    fields.into_iter().filter_map(line).collect()
+}
+
+fn list(items: &[String]) -> Option<String> {
+    (!items.is_empty()).then(|| items.join(", "))
+}
+
+fn status(status: &DirectoryStatus) -> String {
+    let Some(it) = &status.directory else { return "no directory is joined\n".to_owned() };
+    let kind = if it.kind == DirectoryKind::Ldap { "LDAP" } else { "Active Directory" };
+    let roles: Vec<_> = it.roles.iter().map(|it| format!("{} ({})", it.group, word(&it.role))).collect();
+    let online = it.server.as_ref().map_or("connecting".to_owned(), |server| format!("online, {server}"));
+    fields([
+        ("domain", Some(format!("{} ({kind})", it.domain))),
+        ("state", Some(it.outage.as_ref().map_or(online, |why| format!("OFFLINE: {why}")))),
+        ("servers", list(&it.servers).or(Some("found in DNS".to_owned()))),
+        ("base", Some(it.base.clone())),
+        ("account", it.account.clone()),
+        ("hosts", list(&it.hosts)),
+        ("id mapping", Some(it.id_mapping.clone())),
+        ("cache", Some(format!("{} s", it.cache_seconds))),
+        ("roles", list(&roles)),
+    ])
+}
+
+fn test(tested: &DirectoryTest) -> String {
+    let rows =
+        tested.servers.iter().map(|it| [it.server.clone(), it.error.clone().unwrap_or("ok".to_owned())]);
+    table(["SERVER", "RESULT"], &rows.collect::<Vec<_>>())
+}
+
+pub(crate) fn user(user: &UserExplanation) -> String {
+    let head = fields([
+        ("name", Some(user.name.clone())),
+        ("source", Some(word(&user.source))),
+        ("state", (!user.enabled).then(|| "disabled or expired".to_owned())),
+        ("uid", Some(user.uid.to_string())),
+        ("gid", Some(user.gid.to_string())),
+        ("SID", user.sid.clone()),
+        ("entry", user.dn.clone()),
+        ("role", user.role.as_ref().map(word)),
+    ]);
+    let rows =
+        user.groups.iter().map(|group| [group.gid.to_string(), group.name.clone().unwrap_or_default()]);
+    head + "\n" + &table(["GID", "GROUP"], &rows.collect::<Vec<_>>())
+}

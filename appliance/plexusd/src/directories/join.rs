@@ -1,0 +1,162 @@
+//! Joining and leaving a directory. Nothing is stored unless the directory has accepted the settings.
+
+use super::{DirectoryStore, Row, failure, invalid, not_joined};
+use admin::{
+    ControlError, DirectoryKind, DirectoryStatus, ErrorKind, JoinDirectory, LeaveDirectory, Password,
+};
+use directory::{Account, Credentials, Enrolment, Machine, Mapping, Membership, Secret, Service, Site};
+use env::SystemRandom;
+use std::sync::Arc;
+
+const DEFAULT_COMPUTER: &str = "PLEXUS";
+const DEFAULT_CACHE_SECONDS: u32 = 60;
+const CACHE_SECONDS_MAX: u32 = 3600;
+const TEXT_BYTES_MAX: usize = 1024;
+
+pub(super) fn mapping_text(mapping: Mapping) -> String {
+    match mapping {
+        Mapping::Rfc2307 => "rfc2307".to_owned(),
+        Mapping::Sssd => "sssd".to_owned(),
+        Mapping::Rid { first, last } => format!("rid:{first}-{last}"),
+    }
+}
+
+fn parse_mapping(text: &str) -> Result<Mapping, ControlError> {
+    let range = || {
+        let (first, last) = text.strip_prefix("rid:")?.split_once('-')?;
+        let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+        (1000 <= first && first < last).then_some(Mapping::Rid { first, last })
+    };
+    match text {
+        "rfc2307" => Ok(Mapping::Rfc2307),
+        "sssd" => Ok(Mapping::Sssd),
+        _ => range().ok_or_else(|| {
+            invalid("the id mapping is sssd, rfc2307 or rid:FIRST-LAST, with FIRST at least 1000")
+        }),
+    }
+}
+
+fn credentials(
+    user: Option<String>,
+    password: Option<Password>,
+) -> Result<Option<Credentials>, ControlError> {
+    match (user, password) {
+        (None, None) => Ok(None),
+        (Some(user), Some(Password(password))) if user.len().max(password.len()) <= TEXT_BYTES_MAX => {
+            Ok(Some(Credentials { user, password: Secret(password) }))
+        }
+        _ => Err(invalid(format!("give a user and a password, of at most {TEXT_BYTES_MAX} bytes each"))),
+    }
+}
+
+fn site(request: &JoinDirectory) -> Result<Site, ControlError> {
+    let domain = request.domain.trim_end_matches('.').to_ascii_lowercase();
+    let address = |text: &String| text.parse().map_err(|_| invalid(format!("{text:?} is no IP address")));
+    if request.base.iter().chain(&request.container).any(|dn| !(1..=TEXT_BYTES_MAX).contains(&dn.len())) {
+        return Err(invalid(format!("a distinguished name has 1 to {TEXT_BYTES_MAX} bytes")));
+    }
+    Ok(Site {
+        base: request.base.clone().unwrap_or_else(|| Site::base_of(&domain)),
+        servers: request.servers.clone(),
+        dns_servers: request.dns_servers.iter().map(address).collect::<Result<_, _>>()?,
+        authorities: request.ca_content.clone(),
+        domain,
+    })
+}
+
+/// The computer account. One that was ours keeps its earlier passwords, so that issued tickets stay valid.
+async fn enrol(site: &Site, request: JoinDirectory, old: Option<&Machine>) -> Result<Machine, ControlError> {
+    let credentials = credentials(request.user, request.password)?;
+    let credentials =
+        credentials.ok_or_else(|| invalid("joining Active Directory needs a user and a password"))?;
+    let name =
+        request.name.or(old.map(|old| old.name.clone())).unwrap_or_else(|| DEFAULT_COMPUTER.to_owned());
+    let own = old.filter(|old| old.name.eq_ignore_ascii_case(&name));
+    let reuse = request.reuse_account || own.is_some();
+    let enrolment = Enrolment { name, aliases: request.aliases, container: request.container, reuse };
+    let mut machine = directory::join(site, credentials, enrolment, &SystemRandom).await.map_err(failure)?;
+    machine.passwords.extend(own.iter().flat_map(|old| old.passwords.iter().take(2).cloned()));
+    Ok(machine)
+}
+
+impl DirectoryStore {
+    pub(crate) async fn join(&self, request: JoinDirectory) -> Result<DirectoryStatus, ControlError> {
+        let _changing = self.changing.lock().await;
+        let (site, is_ldap) = (site(&request)?, request.kind == DirectoryKind::Ldap);
+        let old = self.row().map(|row| row.membership);
+        let default_mapping = if is_ldap { Mapping::Rfc2307 } else { Mapping::Sssd };
+        let mapping = request.id_mapping.as_deref().map(parse_mapping).transpose()?;
+        let mapping = mapping.or(old.as_ref().map(|old| old.mapping)).unwrap_or(default_mapping);
+        let cache_seconds = request.cache_seconds.unwrap_or(DEFAULT_CACHE_SECONDS);
+        if !(1..=CACHE_SECONDS_MAX).contains(&cache_seconds) {
+            return Err(invalid(format!("answers are cached for 1 to {CACHE_SECONDS_MAX} seconds")));
+        }
+        let identity = (site.domain.clone(), is_ldap, mapping);
+        let refuse_other = move |old: &Membership| {
+            if (old.site.domain.clone(), old.machine().is_none(), old.mapping) == identity {
+                return Ok(());
+            }
+            let (domain, mapping) = (&old.site.domain, mapping_text(old.mapping));
+            let why = format!(
+                "{domain} is joined, with the id mapping {mapping}; run `plexus directory leave` first"
+            );
+            Err(ControlError::new(ErrorKind::Conflict, why))
+        };
+        old.iter().try_for_each(&refuse_other)?;
+
+        let account = if is_ldap {
+            let names_computer =
+                request.name.is_some() || request.container.is_some() || !request.aliases.is_empty();
+            if mapping != Mapping::Rfc2307 || names_computer || request.reuse_account {
+                return Err(invalid(
+                    "an LDAP directory has no computer account, and its id mapping is rfc2307",
+                ));
+            }
+            let reader = |Credentials { user, password }| Account::Reader { dn: user, password };
+            credentials(request.user, request.password)?.map_or(Account::Anonymous, reader)
+        } else {
+            Account::Machine(enrol(&site, request, old.as_ref().and_then(Membership::machine)).await?)
+        };
+        let membership = Membership { site, account, mapping, cache_seconds };
+        if is_ldap {
+            Service::new(membership.clone(), Arc::new(SystemRandom))
+                .map_err(failure)?
+                .probe()
+                .await
+                .map_err(failure)?;
+        }
+        let store = move |rows: &mut Vec<Row>| {
+            rows.iter().try_for_each(|row| refuse_other(&row.membership))?;
+            // A domain that was created anew under the old name has other groups.
+            let sid = |membership: &Membership| membership.machine().map(|machine| machine.domain_sid);
+            let kept = rows.pop().filter(|row| sid(&row.membership) == sid(&membership));
+            *rows = vec![Row {
+                membership: membership.clone(),
+                roles: kept.map(|row| row.roles).unwrap_or_default(),
+            }];
+            Ok(())
+        };
+        self.rows.update(store).await?;
+        // The status reports a failure.
+        drop(self.service()?.probe().await);
+        Ok(self.status())
+    }
+
+    /// Returns the directory that was left.
+    pub(crate) async fn leave(&self, request: LeaveDirectory) -> Result<DirectoryStatus, ControlError> {
+        let _changing = self.changing.lock().await;
+        let (status, membership) = (self.status(), self.row().ok_or_else(not_joined)?.membership);
+        if let Some(credentials) = credentials(request.user, request.password)? {
+            let machine = membership
+                .machine()
+                .ok_or_else(|| invalid("an LDAP directory has no computer account to delete"))?;
+            directory::delete_account(&membership.site, credentials, machine).await.map_err(failure)?;
+        }
+        let clear = |rows: &mut Vec<Row>| {
+            rows.clear();
+            Ok(())
+        };
+        self.rows.update(clear).await?;
+        Ok(status)
+    }
+}

@@ -1,0 +1,90 @@
+//! What administrators ask about the directory's users, and the console roles of its groups.
+
+use super::{DirectoryStore, RoleRow, Row, invalid, not_joined, unavailable};
+use admin::{ControlError, ErrorKind, GroupRole, Login, Role, UserExplanation, UserGroup, UserSource};
+use identity::{DirectoryUser, LogonError};
+
+const ROLES_MAX: usize = 256;
+
+fn roles(rows: &mut [Row]) -> Result<&mut Vec<RoleRow>, ControlError> {
+    Ok(&mut rows.first_mut().ok_or_else(not_joined)?.roles)
+}
+
+impl DirectoryStore {
+    fn qualify(&self, name: &str) -> Result<String, ControlError> {
+        Ok(self.directory.domain().ok_or_else(not_joined)?.qualify(name))
+    }
+
+    pub(crate) async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
+        self.service()?;
+        let missing = || {
+            ControlError::new(ErrorKind::NotFound, format!("the directory has no group {group:?} with a gid"))
+        };
+        let found = self.directory.group(&group).await.map_err(unavailable)?.ok_or_else(missing)?;
+        let new = RoleRow { group: self.qualify(&found.name)?, gid: found.gid, role };
+        let set = move |rows: &mut Vec<Row>| {
+            let roles = roles(rows)?;
+            roles.retain(|old| old.gid != new.gid && old.group != new.group);
+            if roles.len() >= ROLES_MAX {
+                return Err(invalid(format!("at most {ROLES_MAX} groups have a role")));
+            }
+            roles.push(new.clone());
+            Ok(())
+        };
+        self.rows.update(set).await
+    }
+
+    /// Does not ask the directory, which may be down or have lost the group.
+    pub(crate) async fn remove_role(&self, group: String) -> Result<(), ControlError> {
+        self.refresh();
+        let domain = self.directory.domain().ok_or_else(not_joined)?;
+        let name = domain.unqualify(&group).map(|name| domain.qualify(name).to_lowercase());
+        let remove = move |rows: &mut Vec<Row>| {
+            let roles = roles(rows)?;
+            let at = roles.iter().position(|role| Some(role.group.to_lowercase()) == name);
+            let at = at.ok_or_else(|| {
+                ControlError::new(ErrorKind::NotFound, format!("the group {group:?} has no role"))
+            })?;
+            roles.remove(at);
+            Ok(())
+        };
+        self.rows.update(remove).await
+    }
+
+    fn describe(&self, user: &DirectoryUser) -> Result<UserExplanation, ControlError> {
+        let mut roles = self.row().ok_or_else(not_joined)?.roles;
+        roles.retain(|role| user.enabled && user.cred().in_group(role.gid));
+        Ok(UserExplanation {
+            name: self.qualify(&user.name)?,
+            source: UserSource::Directory,
+            uid: user.uid,
+            gid: user.gid,
+            groups: user.groups.iter().map(|gid| UserGroup { gid: *gid, name: None }).collect(),
+            sid: user.sid.as_ref().map(ToString::to_string),
+            dn: Some(user.dn.clone()),
+            enabled: user.enabled,
+            role: roles.iter().map(|role| role.role).max_by_key(|role| *role == Role::Admin),
+        })
+    }
+
+    /// The groups have no names yet.
+    pub(crate) async fn explain(&self, name: &str) -> Result<Option<UserExplanation>, ControlError> {
+        self.refresh();
+        self.directory.user(name).await.map_err(unavailable)?.map(|user| self.describe(&user)).transpose()
+    }
+
+    pub(crate) async fn check_login(
+        &self,
+        Login { name, password }: Login,
+    ) -> Result<UserExplanation, ControlError> {
+        let service = self.service()?;
+        let user = self.directory.user(&name).await.map_err(unavailable)?.filter(|user| user.enabled);
+        let user =
+            user.ok_or_else(|| invalid("the directory has no enabled user of this name with a uid and gid"))?;
+        match service.check_password(&user, directory::Secret(password.0)).await {
+            Ok(()) => self.describe(&user),
+            Err(LogonError::Refused(why)) => Err(invalid(why)),
+            Err(LogonError::Unavailable(error)) => Err(unavailable(error)),
+        }
+    }
+}
