@@ -14,6 +14,7 @@ import { Events } from "./pages/events";
 import { Exports } from "./pages/exports";
 import { Files } from "./pages/files";
 import { Filesystems } from "./pages/filesystems";
+import { Kerberos } from "./pages/kerberos";
 import { Maintenance } from "./pages/maintenance";
 import { MountTokens } from "./pages/mount-tokens";
 import { Nodes } from "./pages/nodes";
@@ -49,6 +50,7 @@ const SECTIONS: [string, Entry[]][] = [
       ["buckets", "S3 buckets", icons.Archive, Buckets],
       ["mount-tokens", "Mount tokens", icons.Ticket, MountTokens],
       ["users", "Users and groups", icons.Users, Users],
+      ["kerberos", "Kerberos", icons.KeyRound, Kerberos],
       ["clients", "Clients", icons.MonitorSmartphone, Clients],
     ],
   ],

@@ -12,7 +12,7 @@ Requires(pre): shadow-utils
 Requires(post): coreutils
 # Newer versions of rpm require a provider for each group in the file list.
 Provides: group(plexus)
-Recommends: e2fsprogs, smartmontools
+Recommends: e2fsprogs, krb5-libs, smartmontools
 Suggests: fuse3
 
 %description

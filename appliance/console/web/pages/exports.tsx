@@ -42,7 +42,7 @@ function ExportFields({ of }: { of?: Export }) {
         name="clients"
         placeholder="192.0.2.0/24"
         defaultValue={of?.clients.join(", ")}
-        hint="Addresses or networks, separated by commas, or * for all. These machines are trusted to name their users."
+        hint="Addresses or networks, separated by commas, or * for all. With sys, these machines are trusted to name their users."
       />
       <div className="columns">
         <Select label="Map to the anonymous user" name="squash" defaultValue={of?.squash} options={SQUASH} />
@@ -55,6 +55,12 @@ function ExportFields({ of }: { of?: Export }) {
         />
       </div>
       <Select label="Source ports of clients" name="ports" defaultValue={of?.ports} options={PORTS} />
+      <Input
+        label="Security flavors"
+        name="security"
+        defaultValue={of?.security?.join(", ") ?? "sys"}
+        hint="One or more of sys, krb5, krb5i (signed) and krb5p (encrypted), the preferred one first."
+      />
       <Check label="Read-only" name="read_only" defaultChecked={of?.access === "ro"} />
     </>
   );
@@ -70,6 +76,7 @@ async function save(values: Values) {
     squash: text("squash"),
     anonymous: text("anonymous"),
     ports: text("ports"),
+    security: values.list("security"),
     access,
   };
   await call(api.PUT("/v1/exports", { body }));
@@ -132,6 +139,7 @@ export function Exports() {
                     )),
                 ],
                 ["Access", (it) => <AccessBadge readOnly={it.access === "ro"} />],
+                ["Security", (it) => it.security?.join(", ")],
                 ["Squash", (it) => it.squash],
                 ["Client command", (it) => endpoint && <Copyable text={nfsMount(endpoint, it.path)} />, "wide"],
               ]}
