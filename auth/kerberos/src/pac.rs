@@ -124,3 +124,35 @@ impl LogonInfo {
         Some(LogonInfo { name, user, primary_group, groups })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Encoded by Samba 4.17, with a group that is for denial only, an extra SID and a resource group.
+    const SAMPLE: &str = "\
+        01100800cccccccca00100000000000000000200000000000000000000000000000000000000000000000000000000000000\
+        00000000000000000000000000000000000006000600040002000a000a000800020000000000000000000000000000000000\
+        00000000000000000000000000000000000000005004000001020000020000000c0002000000000000000000000000000000\
+        000000000000040006001000020008000a001400020018000200000000000000000000000000000000000000000000000000\
+        00000000000000000000000000000000010000001c0002002000020001000000240002000300000000000000030000006100\
+        6e006e00000005000000000000000500000041006e006e0020004200000002000000b004000007000000b104000010000000\
+        0300000000000000020000004400430005000000000000000400000043004f00520050000400000001040000000000051500\
+        0000010000000200000003000000010000002800020007000000010000000101000000000012010000000400000001040000\
+        0000000515000000040000000500000006000000010000001405000007000020";
+
+    #[test]
+    fn all_kinds_of_groups_are_merged_and_damage_causes_no_panic() {
+        let byte = |at| u8::from_str_radix(&SAMPLE[at..at + 2], 16).unwrap();
+        let buffer: Vec<u8> = (0..SAMPLE.len()).step_by(2).map(byte).collect();
+        let info = LogonInfo::decode(&buffer).unwrap();
+        assert_eq!((&*info.name, &*info.user.to_string()), ("ann", "S-1-5-21-1-2-3-1104"));
+        let groups: Vec<String> = info.groups.iter().map(Sid::to_string).collect();
+        assert_eq!(groups, ["S-1-5-21-1-2-3-513", "S-1-5-21-1-2-3-1200", "S-1-5-21-4-5-6-1300", "S-1-18-1"]);
+        // The last bytes may be padding.
+        for at in 0..buffer.len() - 8 {
+            assert_eq!(LogonInfo::decode(&buffer[..at]), None);
+            LogonInfo::decode(&[&buffer[..at], &[0xff], &buffer[at + 1..]].concat());
+        }
+    }
+}

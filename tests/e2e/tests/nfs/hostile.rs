@@ -69,7 +69,10 @@ async fn other_programs_versions_and_flavors_are_refused_by_rpc() {
     assert_eq!(ask(&[4, 0, 2, 100_003, 4, 2, 0, 0, 0, 0]).await, [4, 1, 0, 0, 0, 3]);
     assert_eq!(ask(&[5, 0, 2, 100_003, 4, 1, 0, 0, 0, 0]).await, [5, 1, 0, 0, 0, 4]);
     assert_eq!(ask(&[6, 0, 3, 100_003, 4, 0, 0, 0, 0, 0]).await, [6, 1, 1, 0, 2, 2]);
-    assert_eq!(ask(&[7, 0, 2, 100_003, 4, 1, 6, 0, 0, 0]).await, [7, 1, 1, 1, 5]);
+    assert_eq!(ask(&[7, 0, 2, 100_003, 4, 1, 3, 0, 0, 0]).await, [7, 1, 1, 1, 5]);
+    // RPCSEC_GSS: an empty credential, and a creation on a server without keys.
+    assert_eq!(ask(&[8, 0, 2, 100_003, 4, 1, 6, 0, 0, 0]).await, [8, 1, 1, 1, 1]);
+    assert_eq!(ask(&[9, 0, 2, 100_003, 4, 0, 6, 20, 1, 1, 0, 1, 0, 0, 0, 0]).await, [9, 1, 1, 1, 5]);
     server.stop().await;
 }
 

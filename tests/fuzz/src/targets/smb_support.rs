@@ -10,6 +10,8 @@ use types::Sid;
 pub(super) fn logon(input: &[u8]) {
     let mut acceptor = Acceptor::new("server", [7; 8], 1);
     for token in Parts(input) {
+        let carried = mechs::kerberos::Negotiation::start(token).and_then(|(_, carried)| carried.ticket);
+        let _ = mechs::kerberos::initial_request(carried.unwrap_or(token));
         let step = acceptor.step(token, |user| (user == "u").then_some([0x5a; 16]));
         assert!(!matches!(step, Ok(Step::Done { .. })), "logged on without the password");
     }
