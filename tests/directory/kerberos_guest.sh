@@ -15,7 +15,7 @@ as() { setpriv --reuid "$1" --regid "$1" --clear-groups bash -c "$2"; }
 attach() { # VERSION OPTIONS
   local more=
   [ "$1" != 3 ] || more=,nolock,mountport=$port,mountproto=tcp
-  mount -t nfs -o "vers=$1,port=$port$more$2" $server:/secure /mnt
+  mount -t nfs -o "vers=$1,retry=0,proto=tcp,port=$port$more$2" $server:/secure /mnt
 }
 
 # Has the test do something on the host.
@@ -43,7 +43,8 @@ rpc.gssd -f -v -p /run/rpc_pipefs >/tmp/gssd.log 2>&1 &
 head -c 3000001 /dev/urandom >/tmp/data
 
 for version in 3 4.0 4.1 4.2; do
-  ! attach $version ,sec=sys 2>/dev/null || fail "AUTH_SYS is accepted with $version"
+  said=$(attach $version ,sec=sys 2>&1) && fail "AUTH_SYS is accepted with $version"
+  [[ $said = *"access denied"* || $said = *"not permitted"* ]] || fail "AUTH_SYS with $version: $said"
   for sec in krb5 krb5i krb5p; do
     file=/mnt/$version-$sec owner=ann:ann
     [ $version != 3 ] || owner=2001:2001

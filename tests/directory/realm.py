@@ -1,7 +1,4 @@
-"""An MIT KDC, and initial tokens from its tickets. Call domain.isolate() first.
-
-packaging/prepare-kerberos unpacks what this needs beside prepare-directory.
-"""
+"""An MIT KDC, and initial tokens from its tickets. Call domain.isolate() first."""
 
 import os
 import sys
@@ -11,8 +8,7 @@ from pathlib import Path
 import domain
 from domain import PASSWORD, run
 
-UNPACKED = domain.UNPACKED.parent / "kerberos"
-sys.path.append(str(UNPACKED / "usr/lib/python3/dist-packages"))
+sys.path.append(str(domain.UNPACKED / "usr/lib/python3/dist-packages"))
 
 HOST = "nas.example.test"
 ENCTYPES = [
@@ -63,7 +59,7 @@ class Kdc(domain.Server):
         self.launch(["setpriv", "--pdeathsig", "KILL", "krb5kdc", "-n"], [88])
 
     def admin(self, *arguments):
-        return run(UNPACKED / "usr/sbin/kadmin.local", *arguments)
+        return run("kadmin.local", *arguments)
 
     def keytab(self, *principals, options=()):
         """Gives the principals new keys, and returns a file with them."""
