@@ -20,8 +20,9 @@ use std::time::Duration;
 /// The document with the cluster's certificate authority.
 pub const AUTHORITY_DOCUMENT: &str = "authority";
 const TOKENS_DOCUMENT: &str = "join-tokens";
-/// The service for applicants that implement cluster version 2, and that for older ones.
-const SERVICES: [(&str, u32); 2] = [("join/2", 2), ("join/1", 1)];
+/// A service for each cluster version that an applicant may implement, the newest first.
+const SERVICES: [(&str, u32); 3] = [("join/3", 3), ("join/2", 2), ("join/1", 1)];
+const _: () = assert!(SERVICES[0].1 == namespace::NEWEST_VERSION);
 /// A token names at most so many nodes.
 const TOKEN_ADDRESSES: usize = 3;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -248,7 +249,7 @@ pub(super) async fn renew_certificate(node: Arc<ClusterNode>) {
 }
 
 /// Admits nodes.
-pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; 2] {
+pub(super) fn serve(node: &Arc<ClusterNode>) -> [Registration; SERVICES.len()] {
     SERVICES.map(|(name, version)| {
         node.port.register(name, Access::Anyone, Arc::new(Service(node.clone(), version)), limits())
     })
