@@ -16,6 +16,40 @@ fn run(tests: &str, environment: &[(&str, &str)]) {
     assert!(isolate(&mut command, home.path()).status().unwrap().success());
 }
 
+/// Runs tests of `tests/directory`, which need root.
+fn run_kerberos(tests: &str) {
+    run(tests, &[("PYTHONPATH", repository().join("tests/directory").to_str().unwrap())]);
+}
+
+#[test]
+fn kerberos_with_a_keytab() {
+    run_kerberos("test_kerberos.Keytab");
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn kerberos_in_a_cluster() {
+    run_kerberos("test_kerberos.Cluster");
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn kerberos_with_ldap() {
+    run_kerberos("test_kerberos.Ldap");
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn kerberos_with_active_directory() {
+    run_kerberos("test_one_identity");
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn kerberos_with_the_kernel_client() {
+    run_kerberos("test_kerberos_kernel");
+}
+
 #[test]
 fn access() {
     run("test_access.Access", &[]);
