@@ -34,6 +34,10 @@ pub(crate) struct State {
     pub(crate) quota: Option<crate::quotas::Reservation>,
     /// When the oldest of `dirty` was written, on the monotonic clock.
     pub(crate) dirty_since: Option<Duration>,
+    /// Counts the write-backs that have taken dirty data.
+    pub(crate) write_backs: u64,
+    /// The number of the last one that succeeded. All that was written before it began is durable.
+    pub(crate) durable_write_back: u64,
     /// Consecutive failed write-backs.
     pub(crate) failures: u32,
     /// A write-back is in the queue.

@@ -111,16 +111,22 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     /// Flushes with up to `inline_max` bytes inline in the command.
     async fn flush_with(&self, node: &Held, inline_max: usize) -> Result<(), FsError> {
-        {
+        let next = {
             let mut state = node.state.lock();
             if state.is_clean() {
                 state.queued = false;
                 return Ok(());
             }
-        }
+            state.write_backs + 1
+        };
         let (this, node) = (self.clone(), node.clone());
         whole(async move {
             let _one = node.flushing.lock().await;
+            // Callers that waited together share one write-back. If each wrote back what has come since, synced
+            // writes to a file would commit one by one.
+            if node.state.lock().durable_write_back >= next {
+                return Ok(());
+            }
             this.flush_taken(&node, inline_max).await
         })
         .await
@@ -149,6 +155,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let dirty = std::mem::take(&mut state.dirty);
         state.in_flight = Some(dirty.clone());
         state.dirty_since = None;
+        state.write_backs += 1;
         Some(Taken { dirty, change_at_least: state.change_seen })
     }
 
@@ -163,7 +170,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 let kept = state.in_flight.take().map_or(0, |dirty| dirty.cost());
                 self.0.dirty_bytes.fetch_sub(kept, Ordering::Relaxed);
                 self.promise(&mut state);
-                state.failures = 0;
+                (state.failures, state.durable_write_back) = (0, state.write_backs);
                 state.change_kept = state.change_kept.max(change);
                 if !state.is_clean() {
                     state.dirty_since.get_or_insert_with(|| self.0.clock.monotonic());

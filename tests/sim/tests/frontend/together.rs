@@ -1,10 +1,17 @@
-//! Small files that nobody makes durable are written back together.
+//! Small files that nobody makes durable are written back together, and so are synced writes to one file.
 
 use crate::rig::{Real, Rig, attr, clear, directory, file, read, unlink, write};
+use bytes::Bytes;
 use env::{Random, SeededRandom};
+use map::{Machine, MapError, OrderedMapMut};
+use namespace::{Action, Command, Namespace};
+use sim::parts::MemoryShards;
 use sim::weather::Weather;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use types::FileId;
+use vfs::{Durability, Vfs, Write, WriteOffset};
 
 async fn written(real: &Real, dir: FileId, count: usize) -> Vec<(FileId, Vec<u8>)> {
     let mut files = Vec::new();
@@ -86,5 +93,49 @@ async fn whoever_is_removed_meanwhile_takes_nothing_from_the_others() {
         rig.audit_of(&real).await;
         clear(&real, top).await;
         rig.must_be_empty().await;
+    }
+}
+
+/// Counts the commands that commit data.
+struct Counting(Arc<AtomicUsize>);
+
+impl Machine for Counting {
+    fn apply(&self, map: &mut dyn OrderedMapMut, bytes: &Bytes) -> Result<Bytes, MapError> {
+        let commits = matches!(Command::decode(bytes).unwrap().action, Action::Commit { .. });
+        self.0.fetch_add(commits.into(), Ordering::Relaxed);
+        Namespace.apply(map, bytes)
+    }
+
+    fn required_version(&self, command: &Bytes) -> Result<u32, String> {
+        Namespace.required_version(command)
+    }
+
+    fn newest_version(&self) -> u32 {
+        Namespace.newest_version()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn synced_writes_to_one_file_commit_together() {
+    let (mut rig, commits) = (Rig::new(256 << 10), Arc::new(AtomicUsize::new(0)));
+    rig.shards =
+        MemoryShards::running(Arc::new(Counting(commits.clone())), 1, &Weather::delaying(1, 100)).unwrap();
+    let (real, top) = rig.start().await;
+    let (file, mut writers) = (file(&real, top, "database").await, tokio::task::JoinSet::new());
+    for writer in 0..16 {
+        let real = real.clone();
+        writers.spawn(async move {
+            for round in 0..20 {
+                let (offset, data) = (WriteOffset::At((round * 16 + writer) * 4096), vec![7; 4096].into());
+                let request = Write { file, open: None, offset, data, durability: Durability::File };
+                real.write(&crate::rig::root(), request).await.unwrap();
+            }
+        });
+    }
+    writers.join_all().await;
+    assert!(commits.load(Ordering::Relaxed) <= 16 * 20 / 4, "{commits:?}");
+    let (real, _) = rig.start().await;
+    for round in 0..20 {
+        assert_eq!(read(&real, file, round * 65_536, 65_536).await, vec![7; 65_536]);
     }
 }
