@@ -15,6 +15,7 @@ mod io;
 mod life;
 mod locks;
 mod opens;
+pub mod quotas;
 mod rename;
 mod replay;
 mod retention;

@@ -20,6 +20,7 @@ mod history;
 mod large;
 mod narrow;
 mod puts;
+mod quotas;
 mod random;
 mod removal;
 mod replays;
