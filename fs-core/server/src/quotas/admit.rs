@@ -12,7 +12,7 @@ use namespace::queries::{Answer, QueryError, inode, system};
 use namespace::quotas::records::{Amount, Owners};
 use namespace::quotas::{Note, queries};
 use namespace::records::{Body, Inode};
-use namespace::{Action, Applied, Command, Exists, Space};
+use namespace::{Action, Applied, Command, Exists, PutSource, Space};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -185,6 +185,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 if let (inode, Some(_)) = self.unlocked(part).await? {
                     let charged = self.0.quotas.books.lock().quotas_over(command.fs, Owners::of(&inode));
                     need.retain(|(key, _)| !charged.contains(key));
+                }
+            }
+            // The record of a persistent SMB handle, without which a file could not even be deleted.
+            Action::Put(namespace::Put { dir, source: PutSource::Content { .. }, values, .. })
+                if values.is_empty() =>
+            {
+                if self.is_in_system_directory(file(*dir)).await? {
+                    need.clear();
                 }
             }
             // A delete in a bucket with versions makes an empty file and directories there.
