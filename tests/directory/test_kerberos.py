@@ -5,6 +5,7 @@ import json
 import os
 import struct
 from pathlib import Path
+from unittest import mock
 
 import domain
 import realm
@@ -266,6 +267,24 @@ class Cluster(Case):
         harness.wait_for("the removal", lambda: failure_of(lambda: client.at("secure")) == ("auth", CREDENTIAL_PROBLEM))
 
 
+class WithoutLibrary(Case):
+    def test_the_daemon_serves_passwords_and_raises_an_alert(self):
+        type(self).daemon = daemon = self.start_daemon()
+        self.use_keytab()
+        broken, ann = self.scratch / "libgssapi_krb5.so.2", self.kdc.kinit("ann")
+        broken.touch()
+        daemon.kill()
+        with mock.patch.dict(os.environ, LD_LIBRARY_PATH=str(self.scratch)):
+            daemon.start()
+        harness.wait_for("the alert", lambda: "kerberos_library_missing" in daemon.alerts())
+        self.assertIn("install libgssapi-krb5-2", daemon.plexus("kerberos", "status"))
+        self.assertEqual(failure_of(lambda: self.nfs(ann)), ("auth", TOO_WEAK))
+        self.assertEqual(self.smbclient(None, "ls", "--use-kerberos=off", "-U", f"bob%{harness.PASSWORD}"), "ok")
+        broken.unlink()
+        self.assertEqual(self.smbclient(ann, "ls"), "ok")
+        harness.wait_for("the alert to end", lambda: "kerberos_library_missing" not in daemon.alerts())
+
+
 class Ldap(Case):
     def test_the_directory_of_the_realm_needs_no_rule_and_gives_all_groups(self):
         type(self).daemon = self.start_daemon()
@@ -281,5 +300,7 @@ class Ldap(Case):
         self.assertEqual(many.owners("both/file"), ("ann@example.test", "g999@example.test"))
         self.assertEqual(plain.owners("both/file"), ("5001", "7999"))
         plain.sys = xdr(0, "test", 5003, 6000, 0)
+        self.assertEqual(failure_of(lambda: plain.read("both/file")), ("nfs", ACCESS))
+        plain.sys = xdr(0, "test", 5003, 6000, 16, *range(7000, 7016))
         self.assertEqual([many.read("both/file"), plain.read("both/file")], [b"text"] * 2)
         self.assertEqual(failure_of(lambda: self.nfs(kdc.kinit("bob")).read("both/file")), ("nfs", ACCESS))

@@ -224,14 +224,19 @@ impl<V: Vfs> Shared<V> {
         self.exports.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The groups that a caller is in: those in the directory, which has no limit of 16; or as this machine knows
-    /// them when it is asked to; else as the caller says.
+    /// The groups that a caller is in. With `nfs.groups = "server"` they are the directory's or this machine's.
+    /// Otherwise they are the caller's; the directory adds to them only if the list is full, and so may be truncated.
     pub(crate) async fn groups_of(&self, caller: &AuthSys) -> Arc<[u32]> {
+        const SYS_GROUPS_MAX: usize = 16;
         let directory = self.config.kerberos.users().directory();
-        if directory.domain().is_some()
+        if (self.groups.is_some() || caller.gids.len() == SYS_GROUPS_MAX)
             && let Ok(Some(user)) = Box::pin(directory.user_by_uid(caller.uid)).await
         {
-            return user.groups.clone();
+            if self.groups.is_some() {
+                return user.groups.clone();
+            }
+            let others = user.groups.iter().filter(|gid| !caller.gids.contains(gid));
+            return caller.gids.iter().chain(others).copied().take(types::limits::GROUPS_MAX).collect();
         }
         let known = match &self.groups {
             Some(groups) => Box::pin(groups.of(caller.uid, Instant::now())).await,

@@ -151,14 +151,11 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
     }
 }
 
-/// The requests that an expired session may still send (MS-SMB2 3.3.5.2.9), and the answer to a break, for which
-/// another client waits.
+/// The requests that an expired session may still send (MS-SMB2 3.3.5.2.9).
 fn releases(request: &Request) -> bool {
     matches!(
         request,
-        Request::Logoff
-            | Request::Acknowledge(_)
-            | Request::OnHandle(_, HandleRequest::Close { .. } | HandleRequest::Lock(..))
+        Request::Logoff | Request::OnHandle(_, HandleRequest::Close { .. } | HandleRequest::Lock(..))
     )
 }
 

@@ -27,6 +27,11 @@ fn kerberos_with_a_keytab() {
 }
 
 #[test]
+fn kerberos_without_the_library() {
+    run_kerberos("test_kerberos.WithoutLibrary");
+}
+
+#[test]
 #[ignore = "run by the full tests"]
 fn kerberos_in_a_cluster() {
     run_kerberos("test_kerberos.Cluster");
