@@ -122,6 +122,26 @@ crate::declare::operations! {
     /// Starts counting, fetching or releasing the data of a file or directory.
     tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin;
 
+    /// Changes a filesystem's compression or key server, or encrypts it.
+    filesystem_set_encoding(path name: String, body request: SetEncoding) -> EncodingReport,
+        PUT "/v1/filesystems/{name}/encoding", Admin;
+    /// The key file and the key servers, without secrets.
+    encryption() -> EncryptionStatus, GET "/v1/encryption", ReadOnly;
+    /// Creates the key file and encrypts all metadata, unless that is done, and returns the recovery key.
+    encryption_enable() -> RecoveryKey, POST "/v1/encryption/enable", Admin;
+    /// Returns the recovery key. It is a POST so that the event log records it.
+    recovery_key() -> RecoveryKey, POST "/v1/encryption/recovery-key", Admin;
+    /// Returns the next recovery key. The current one stays sufficient until the rotation is finished.
+    key_rotation_begin() -> RecoveryKey, POST "/v1/encryption/rotation", Admin;
+    /// Rewraps all keys under the next recovery key, and drops the former one. No data are rewritten.
+    key_rotation_finish(body request: FinishRotation) -> (), POST "/v1/encryption/rotation/finish", Admin;
+    /// Adds a key server, or replaces the one of the same name.
+    key_server_set(body request: SetKeyServer) -> KeyServerReport, PUT "/v1/key-servers", Admin;
+    /// Has a key server make a new master key, and rewraps the keys of its filesystems.
+    key_server_rotate(path name: String) -> KeyServerReport, POST "/v1/key-servers/{name}/rotate", Admin;
+    /// Removes a key server that no filesystem uses.
+    key_server_remove(path name: String) -> (), DELETE "/v1/key-servers/{name}", Admin;
+
     /// All NFS exports.
     exports() -> Exports, GET "/v1/exports", ReadOnly;
     /// Adds an export, or changes the one of the same path.

@@ -110,6 +110,9 @@ pub struct Setup {
     pub size: Option<String>,
     /// The set of an earlier installation's drives, which are used again with their data.
     pub recover: Option<String>,
+    /// The recovery key, if that set is encrypted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_secret: Option<crate::Password>,
 }
 
 /// What a setup has chosen.

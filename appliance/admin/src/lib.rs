@@ -18,6 +18,7 @@ mod control;
 mod declare;
 mod directory;
 mod disks;
+mod encryption;
 mod endpoint;
 mod error;
 mod event_details;
@@ -57,6 +58,7 @@ pub use directory::*;
 pub use disks::{
     AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
 };
+pub use encryption::*;
 pub use endpoint::{Endpoint, Trust, fingerprint};
 pub use error::{ControlError, ErrorKind};
 pub use files::*;

@@ -48,6 +48,10 @@ pub struct Capacity {
     pub reserved: Option<u64>,
     /// Bytes of data in live stripes that no file needs any more, before protection.
     pub dead: Option<u64>,
+    /// Bytes of data in live stripes, before compression and protection.
+    pub plain: Option<u64>,
+    /// The same after compression.
+    pub compressed: Option<u64>,
     /// Chunks of live stripes that are on no drive.
     pub missing: Option<u64>,
     /// The size that `df` shows: bytes of file data, net of parity.
@@ -298,11 +302,20 @@ pub struct ChunkPlaces {
 }
 
 /// A filesystem to create.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateFilesystem {
     /// Its name.
     pub name: String,
+    /// Its compression; none by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression: Option<crate::Compression>,
+    /// Whether it is encrypted, which needs `POST /v1/encryption/enable` first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
+    /// Encrypts it, with a key that this key server wraps, or `key-file`; by default that is its tenant's key server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_server: Option<String>,
 }
 
 /// A filesystem to remove.
@@ -350,6 +363,9 @@ pub struct FilesystemReport {
     /// When its newest snapshot was taken, in seconds since 1970.
     #[serde(default)]
     pub newest_snapshot: Option<i64>,
+    /// Its compression and encryption; absent if it never had either.
+    #[serde(default)]
+    pub encoding: Option<crate::EncodingReport>,
 }
 
 /// `plexus filesystem list`.

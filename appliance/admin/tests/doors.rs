@@ -93,7 +93,8 @@ async fn what_is_there_answers_and_the_rest_says_not_yet() {
         }
         let asked = ["default/a b/ü?&#%/c", "a b false true", "a b true false"];
         assert_eq!(*control.asked.lock().unwrap(), asked);
-        let refused = client.filesystem_create(&CreateFilesystem { name: "x".to_owned() }).await;
+        let refused =
+            client.filesystem_create(&CreateFilesystem { name: "x".to_owned(), ..Default::default() }).await;
         let Err(ClientError::Refused(err)) = refused else { panic!("{refused:?}") };
         assert_eq!((err.kind, err.message.as_str()), (ErrorKind::Conflict, "x is there already"));
         let export = SetExport { path: "/x".to_owned(), ..SetExport::default() };

@@ -8,6 +8,7 @@
 
 mod admin;
 mod cluster;
+mod encryption;
 mod export_option;
 mod exports;
 mod fits;
@@ -117,6 +118,8 @@ pub struct Config {
     pub cluster_listen: Option<SocketAddr>,
     /// How long a node may be down before it is replaced.
     pub cluster_replace_after: Duration,
+    /// The key file; `None`: `encryption.key` in the data directory.
+    pub encryption_key_file: Option<PathBuf>,
     /// Whether a single node switches to the newest cluster version when it starts.
     pub upgrade_automatic: bool,
     /// Bytes for cached metadata.

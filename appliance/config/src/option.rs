@@ -111,6 +111,7 @@ impl Default for Config {
             admin_tls_key: None,
             cluster_listen: None,
             cluster_replace_after: Duration::from_secs(600),
+            encryption_key_file: None,
             upgrade_automatic: true,
             memory_cache: Size(128 << 20),
             memory_data: None,
@@ -441,6 +442,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
     crate::admin::TLS_KEY,
     crate::cluster::LISTEN,
     crate::cluster::REPLACE_AFTER,
+    crate::encryption::KEY_FILE,
     crate::upgrade::AUTOMATIC,
     OptionSpec {
         key: "memory.cache",

@@ -152,6 +152,9 @@ pub(crate) enum Command {
     /// Manage external object stores
     #[command(subcommand)]
     ObjectStore(crate::object_store::ObjectStoreCommand),
+    /// Manage the keys of encryption at rest
+    #[command(subcommand)]
+    Encryption(crate::encryption::EncryptionCommand),
     /// Change how data are protected
     #[command(subcommand)]
     Protection(crate::layout::ProtectionCommand),
@@ -282,6 +285,16 @@ pub(crate) enum FilesystemCommand {
     Create {
         /// Its name
         name: String,
+        #[command(flatten)]
+        encoding: crate::encryption::EncodingOptions,
+    },
+    /// Change a filesystem's compression or key server, or encrypt it while it is in use
+    #[command(group(clap::ArgGroup::new("change").required(true).multiple(true).args(["compression", "encrypted", "key_server"])))]
+    Set {
+        /// Its name
+        name: String,
+        #[command(flatten)]
+        encoding: crate::encryption::EncodingOptions,
     },
     /// Create a writable filesystem that shares the data of a snapshot
     Clone(crate::snapshot::CloneArguments),

@@ -52,6 +52,9 @@ pub(crate) struct SetupArguments {
     /// Take over the drives of an earlier installation with their data; `plexus disk list` shows the set
     #[arg(long, value_name = "SET")]
     recover: Option<String>,
+    /// Read the recovery key of an encrypted set from standard input
+    #[arg(long, requires = "recover")]
+    recovery_key_stdin: bool,
     /// Only tell whether the daemon has its drives
     #[arg(long, conflicts_with_all = ["disks", "erase", "protection", "size", "recover"])]
     status: bool,
@@ -83,13 +86,16 @@ pub(crate) async fn run(command: DiskCommand, client: &Client, out: &Output) -> 
 }
 
 pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Output) -> Result<(), Failure> {
-    let SetupArguments { disks, erase, protection, size, recover, status } = arguments;
+    let SetupArguments { disks, erase, protection, size, recover, recovery_key_stdin, status } = arguments;
     if status {
         let text = |configured| if configured { "configured\n" } else { "waiting for its disks\n" };
         return Ok(out.say(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
     }
     let resolve = |names: Vec<String>| names.into_iter().map(|name| resolved(name, client)).collect();
-    let request = Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover };
+    let recovery_secret =
+        recovery_key_stdin.then(|| crate::user::read_password(std::io::stdin().lock())).transpose()?;
+    let request =
+        Setup { disks: resolve(disks), erase: resolve(erase), protection, size, recover, recovery_secret };
     let report = client.setup(&request).await?;
     let started = async {
         while !client.setup_state().await.is_ok_and(|state| state.configured) {

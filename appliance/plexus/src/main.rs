@@ -16,6 +16,7 @@ mod delete;
 mod demo;
 mod directory;
 mod disk;
+mod encryption;
 mod events;
 mod fsck;
 mod kerberos;

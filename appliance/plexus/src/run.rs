@@ -7,7 +7,7 @@ use crate::arguments::{
 use crate::mount_options::Options;
 use crate::printable::printable;
 use crate::{cluster, delete, demo, fsck, mount, mount_token, reference, share, status, text, user};
-use admin::{ClientError, CreateFilesystem, CreateS3Key, DeleteFilesystem, SetExport};
+use admin::{ClientError, CreateS3Key, DeleteFilesystem, SetExport};
 use client::ConnectError;
 use fuse::{FuseError, Watched};
 use serde::Serialize;
@@ -103,10 +103,13 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             out.say(&client.locks(&path).await?, crate::clients::locks)?
         }
         Command::Client(command) => crate::clients::run(command, &client, &out).await?,
-        Command::Filesystem(FilesystemCommand::Create { name }) => {
-            let made = client.filesystem_create(&CreateFilesystem { name }).await?;
-            out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
+        Command::Filesystem(FilesystemCommand::Create { name, encoding }) => {
+            crate::encryption::create(name, encoding, &client, &out).await?;
         }
+        Command::Filesystem(FilesystemCommand::Set { name, encoding }) => {
+            crate::encryption::set(name, encoding, &client, &out).await?;
+        }
+        Command::Encryption(command) => crate::encryption::run(command, &client, &out).await?,
         Command::Filesystem(FilesystemCommand::Clone(it)) => {
             crate::snapshot::clone(it, &client, &out).await?
         }

@@ -97,6 +97,12 @@ fn space(lines: &mut Lines, capacity: &Capacity) {
     if let Some((usable, available)) = space {
         lines.add("space", format!("{} available of {} usable", bytes(available), bytes(usable)));
     }
+    if let Some((plain, stored)) =
+        capacity.plain.zip(capacity.compressed).filter(|(plain, stored)| stored < plain)
+    {
+        let ratio = crate::encryption::ratio(plain, stored);
+        lines.add("compressed", format!("{} stored as {} ({ratio})", bytes(plain), bytes(stored)));
+    }
     if capacity.metadata_left == Some(0) {
         lines.add(
             "warning",

@@ -129,10 +129,18 @@ pub(crate) fn filesystems(filesystems: &Filesystems) -> String {
         .iter()
         .map(|filesystem| {
             let inodes = filesystem.inodes.map_or_else(|| "not counted yet".to_owned(), |n| n.to_string());
-            [filesystem.id.to_string(), filesystem.name.clone(), maybe_bytes(filesystem.used), inodes]
+            let [compression, encryption] = crate::encryption::columns(filesystem.encoding.as_ref());
+            [
+                filesystem.id.to_string(),
+                filesystem.name.clone(),
+                maybe_bytes(filesystem.used),
+                inodes,
+                compression,
+                encryption,
+            ]
         })
         .collect();
-    table(["ID", "NAME", "USED", "INODES"], &rows)
+    table(["ID", "NAME", "USED", "INODES", "COMPRESSION", "ENCRYPTION"], &rows)
 }
 
 pub(crate) fn exports(exports: &Exports) -> String {

@@ -77,6 +77,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let drive_bytes = crate::shape::given_drive_bytes(&config, &options);
     let node = ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, random.clone()).await?;
     let scheme = node.topology().scheme.to_string();
+    tokio::spawn(crate::encryption::follow(node.clone()));
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }

@@ -26,6 +26,7 @@ pub(crate) struct CoreAdmin {
     quotas: crate::quota_admin::QuotaAdmin,
     checker: Checker,
     tier: crate::tier_admin::TierAdmin,
+    encodings: crate::encryption::EncodingAdmin,
     snapshots: crate::snapshot_admin::SnapshotAdmin,
     random: Arc<dyn Random>,
     started: Instant,
@@ -59,6 +60,7 @@ impl CoreAdmin {
     ) -> CoreAdmin {
         let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
+            encodings: crate::encryption::EncodingAdmin::start(files.clone()),
             quotas: crate::quota_admin::QuotaAdmin::start(&files),
             tier: crate::tier_admin::TierAdmin::start(&files, object_stores, random.clone()),
             files,
@@ -91,6 +93,7 @@ impl CoreAdmin {
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
         let repaired_replicas = storage.faults.iter().filter(|fault| fault.repaired).count() as u64;
         let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
+        let data = self.files.compressed().await.map_err(|e| failed("accounts", e))?;
         let stripes = self.files.stripe_totals().await.map_err(|e| failed("accounts", e))?;
         let layout = self.rebuilt.status(&self.checker.map(), (damage == 0).then_some(stripes.data)).await;
         Ok(Status {
@@ -100,7 +103,11 @@ impl CoreAdmin {
                 data: small(parity.saturating_sub(damage)),
                 metadata: small(metadata.unwrap_or(0)),
             },
-            capacity: self.capacity(&taken, &storage),
+            capacity: Capacity {
+                plain: Some(data.plain),
+                compressed: Some(data.stored),
+                ..self.capacity(&taken, &storage)
+            },
             integrity: Integrity {
                 found: counters.found + storage.damaged_replicas,
                 repaired: counters.repaired + repaired_replicas,
@@ -202,6 +209,7 @@ impl CoreAdmin {
     pub(crate) async fn filesystems(&self) -> Result<Filesystems, ControlError> {
         let found = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
         let mut filesystems = Vec::with_capacity(found.len());
+        let mut encodings = self.encodings.reports().await?;
         for (name, id) in found {
             let usage = self.files.usage_of(id).await.ok();
             let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
@@ -216,6 +224,7 @@ impl CoreAdmin {
                 origin,
                 snapshots,
                 newest_snapshot,
+                encoding: encodings.remove(&id),
             });
         }
         Ok(Filesystems { filesystems })
@@ -225,7 +234,7 @@ impl CoreAdmin {
         &self,
         request: CreateFilesystem,
     ) -> Result<FilesystemReport, ControlError> {
-        let name = request.name;
+        let name = request.name.clone();
         if !config::is_filesystem_name(&name) {
             let rule = "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"";
             return Err(ControlError::new(ErrorKind::Invalid, rule));
@@ -235,11 +244,7 @@ impl CoreAdmin {
             return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));
         }
         let owner = crate::core::filesystem_owner();
-        let fs = self
-            .files
-            .make_filesystem_for(owner, &name, &*self.random)
-            .await
-            .map_err(|e| failed(&name, e))?;
+        let fs = self.encodings.create(owner, &request, &*self.random).await?;
         // Its root is all there is.
         Ok(FilesystemReport {
             id: fs.0,
@@ -249,6 +254,7 @@ impl CoreAdmin {
             origin: None,
             snapshots: 0,
             newest_snapshot: None,
+            encoding: self.encodings.reports().await?.remove(&fs),
         })
     }
 
@@ -283,6 +289,7 @@ impl CoreAdmin {
         }
         // Ends the cache leases on it.
         self.shared.gone(fs).await;
+        self.encodings.forget_deleted();
         let left = self.removing().await?.into_iter().find(|removal| removal.id == fs.0);
         Ok(left.unwrap_or(Removal { id: fs.0, name, inodes: 0, left: 0 }))
     }
@@ -297,7 +304,12 @@ impl admin::Control for CoreAdmin {
         if crate::tier_admin::TierAdmin::answers(&call) {
             return call.run(&self.tier);
         }
-        call.run(&self.snapshots)
+        Box::pin(async move {
+            match call.try_run(&self.encodings).await {
+                Some(result) => result,
+                None => call.run(&self.snapshots).await,
+            }
+        })
     }
 
     async fn fsck(&self) -> Result<FsckReport, ControlError> {

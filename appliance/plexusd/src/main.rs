@@ -21,6 +21,7 @@ mod directories;
 mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
+mod encryption;
 mod explain_access;
 mod explain_user;
 mod exports;
@@ -116,6 +117,7 @@ fn main() -> ExitCode {
 
 async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn std::error::Error>> {
     disks::mount_linked(&config.data).await;
+    encryption::load(&config).await?;
     if !Box::pin(setup::complete(&mut config, &options)).await? {
         return Ok(());
     }

@@ -154,7 +154,7 @@ fn invalid(why: impl Into<String>) -> ControlError {
 }
 
 async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), ControlError> {
-    let Setup { disks, erase, protection, size, recover } = request;
+    let Setup { disks, erase, protection, size, recover, recovery_secret } = request;
     let failed = |error: io::Error| refusal(format!("{}: {error}", data.display()));
     let drive_directory = std::fs::read_dir(data).map_err(failed)?.flatten().find(|entry| {
         entry.file_name().to_string_lossy().starts_with("drive-") && !entry.path().is_symlink()
@@ -168,11 +168,16 @@ async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), C
     }
     if let (Some(set), [], [], None, None) = (&recover, &disks[..], &erase[..], &protection, &size) {
         let uuids = Inventory::take(None, false).await?.mount_set(set).await?;
+        copies::unlock(&uuids, recovery_secret).await.map_err(refusal)?;
         disks::unlink_all(data).map_err(failed)?;
         let drives = copies::restore(data, &uuids).map_err(refusal)?;
         return Ok((SetupReport { drives, drive_bytes: None, protection: None }, Outcome::Recovered));
     }
-    if recover.is_some() || disks.is_empty() == size.is_none() || (disks.is_empty() && !erase.is_empty()) {
+    if recover.is_some()
+        || recovery_secret.is_some()
+        || disks.is_empty() == size.is_none()
+        || (disks.is_empty() && !erase.is_empty())
+    {
         return Err(invalid("give either disks, or a size, or only a set to recover"));
     }
     if data.join("cluster-map").exists() {

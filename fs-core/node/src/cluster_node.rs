@@ -206,6 +206,11 @@ impl ClusterNode {
         self.settings.cluster
     }
 
+    /// The daemon's runtime, which outlives every tenure.
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     /// The cluster port, for further services.
     pub fn port(&self) -> &Port {
         &self.port

@@ -82,6 +82,10 @@ impl Enroller {
         let joining = tokio::spawn(async move {
             let slot = self.begin().await?;
             self.check_empty().await?;
+            if crypto::cluster_key::get().is_some() {
+                let why = "this node has an encryption key of its own; join with an empty data directory";
+                return Err(ControlError::new(ErrorKind::Conflict, why));
+            }
             if self.has_resized() {
                 let why = "a drive of this node was removed; join with an empty data directory";
                 return Err(ControlError::new(ErrorKind::Conflict, why));
@@ -208,7 +212,8 @@ impl Enroller {
                 Some(Err(ControlError::new(ErrorKind::Failed, format!("cannot read {name}: {error}"))))
             }
         };
-        Settings::NAMES.into_iter().chain(crate::management::TABLES).filter_map(read).collect()
+        let tables = Settings::NAMES.into_iter().chain(crate::management::TABLES);
+        tables.chain([crypto::cluster_key::ENVELOPE_FILE]).filter_map(read).collect()
     }
 
     /// Without an address, this node takes the configured one, or the one from which it reaches `peer`.

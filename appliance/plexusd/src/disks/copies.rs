@@ -2,6 +2,7 @@
 //! Format: docs/formats/disks.md.
 
 use super::{detached, devices, link, links, private_directory};
+use crypto::cluster_key;
 use env::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Restored last, because its presence makes the directory count as configured.
 const IDENTITY_FILE: &str = "cluster";
 /// What a single node keeps outside its drives, beside the settings of the protocol servers.
-const FILES: [&str; 2] = [IDENTITY_FILE, "cluster-map"];
+const FILES: [&str; 3] = [IDENTITY_FILE, "cluster-map", cluster_key::ENVELOPE_FILE];
 
 /// One copy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -36,7 +37,7 @@ struct State {
 impl State {
     fn encode(&self) -> io::Result<Vec<u8>> {
         let body = postcard::to_stdvec(self).map_err(io::Error::other)?;
-        Ok([MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat())
+        Ok(cluster_key::seal_file([MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat()))
     }
 
     fn decode(bytes: &[u8]) -> Option<State> {
@@ -54,7 +55,7 @@ impl State {
             .take(BYTES_MAX)
             .read_to_end(&mut bytes)
             .ok()?;
-        State::decode(&bytes)
+        State::decode(&cluster_key::open_file(bytes)?)
     }
 
     /// A cluster node's drives hold its state already, so only its links are copied.
@@ -84,11 +85,11 @@ fn stamps(data: &Path) -> Vec<Option<(u64, i64, i64)>> {
 /// Keeps the copies current until `stop` is ready, and then writes the last change.
 pub(crate) async fn keep(data: PathBuf, stop: impl Future<Output = ()>) {
     let newest = watch::Sender::new(Vec::new());
-    let (mut seen, mut generation) = ((BTreeMap::new(), Vec::new()), 0);
+    let (mut seen, mut generation) = ((BTreeMap::new(), Vec::new(), false), 0);
     let (mut writers, mut stopping) = (JoinSet::new(), false);
     tokio::pin!(stop);
     loop {
-        let now = (links(&data), stamps(&data));
+        let now = (links(&data), stamps(&data), cluster_key::get().is_some());
         if now != seen && !now.0.is_empty() {
             if generation == 0 {
                 generation = stored_generation(&now.0).await;
@@ -144,6 +145,16 @@ async fn write(uuid: String, mut newest: watch::Receiver<Vec<u8>>) {
     }
 }
 
+/// Installs the cluster key if these mounted volumes are encrypted, and makes `recovery_key` the node's key file.
+pub(crate) async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Result<(), String> {
+    let parse = |text: admin::Password| crypto::Key::from_text(&text.0).ok_or("the recovery key is mistyped");
+    let key = recovery_key.map(parse).transpose()?;
+    let drives = uuids.iter().map(|uuid| private_directory(uuid).join(super::DRIVE)).collect();
+    let keys = crate::encryption::node_keys().map_err(|error| error.message)?;
+    let loaded = keys.blocking(move |ring| ring.load_from(drives, key)).await;
+    loaded.map_err(|why| format!("{why}, or give it to `plexus setup --recover SET --recovery-key-stdin`"))
+}
+
 /// Fills an unconfigured data directory from the newest copy on these mounted volumes. Returns the number of drives.
 pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
     let copies: BTreeMap<&String, State> =
@@ -165,7 +176,10 @@ pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
         }
         let (identity, others): (Vec<_>, Vec<_>) = files.iter().partition(|(name, _)| *name == IDENTITY_FILE);
         // The administrator who is recovering the node keeps access.
-        let is_new = |name: &str| crate::management::TABLES.contains(&name) && data.join(name).exists();
+        // So does the newest wrapped cluster key, which `unlock` has found.
+        let is_kept =
+            |name: &str| crate::management::TABLES.contains(&name) || name == cluster_key::ENVELOPE_FILE;
+        let is_new = |name: &str| is_kept(name) && data.join(name).exists();
         let mut all = others.into_iter().filter(|(name, _)| !is_new(name)).chain(identity);
         all.try_for_each(|(name, content)| durable::replace_secret(&data.join(name), content))
     };

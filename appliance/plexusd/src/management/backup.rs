@@ -6,7 +6,7 @@ use super::accounts::{self, Account};
 use super::{Daemon, TABLES, conflict, failed, invalid};
 use crate::heads::Settings;
 use crate::table::registry;
-use admin::{Backup, Control, ControlError, CreateFilesystem, Restored};
+use admin::{Backup, Compression, Control, ControlError, CreateFilesystem, Restored};
 use config::Config;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -22,6 +22,9 @@ struct Content {
     /// The node's configuration file as it was in force. It is not restored.
     configuration: String,
     created: i64,
+    /// The filesystems that are compressed or encrypted. A backup has no keys, so it creates no encrypted one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    encodings: BTreeMap<String, (Compression, bool)>,
     filesystems: Vec<String>,
     release: String,
     tables: BTreeMap<String, String>,
@@ -44,7 +47,11 @@ pub(super) async fn create(config: &Config, daemon: &Daemon) -> Result<Backup, C
         tables.insert(name.to_owned(), table.text()?);
     }
     let (configuration, release) = (config::describe(config), env!("CARGO_PKG_VERSION").to_owned());
-    let content = Content { configuration, created: admin::unix_now(), filesystems, release, tables };
+    let encoding =
+        |it: admin::FilesystemReport| Some((it.name, it.encoding.map(|it| (it.compression, it.encrypted))?));
+    let encodings = daemon.filesystems().await?.filesystems.into_iter().filter_map(encoding).collect();
+    let content =
+        Content { configuration, created: admin::unix_now(), encodings, filesystems, release, tables };
     let content = serde_json::from_value(json!(content)).map_err(failed)?;
     Ok(Backup { format: FORMAT.to_owned(), version: VERSION, content })
 }
@@ -71,13 +78,20 @@ pub(super) async fn restore(
     daemon: &Daemon,
     backup: Backup,
 ) -> Result<Restored, ControlError> {
-    let Content { filesystems: mut missing, tables, .. } = content(backup)?;
+    let Content { filesystems: mut missing, encodings, tables, .. } = content(backup)?;
     let present = filesystems(daemon).await?;
     missing.retain(|name| !present.contains(name));
     missing.sort();
     missing.dedup();
     if !missing.iter().all(|name| config::is_filesystem_name(name)) {
         return Err(refused("the backup has an invalid filesystem name"));
+    }
+    if let Some(name) =
+        missing.iter().find(|name| encodings.get(*name).is_some_and(|(_, encrypted)| *encrypted))
+    {
+        return Err(refused(format!(
+            "{name} was encrypted: create it first, with `plexus filesystem create --encrypted`"
+        )));
     }
     let mut checked = Vec::new();
     for (name, text) in tables {
@@ -101,7 +115,11 @@ pub(super) async fn restore(
     let partly =
         |error: ControlError| conflict(format!("the restore is incomplete and can be repeated: {error}"));
     for name in &missing {
-        daemon.filesystem_create(CreateFilesystem { name: name.clone() }).await.map_err(partly)?;
+        let compression = encodings.get(name).map(|(compression, _)| *compression);
+        daemon
+            .filesystem_create(CreateFilesystem { name: name.clone(), compression, ..Default::default() })
+            .await
+            .map_err(partly)?;
     }
     let mut restored = Vec::new();
     for (name, table, text) in checked {

@@ -71,6 +71,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         }
         for filesystem in &filesystems.filesystems {
             let labels = [("filesystem", filesystem.name.as_str())];
+            filesystem.encoding.iter().for_each(|encoding| of_encoding(scrape, &labels, encoding));
             for (name, help, value) in [
                 ("plexus_filesystem_used_bytes", "File data, before protection.", filesystem.used),
                 ("plexus_filesystem_inodes", "Files and directories.", filesystem.inodes),
@@ -85,6 +86,22 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
             }
         }
     })
+}
+
+fn of_encoding(scrape: &Scrape, labels: &[(&'static str, &str)], it: &admin::EncodingReport) {
+    for (name, help, value) in [
+        ("plexus_filesystem_plain_bytes", "Data in stripes, before compression.", it.plain_bytes),
+        ("plexus_filesystem_compressed_bytes", "Data in stripes, after compression.", it.stored_bytes),
+        ("plexus_filesystem_encrypted", "Whether it is encrypted.", it.encrypted.into()),
+        ("plexus_filesystem_locked", "Whether it waits for its key.", it.locked.is_some().into()),
+        (
+            "plexus_filesystem_unencrypted_bytes",
+            "Older data still to encrypt.",
+            it.unencrypted_bytes.unwrap_or(0),
+        ),
+    ] {
+        scrape.add(name, help, labels, value as f64);
+    }
 }
 
 fn of_status(scrape: &Scrape, status: &Status) {

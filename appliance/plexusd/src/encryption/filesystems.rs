@@ -1,0 +1,321 @@
+//! The administration of compression and encryption, on a single node or on a cluster's owner.
+
+use super::unlock::{self, Problems};
+use super::{conflict, failed, invalid, node_keys};
+use crate::core::Files;
+use crate::core_admin::failed as failed_on;
+use admin::{
+    Compression, Control, ControlError, CreateFilesystem, ENCRYPTION_IS_OFF, EncodingReport,
+    EncryptionStatus, ErrorKind, FinishRotation, KEY_FILE, KeyServerReport, Password, RecoveryKey,
+    SetEncoding, SetKeyServer,
+};
+use crypto::Key;
+use env::Random;
+use keys::Envelope;
+use namespace::encoding::{Codec, Settings, WrappedKey};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tokio::task::JoinHandle;
+use types::{Cred, FsError, FsId};
+
+/// What the administration shares with the task that unlocks filesystems.
+pub(super) struct Encodings {
+    pub(super) files: Arc<Files>,
+    /// Held through each change of keys, their wrapping or the key servers.
+    pub(super) changing: AsyncMutex<()>,
+    pub(super) problems: Mutex<Problems>,
+    /// Has the task look at once.
+    pub(super) changed: Notify,
+}
+
+/// Answers the operations on keys, and unlocks filesystems until it is dropped.
+pub(crate) struct EncodingAdmin {
+    state: Arc<Encodings>,
+    unlocking: JoinHandle<()>,
+}
+
+impl Drop for EncodingAdmin {
+    fn drop(&mut self) {
+        self.unlocking.abort();
+    }
+}
+
+fn codec(compression: Compression) -> Codec {
+    match compression {
+        Compression::None => Codec::None,
+        Compression::Lz4 => Codec::Lz4,
+        Compression::Zstd => Codec::Zstd,
+    }
+}
+
+fn key_id(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+/// The master key with this id.
+fn recovery_key(id: Option<&u64>) -> Result<RecoveryKey, ControlError> {
+    let id = *id.ok_or_else(|| conflict(ENCRYPTION_IS_OFF))?;
+    let key = node_keys()?.ring.masters(&[id]).pop();
+    let key =
+        key.ok_or_else(|| conflict(format!("the key file lacks the key with the id {}", key_id(id))))?;
+    Ok(RecoveryKey { id: key_id(id), secret: Password(key.to_text()) })
+}
+
+/// The ids of the master keys: the current one, then that of an unfinished rotation.
+fn masters(envelope: Option<&Envelope>) -> Vec<u64> {
+    envelope.map(Envelope::masters).unwrap_or_default()
+}
+
+impl Encodings {
+    pub(super) fn require_format(&self) -> Result<(), ControlError> {
+        match self.files.cluster_version() >= namespace::VERSION_3 {
+            true => Ok(()),
+            false => {
+                Err(conflict("compression and encryption need format 4: run `plexus upgrade finish` first"))
+            }
+        }
+    }
+
+    /// The id of the current master key.
+    pub(super) async fn require_enabled(&self) -> Result<u64, ControlError> {
+        self.require_format()?;
+        let (envelope, _) = node_keys()?.current().await?;
+        masters(envelope.as_ref()).first().copied().ok_or_else(|| conflict(ENCRYPTION_IS_OFF))
+    }
+
+    /// The filesystems that have a key, including deleted ones whose clones need it.
+    pub(super) async fn wrapped_keys(&self) -> Result<Vec<(FsId, WrappedKey)>, ControlError> {
+        let all = self.files.all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
+        Ok(all.into_iter().filter_map(|(fs, settings)| Some((fs, settings.key?))).collect())
+    }
+
+    /// Wraps `key` for the filesystem `name` by the key server that is `asked` for, or by its tenant's default.
+    async fn wrap(&self, key: &Key, name: &str, asked: Option<&str>) -> Result<WrappedKey, ControlError> {
+        let (master, servers) = (self.require_enabled().await?, self.key_servers().await?);
+        let tenant = name.split_once(':').map_or("default", |(tenant, _)| tenant);
+        let mut allowed =
+            servers.iter().filter(|it| it.default_for.as_deref().is_none_or(|only| only == tenant));
+        let server = match asked {
+            None => allowed.find(|server| server.default_for.is_some()),
+            Some(KEY_FILE) => None,
+            Some(asked) => Some(allowed.find(|server| server.name == asked).ok_or_else(|| {
+                ControlError::new(
+                    ErrorKind::NotFound,
+                    format!("there is no key server {asked:?} for this filesystem"),
+                )
+            })?),
+        };
+        let wrapped = match server {
+            Some(server) => server.wrap(key).await,
+            None => node_keys()?.ring.wrap(master, key),
+        };
+        let server = server.map(|server| server.name.clone()).unwrap_or_default();
+        Ok(WrappedKey { id: key.id(), server, wrapped: wrapped.map_err(failed)?.into() })
+    }
+
+    /// Replaces the wrapping of a filesystem's key, unless the filesystem is gone.
+    pub(super) async fn rewrap(&self, fs: FsId, key: WrappedKey) -> Result<(), ControlError> {
+        match self.files.change_encoding(fs, |settings| settings.key = Some(key)).await {
+            Ok(()) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
+            Err(error) => Err(failed_on("filesystems", error)),
+        }
+    }
+}
+
+impl EncodingAdmin {
+    pub(crate) fn start(files: Arc<Files>) -> EncodingAdmin {
+        let (changing, problems, changed) = Default::default();
+        let state = Arc::new(Encodings { files, changing, problems, changed });
+        EncodingAdmin { unlocking: tokio::spawn(unlock::run(state.clone())), state }
+    }
+
+    /// Creates the filesystem of a request whose name has been checked.
+    pub(crate) async fn create(
+        &self,
+        owner: Cred,
+        request: &CreateFilesystem,
+        random: &dyn Random,
+    ) -> Result<FsId, ControlError> {
+        let (Encodings { files, changing, .. }, name) = (&*self.state, &request.name);
+        let is_encrypted = request.encrypted || request.key_server.is_some();
+        let mut settings =
+            Settings { compression: codec(request.compression.unwrap_or_default()), ..Settings::default() };
+        if !is_encrypted && settings == Settings::default() {
+            return files.make_filesystem_for(owner, name, random).await.map_err(|e| failed_on(name, e));
+        }
+        self.state.require_format()?;
+        let _one = changing.lock().await;
+        if is_encrypted {
+            let key = Key::generate();
+            settings.key = Some(self.state.wrap(&key, name, request.key_server.as_deref()).await?);
+            files.unlock(key);
+        }
+        files.make_encoded_filesystem(owner, name, settings, random).await.map_err(|error| match error {
+            FsError::Exists => conflict(format!("filesystem {name} already exists")),
+            error => failed_on(name, error),
+        })
+    }
+
+    /// The report on each filesystem that has settings.
+    pub(crate) async fn reports(&self) -> Result<BTreeMap<FsId, EncodingReport>, ControlError> {
+        let files = &self.state.files;
+        let all = files.all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
+        if all.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let sizes = files.compressed_by_filesystem().await.map_err(|e| failed_on("filesystems", e))?;
+        let report = |(fs, settings): (FsId, Settings)| {
+            let (size, key) = (sizes.get(&fs).copied().unwrap_or_default(), settings.key.as_ref());
+            let locked = key.filter(|key| files.unlocked_key(key.id).is_none());
+            let report = EncodingReport {
+                compression: match settings.compression {
+                    Codec::None => Compression::None,
+                    Codec::Lz4 => Compression::Lz4,
+                    Codec::Zstd => Compression::Zstd,
+                },
+                plain_bytes: size.plain,
+                stored_bytes: size.stored,
+                encrypted: key.is_some(),
+                key_server: key
+                    .map(|key| if key.server.is_empty() { KEY_FILE } else { &key.server }.to_owned()),
+                locked: locked.map(|key| self.state.problems.lock().of_key(key.id)),
+                converting: settings.is_converting,
+                unencrypted_bytes: files.unconverted(fs).filter(|_| settings.is_converting),
+            };
+            (fs, report)
+        };
+        Ok(all.into_iter().map(report).collect())
+    }
+
+    /// Call after a filesystem has been deleted, so that its key leaves the memory too.
+    pub(crate) fn forget_deleted(&self) {
+        self.state.changed.notify_one();
+    }
+}
+
+impl Control for EncodingAdmin {
+    async fn filesystem_set_encoding(
+        &self,
+        name: String,
+        request: SetEncoding,
+    ) -> Result<EncodingReport, ControlError> {
+        let Encodings { files, changing, .. } = &*self.state;
+        let SetEncoding { compression, encrypted, key_server } = request;
+        self.state.require_format()?;
+        let _one = changing.lock().await;
+        let known = files.filesystems().await.map_err(|e| failed_on("filesystems", e))?;
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}"));
+        let (_, fs) = known.into_iter().find(|(other, _)| *other == name).ok_or_else(missing)?;
+        let old = self.state.wrapped_keys().await?.into_iter().find(|(other, _)| *other == fs);
+        let key = match (old, encrypted) {
+            (Some(_), Some(false)) => {
+                return Err(invalid(format!("{name} is encrypted, and that cannot be undone")));
+            }
+            (Some(_), _) if key_server.is_none() => None,
+            (Some((_, old)), _) => {
+                let locked =
+                    || conflict(format!("{name} is locked: {}", self.state.problems.lock().of_key(old.id)));
+                Some(files.unlocked_key(old.id).ok_or_else(locked)?)
+            }
+            (None, Some(true)) if fs.is_clone() => {
+                return Err(conflict(format!(
+                    "{name} is a clone, and the data that it shares would stay unencrypted"
+                )));
+            }
+            (None, Some(true)) => Some(Key::generate()),
+            (None, _) if key_server.is_some() => return Err(invalid(format!("{name} is not encrypted"))),
+            (None, _) => None,
+        };
+        let mut wrapped = None;
+        if let Some(key) = key {
+            wrapped = Some(self.state.wrap(&key, &name, key_server.as_deref()).await?);
+            files.unlock(key);
+        }
+        let change = move |settings: &mut Settings| {
+            settings.compression = compression.map_or(settings.compression, codec);
+            if let Some(wrapped) = wrapped {
+                settings.is_converting |= settings.key.replace(wrapped).is_none();
+            }
+        };
+        files.change_encoding(fs, change).await.map_err(|e| failed_on(&name, e))?;
+        self.reports().await?.remove(&fs).ok_or_else(missing)
+    }
+
+    async fn encryption(&self) -> Result<EncryptionStatus, ControlError> {
+        let keys = node_keys()?;
+        let ids = masters(keys.ring.envelope().as_ref());
+        Ok(EncryptionStatus {
+            enabled: !ids.is_empty(),
+            key_file: keys.ring.key_file().display().to_string(),
+            key_file_shares_disk: keys
+                .blocking(|ring| Ok(ring.shares_disk_with_drive()))
+                .await
+                .map_err(failed)?,
+            recovery_key_ids: ids.into_iter().map(key_id).collect(),
+            unencrypted_stores: drive::map::unencrypted_stores() as u64,
+            key_servers: self.state.key_server_reports().await?,
+        })
+    }
+
+    async fn encryption_enable(&self) -> Result<RecoveryKey, ControlError> {
+        self.state.require_format()?;
+        let (keys, _one) = (node_keys()?, self.state.changing.lock().await);
+        let current = keys.current().await?;
+        if current.0.is_none() {
+            keys.replace(current, vec![Key::generate()]).await?;
+        }
+        recovery_key(masters(keys.ring.envelope().as_ref()).first())
+    }
+
+    async fn recovery_key(&self) -> Result<RecoveryKey, ControlError> {
+        recovery_key(Some(&self.state.require_enabled().await?))
+    }
+
+    async fn key_rotation_begin(&self) -> Result<RecoveryKey, ControlError> {
+        let (keys, _one) = (node_keys()?, self.state.changing.lock().await);
+        self.state.require_enabled().await?;
+        let current = keys.current().await?;
+        if let [only] = masters(current.0.as_ref())[..] {
+            keys.replace(current, [keys.ring.masters(&[only]), vec![Key::generate()]].concat()).await?;
+        }
+        recovery_key(masters(keys.ring.envelope().as_ref()).last())
+    }
+
+    async fn key_rotation_finish(&self, request: FinishRotation) -> Result<(), ControlError> {
+        let (keys, _one) = (node_keys()?, self.state.changing.lock().await);
+        let current = keys.current().await?;
+        let ids = masters(current.0.as_ref());
+        let new = ids.last().copied().filter(|id| key_id(*id) == request.id);
+        let new = new.ok_or_else(|| conflict("that is not the id of the newest recovery key"))?;
+        recovery_key(Some(&new))?;
+        // Until a listing finds none: a clone made meanwhile may have copied the old wrapping.
+        loop {
+            let mut old = self.state.wrapped_keys().await?;
+            old.retain(|(_, key)| key.server.is_empty() && keys::master_of(&key.wrapped) != Some(new));
+            if old.is_empty() {
+                break;
+            }
+            for (fs, key) in old {
+                let wrapped = keys.ring.unwrap(&key.wrapped).and_then(|key| keys.ring.wrap(new, &key));
+                self.state
+                    .rewrap(fs, WrappedKey { wrapped: wrapped.map_err(conflict)?.into(), ..key })
+                    .await?;
+            }
+        }
+        if ids.len() > 1 { keys.replace(current, keys.ring.masters(&[new])).await } else { Ok(()) }
+    }
+
+    async fn key_server_set(&self, request: SetKeyServer) -> Result<KeyServerReport, ControlError> {
+        self.state.set_key_server(request).await
+    }
+
+    async fn key_server_rotate(&self, name: String) -> Result<KeyServerReport, ControlError> {
+        self.state.rotate_key_server(&name).await
+    }
+
+    async fn key_server_remove(&self, name: String) -> Result<(), ControlError> {
+        self.state.remove_key_server(&name).await
+    }
+}

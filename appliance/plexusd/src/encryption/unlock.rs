@@ -1,0 +1,155 @@
+//! Unwraps the keys of filesystems for the frontend, and watches the key servers that a restart would need.
+
+use super::filesystems::Encodings;
+use super::node_keys;
+use admin::ControlError;
+use keys::KeyServer;
+use namespace::encoding::WrappedKey;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use telemetry::alerts::{self, Severity};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// The pause while a filesystem is locked or a server fails, and otherwise.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const CHECK_PERIOD: Duration = Duration::from_secs(60);
+const RENEWAL_PERIOD: Duration = Duration::from_secs(600);
+
+/// What failed in the last round.
+#[derive(Default)]
+pub(super) struct Problems {
+    /// By the id of a key that could not be unwrapped.
+    keys: BTreeMap<u64, String>,
+    /// By the name of a key server.
+    pub(super) servers: BTreeMap<String, String>,
+}
+
+impl Problems {
+    /// Why a key is not unlocked.
+    pub(super) fn of_key(&self, id: u64) -> String {
+        self.keys.get(&id).cloned().unwrap_or_else(|| "its key is being fetched".to_owned())
+    }
+}
+
+/// The alerts that the task has raised, by kind and subject. They end with it, since the next owner raises its own.
+#[derive(Default)]
+struct Raised(BTreeSet<(&'static str, String)>);
+
+impl Raised {
+    fn replace(&mut self, now: Vec<(&'static str, String, Severity, String)>) {
+        let mut before = std::mem::take(&mut self.0);
+        for (kind, subject, severity, message) in now {
+            if !before.remove(&(kind, subject.clone())) {
+                tracing::warn!("{message}");
+            }
+            alerts::raise(kind, &subject, severity, message);
+            self.0.insert((kind, subject));
+        }
+        before.iter().for_each(|(kind, subject)| alerts::clear(kind, subject));
+    }
+}
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        self.replace(Vec::new());
+    }
+}
+
+pub(super) async fn run(state: Arc<Encodings>) {
+    let (mut raised, mut renewed) = (Raised::default(), None::<Instant>);
+    loop {
+        let renews = renewed.is_none_or(|at| at.elapsed() >= RENEWAL_PERIOD);
+        if renews {
+            renewed = Some(Instant::now());
+        }
+        let result = round(&state, &mut raised, renews).await;
+        let result =
+            result.inspect_err(|error| tracing::warn!(%error, "cannot read the keys of filesystems"));
+        let pause = if result.is_ok() && raised.0.is_empty() { CHECK_PERIOD } else { RETRY_PAUSE };
+        drop(tokio::time::timeout(pause, state.changed.notified()).await);
+    }
+}
+
+async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Result<(), ControlError> {
+    let files = &state.files;
+    let (wrapped, servers) = {
+        // A new key is unlocked before its filesystem is recorded.
+        let _one = state.changing.lock().await;
+        let wrapped = state.wrapped_keys().await?;
+        let ids: BTreeSet<u64> = wrapped.iter().map(|(_, key)| key.id).collect();
+        files.retain_keys(|id| ids.contains(&id));
+        (wrapped, state.key_servers().await?)
+    };
+    let of = |server: &str| {
+        wrapped.iter().map(|(_, key)| key.clone()).filter(|key| key.server == server).collect()
+    };
+    let (mut problems, mut asking) = (Problems::default(), JoinSet::new());
+    let local: Vec<WrappedKey> = of("");
+    for key in local.into_iter().filter(|key| files.unlocked_key(key.id).is_none()) {
+        match node_keys()?.ring.unwrap(&key.wrapped) {
+            Ok(key) => files.unlock(key),
+            Err(why) => drop(problems.keys.insert(key.id, why)),
+        }
+    }
+    for server in servers {
+        asking.spawn(ask(state.clone(), of(&server.name), server, renews));
+    }
+    while let Some(Ok(found)) = asking.join_next().await {
+        problems.keys.extend(found.keys);
+        problems.servers.extend(found.servers);
+    }
+
+    let mut now = Vec::new();
+    for (name, why) in &problems.servers {
+        let message =
+            format!("{why}; filesystems that are unlocked go on until the next restart or fail-over");
+        now.push(("key_server", format!("key server {name}"), Severity::Warning, message));
+    }
+    for (name, fs) in files.filesystems().await.map_err(super::failed)? {
+        let key = wrapped.iter().find(|(other, key)| *other == fs && files.unlocked_key(key.id).is_none());
+        if let Some(why) = key.and_then(|(_, key)| problems.keys.get(&key.id)) {
+            let message = format!("filesystem {name} is locked and waits for its key: {why}");
+            now.push(("filesystem_locked", format!("filesystem {name}"), Severity::Critical, message));
+        }
+    }
+    if files.undecodable_reads() > 0 {
+        let message = "stored data with correct checksums failed authentication or decompression, and were not \
+                       returned; the log names the stripes";
+        now.push(("data_tampered", "stripes".to_owned(), Severity::Critical, message.to_owned()));
+    }
+    *state.problems.lock() = problems;
+    raised.replace(now);
+    Ok(())
+}
+
+/// Unwraps those of a server's `keys` that are locked, or one to see that it still works.
+async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer, renews: bool) -> Problems {
+    let mut problems = Problems::default();
+    let sample = keys.first().cloned();
+    keys.retain(|key| state.files.unlocked_key(key.id).is_none());
+    let locked = keys.len();
+    let mut slow = None;
+    for key in keys.into_iter().chain(sample.filter(|_| locked == 0)) {
+        let begun = Instant::now();
+        let result = match slow.clone() {
+            Some(why) => Err(why),
+            None => server.unwrap(&key.wrapped, key.id).await,
+        };
+        match result {
+            Ok(key) if locked > 0 => state.files.unlock(key),
+            Ok(_) => {}
+            Err(why) => {
+                // A server that hangs is not waited for again with each key.
+                slow = slow.or_else(|| Some(why.clone()).filter(|_| begun.elapsed() > RETRY_PAUSE));
+                problems.keys.insert(key.id, why.clone());
+                problems.servers.insert(server.name.clone(), why);
+            }
+        }
+    }
+    if renews && slow.is_none() {
+        server.renew().await;
+    }
+    problems
+}
