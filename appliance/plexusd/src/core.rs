@@ -70,8 +70,11 @@ impl Core {
                 format!("{text}; keep the damaged replica {}", dir.display())
             })
         })?;
-        if data_dir.is_upgraded() {
+        if config.upgrade_automatic || !data_dir.state.complete {
             shards.raise_to_newest().await?;
+        } else if data_dir.is_upgraded() {
+            // The mark stands for version 2 only. Releases that know it refuse later versions by the shards.
+            shards.raise_cluster_version(namespace::VERSION_2).await?;
         }
         let (map, peers) = (current.layout.map.clone(), current.peers());
         let store = StripeStore::open(StripeStoreConfig { map, peers, writer, random: random.clone() })?;

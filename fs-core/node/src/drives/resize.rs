@@ -27,7 +27,7 @@ impl DriveManager {
         control::data_directory::mark_upgraded(&self.settings.data_dir)?;
         let raised = self.shards.raise_to_newest().await;
         raised
-            .map_err(|error| DriveChangeError::Refused(format!("{error}; a restart finishes the upgrade")))?;
+            .map_err(|error| DriveChangeError::Refused(format!("{error}; run the command again")))?;
         self.changed.notify_one();
         Ok(())
     }
