@@ -43,6 +43,11 @@ pub trait Documents: Send + Sync + 'static {
     /// durable, and this node and all others that can be reached have it.
     fn put<'a>(&'a self, name: &'a str, expected: u64, content: Bytes) -> PutFuture<'a>;
 
+    /// The name under which the cluster stores the document `name`.
+    fn stored_name(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
     /// The revision of this node's copy, which grows with every change of any document.
     fn changes(&self) -> watch::Receiver<u64>;
 }

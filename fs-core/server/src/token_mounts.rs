@@ -25,7 +25,7 @@ use bytes::Bytes;
 use fabric::{Access, Handler, Peer, Port, Registration};
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
-use rpc::wire::{self, Answer, Call};
+use rpc::wire::{self, Answer, Call, RequestNote};
 use sealing::Sealer;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -66,6 +66,11 @@ pub trait MountTokens: Send + Sync + 'static {
 
     /// The cluster ports of all nodes.
     fn nodes(&self) -> Vec<SocketAddr>;
+
+    /// The limits of the tenant that owns a grant's filesystem, if it has any.
+    fn throttle(&self, _grant: &MountGrant) -> Option<Arc<dyn vfs::Throttle>> {
+        None
+    }
 
     /// Changes whenever a token may have been revoked.
     fn changes(&self) -> watch::Receiver<u64>;
@@ -139,6 +144,7 @@ struct Session {
     /// The client ID under which the server knows the mount.
     client: ClientId,
     sealer: Sealer,
+    throttle: Option<Arc<dyn vfs::Throttle>>,
     /// Whether the mount has sent [`Call::Hello`]. Only then is its state released when it disappears.
     greeted: AtomicBool,
 }
@@ -173,7 +179,9 @@ impl<V: Vfs> Gate<V> {
         let client = sealing::client_id(&grant.key, claimed_client);
         let sealer = Sealer::new(&grant, client, self.instance);
         let greeted = AtomicBool::new(false);
-        let session = Session { peer: peer.clone(), token, grant, claimed_client, client, sealer, greeted };
+        let throttle = self.tokens.throttle(&grant);
+        let session =
+            Session { peer: peer.clone(), token, grant, claimed_client, client, sealer, throttle, greeted };
         sessions.insert(peer.connection, Arc::new(session));
         peer.set_authenticated();
         Some(Answer::Authenticated(Some(admission)))
@@ -211,6 +219,17 @@ impl<V: Vfs> Gate<V> {
         if !self.check_token(&session) || !is_in_order || (is_hello && !self.add_mount(&session)) {
             return None;
         }
+        // A buffered write may have been recalled, and would be lost if it came too late.
+        let is_buffered =
+            is_write && matches!(call, Call::Request { remark: Some(RequestNote::Late(..)), .. });
+        let is_charged =
+            matches!(&call, Call::Request { ctx, request, .. } if !requests::is_exempt(ctx, request));
+        let throttle = session.throttle.as_ref().filter(|_| is_charged);
+        let charge = |operations, data: &Bytes| throttle?.charge(operations, data.len() as u64);
+        if let Some(pause) = charge(1, &payload).filter(|_| !is_buffered) {
+            pause.await;
+            self.check_token(&session).then_some(())?;
+        }
         let call = match self.admit_call(&session, call).await {
             Ok(call) => call,
             Err(refusal) => {
@@ -221,6 +240,9 @@ impl<V: Vfs> Gate<V> {
             }
         };
         let (mut answer, payload) = self.inner.handle(peer, call, payload).await;
+        if let Some(pause) = Some(&payload).filter(|read| !read.is_empty()).and_then(|read| charge(0, read)) {
+            pause.await;
+        }
         if let Answer::Done(Ok(Reply::LookupParent(parent)), _) = &answer {
             // The parent of the token's directory is outside it, and so is that of one just moved out.
             if let Err(error) = self.subtrees.check(&*self.vfs, session.grant.root, parent.attr.file).await {

@@ -43,6 +43,11 @@ macro_rules! contract {
             $($(#[$doc])* fn $method(&self, ctx: &Ctx, request: $request)
                 -> impl Future<Output = FsResult<$reply>> + Send;)*
 
+            /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
+            fn tenant(&self) -> &'static str {
+                tenant::DEFAULT
+            }
+
             /// Returns when all that was written through an open has come to where everybody sees it, or will by itself, and tells why some
             /// of it never will: for heads whose clients can be told so when they close a file. Nobody may be listening then, so it is told again.
             fn settle(&self, file: FileId, open: OpenId) -> impl Future<Output = FsResult<()>> + Send {
@@ -148,6 +153,21 @@ macro_rules! contract {
             fn all_claimed(&self) -> impl Future<Output = ()> + Send {
                 async {}
             }
+        }
+
+        /// The operations of [`Confined`], so that none can be left out.
+        macro_rules! confined_operations {
+            () => {$(
+                async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
+                    self.admit(ctx, &mut request).await?;
+                    let reply = self.inner.$method(ctx, request).await?;
+                    let pause = self.observe(ctx, &reply)?;
+                    if let Some(pause) = pause {
+                        pause.await;
+                    }
+                    Ok(reply)
+                }
+            )*};
         }
 
         /// Any request, for what carries the contract elsewhere or records it.
@@ -330,3 +350,7 @@ contract! {
     /// Watches directories for changes.
     use_watcher(UseWatcher) -> Vec<WatchEvent>;
 }
+
+// Declared last, because it uses a macro that `contract!` defines.
+mod confined;
+pub use confined::{Confined, Pause, Tenancy, Throttle};

@@ -102,7 +102,7 @@ impl Caller {
     }
 
     /// Audits that `export` does not admit this caller.
-    pub(crate) fn audit_refusal(&self, export: &Exported, refusal: Refusal) {
+    pub(crate) fn audit_refusal(&self, tenant: &str, export: &Exported, refusal: Refusal) {
         let Some(log) = vfs::audit::log() else { return };
         let reason = match refusal {
             Refusal::Address => "address not admitted",
@@ -111,7 +111,7 @@ impl Caller {
         };
         let record = Record::refusal(self.origin(), "mount", reason.to_owned());
         log.record(
-            export.rules.filesystem_name(),
+            &vfs::tenant::qualified(tenant, export.rules.filesystem_name()),
             &Record { details: Some(export.rules.path.clone()), ..record },
         );
     }
@@ -195,7 +195,14 @@ impl<V: Vfs> Shared<V> {
     ) -> Result<FileRef, Status> {
         self.check_peer(caller, export)?;
         let (root, cred) = (self.export_root(export).await?, export.anonymous());
-        Ok(FileRef { export: Arc::clone(export), root, file: root.dir, cred, origin: caller.origin() })
+        Ok(FileRef {
+            export: Arc::clone(export),
+            root,
+            file: root.dir,
+            cred,
+            origin: caller.origin(),
+            tenant: self.vfs.tenant(),
+        })
     }
 
     fn check_peer(&self, caller: &Caller, export: &Exported) -> Result<(), Status> {
@@ -207,7 +214,7 @@ impl<V: Vfs> Shared<V> {
 
     fn refuse(&self, caller: &Caller, export: &Exported, refusal: Refusal) {
         self.refusals.record(&caller.peer, export.id, &export.rules, refusal);
-        caller.audit_refusal(export, refusal);
+        caller.audit_refusal(self.vfs.tenant(), export, refusal);
     }
 
     async fn admit(
@@ -231,6 +238,6 @@ impl<V: Vfs> Shared<V> {
             Sender::Kerberos(Authenticated { user: Err(_), .. }) => return Err(Status::Delay),
             Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
         };
-        Ok(FileRef { export, root, file, cred, origin: caller.origin() })
+        Ok(FileRef { export, root, file, cred, origin: caller.origin(), tenant: self.vfs.tenant() })
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Asked {
 
 impl Asked {
     /// `None` while nothing is audited.
-    pub(crate) fn of<B>(request: &Request<B>, config: &S3Config) -> Option<Asked> {
+    pub(crate) fn of<B>(request: &Request<B>, config: &S3Config, tenant: &str) -> Option<Asked> {
         vfs::audit::log()?;
         let operation = match *request.method() {
             Method::GET | Method::HEAD => "read",
@@ -56,6 +56,7 @@ impl Asked {
             snapshot: None,
         };
         let Location { filesystem, path, .. } = config.published.get(bucket).unwrap_or_else(below_root);
+        let filesystem = vfs::tenant::qualified(tenant, &filesystem);
         Some(Asked { operation, filesystem, path: format!("{}/{key}", path.trim_end_matches('/')) })
     }
 

@@ -51,6 +51,7 @@ mod sharing;
 mod snapshot_bucket;
 mod sums;
 mod tags;
+mod tenants;
 mod text;
 mod tls;
 mod uploads;

@@ -106,7 +106,7 @@ impl Target {
 
 /// Authenticates requests and runs them.
 pub(crate) struct Pipeline<V: Vfs> {
-    head: Head<V>,
+    pub(crate) head: Head<V>,
     authenticator: Authenticator,
     operations: S3Service,
     documents: document::Memory,
@@ -124,7 +124,7 @@ impl<V: Vfs> Pipeline<V> {
     }
 
     pub(crate) async fn serve(&self, request: Request<Body>, peer: Peer, id: &str) -> Response<Body> {
-        let asked = audit::Asked::of(&request, &self.head.0.config);
+        let asked = audit::Asked::of(&request, &self.head.0.config, self.head.0.vfs.tenant());
         self.try_serve(request, peer, id).await.unwrap_or_else(|refusal| {
             asked
                 .into_iter()
@@ -199,7 +199,7 @@ impl<V: Vfs> Pipeline<V> {
         *request.uri_mut() = query.with_path(request.uri().path())?;
         let may_last = lasting::may_last(&method, request.uri().query(), request.headers());
         let wants_attributes = method == Method::GET && query.has("attributes");
-        let asked = audit::Asked::of(&request, &self.head.0.config);
+        let asked = audit::Asked::of(&request, &self.head.0.config, self.head.0.vfs.tenant());
         let account = self.head.caller(credentials.as_ref()).ok().flatten();
         let origin = audit::origin(peer.address, account.as_ref().map(|account| account.name.as_str()));
         let context = Context {

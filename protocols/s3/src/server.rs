@@ -11,6 +11,7 @@ use crate::head::{Head, Inner, S3Config};
 use crate::joining::Joining;
 use crate::key_locks::KeyLocks;
 use crate::request::{Peer, Pipeline};
+use crate::tenants::Tenants;
 
 use crate::tls::Certificates;
 use env::{Clock, Random};
@@ -40,11 +41,12 @@ const WAIT: Duration = Duration::from_secs(1);
 pub struct Server<V: Vfs> {
     head: Head<V>,
     pipeline: Arc<Pipeline<V>>,
+    tenants: Arc<Tenants<V>>,
 }
 
 impl<V: Vfs> Clone for Server<V> {
     fn clone(&self) -> Server<V> {
-        Server { head: self.head.clone(), pipeline: self.pipeline.clone() }
+        Server { head: self.head.clone(), pipeline: self.pipeline.clone(), tenants: self.tenants.clone() }
     }
 }
 
@@ -74,7 +76,22 @@ impl<V: Vfs> Server<V> {
             locks: KeyLocks::default(),
         };
         let head = Head(Arc::new(inner));
-        Server { pipeline: Arc::new(Pipeline::new(head.clone())), head }
+        let (pipeline, tenants) = (Arc::new(Pipeline::new(head.clone())), Arc::new(Tenants::default()));
+        tenants.add(&pipeline);
+        Server { pipeline, head, tenants }
+    }
+
+    /// Joins the servers of the other tenants, of which `other` is one. From then on each of them passes a request to
+    /// the server that has its access key.
+    #[must_use]
+    pub fn joined_with(self, other: &Server<V>) -> Server<V> {
+        other.tenants.add(&self.pipeline);
+        Server { tenants: other.tenants.clone(), ..self }
+    }
+
+    /// Takes no more requests from the servers of the other tenants.
+    pub fn leave(&self) {
+        self.tenants.remove(&self.pipeline);
     }
 
     /// Applies lifecycle rules and cleans up after removed buckets, until `shutdown`. One head of a cluster runs this;
@@ -190,7 +207,7 @@ impl<V: Vfs> Server<V> {
         let patience = self.head.0.config.patience;
         let service = hyper::service::service_fn(move |request| {
             of.asked();
-            self.clone().answer(request, peer)
+            self.for_request(&request).answer(request, peer)
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
@@ -208,6 +225,14 @@ impl<V: Vfs> Server<V> {
         };
         if let Err(error) = ended {
             tracing::debug!(peer = %peer.address, %error, "a connection ended early");
+        }
+    }
+
+    /// The server of the tenant that has the request's access key; this one for any other request.
+    fn for_request(&self, request: &Request<Incoming>) -> Server<V> {
+        match self.tenants.of(request) {
+            Some(pipeline) => Server { head: pipeline.head.clone(), pipeline, tenants: self.tenants.clone() },
+            None => self.clone(),
         }
     }
 

@@ -11,7 +11,7 @@ pub(crate) fn origin(peer: SocketAddr, user: &str) -> Origin {
 }
 
 /// Records a CREATE of `path` in `tree` that has failed with `status`, if that is a refusal.
-pub(crate) fn open_failed(ctx: &Ctx, tree: &Tree, path: &str, status: Status) {
+pub(crate) fn open_failed(tenant: &str, ctx: &Ctx, tree: &Tree, path: &str, status: Status) {
     let (Some(log), Some(origin), Some(Disk { share, .. })) = (vfs::audit::log(), &ctx.origin, &tree.disk)
     else {
         return;
@@ -24,15 +24,24 @@ pub(crate) fn open_failed(ctx: &Ctx, tree: &Tree, path: &str, status: Status) {
     let path = format!("{}/{}", share.path.trim_end_matches('/'), path.replace('\\', "/"));
     let record = Record::refusal(origin.clone(), "open", reason.to_owned());
     log.record(
-        &share.filesystem,
+        &vfs::tenant::qualified(tenant, &share.filesystem),
         &Record { cred: Some(ctx.cred.clone()), path: Some(path.into_bytes()), ..record },
     );
 }
 
 /// Records that `share` has refused a connection.
-pub(crate) fn connect_refused(peer: SocketAddr, user: &str, share: &serve::Share, reason: &str) {
+pub(crate) fn connect_refused(
+    tenant: &str,
+    peer: SocketAddr,
+    user: &str,
+    share: &serve::Share,
+    reason: &str,
+) {
     if let Some(log) = vfs::audit::log() {
         let record = Record::refusal(origin(peer, user), "mount", reason.to_owned());
-        log.record(&share.filesystem, &Record { details: Some(share.name.clone()), ..record });
+        log.record(
+            &vfs::tenant::qualified(tenant, &share.filesystem),
+            &Record { details: Some(share.name.clone()), ..record },
+        );
     }
 }

@@ -141,9 +141,9 @@ async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Re
         Request::Create(request) if tree.disk.is_none() => pipe::create(call, request),
         Request::Create(request) => match Box::pin(opening::create(call, request)).await {
             Err(Status::STOPPED_ON_SYMLINK) => Box::pin(symlink::stopped(call, &request.path)).await,
-            result => {
-                result.inspect_err(|status| crate::audit::open_failed(ctx, &tree, &request.path, *status))
-            }
+            result => result.inspect_err(|status| {
+                crate::audit::open_failed(server.vfs.tenant(), ctx, &tree, &request.path, *status)
+            }),
         },
         Request::Ioctl(id, request) => Box::pin(ioctl::ioctl(call, *id, request)).await,
         Request::OnHandle(id, request) => on_handle(call, *id, request).await,

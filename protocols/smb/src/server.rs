@@ -75,6 +75,17 @@ impl<V: Vfs> Server<V> {
 
     /// As [`Server::serve`], for a server whose clients the caller wants to list.
     pub async fn serve_shared(self: Arc<Self>, listener: TcpListener, shutdown: Shutdown) {
+        self.serve_except(listener, shutdown, |_| false).await;
+    }
+
+    /// As [`Server::serve_shared`], but closes connections to the local addresses that `is_foreign` names. A listener
+    /// on the wildcard address gets those of another server while that one is not listening.
+    pub async fn serve_except(
+        self: Arc<Self>,
+        listener: TcpListener,
+        shutdown: Shutdown,
+        is_foreign: impl Fn(std::net::IpAddr) -> bool,
+    ) {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
         let server = self;
         let mut background = tokio::task::JoinSet::new();
@@ -85,7 +96,13 @@ impl<V: Vfs> Server<V> {
         let watching = server.clone();
         let watches = tokio::spawn(async move { watching.serve_watches().await });
         serve::run(listener, limits, shutdown.clone(), move |stream, peer| {
-            connection::serve(serving.clone(), stream, peer, shutdown.clone())
+            let is_own = stream.local_addr().is_ok_and(|local| !is_foreign(local.ip().to_canonical()));
+            let (server, shutdown) = (serving.clone(), shutdown.clone());
+            async move {
+                if is_own {
+                    connection::serve(server, stream, peer, shutdown).await;
+                }
+            }
         })
         .await;
         watches.abort();

@@ -73,7 +73,7 @@ impl Breaks {
 
     /// Whether `client` is an SMB head.
     pub(crate) fn is_head(&self, client: ClientId) -> bool {
-        client == ClientId::LOCAL_SMB || self.queues.contains_key(&client)
+        client.is_local_smb() || self.queues.contains_key(&client)
     }
 
     /// Makes the queue of a head, unless it has one, and returns its signal. `run` differs between owners.

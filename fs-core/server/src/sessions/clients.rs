@@ -186,8 +186,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// Records that a client is about to acquire `gets`. Durable on return.
     pub(crate) async fn note_holds(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         let clients = &self.0.clients;
-        if [ClientId(0), ClientId::LOCAL_SMB].contains(&client) || clients.new_holds(client, gets)?.is_none()
-        {
+        if client == ClientId(0) || client.is_local_smb() || clients.new_holds(client, gets)?.is_none() {
             return Ok(());
         }
         self.0.forgetting.settled(client.0, u32::MAX).await?;

@@ -134,6 +134,16 @@ fn is_of_recovery(ctx: &Ctx, request: &Request) -> bool {
     }
 }
 
+/// Whether a tenant's limits do not apply, because other clients may be waiting for the request.
+pub(super) fn is_exempt(ctx: &Ctx, request: &Request) -> bool {
+    let reclaims = ctx.restores
+        && matches!(
+            request,
+            Request::Open(Open { reclaim: true, .. }) | Request::Lock(Lock { reclaim: true, .. })
+        );
+    reclaims || matches!(request, Request::Close(_) | Request::EndClient(_) | Request::Reclaimed(_))
+}
+
 impl<V: Vfs> Gate<V> {
     /// Rewrites a request and its context into what the token allows, or refuses it.
     pub(super) async fn admit_request(

@@ -30,6 +30,7 @@ pub(crate) struct FileRef {
     pub(crate) file: FileId,
     pub(crate) cred: Cred,
     pub(crate) origin: Origin,
+    pub(crate) tenant: &'static str,
 }
 
 impl<V: Vfs> Compound<'_, V> {
@@ -155,11 +156,11 @@ impl FileRef {
             return Ok(self);
         }
         if let Some(log) = vfs::audit::log() {
-            let FileRef { export, file, cred, origin, .. } = self;
+            let FileRef { export, file, cred, origin, tenant, .. } = self;
             let record = Record::refusal(origin, "change", "read-only export".to_owned());
             let details = Some(export.rules.path.clone());
             log.record(
-                export.rules.filesystem_name(),
+                &vfs::tenant::qualified(tenant, export.rules.filesystem_name()),
                 &Record { cred: Some(cred), file: Some(file), details, ..record },
             );
         }

@@ -26,7 +26,7 @@ pub(super) async fn find<V: Vfs>(
             let Some((_, entry)) = entries.into_iter().find(|(other, _)| *other == name) else {
                 if let Some(hidden) = c.shared.exports().behind(*id, &name) {
                     c.shared.refusals.record(&c.caller.peer, hidden.id, &hidden.rules, Refusal::Address);
-                    c.caller.audit_refusal(hidden, Refusal::Address);
+                    c.caller.audit_refusal(c.vfs().tenant(), hidden, Refusal::Address);
                 }
                 return Err(Status::NoEnt);
             };

@@ -33,7 +33,7 @@ pub(super) async fn tree_connect<V: Vfs>(
         let share = server.config.shares.get(name).ok_or(Status::BAD_NETWORK_NAME)?;
         let refuse = |reason: &str| {
             tracing::warn!(%peer, user = session.user, share = share.name, "SMB share refused: {reason}");
-            crate::audit::connect_refused(peer, &session.user, &share, reason);
+            crate::audit::connect_refused(server.vfs.tenant(), peer, &session.user, &share, reason);
             Err(Status::ACCESS_DENIED)
         };
         if !server.config.admits(&share, &session.user, cred, peer.ip()).await {
