@@ -20,6 +20,9 @@ pub struct AddressReport {
     pub address: String,
     /// The interface, if one was named.
     pub interface: Option<String>,
+    /// The tenant that it serves, unless that is `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// The id of its NFS server.
     pub server_id: u32,
     /// The node that it is assigned to; `None` if no node that is up can hold it.

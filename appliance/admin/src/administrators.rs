@@ -37,7 +37,7 @@ pub struct LoginState {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Login {
-    /// The administrator's name.
+    /// The administrator's name; `TENANT:NAME` for a tenant's.
     pub name: String,
     /// The password.
     pub password: Password,
@@ -62,6 +62,9 @@ pub struct Session {
     pub name: String,
     /// The role.
     pub role: Role,
+    /// The tenant that the role applies to; `None` for a cluster administrator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     /// When the session or token expires, in seconds since 1970.
     pub expires: Option<i64>,
     /// The secret of a browser session. The server sends it only as a cookie.

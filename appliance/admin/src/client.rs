@@ -44,7 +44,7 @@ pub enum ClientError {
 
 /// A client of one daemon; each request is a connection.
 #[derive(Clone, Debug)]
-pub struct Client(Daemon);
+pub struct Client(Daemon, Option<String>);
 
 #[derive(Clone, Debug)]
 enum Daemon {
@@ -56,13 +56,19 @@ impl Client {
     /// For the daemon of a data directory.
     #[must_use]
     pub fn new(data: &Path) -> Client {
-        Client(Daemon::Local(data.to_owned()))
+        Client(Daemon::Local(data.to_owned()), None)
     }
 
     /// For the daemon at `server`, with an API token.
     #[must_use]
     pub fn remote(server: Endpoint, token: &str) -> Client {
-        Client(Daemon::Remote(server, Password(token.to_owned())))
+        Client(Daemon::Remote(server, Password(token.to_owned())), None)
+    }
+
+    /// The same, for calls inside `tenant`; `None` is the caller's own. A daemon from before tenants ignores this.
+    #[must_use]
+    pub fn in_tenant(&self, tenant: Option<&str>) -> Client {
+        Client(self.0.clone(), tenant.map(str::to_owned))
     }
 
     /// Whether the daemon is on this machine.
@@ -91,7 +97,7 @@ impl Client {
 
     /// Returns the reply as JSON text.
     async fn send(&self, call: ControlCall) -> Result<Vec<u8>, ClientError> {
-        let (operation, (target, body)) = (call.operation(), call.request());
+        let (operation, (target, body)) = (call.operation(), call.request(self.1.as_deref()));
         let (stream, request): (Box<dyn Stream>, _) = match &self.0 {
             Daemon::Local(data) => {
                 let absent = |source| ClientError::Absent { path: socket_path(data), source };

@@ -8,7 +8,8 @@
 //!
 //! `PLACE` is `path`, `query`, `body` (JSON), or `fields` for a struct whose fields are path and query parameters.
 //! A `query` argument is optional if it is an `Option` or a `bool`. A `GET` must change nothing, and `ReadOnly`
-//! must reveal no secret and no file content. The event log omits fields by name: see `event_details.rs`.
+//! must reveal no secret and no file content. The event log omits fields by name: see `event_details.rs`. An operation
+//! is closed to tenants until `tenancy/rules.rs` lists it.
 
 use crate::*;
 
@@ -250,6 +251,17 @@ crate::declare::operations! {
     mount_token_create(body request: CreateMountToken) -> MountTokenReport, POST "/v1/mount-tokens", Admin;
     /// Revokes a mount token and ends its mounts.
     mount_token_revoke(path name: String) -> (), DELETE "/v1/mount-tokens/{name}", Admin;
+
+    /// All tenants.
+    tenants() -> Tenants, GET "/v1/tenants", ReadOnly;
+    /// Creates a tenant, with an empty filesystem and an SMB share that are both named `default`.
+    tenant_create(body request: CreateTenant) -> TenantReport, POST "/v1/tenants", Admin;
+    /// Changes a tenant's addresses or limits.
+    tenant_set(path name: String, body request: SetTenant) -> TenantReport, PUT "/v1/tenants/{name}", Admin;
+    /// Deletes a tenant with its settings and administrators. With `force` it may still have files.
+    tenant_delete(path name: String, query force: bool) -> (), DELETE "/v1/tenants/{name}", Admin;
+    /// The addresses, usage and limits of the request's tenant.
+    tenant() -> TenantReport, GET "/v1/tenant", ReadOnly;
 
     /// Makes this daemon the first node of a new cluster. It restarts after the reply.
     cluster_create(body request: CreateCluster) -> NodeReport, POST "/v1/cluster", Admin;

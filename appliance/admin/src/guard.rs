@@ -97,13 +97,19 @@ impl IntoResponse for Refusal {
 pub(crate) struct Guard {
     pub(crate) token: Token,
     pub(crate) gate: Option<Arc<dyn Gate>>,
+    pub(crate) tenants: Option<Arc<dyn crate::TenantServers>>,
 }
 
 impl Guard {
     /// The caller of a request that needs `access`; `None` if that is public.
     pub(crate) fn admit(&self, access: Access, request: &Parts) -> Result<Option<Session>, Refusal> {
-        let builtin =
-            |name: &str| Session { name: name.to_owned(), role: Role::Admin, expires: None, cookie: None };
+        let builtin = |name: &str| Session {
+            name: name.to_owned(),
+            role: Role::Admin,
+            tenant: None,
+            expires: None,
+            cookie: None,
+        };
         let Peer::Network { port, .. } = Peer::of(request) else { return Ok(Some(builtin("(socket)"))) };
         let is_read = matches!(request.method, Method::GET | Method::HEAD);
         // A link on another site may lead to the login page.

@@ -1,12 +1,14 @@
 //! The OpenAPI document, made from the table of operations and the schemas that utoipa derives.
 
 use crate::operation::Type;
+use crate::tenancy::{self, Open, Rule};
 use crate::{Access, ControlError, OPERATIONS, Operation};
 use serde_json::{Map, Value, json};
 
 pub(crate) const PATH: &str = "/v1/openapi.json";
 
-/// The OpenAPI 3.1 document of all operations. `x-role` is the least role of each.
+/// The OpenAPI 3.1 document of all operations. `x-role` is the least role of each, and `x-tenant` says who may call it
+/// inside a tenant.
 #[must_use]
 pub fn openapi() -> Value {
     let (mut paths, mut schemas) = (json!({}), Map::new());
@@ -22,6 +24,7 @@ pub fn openapi() -> Value {
             "default": failure(&mut schemas),
         },
     });
+    tenancy::describe(&mut paths[PATH]["get"], Open::ToItsAdministrators);
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Plexus", "version": env!("CARGO_PKG_VERSION") },
@@ -42,6 +45,9 @@ pub(crate) fn merge(document: &mut Value, other: &Value) {
             *merged = operation.clone();
             if merged["x-role"].is_null() {
                 merged["x-role"] = json!(Access::Admin);
+            }
+            if path.starts_with("/v1/files") {
+                tenancy::describe(merged, Open::ToItsAdministrators);
             }
         }
     }
@@ -72,6 +78,7 @@ fn describe(operation: &Operation, schemas: &mut Map<String, Value>) -> Value {
         json!({ "name": it.name, "in": place, "required": it.required, "schema": it.schema })
     });
     described["parameters"] = parameters.collect();
+    tenancy::describe(&mut described, Rule::open(operation.name));
     if let Some(body) = operation.body() {
         let content = content(reference((body.describe)(), schemas));
         described["requestBody"] = json!({ "required": true, "content": content });

@@ -181,7 +181,7 @@ impl ControlCall {
     }
 
     /// The target and the body of its request.
-    pub(crate) fn request(&self) -> (String, Vec<u8>) {
+    pub(crate) fn request(&self, tenant: Option<&str>) -> (String, Vec<u8>) {
         let (operation, arguments) = (self.operation(), self.arguments());
         let (mut target, mut query) = (operation.path.to_owned(), Vec::new());
         for UrlParameter { name, parent, in_path, .. } in operation.parameters() {
@@ -196,6 +196,7 @@ impl ControlCall {
                 query.push(format!("{name}={text}"));
             }
         }
+        query.extend(tenant.map(|tenant| format!("{}={}", crate::tenancy::PARAMETER, escaped(tenant))));
         if !query.is_empty() {
             target = format!("{target}?{}", query.join("&"));
         }

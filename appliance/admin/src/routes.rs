@@ -2,6 +2,7 @@
 
 use crate::event_details::{details, shortened};
 use crate::guard::{CALLER, Guard, Peer};
+use crate::tenancy::{Open, Rule, Tenant};
 use crate::{Access, Answer, ControlCall, ControlError, Download, ErrorKind, OPERATIONS, Operation, openapi};
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequestParts, Query, RawPathParams, Request, State};
@@ -35,12 +36,13 @@ const DEFAULT_HEADERS: [(&str, &str); 6] = [
 /// Runs a call on the daemon's `Control`.
 pub(crate) type Run = Arc<dyn Fn(ControlCall) -> Answer<'static> + Send + Sync>;
 
-pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Router)>, document: Value) -> Router {
+pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Open, Router)>, document: Value) -> Router {
     let document = Arc::new(document);
     let own = Router::new()
         .route(openapi::PATH, get(move || std::future::ready(Json(document.clone()))))
         .fallback(async || ControlError::new(ErrorKind::NotFound, "there is no such route"));
-    let mut router = own.layer(from_fn_with_state((guard.clone(), Access::ReadOnly), guarded));
+    let mut router =
+        own.layer(from_fn_with_state((guard.clone(), Access::ReadOnly, Open::ToItsAdministrators), guarded));
     for operation in OPERATIONS {
         let filter = match operation.verb {
             "GET" => MethodFilter::GET,
@@ -53,8 +55,8 @@ pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Router)>, docum
         let handler = move |request: Request| handle(operation, run.clone(), guard.clone(), request);
         router = router.route(operation.path, on(filter, handler));
     }
-    for (access, routes) in added.into_iter().filter(|(_, routes)| routes.has_routes()) {
-        router = router.merge(routes.route_layer(from_fn_with_state((guard.clone(), access), guarded)));
+    for (access, open, routes) in added.into_iter().filter(|(.., routes)| routes.has_routes()) {
+        router = router.merge(routes.route_layer(from_fn_with_state((guard.clone(), access, open), guarded)));
     }
     router.layer(map_response(with_default_headers)).with_state(())
 }
@@ -67,17 +69,25 @@ async fn with_default_headers(mut response: Response) -> Response {
 }
 
 /// Guards and logs a route that is not in the table of operations.
-async fn guarded(State((guard, access)): State<(Guard, Access)>, request: Request, next: Next) -> Response {
-    let (parts, body) = request.into_parts();
+async fn guarded(
+    State((guard, access, open)): State<(Guard, Access, Open)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut parts, body) = request.into_parts();
     let caller = match guard.admit(access, &parts) {
         Ok(caller) => caller,
         Err(refusal) => return refusal.into_response(),
     };
+    let tenant = match Tenant::of(&mut parts, caller.as_ref(), open, guard.tenants.as_ref()) {
+        Ok(tenant) => tenant,
+        Err(error) => return error.into_response(),
+    };
     let is_change = access == Access::Admin && !matches!(parts.method, Method::GET | Method::HEAD);
     let (peer, actor) = (Peer::of(&parts), caller.as_ref().map(|it| it.name.clone()).unwrap_or_default());
     let action = shortened(&format!("{} {}", parts.method, parts.uri.path()));
-    let query = shortened(parts.uri.query().unwrap_or_default());
-    let served = CALLER.scope(caller, next.run(Request::from_parts(parts, body)));
+    let query = tenant.in_details(shortened(parts.uri.query().unwrap_or_default()));
+    let served = CALLER.scope(caller, tenant.scope(next.run(Request::from_parts(parts, body))));
     if !is_change {
         return served.await;
     }
@@ -99,13 +109,18 @@ async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: 
         Ok(caller) => caller,
         Err(refusal) => return refusal.into_response(),
     };
+    let tenant =
+        match Tenant::of(&mut parts, caller.as_ref(), Rule::open(operation.name), guard.tenants.as_ref()) {
+            Ok(tenant) => tenant,
+            Err(error) => return error.into_response(),
+        };
     let call = match parse(operation, &mut parts, body).await {
         Ok(call) => call,
         Err(error) => return error.into_response(),
     };
     let peer = Peer::of(&parts);
     let result = if operation.is_read() && !matches!(call, ControlCall::backup {}) {
-        CALLER.scope(caller, run(call)).await
+        CALLER.scope(caller, tenant.run(&run, call)).await
     } else {
         let (actor, details) = match &call {
             ControlCall::login { request } => (shortened(&request.name), String::new()),
@@ -114,9 +129,9 @@ async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: 
         };
         // A task of its own, so that the change is finished and logged even if the client disconnects.
         let change = tokio::spawn(async move {
-            let result = CALLER.scope(caller, run(call)).await;
+            let result = CALLER.scope(caller, tenant.run(&run, call)).await;
             let error = result.as_ref().err().map(|error| shortened(&error.message));
-            guard.record(&actor, peer, operation.name, details, error).await;
+            guard.record(&actor, peer, operation.name, tenant.in_details(details), error).await;
             result
         });
         change.await.unwrap_or_else(|error| Err(ControlError::new(ErrorKind::Failed, error.to_string())))

@@ -3,6 +3,7 @@
 use crate::guard::{Gate, Guard, Peer};
 use crate::routes::{Run, router};
 use crate::socket::short_path;
+use crate::tenancy::{Open, TenantServers};
 use crate::token::Token;
 use crate::{Access, Control, ControlCall, openapi};
 use axum::Router;
@@ -63,7 +64,7 @@ pub struct AdminDoors {
     tcp: TcpListener,
     tls: Option<(TcpListener, Acceptor)>,
     guard: Guard,
-    added: Vec<(Access, Router)>,
+    added: Vec<(Access, Open, Router)>,
     document: Value,
 }
 
@@ -84,7 +85,7 @@ impl AdminDoors {
         let tcp = TcpListener::bind(listen)
             .await
             .map_err(|source| AdminError::Listen { address: listen, source })?;
-        let guard = Guard { token, gate: None };
+        let guard = Guard { token, gate: None, tenants: None };
         Ok(AdminDoors { unix, tcp, tls: None, guard, added: Vec::new(), document: openapi() })
     }
 
@@ -116,7 +117,21 @@ impl AdminDoors {
     /// Adds routes that are not in the table of operations. They must have no fallback.
     #[must_use]
     pub fn with_routes(mut self, access: Access, routes: Router) -> AdminDoors {
-        self.added.push((access, routes));
+        self.added.push((access, Open::No, routes));
+        self
+    }
+
+    /// As [`AdminDoors::with_routes`], for routes that keep to [`crate::tenant`] and are open to its administrators.
+    #[must_use]
+    pub fn with_tenant_routes(mut self, access: Access, routes: Router) -> AdminDoors {
+        self.added.push((access, Open::ToItsAdministrators, routes));
+        self
+    }
+
+    /// Serves the requests of tenants other than `default`.
+    #[must_use]
+    pub fn with_tenants(mut self, tenants: Arc<dyn TenantServers>) -> AdminDoors {
+        self.guard.tenants = Some(tenants);
         self
     }
 

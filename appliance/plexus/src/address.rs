@@ -58,10 +58,11 @@ fn list(Addresses { addresses }: &Addresses) -> String {
     let row = |report: &AddressReport| {
         let interface = report.interface.clone().unwrap_or_else(|| "(by subnet)".to_owned());
         let node = report.node.map_or("none".to_owned(), |id| id.to_string());
-        [report.address.clone(), interface, node, format!("{:?}", report.state).to_lowercase()]
+        let tenant = report.tenant.clone().unwrap_or_else(|| admin::DEFAULT_TENANT.to_owned());
+        [report.address.clone(), interface, node, format!("{:?}", report.state).to_lowercase(), tenant]
     };
     let rows: Vec<_> = addresses.iter().map(row).collect();
-    let mut text = table(["ADDRESS", "INTERFACE", "NODE", "STATE"], &rows);
+    let mut text = table(["ADDRESS", "INTERFACE", "NODE", "STATE", "TENANT"], &rows);
     text.extend(addresses.iter().map(problems));
     text
 }

@@ -15,6 +15,9 @@ pub(crate) struct Arguments {
     /// Print JSON for programs
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    /// Act inside this tenant [default: that of the token, else "default"]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) tenant: Option<String>,
     #[command(flatten)]
     pub(crate) remote: crate::remote::Remote,
     #[command(subcommand)]
@@ -92,6 +95,9 @@ pub(crate) enum Command {
     /// Manage administrators and API tokens
     #[command(subcommand)]
     Admin(crate::administrators::AdminCommand),
+    /// Manage tenants, which have their own filesystems, users, shares and administrators
+    #[command(subcommand)]
+    Tenant(crate::tenant::TenantCommand),
     /// Save or restore the configuration
     #[command(subcommand)]
     Backup(crate::backup::BackupCommand),

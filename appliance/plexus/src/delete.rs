@@ -13,6 +13,12 @@ const PERIOD: Duration = Duration::from_millis(200);
 pub(crate) fn confirmed(name: &str) -> io::Result<bool> {
     let (mut out, name) = (io::stderr(), printable(name));
     write!(out, "Remove the filesystem {name} with everything in it? This cannot be undone. [y/N] ")?;
+    is_answer_yes()
+}
+
+/// Reads the answer to a question on standard error.
+pub(crate) fn is_answer_yes() -> io::Result<bool> {
+    let mut out = io::stderr();
     out.flush()?;
     let mut answer = String::new();
     if io::stdin().read_line(&mut answer)? == 0 {

@@ -48,7 +48,7 @@ pub(crate) enum UpgradeCommand {
     Finish,
 }
 
-fn size(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn size(text: &str) -> Result<u64, &'static str> {
     text.parse::<config::Size>().map(|size| size.0).map_err(|()| "write a size such as 500G or 4T")
 }
 

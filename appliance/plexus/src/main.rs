@@ -36,6 +36,7 @@ mod run;
 mod share;
 mod snapshot;
 mod status;
+mod tenant;
 mod text;
 mod tier;
 mod top;

@@ -48,12 +48,17 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
     let address = token.clone().map_or_else(|| Address::Folder(data.clone()), Address::Token);
     let vfs = Arc::new(VfsClient::connect(address, options).await?);
     let admission = token.and_then(|token| token.admission());
+    // A token says which tenant is meant.
+    let stored = match admission.as_ref().filter(|_| vfs::tenant::of(filesystem) == vfs::tenant::DEFAULT) {
+        Some(admission) => vfs::tenant::qualified(vfs::tenant::of(&admission.filesystem), filesystem),
+        None => filesystem.clone(),
+    };
     if let Some(allowed) = admission.as_ref().map(|admission| &admission.filesystem)
-        && filesystem.split('/').next() != Some(allowed.as_str())
+        && stored.split('/').next() != Some(allowed.as_str())
     {
         return Err(Failure::Mount(format!("the token is for filesystem {allowed}, not for {filesystem}")));
     }
-    let found = vfs::find_directory(&*vfs, filesystem).await;
+    let found = vfs::find_directory(&*vfs, &stored).await;
     let root = found.map_err(|error| Failure::Mount(format!("filesystem {filesystem}: {error}")))?;
     let options = MountOptions {
         source: format!("plexus:{filesystem}"),

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 /// A hint if one of these client rules names other machines while NFS listens on loopback only.
 pub(crate) async fn hint(client: &Client, rules: &[String]) -> Option<String> {
     let remote = rules.iter().find(|rule| !is_loopback(rule))?;
-    let listen: SocketAddr = client.status().await.ok()?.nfs?.parse().ok()?;
+    let listen: SocketAddr = client.in_tenant(None).status().await.ok()?.nfs?.parse().ok()?;
     listen.ip().to_canonical().is_loopback().then(|| {
         format!(
             "NFS listens on {listen}, which other machines ({}) cannot reach; set nfs.listen = \":{}\" and restart",

@@ -50,6 +50,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
 async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
     let data = arguments.data();
     let client = arguments.remote.client(&data, &arguments.command)?;
+    let client = crate::tenant::enter(client, arguments.tenant.as_deref(), &arguments.command).await?;
     let out = Output { json: arguments.json };
     match arguments.command {
         Command::Status { verbose } => {
@@ -59,6 +60,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Alert(command) => return crate::alert::run(command, &client, &out).await,
         Command::Events { limit } => crate::events::run(limit, &client, &out).await?,
         Command::Admin(command) => crate::administrators::run(command, &client, &out).await?,
+        Command::Tenant(command) => crate::tenant::run(command, &client, &out).await?,
         Command::Backup(command) => crate::backup::run(command, &client, &out).await?,
         Command::SupportBundle { file } => crate::backup::support_bundle(&file, &client, &out).await?,
         Command::Completions { shell } => reference::completions(shell)?,
@@ -124,7 +126,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
             let removal = client.filesystem_delete(&DeleteFilesystem { name, force, retained }).await?;
             if wait {
-                delete::wait(&client, &removal).await?;
+                delete::wait(&client.in_tenant(None), &removal).await?;
             }
             out.say(&removal, |removal| text::removed(removal, wait))?;
         }
@@ -188,6 +190,8 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             options.token_file = token_file.map(with_home).or(options.token_file);
             options.warn();
             let (data, log) = (options.data.clone().unwrap_or(data), log.or_else(|| options.log.clone()));
+            let tenant = arguments.tenant.as_deref().unwrap_or(vfs::tenant::DEFAULT);
+            let filesystem = vfs::tenant::qualified(tenant, &filesystem);
             let request = mount::Request { data, filesystem, folder, options, log };
             if request.options.remount {
                 mount::remount(&request)?;

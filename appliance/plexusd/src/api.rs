@@ -37,7 +37,7 @@ impl Daemon {
         enroller: Arc<Enroller>,
         random: Arc<dyn Random>,
     ) -> Daemon {
-        let frontend = (core.files.clone(), heads.files.clone());
+        let frontend = (core.files.clone(), heads.files.unconfined().clone());
         Daemon {
             core: CoreAdmin::new(frontend, core.drives.clone(), object_stores, core.rebuilt.clone(), random),
             drives: core.drives.clone(),

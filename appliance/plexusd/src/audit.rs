@@ -93,19 +93,19 @@ pub(crate) struct AuditStore(Arc<Table<Row>>);
 
 impl AuditStore {
     pub(crate) fn open(data: &Path) -> Result<AuditStore, TableError> {
-        table_file::open(data, NAME, Vec::new()).map(AuditStore::new)
+        table_file::open(data, NAME, Vec::new()).map(AuditStore)
     }
 
     pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<AuditStore, TableError> {
-        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(AuditStore::new)
+        Table::replicated(documents, table_file::format(NAME), Vec::new()).map(AuditStore)
     }
 
-    fn new(table: Arc<Table<Row>>) -> AuditStore {
+    /// Begins to record. The table of the tenant `default` lists the filesystems of all tenants.
+    pub(crate) fn start(&self) {
         // A change may be published on the runtime of a tenure, which ends.
         let runtime = Handle::current();
         vfs::audit::install(&OUTBOXES);
-        table.publish_to(move |rows| OUTBOXES.apply(rows, &runtime));
-        AuditStore(table)
+        self.0.publish_to(move |rows| OUTBOXES.apply(rows, &runtime));
     }
 
     /// Puts the changes of other nodes in force.

@@ -17,6 +17,7 @@ pub(crate) use enrol::Enroller;
 
 use crate::args::Options;
 use crate::heads::{Heads, Listeners, ServerIdentity, Settings, random_id};
+use crate::tenants::{Tenants, servers::TenantHeads};
 use admin::{AdminDoors, ControlError, ErrorKind};
 use api::NodeAdmin;
 use client::{Address, ClientOptions, VfsClient};
@@ -52,15 +53,20 @@ struct Context {
     object_stores: crate::object_stores::ObjectStoreTable,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
+    tenants: Arc<Tenants>,
+    /// Set together with `heads`, which are those of the tenant `default`.
+    tenant_heads: watch::Sender<Option<Arc<TenantHeads<VfsClient>>>>,
 }
 
 impl Context {
-    /// The identity of the servers at this node's own address or at a floating one.
-    fn identity(&self, server_id: u32) -> ServerIdentity {
+    /// The identity of the servers at this node's own address.
+    fn identity(&self) -> ServerIdentity {
         ServerIdentity {
+            tenancy: self.tenants.default_tenancy(),
+            tenants: self.tenants.clone(),
             cluster: self.node.cluster(),
             clients: self.clients.clone(),
-            node: Some(server_id),
+            node: Some(self.node.id()),
             addresses: Some(self.addresses.clone()),
             clock: Arc::new(self.node.clock()),
             random: self.random.clone(),
@@ -86,7 +92,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let management = crate::management::Management::open(&config, Some(node.clone())).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
-    let mount_tokens = Arc::new(MountTokenStore::open(node.clone())?);
+    let mount_tokens = Arc::new(MountTokenStore::open(node.clone(), management.tenants())?);
     let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
     let (clients, _client_service) = crate::clients::ClientDirectory::for_cluster(&node);
     let context = Arc::new(Context {
@@ -98,9 +104,11 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         node: node.clone(),
         random,
         heads: watch::Sender::new(None),
+        tenants: management.tenants(),
+        tenant_heads: watch::Sender::new(None),
     });
-    let heads = context.heads.subscribe();
-    let doors = crate::console::add(doors, move || heads.borrow().as_ref().map(|it| it.files.clone()));
+    let of_console = context.tenant_heads.subscribe();
+    let doors = crate::console::add(doors, move || of_console.borrow().clone());
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
     let (data, first_drive) =
@@ -131,11 +139,18 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     };
     let mut head_tasks = None;
     if let Some((heads, mut tasks)) = started {
-        let of_listener = heads.clone();
+        let tenant_heads = TenantHeads::start(&context.config, &context.identity(), heads.clone()).await;
+        let of_listener = tenant_heads.clone();
         node.on_documents(move || of_listener.refresh_settings());
+        context.tenant_heads.send_replace(Some(tenant_heads.clone()));
         context.heads.send_replace(Some(heads.clone()));
         let (stop_holder, holder_stopped) = serve::shutdown();
-        let holder = tokio::spawn(addresses::holder::run(context.clone(), heads.clone(), holder_stopped));
+        let holder = tokio::spawn(addresses::holder::run(
+            context.clone(),
+            heads.clone(),
+            tenant_heads.clone(),
+            holder_stopped,
+        ));
         heads.announce(&context.config);
         loop {
             tokio::select! {
@@ -147,13 +162,15 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         }
         stop_holder.fire();
         holder.await?;
-        head_tasks = Some(tasks);
+        head_tasks = Some((tasks, tenant_heads));
     }
 
     println!("plexus is stopping");
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-    if let Some(tasks) = head_tasks {
+    if let Some((tasks, tenant_heads)) = head_tasks {
         let leave = async {
+            tasks.drain();
+            tenant_heads.stop().await;
             tasks.stop().await?;
             let ctx = Ctx { client: session.client(), ..Ctx::new(Cred::root()) };
             Ok::<_, Box<dyn Error>>(files.end_client(&ctx, EndClient { client: session.client() }).await?)
@@ -186,7 +203,7 @@ async fn start_heads(
     }
     // The owner's heartbeat has brought the current settings, so no revoked key or user is served.
     let settings = Settings::replicated(config, node.clone(), node.cluster(), random.clone())?;
-    let identity = context.identity(node.id());
+    let identity = context.identity();
     listeners.serve(config, settings, files, &identity).await
 }
 

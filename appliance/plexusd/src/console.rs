@@ -1,19 +1,21 @@
 //! Adds the web console and its file routes to the administration listeners.
 
 use crate::file_store::VfsFileStore;
+use crate::tenants::servers::TenantHeads;
 use admin::{Access, AdminDoors};
 use config::Config;
 use std::sync::Arc;
 use vfs::Vfs;
 
-/// `vfs` returns `None` while the daemon serves no files.
+/// `servers` returns `None` while the daemon serves no files.
 pub(crate) fn add<V: Vfs>(
     listeners: AdminDoors,
-    vfs: impl Fn() -> Option<Arc<V>> + Send + Sync + 'static,
+    servers: impl Fn() -> Option<Arc<TenantHeads<V>>> + Send + Sync + 'static,
 ) -> AdminDoors {
+    let vfs = move || Some(servers()?.started(&admin::tenant().ok()?)?.heads.files.clone());
     listeners
         .with_routes(Access::Public, web_console::routes())
-        .with_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))
+        .with_tenant_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))
         .with_openapi(admin::file_openapi())
 }
 

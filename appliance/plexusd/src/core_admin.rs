@@ -235,7 +235,7 @@ impl CoreAdmin {
         request: CreateFilesystem,
     ) -> Result<FilesystemReport, ControlError> {
         let name = request.name.clone();
-        if !config::is_filesystem_name(&name) {
+        if !config::is_filesystem_name(vfs::tenant::local(&name)) {
             let rule = "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"";
             return Err(ControlError::new(ErrorKind::Invalid, rule));
         }

@@ -7,6 +7,7 @@ use crate::cluster_mode::Enroller;
 use crate::core::Core;
 use crate::heads::{Listeners, ServerIdentity, Settings};
 use crate::shape;
+use crate::tenants::servers::TenantHeads;
 use admin::AdminDoors;
 use config::Config;
 use control::data_directory::DataDirectory;
@@ -72,19 +73,22 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let clock = Arc::new(SystemClock::new());
     let clients = Arc::new(crate::clients::ClientDirectory::default());
     let _mounts = clients.add(Arc::new(crate::clients::Mounts(core.files.clone(), shared.clone())));
-    let identity =
-        ServerIdentity { cluster, clients, node: None, addresses: None, clock, random: random.clone() };
     let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
     let management = crate::management::Management::open(&config, None).await?;
+    let tenants = management.tenants();
+    let (tenancy, node, addresses) = (tenants.default_tenancy(), None, None);
+    let identity =
+        ServerIdentity { tenancy, tenants, cluster, clients, node, addresses, clock, random: random.clone() };
     data_dir.mark_complete()?;
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();
-    let s3_jobs = tokio::spawn(heads.clone().run_s3_jobs(stopped.clone()));
+    let tenant_heads = TenantHeads::start(&config, &identity, heads.clone()).await;
+    let s3_jobs = tokio::spawn(tenant_heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
     let control = Daemon::new(&core, object_stores, heads.clone(), enroller.clone(), random.clone());
     let control = Arc::new(crate::disks::commands::WithDisks::new(control, config.data.clone(), 0));
-    let of_console = shared.clone();
+    let of_console = tenant_heads.clone();
     let doors = crate::console::add(doors, move || Some(of_console.clone()));
     let mut admin_stopped = stopped.clone();
     let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
@@ -117,6 +121,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     }
     head_tasks.drain();
+    tenant_heads.stop().await;
     // Mounts cache nothing while no daemon can invalidate it, so the next run need not wait for them.
     outliving.abort();
     shared.close().await;

@@ -28,22 +28,30 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use vfs::{ClientId, Vfs};
+use vfs::{ClientId, Confined, Tenancy, Vfs};
 
 /// The protocols' ports, and what else can be checked before the file system is open.
-pub(crate) struct Listeners {
-    nfs: TcpListener,
+pub(crate) struct Listeners<V: Vfs> {
+    /// `None` for a tenant other than `default`, which has listeners only at its addresses.
+    nfs: Option<TcpListener>,
     nfs3: Option<nfs::Version3Sockets>,
     s3: Option<TcpListener>,
     s3_tls: Option<(TcpListener, S3Certificate)>,
     smb: SmbListener,
     webhooks: Vec<s3::Webhook>,
+    /// For such a tenant, the servers of `default`, whose ports it uses.
+    beside: Option<Arc<Heads<V>>>,
 }
 
 /// Who the servers are.
+#[derive(Clone)]
 pub(crate) struct ServerIdentity {
+    /// The tenant that they serve.
+    pub(crate) tenancy: Arc<Tenancy>,
+    pub(crate) tenants: Arc<crate::tenants::Tenants>,
+    /// The cluster's id; another one for each tenant.
     pub(crate) cluster: [u8; 16],
-    /// The node's id, or the server id of a floating address; `None` on a single node.
+    /// The node's id, or the server id of an address; `None` for the tenant `default` on a single node.
     pub(crate) node: Option<u32>,
     /// `None` on a single node.
     pub(crate) addresses: Option<Arc<AddressStore>>,
@@ -54,8 +62,8 @@ pub(crate) struct ServerIdentity {
 
 /// The running servers, as administration sees them.
 pub(crate) struct Heads<V: Vfs> {
-    pub(crate) files: Arc<V>,
-    pub(crate) exports: Arc<Exports<V>>,
+    pub(crate) files: Arc<Confined<V>>,
+    pub(crate) exports: Arc<Exports<Confined<V>>>,
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
@@ -64,8 +72,8 @@ pub(crate) struct Heads<V: Vfs> {
     kerberos: crate::kerberos_store::KerberosStore,
     clients: Arc<ClientDirectory>,
     _nfs_clients: Arc<dyn Source>,
-    nfs_server: nfs::Server<V>,
-    s3_server: s3::Server<V>,
+    nfs_server: nfs::Server<Confined<V>>,
+    s3_server: s3::Server<Confined<V>>,
     certificate: Option<S3Certificate>,
     export_paths: Vec<String>,
     nfs: SocketAddr,
@@ -83,8 +91,14 @@ pub(crate) struct HeadTasks {
     smb: SmbService,
 }
 
-impl Listeners {
-    pub(crate) async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
+impl<V: Vfs> Listeners<V> {
+    /// No listeners, for a further tenant.
+    pub(crate) fn beside(default: &Arc<Heads<V>>) -> Listeners<V> {
+        let (smb, beside) = (SmbListener(None), Some(default.clone()));
+        Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks: Vec::new(), beside }
+    }
+
+    pub(crate) async fn bind(config: &Config) -> Result<Listeners<V>, Box<dyn Error>> {
         let nfs = listen("nfs", config.nfs_listen).await?;
         let nfs3 = nfs3::bind(config, nfs.local_addr()?).await?;
         let s3 = match config.s3_listen {
@@ -96,11 +110,11 @@ impl Listeners {
             None => None,
         };
         let smb = SmbListener::bind(config.smb_listen).await?;
-        Ok(Listeners { nfs, nfs3, s3, s3_tls, smb, webhooks: webhooks(config)? })
+        Ok(Listeners { nfs: Some(nfs), nfs3, s3, s3_tls, smb, webhooks: webhooks(config)?, beside: None })
     }
 
-    /// Starts the servers on `files`.
-    pub(crate) async fn serve<V: Vfs>(
+    /// Starts the servers on the part of `files` that belongs to their tenant.
+    pub(crate) async fn serve(
         self,
         config: &Config,
         settings: Settings,
@@ -109,9 +123,11 @@ impl Listeners {
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
         let Settings { audits, exports, kerberos, keys, users, shares, buckets } = settings;
         keys.follow(&users);
-        if identity.addresses.is_some() {
+        let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
+        if self.beside.is_none() {
+            audits.start();
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
-            let listeners = [Some(&self.nfs), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
+            let listeners = [self.nfs.as_ref(), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
             listeners.into_iter().flatten().try_for_each(floating::share_port)?;
             self.nfs3.iter().try_for_each(nfs3::share_ports)?;
         }
@@ -121,7 +137,7 @@ impl Listeners {
         let (clock, random) = (identity.clock.clone(), identity.random.clone());
         let s3_config =
             S3Config { published: buckets.table.clone(), ..s3_config(config, self.webhooks, identity) };
-        let heads = Heads {
+        let mut heads = Heads {
             audits,
             kerberos,
             export_paths: exports.paths(),
@@ -131,7 +147,7 @@ impl Listeners {
             nfs_server: nfs_server.clone(),
             s3_server: s3::Server::new(files.clone(), s3_config, keys.accounts(), clock, random),
             certificate: self.s3_tls.as_ref().map(|(_, certificate)| certificate.clone()),
-            nfs: self.nfs.local_addr()?,
+            nfs: self.nfs.as_ref().map_or(Ok(config.nfs_listen), TcpListener::local_addr)?,
             rpcbind: self.nfs3.as_ref().and_then(nfs3::rpcbind_address),
             s3: self.s3.as_ref().map(TcpListener::local_addr).transpose()?,
             s3_tls: self.s3_tls.as_ref().map(|(listener, _)| listener.local_addr()).transpose()?,
@@ -142,6 +158,9 @@ impl Listeners {
             shares,
             buckets,
         };
+        if let Some(default) = &self.beside {
+            heads.join(default);
+        }
         let (stop, stopped) = serve::shutdown();
         let mut listeners = JoinSet::new();
         if let Some((listener, certificate)) = self.s3_tls {
@@ -158,9 +177,14 @@ impl Listeners {
             let (server, stopped) = (nfs_server.clone(), stopped.clone());
             listeners.spawn(async move { server.serve_version3(sockets, stopped).await });
         }
-        let addresses = identity.addresses.clone();
-        let is_floating = move |ip| addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip));
-        listeners.spawn(async move { nfs_server.serve_except(self.nfs, stopped, is_floating).await });
+        if let Some(listener) = self.nfs {
+            let (addresses, is_of_other_tenant) = (identity.addresses.clone(), identity.is_of_other_tenant());
+            let is_foreign = move |ip| {
+                is_of_other_tenant(ip)
+                    || addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip))
+            };
+            listeners.spawn(async move { nfs_server.serve_except(listener, stopped, is_foreign).await });
+        }
         let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares, &heads.kerberos);
         Ok((Arc::new(heads), HeadTasks { stop, listeners, smb }))
     }
@@ -169,7 +193,13 @@ impl Listeners {
 impl ServerIdentity {
     /// In a cluster, a new id for the opens and locks of one server during this run.
     pub(crate) fn cluster_client(&self) -> Option<ClientId> {
-        self.node.map(|_| ClientId(random_id(&*self.random)))
+        self.addresses.as_ref().map(|_| ClientId(random_id(&*self.random)))
+    }
+
+    /// Tests whether an address of the server belongs to another tenant than these servers.
+    pub(crate) fn is_of_other_tenant(&self) -> impl Fn(std::net::IpAddr) -> bool + Send + Sync + use<> {
+        let (tenants, own) = (self.tenants.clone(), self.tenancy.clone());
+        move |ip| !Arc::ptr_eq(&tenants.at(ip), &own)
     }
 }
 
@@ -204,6 +234,18 @@ impl HeadTasks {
 }
 
 impl<V: Vfs> Heads<V> {
+    /// Takes the ports and the certificate of the tenant `default`, and the S3 requests that have one of its own keys.
+    fn join(&mut self, default: &Heads<V>) {
+        (self.nfs, self.rpcbind, self.smb) = (default.nfs, default.rpcbind, default.smb);
+        (self.s3, self.s3_tls, self.certificate) = (default.s3, default.s3_tls, default.certificate.clone());
+        self.s3_server = self.s3_server.clone().joined_with(&default.s3_server);
+    }
+
+    /// Ends what [`Heads::join`] began.
+    pub(crate) fn leave(&self) {
+        self.s3_server.leave();
+    }
+
     /// Applies S3 lifecycle rules and delivers bucket events until `stopped`. One node of a cluster does this.
     pub(crate) async fn run_s3_jobs(self: Arc<Self>, stopped: serve::Shutdown) {
         if self.s3.is_some() || self.s3_tls.is_some() {

@@ -45,6 +45,7 @@ mod smb;
 mod snapshot_admin;
 mod table;
 mod table_file;
+mod tenants;
 mod tier_admin;
 mod users;
 mod webhooks;

@@ -18,12 +18,15 @@ mod peers;
 mod performance;
 mod quota_gauges;
 mod sinks;
+mod tenant_capacity;
+mod tenants;
 mod version_gate;
 
 pub(crate) use gauges::drive_health;
 
 use crate::table::{Table, TableError};
 use crate::table_file;
+use crate::tenants::Tenants;
 use accounts::Accounts;
 use admin::{AdminDoors, Answer, Control, ControlCall, ControlError, ErrorKind, Event, Gate, Session};
 use certificate::AdminCertificate;
@@ -43,8 +46,13 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 /// The tables that are files on a single node and documents in a cluster.
-pub(crate) const TABLES: [&str; 4] =
-    [accounts::ADMINISTRATORS, accounts::TOKENS, sinks::TABLE, crate::object_stores::TABLE];
+pub(crate) const TABLES: [&str; 5] = [
+    accounts::ADMINISTRATORS,
+    accounts::TOKENS,
+    sinks::TABLE,
+    crate::tenants::TABLE,
+    crate::object_stores::TABLE,
+];
 const NAME_BYTES_MAX: usize = 64;
 
 /// The state of the management, before it is served.
@@ -56,6 +64,9 @@ pub(crate) struct Management {
 struct State {
     config: Config,
     accounts: Arc<Accounts>,
+    tenants: Arc<Tenants>,
+    /// Held while this node creates or deletes a tenant.
+    changing_tenants: tokio::sync::Mutex<()>,
     logins: Logins,
     directory_logins: directory_logins::DirectoryLogins,
     events: EventLog,
@@ -105,6 +116,8 @@ impl Management {
             logins: Logins::open(&config.data, accounts.clone())?,
             accounts,
             directory_logins: Default::default(),
+            tenants: Tenants::open(&config.data, node.clone().map(|node| node as _))?,
+            changing_tenants: tokio::sync::Mutex::default(),
             events: EventLog::new(&config.data),
             sinks: Sinks::new(table(config, &node, sinks::TABLE)?),
             certificate,
@@ -120,6 +133,10 @@ impl Management {
         Ok(Management { state: Arc::new(state), tls })
     }
 
+    pub(crate) fn tenants(&self) -> Arc<Tenants> {
+        self.state.tenants.clone()
+    }
+
     /// Serves `control` on `doors` and runs the monitor, until `stop`.
     pub(crate) async fn serve<C: Control>(
         self,
@@ -132,7 +149,7 @@ impl Management {
             let control = control.clone();
             Box::pin(async move { call.run(&*control).await })
         }));
-        let mut doors = doors.with_gate(state.clone());
+        let mut doors = doors.with_gate(state.clone()).with_tenants(state.tenants.clone());
         if let Some((listener, certificate)) = tls.zip(state.certificate.as_ref()) {
             let in_force = certificate.in_force.clone();
             doors = doors.with_tls(listener, move || in_force.acceptor());
@@ -255,6 +272,11 @@ impl Control for Front {
     fn otherwise(&self, call: ControlCall) -> Answer<'_> {
         Box::pin(async move {
             version_gate::check(&self.daemon, &call).await?;
+            if let ControlCall::filesystem_create { request: admin::CreateFilesystem { name, .. } }
+            | ControlCall::snapshot_clone { name, .. } = &call
+            {
+                self.check_filesystem_count(name).await?;
+            }
             self.daemon.otherwise(call).await
         })
     }
@@ -308,6 +330,53 @@ impl Control for Front {
             return Err(conflict("the password of a directory user is changed in the directory"));
         }
         self.state.logins.change_password(caller.name, request).await
+    }
+
+    async fn tenants(&self) -> Result<admin::Tenants, ControlError> {
+        Ok(admin::Tenants { tenants: self.list_tenants().await? })
+    }
+
+    async fn tenant(&self) -> Result<admin::TenantReport, ControlError> {
+        self.describe_tenant(&admin::tenant()?).await
+    }
+
+    async fn tenant_create(&self, request: admin::CreateTenant) -> Result<admin::TenantReport, ControlError> {
+        self.create_tenant(request).await
+    }
+
+    async fn tenant_set(
+        &self,
+        name: String,
+        request: admin::SetTenant,
+    ) -> Result<admin::TenantReport, ControlError> {
+        self.set_tenant(name, request).await
+    }
+
+    async fn tenant_delete(&self, name: String, force: bool) -> Result<(), ControlError> {
+        self.delete_tenant(name, force).await
+    }
+
+    async fn filesystem_delete(
+        &self,
+        request: admin::DeleteFilesystem,
+    ) -> Result<admin::Removal, ControlError> {
+        self.delete_filesystem(request).await
+    }
+
+    async fn all_quotas(&self) -> Result<admin::AllQuotas, ControlError> {
+        self.visible_quotas().await
+    }
+
+    async fn addresses(&self) -> Result<admin::Addresses, ControlError> {
+        self.list_addresses().await
+    }
+
+    async fn address_add(&self, request: admin::AddAddress) -> Result<admin::AddressReport, ControlError> {
+        self.add_address(request).await
+    }
+
+    async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
+        self.remove_address(ip).await
     }
 
     async fn administrators(&self) -> Result<admin::Administrators, ControlError> {
@@ -398,11 +467,11 @@ impl Control for Front {
     }
 
     async fn backup(&self) -> Result<admin::Backup, ControlError> {
-        backup::create(&self.state.config, &self.daemon).await
+        backup::create(self).await
     }
 
     async fn restore(&self, backup: admin::Backup) -> Result<admin::Restored, ControlError> {
-        backup::restore(&self.state.config, &self.daemon, backup).await
+        backup::restore(self, backup).await
     }
 
     async fn support_bundle(&self) -> Result<admin::Download, ControlError> {

@@ -62,7 +62,7 @@ impl SmbListener {
             let config = smb::SmbConfig {
                 name: SERVER_NAME.to_owned(),
                 guid: smb::node_guid(identity.cluster, identity.node.unwrap_or(0).into()),
-                cluster_client: identity.cluster_client(),
+                cluster_client: identity.cluster_client().or(identity.node.map(vfs::ClientId::local_smb)),
                 users: users.table.clone(),
                 kerberos: kerberos.service.clone(),
                 shares: shares.table.clone(),
@@ -73,7 +73,7 @@ impl SmbListener {
             let server = smb::Server::new(files, config, identity.clock.clone(), identity.random.clone());
             let server = Arc::new(server);
             identity.clients.add(server.clone());
-            tokio::spawn(server.serve_shared(listener, stopped))
+            tokio::spawn(server.serve_except(listener, stopped, identity.is_of_other_tenant()))
         });
         SmbService { stop, task }
     }

@@ -79,8 +79,19 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     fn new(storage: Storage, format: Format<R>, rows: Vec<R>) -> Arc<Table<R>> {
         let state = Mutex::new(State { version: 0, unreadable: None, rows, publish: None });
         let table = Arc::new(Table { format, storage, state, changing: Arc::default() });
-        registry::add(table.format.name, Arc::<Table<R>>::downgrade(&table));
+        registry::add(table.stored_name(), Arc::<Table<R>>::downgrade(&table));
         table
+    }
+
+    /// The table's name, after that of its tenant's directory if it has one.
+    fn stored_name(&self) -> String {
+        let name = self.format.name;
+        let directory = match &self.storage {
+            Storage::Cluster(documents) => return documents.stored_name(name),
+            Storage::File(path) => path.parent().and_then(|parent| parent.file_name()?.to_str()),
+        };
+        let of_tenant = directory.filter(|directory| crate::tenants::storage::id_of(directory).is_some());
+        of_tenant.map_or_else(|| name.to_owned(), |directory| format!("{directory}/{name}"))
     }
 
     /// Passes all rows to `publish`, now and after each change. `publish` must not call this table.

@@ -72,6 +72,11 @@ impl AddressStore {
         self.table().entry(holding.server_id).is_some_and(|entry| entry.generation == holding.generation)
     }
 
+    /// Whether `ip` is a floating address.
+    pub(crate) fn contains(&self, ip: IpAddr) -> bool {
+        self.table().find(ip).is_some()
+    }
+
     /// Whether `ip` is a floating address that has been assigned to a node.
     pub(crate) fn is_floating(&self, ip: IpAddr) -> bool {
         self.table().find(ip).is_some_and(|entry| entry.generation > 0)

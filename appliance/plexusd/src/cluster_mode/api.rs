@@ -158,7 +158,7 @@ impl Control for NodeAdmin {
         request: admin::CreateMountToken,
     ) -> Result<admin::MountTokenReport, ControlError> {
         let heads = self.heads().await?;
-        self.context.mount_tokens.create(&*heads.files, &*self.context.random, request).await
+        self.context.mount_tokens.create(&**heads.files.unconfined(), &*self.context.random, request).await
     }
 
     async fn mount_token_revoke(&self, name: String) -> Result<(), ControlError> {

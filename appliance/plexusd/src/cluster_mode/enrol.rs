@@ -7,6 +7,7 @@
 use super::control_error;
 use crate::core::{Core, DEFAULT_FILESYSTEM, Files, Shared};
 use crate::heads::Settings;
+use crate::tenants::storage;
 use admin::{ControlError, CreateCluster, ErrorKind, JoinCluster, NodeReport, NodeState};
 use bytes::Bytes;
 use cluster::Scheme;
@@ -213,7 +214,12 @@ impl Enroller {
             }
         };
         let tables = Settings::NAMES.into_iter().chain(crate::management::TABLES);
-        tables.chain([crypto::cluster_key::ENVELOPE_FILE]).filter_map(read).collect()
+        // Leaked, since the daemon is about to restart.
+        let of_tenants = storage::tables_in(&self.config.data).into_iter().map(|name| &*name.leak());
+        let names = tables.chain([crypto::cluster_key::ENVELOPE_FILE]).chain(of_tenants);
+        let all: Vec<(&'static str, Bytes)> = names.filter_map(read).collect::<Result<_, _>>()?;
+        storage::check_sizes(all.iter().map(|(name, content)| (*name, content.len())))?;
+        Ok(all)
     }
 
     /// Without an address, this node takes the configured one, or the one from which it reaches `peer`.

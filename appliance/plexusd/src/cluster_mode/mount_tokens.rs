@@ -4,6 +4,7 @@
 use crate::shares::resolve;
 use crate::table::{Table, TableError};
 use crate::table_file;
+use crate::tenants::Tenants;
 use admin::{ControlError, CreateMountToken, ErrorKind, MountTokenReport};
 use control::documents::Documents;
 use control::tokens::{self, MountToken};
@@ -21,6 +22,8 @@ use vfs::Vfs;
 
 const DOCUMENT: &str = "mount-tokens";
 const TOKENS_MAX: usize = 256;
+/// Of each tenant but `default`.
+const TENANT_TOKENS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
 
 /// A token as stored. Format: docs/formats/mount-tokens.md.
@@ -74,15 +77,16 @@ impl Row {
 /// This node's view of the mount tokens.
 pub(super) struct MountTokenStore {
     node: Arc<ClusterNode>,
+    tenants: Arc<Tenants>,
     rows: Arc<Table<Row>>,
     /// By the hash of the secret.
     grants: Arc<Mutex<HashMap<[u8; 32], Arc<MountGrant>>>>,
 }
 
 impl MountTokenStore {
-    pub(super) fn open(node: Arc<ClusterNode>) -> Result<MountTokenStore, TableError> {
+    pub(super) fn open(node: Arc<ClusterNode>, tenants: Arc<Tenants>) -> Result<MountTokenStore, TableError> {
         let rows = Table::replicated(node.clone(), table_file::format(DOCUMENT), Vec::new())?;
-        let store = MountTokenStore { node, rows, grants: Arc::default() };
+        let store = MountTokenStore { node, tenants, rows, grants: Arc::default() };
         let grants = store.grants.clone();
         store.rows.publish_to(move |rows| {
             *grants.lock() = rows.iter().map(|row| (row.hash, Arc::new(row.grant()))).collect();
@@ -105,7 +109,7 @@ impl MountTokenStore {
     ) -> Result<MountTokenReport, ControlError> {
         let users = users(&request)?;
         let CreateMountToken { name, filesystem, path, read_only, .. } = request;
-        check_name(&name)?;
+        check_name(vfs::tenant::local(&name))?;
         let (path, root) = resolve(files, &filesystem, path.as_deref().unwrap_or("/")).await?;
         let (mut secret, mut key) = ([0; 32], [0; 16]);
         random.fill(&mut secret);
@@ -125,12 +129,16 @@ impl MountTokenStore {
         let report = row.clone().report();
         let add = move |rows: &mut Vec<Row>| {
             let conflict = |message| Err(ControlError::new(ErrorKind::Conflict, message));
+            let tenant = vfs::tenant::of(&row.name);
+            let most = if tenant == vfs::tenant::DEFAULT { TOKENS_MAX } else { TENANT_TOKENS_MAX };
             match rows.iter().find(|other| other.name == row.name) {
                 // An earlier attempt took effect, though it was not confirmed.
                 Some(other) if *other == row => {}
                 Some(_) => return conflict(format!("mount token {} exists; revoke it first", row.name)),
-                None if rows.len() >= TOKENS_MAX => {
-                    return conflict(format!("the limit of {TOKENS_MAX} mount tokens is reached"));
+                None if rows.iter().filter(|other| vfs::tenant::of(&other.name) == tenant).count()
+                    >= most =>
+                {
+                    return conflict(format!("the limit of {most} mount tokens is reached"));
                 }
                 None => rows.push(row.clone()),
             }
@@ -170,6 +178,10 @@ impl MountTokens for MountTokenStore {
 
     fn nodes(&self) -> Vec<SocketAddr> {
         self.node.topology().members().map(|member| member.address).collect()
+    }
+
+    fn throttle(&self, grant: &MountGrant) -> Option<Arc<dyn vfs::Throttle>> {
+        Some(self.tenants.find(vfs::tenant::of(&grant.filesystem))?.limiter)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

@@ -155,7 +155,7 @@ fn mount_registry(ownership: &Arc<Ownership>) -> io::Result<MountRegistry> {
 
 async fn run_s3_jobs(context: Arc<Context>, stopped: Shutdown) {
     let heads =
-        context.heads.subscribe().wait_for(Option::is_some).await.ok().and_then(|heads| heads.clone());
+        context.tenant_heads.subscribe().wait_for(Option::is_some).await.ok().and_then(|heads| heads.clone());
     if let Some(heads) = heads {
         heads.run_s3_jobs(stopped).await;
     }

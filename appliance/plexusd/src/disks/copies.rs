@@ -2,6 +2,7 @@
 //! Format: docs/formats/disks.md.
 
 use super::{detached, devices, link, links, private_directory};
+use crate::tenants::storage;
 use crypto::cluster_key;
 use env::durable;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,10 @@ impl State {
         let (crc, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let intact = u32::from_be_bytes(*crc) == crc_fast::crc32_iscsi(body);
         let state: State = postcard::from_bytes(body).ok().filter(|_| intact)?;
-        let known = state.files.keys().all(|name| names().any(|known| known == name));
+        let known = state
+            .files
+            .keys()
+            .all(|name| names().any(|known| known == name) || storage::parse(name).is_some());
         (known && state.links.values().all(|uuid| devices::is_uuid(uuid))).then_some(state)
     }
 
@@ -61,9 +65,9 @@ impl State {
     /// A cluster node's drives hold its state already, so only its links are copied.
     fn collect(data: &Path, generation: u64) -> io::Result<State> {
         let mut files = BTreeMap::new();
-        for name in names().filter(|_| !data.join("node").exists()) {
-            match std::fs::read(data.join(name)) {
-                Ok(content) => drop(files.insert(name.to_owned(), content)),
+        for name in names_in(data).filter(|_| !data.join("node").exists()) {
+            match std::fs::read(data.join(&name)) {
+                Ok(content) => drop(files.insert(name, content)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -76,10 +80,15 @@ fn names() -> impl Iterator<Item = &'static str> {
     FILES.into_iter().chain(crate::heads::Settings::NAMES).chain(crate::management::TABLES)
 }
 
+/// With the tables of the tenants.
+fn names_in(data: &Path) -> impl Iterator<Item = String> {
+    names().map(str::to_owned).chain(storage::tables_in(data))
+}
+
 /// Changes when a copied file does: each is replaced by a rename.
 fn stamps(data: &Path) -> Vec<Option<(u64, i64, i64)>> {
     let stamp = |name| std::fs::metadata(data.join(name)).ok().map(|m| (m.ino(), m.ctime(), m.ctime_nsec()));
-    names().map(stamp).collect()
+    names_in(data).map(stamp).collect()
 }
 
 /// Keeps the copies current until `stop` is ready, and then writes the last change.
@@ -173,6 +182,9 @@ pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
     let restore = || -> io::Result<()> {
         for (number, uuid) in links {
             link(data, *number, uuid)?;
+        }
+        for (id, _) in files.keys().filter_map(|name| storage::parse(name)) {
+            storage::create_directory(data, id)?;
         }
         let (identity, others): (Vec<_>, Vec<_>) = files.iter().partition(|(name, _)| *name == IDENTITY_FILE);
         // The administrator who is recovering the node keeps access.

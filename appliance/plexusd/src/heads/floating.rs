@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use types::FsError;
-use vfs::Vfs;
+use vfs::{Confined, Vfs};
 
 const BACKLOG: u32 = 1024;
 /// The pauses before each round of resets. A packet may be lost, or a neighbour may not have learnt of the move.
@@ -23,7 +23,7 @@ const RESET_PAUSES: [Duration; 4] =
 
 /// The running servers of one address.
 pub(crate) struct AddressServers<V> {
-    nfs: nfs::Server<V>,
+    nfs: nfs::Server<Confined<V>>,
     stop: serve::Trigger,
     listeners: JoinSet<()>,
     smb: SmbService,
@@ -64,14 +64,25 @@ impl<V: Vfs> Heads<V> {
         [Some(self.nfs), self.s3, self.s3_tls, self.smb].into_iter().any(|own| address_at(ip, own).is_some())
     }
 
+    /// The ports of NFS, SMB and S3, which are the same at every address.
+    pub(crate) fn ports(&self) -> [Option<u16>; 3] {
+        [Some(self.nfs), self.smb, self.s3].map(|own| own.map(|own| own.port()))
+    }
+
+    /// Whether one of the node's own listeners has exactly this address.
+    pub(crate) fn listens_at(&self, ip: IpAddr) -> bool {
+        [Some(self.nfs), self.s3, self.s3_tls, self.smb].into_iter().flatten().any(|own| own.ip() == ip)
+    }
+
     /// Opens the NFS server of a floating address over its own session `files`, with this node's exports.
     pub(crate) async fn open_nfs(
         &self,
         config: &Config,
         identity: &ServerIdentity,
         files: Arc<V>,
-    ) -> Result<nfs::Server<V>, FsError> {
+    ) -> Result<nfs::Server<Confined<V>>, FsError> {
         let nfs = nfs_config(config, nfs::ExportTable::default(), identity);
+        let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
         self.nfs_server
             .open_sibling(
                 files,
@@ -81,7 +92,7 @@ impl<V: Vfs> Heads<V> {
     }
 
     /// Resets the connections that NFS clients have to the former holder of `ip`, so that they reconnect at once.
-    pub(crate) async fn reset_former_connections(&self, ip: IpAddr, nfs: &nfs::Server<V>) {
+    pub(crate) async fn reset_former_connections(&self, ip: IpAddr, nfs: &nfs::Server<Confined<V>>) {
         let Some(local) = address_at(ip, Some(self.nfs)) else { return };
         for pause in RESET_PAUSES {
             tokio::time::sleep(pause).await;
@@ -100,7 +111,7 @@ impl<V: Vfs> Heads<V> {
         config: &Config,
         identity: &ServerIdentity,
         ip: IpAddr,
-        nfs: nfs::Server<V>,
+        nfs: nfs::Server<Confined<V>>,
     ) -> Result<AddressServers<V>, String> {
         let [for_nfs, for_s3, for_s3_tls, for_smb] =
             [Some(self.nfs), self.s3, self.s3_tls, self.smb].map(|own| {
@@ -151,6 +162,13 @@ impl<V: Vfs> Heads<V> {
 }
 
 impl<V: Vfs> AddressServers<V> {
+    /// Stops, and ends the NFS clients, for an address that will not be served again.
+    pub(crate) async fn remove(self) {
+        let nfs = self.nfs.clone();
+        self.stop().await;
+        nfs.end_all_clients().await;
+    }
+
     /// From this call on NFS sends no reply, so its session may fail. The result completes when all connections
     /// are closed.
     pub(crate) fn stop(mut self) -> impl Future<Output = ()> + Send + 'static {

@@ -187,7 +187,7 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn audit_set(&self, filesystem: String, request: admin::SetAudit) -> Result<(), ControlError> {
-        self.audits.set(&*self.files, filesystem, request).await
+        self.audits.set(&**self.files.unconfined(), filesystem, request).await
     }
 
     async fn audit_remove(&self, filesystem: String) -> Result<(), ControlError> {

@@ -14,6 +14,8 @@ pub(super) const ADMINISTRATORS: &str = "administrators";
 pub(super) const TOKENS: &str = "api-tokens";
 /// Of each table, so that it fits into a cluster's document.
 const ROWS_MAX: usize = 500;
+/// Of each table, for each tenant.
+const TENANT_ROWS_MAX: usize = 8;
 const DAY_SECONDS: i64 = 86_400;
 
 /// An administrator as stored.
@@ -85,7 +87,7 @@ impl Accounts {
         is_first: bool,
     ) -> Result<Account, ControlError> {
         let CreateAdministrator { name, role, password } = request;
-        check_name(&name)?;
+        check_name(if is_first { &name } else { vfs::tenant::local(&name) })?;
         let account = Account { name, role, created: unix_now(), password_hash: hash(password).await? };
         let add = move |rows: &mut Vec<Account>| {
             if is_first && has_admin(rows) {
@@ -94,9 +96,7 @@ impl Accounts {
             if position(rows, &account.name).is_ok() {
                 return Err(conflict(format!("administrator {} already exists", account.name)));
             }
-            if rows.len() >= ROWS_MAX {
-                return Err(conflict(format!("the limit of {ROWS_MAX} administrators is reached")));
-            }
+            check_room(rows.iter().map(|row| &row.name), &account.name, "administrators")?;
             rows.push(account.clone());
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(account.clone())
@@ -140,6 +140,22 @@ impl Accounts {
         self.administrators.update(checked).await
     }
 
+    /// Deletes the administrators and API tokens of a tenant.
+    pub(super) async fn remove_tenant(&self, tenant: &str) -> Result<(), ControlError> {
+        let tenant = Some(tenant.to_owned());
+        let of_tokens = tenant.clone();
+        let remove = move |rows: &mut Vec<Account>| {
+            rows.retain(|row| tenant_of(&row.name) != tenant);
+            Ok(())
+        };
+        self.administrators.update(remove).await?;
+        let remove = move |rows: &mut Vec<Token>| {
+            rows.retain(|row| tenant_of(&row.name) != of_tokens);
+            Ok(())
+        };
+        self.tokens.update(remove).await
+    }
+
     pub(super) fn tokens(&self) -> Vec<ApiToken> {
         self.tokens.rows().into_iter().map(Token::report).collect()
     }
@@ -148,13 +164,14 @@ impl Accounts {
         let digest = sha256(secret);
         let Token { name, role, expires, .. } =
             self.tokens.rows().into_iter().find(|row| row.sha256 == digest)?;
-        let holder = Session { name: format!("token:{name}"), role, expires, cookie: None };
+        let holder =
+            Session { name: format!("token:{name}"), role, tenant: tenant_of(&name), expires, cookie: None };
         expires.is_none_or(|expires| now < expires).then_some(holder)
     }
 
     pub(super) async fn create_token(&self, request: CreateApiToken) -> Result<ApiToken, ControlError> {
         let CreateApiToken { name, role, days } = request;
-        check_name(&name)?;
+        check_name(vfs::tenant::local(&name))?;
         if days == Some(0) {
             return Err(invalid("a token lasts at least one day"));
         }
@@ -166,9 +183,7 @@ impl Accounts {
             if rows.iter().any(|row| row.name == token.name) {
                 return Err(conflict(format!("API token {} already exists", token.name)));
             }
-            if rows.len() >= ROWS_MAX {
-                return Err(conflict(format!("the limit of {ROWS_MAX} API tokens is reached")));
-            }
+            check_room(rows.iter().map(|row| &row.name), &token.name, "API tokens")?;
             rows.push(token.clone());
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(())
@@ -191,8 +206,28 @@ pub(super) fn first_login_is_over() -> ControlError {
     conflict("the first administrator exists; log in with a name and password")
 }
 
+/// The tenant of an administrator or token, which is the prefix of its stored name; `None` for the cluster's.
+pub(super) fn tenant_of(name: &str) -> Option<String> {
+    name.split_once(':').map(|(tenant, _)| tenant.to_owned())
+}
+
+/// Refuses a `new` row if its tenant, or the cluster, has too many.
+fn check_room<'a>(
+    names: impl Iterator<Item = &'a String>,
+    new: &str,
+    what: &str,
+) -> Result<(), ControlError> {
+    let tenant = tenant_of(new);
+    let most = if tenant.is_some() { TENANT_ROWS_MAX } else { ROWS_MAX };
+    if names.filter(|name| tenant_of(name) == tenant).count() >= most {
+        return Err(conflict(format!("the limit of {most} {what} is reached")));
+    }
+    Ok(())
+}
+
+/// Whether the cluster has an administrator with the admin role.
 pub(super) fn has_admin(rows: &[Account]) -> bool {
-    rows.iter().any(|row| row.role == Role::Admin)
+    rows.iter().any(|row| row.role == Role::Admin && tenant_of(&row.name).is_none())
 }
 
 fn position(rows: &[Account], name: &str) -> Result<usize, ControlError> {

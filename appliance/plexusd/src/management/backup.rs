@@ -3,17 +3,19 @@
 //! A backup holds each table as the text that is stored, with that table's own version and checksum.
 
 use super::accounts::{self, Account};
-use super::{Daemon, TABLES, conflict, failed, invalid};
+use super::{Daemon, Front, TABLES, conflict, failed, invalid};
 use crate::heads::Settings;
 use crate::table::registry;
+use crate::tenants::{self, row, storage};
 use admin::{Backup, Compression, Control, ControlError, CreateFilesystem, Restored};
-use config::Config;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
 
 const FORMAT: &str = "plexus-backup";
 const VERSION: u32 = 1;
+/// A table that exists only in backups. Format: docs/formats/tenants.md.
+const CAPACITIES: &str = "tenant-capacities";
 
 /// The content of version 1.
 #[derive(Serialize, Deserialize)]
@@ -38,13 +40,24 @@ async fn filesystems(daemon: &Daemon) -> Result<Vec<String>, ControlError> {
     Ok(daemon.filesystems().await?.filesystems.into_iter().map(|filesystem| filesystem.name).collect())
 }
 
-pub(super) async fn create(config: &Config, daemon: &Daemon) -> Result<Backup, ControlError> {
+pub(super) async fn create(front: &Front) -> Result<Backup, ControlError> {
+    let Front { state, daemon } = front;
+    let config = &state.config;
     // First, since it waits for the protocol servers, which open their tables.
     let filesystems = filesystems(daemon).await?;
     let mut tables = BTreeMap::new();
-    for name in names() {
-        let table = registry::find(name).ok_or_else(|| failed(format!("the table {name} is not open")))?;
-        tables.insert(name.to_owned(), table.text()?);
+    let all = state.tenants.all();
+    if !all.is_empty() {
+        state.tenants.servers().await?.settle().await?;
+    }
+    let own = names().filter(|name| *name != tenants::TABLE || !all.is_empty()).map(str::to_owned);
+    for name in own.chain(all.iter().flat_map(|tenant| storage::tables(tenant.row.id))) {
+        let text = open_table(&name)?.text()?;
+        tables.insert(name, text);
+    }
+    let capacities: Vec<(String, u64)> = front.capacities().await?.into_iter().collect();
+    if !capacities.is_empty() {
+        tables.insert(CAPACITIES.to_owned(), crate::table_file::encode_as(CAPACITIES, 1, &capacities)?);
     }
     let (configuration, release) = (config::describe(config), env!("CARGO_PKG_VERSION").to_owned());
     let encoding =
@@ -54,6 +67,27 @@ pub(super) async fn create(config: &Config, daemon: &Daemon) -> Result<Backup, C
         Content { configuration, created: admin::unix_now(), encodings, filesystems, release, tables };
     let content = serde_json::from_value(json!(content)).map_err(failed)?;
     Ok(Backup { format: FORMAT.to_owned(), version: VERSION, content })
+}
+
+fn open_table(name: &str) -> Result<std::sync::Arc<dyn registry::AnyTable>, ControlError> {
+    registry::find(name).ok_or_else(|| failed(format!("the table {name} is not open")))
+}
+
+/// Takes the tenants out of a backup's tables, and checks that they can be restored.
+async fn take_tenants(
+    front: &Front,
+    tables: &mut BTreeMap<String, String>,
+) -> Result<Vec<row::Row>, ControlError> {
+    let Some(text) = tables.remove(tenants::TABLE) else { return Ok(Vec::new()) };
+    let rows = (row::format().decode)(tenants::TABLE, &text)
+        .map_err(|why| refused(format!("the backup's tenants: {why}")))?;
+    front.require_tenants().await.map_err(refused)?;
+    row::merged(rows.clone(), &front.state.tenants.rows.rows()).map_err(refused)?;
+    if front.state.node().is_some() {
+        storage::check_sizes(tables.iter().map(|(name, text)| (name.as_str(), text.len())))
+            .map_err(refused)?;
+    }
+    Ok(rows)
 }
 
 fn content(backup: Backup) -> Result<Content, ControlError> {
@@ -73,17 +107,18 @@ fn refused(why: impl std::fmt::Display) -> ControlError {
 }
 
 /// Checks everything before it changes anything.
-pub(super) async fn restore(
-    config: &Config,
-    daemon: &Daemon,
-    backup: Backup,
-) -> Result<Restored, ControlError> {
-    let Content { filesystems: mut missing, encodings, tables, .. } = content(backup)?;
+pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, ControlError> {
+    let (config, daemon) = (&front.state.config, &front.daemon);
+    let Content { filesystems: mut missing, encodings, mut tables, .. } = content(backup)?;
     let present = filesystems(daemon).await?;
+    let capacities =
+        tables.remove(CAPACITIES).map(|text| crate::table_file::decode_up_to(CAPACITIES, 1, &text));
+    let capacities: Vec<(String, u64)> = capacities.transpose().map_err(refused)?.unwrap_or_default();
+    let tenants = take_tenants(front, &mut tables).await?;
     missing.retain(|name| !present.contains(name));
     missing.sort();
     missing.dedup();
-    if !missing.iter().all(|name| config::is_filesystem_name(name)) {
+    if !missing.iter().all(|name| config::is_filesystem_name(vfs::tenant::local(name))) {
         return Err(refused("the backup has an invalid filesystem name"));
     }
     if let Some(name) =
@@ -95,7 +130,12 @@ pub(super) async fn restore(
     }
     let mut checked = Vec::new();
     for (name, text) in tables {
-        let table = names().find(|known| *known == name).and_then(registry::find);
+        // A tenant's table may not be open yet, but has the format of the tenant `default`'s.
+        let of_tenant = storage::parse(&name).filter(|(id, _)| tenants.iter().any(|row| row.id == *id));
+        let table = of_tenant
+            .map(|(_, table)| table)
+            .or(names().find(|known| *known == name))
+            .and_then(registry::find);
         let table = table.ok_or_else(|| refused("the backup has a table that this release does not know"))?;
         // The reason may quote the table's secrets, and errors go into the event log.
         table.check(&text).map_err(|_| {
@@ -109,11 +149,19 @@ pub(super) async fn restore(
         if name != accounts::ADMINISTRATORS
             || decode(&name, &text).is_ok_and(|rows| accounts::has_admin(&rows))
         {
-            checked.push((name, table, text));
+            checked.push((name, text));
         }
     }
     let partly =
         |error: ControlError| conflict(format!("the restore is incomplete and can be repeated: {error}"));
+    let (mut restored, limited): (_, Vec<_>) =
+        (Vec::new(), tenants.iter().map(|row| row.name.clone()).collect());
+    if !tenants.is_empty() {
+        let merge =
+            move |rows: &mut Vec<row::Row>| row::merged(tenants.clone(), rows).map(|merged| *rows = merged);
+        front.change_tenants(merge).await.map_err(partly)?;
+        restored.push(tenants::TABLE.to_owned());
+    }
     for name in &missing {
         let compression = encodings.get(name).map(|(compression, _)| *compression);
         daemon
@@ -121,10 +169,13 @@ pub(super) async fn restore(
             .await
             .map_err(partly)?;
     }
-    let mut restored = Vec::new();
-    for (name, table, text) in checked {
-        table.replace(text).await.map_err(partly)?;
+    for (name, text) in checked {
+        open_table(&name).map_err(partly)?.replace(text).await.map_err(partly)?;
         restored.push(name);
+    }
+    for name in limited {
+        let capacity = capacities.iter().find(|(tenant, _)| *tenant == name).map_or(0, |(_, bytes)| *bytes);
+        front.set_capacity(&name, capacity).await.map_err(partly)?;
     }
     Ok(Restored { restored, created_filesystems: missing })
 }

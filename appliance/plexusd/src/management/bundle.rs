@@ -27,7 +27,7 @@ pub(super) async fn create(front: &Front) -> Result<Download, ControlError> {
         let Ok(call) = serde_json::from_value::<ControlCall>(json!({ operation.name: arguments })) else {
             continue;
         };
-        if matches!(call, ControlCall::session {} | ControlCall::metrics {}) {
+        if matches!(call, ControlCall::session {} | ControlCall::tenant {} | ControlCall::metrics {}) {
             continue;
         }
         let front = front.clone();

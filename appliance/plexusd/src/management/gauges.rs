@@ -66,6 +66,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         of_status(scrape, status);
         quotas.iter().for_each(|quotas| super::quota_gauges::add(scrape, quotas));
         tier.iter().for_each(|tier| crate::tier_admin::add_metrics(scrape, tier));
+        super::tenants::gauges(scrape, state, &filesystems.filesystems);
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }

@@ -4,7 +4,7 @@
 //! session names its administrator and the password it began with, so deleting the administrator or changing the
 //! password ends it on every node, and a new role applies at once.
 
-use super::accounts::{Account, Accounts, first_login_is_over};
+use super::accounts::{Account, Accounts, first_login_is_over, tenant_of};
 use super::passwords::{admit_login, in_turn, random_text, sha256, verify};
 use crate::table::{Table, TableError};
 use crate::table_file;
@@ -169,14 +169,20 @@ impl Logins {
             Ok(())
         };
         self.sessions.update(add).await?;
-        Ok(Session { name, role, expires: Some(expires), cookie: Some(secret) })
+        Ok(Session { tenant: tenant_of(&name), name, role, expires: Some(expires), cookie: Some(secret) })
     }
 
     pub(super) fn session_holder(&self, secret: &str, now: i64) -> Option<Session> {
         let digest = sha256(secret);
         let row = self.sessions.rows().into_iter().find(|row| row.sha256 == digest && now < row.expires)?;
         let account = self.accounts.find(&row.name).filter(|it| sha256(&it.password_hash) == row.password)?;
-        Some(Session { name: account.name, role: account.role, expires: Some(row.expires), cookie: None })
+        Some(Session {
+            tenant: tenant_of(&account.name),
+            name: account.name,
+            role: account.role,
+            expires: Some(row.expires),
+            cookie: None,
+        })
     }
 
     pub(super) async fn logout(&self, secret: &str) -> Result<(), ControlError> {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-static TABLES: Mutex<Vec<(&'static str, Weak<dyn AnyTable>)>> = Mutex::new(Vec::new());
+static TABLES: Mutex<Vec<(String, Weak<dyn AnyTable>)>> = Mutex::new(Vec::new());
 
 type Replacing = Pin<Box<dyn Future<Output = Result<(), ControlError>> + Send>>;
 
@@ -19,7 +19,7 @@ pub(crate) trait AnyTable: Send + Sync {
     fn replace(self: Arc<Self>, text: String) -> Replacing;
 }
 
-pub(super) fn add(name: &'static str, table: Weak<dyn AnyTable>) {
+pub(super) fn add(name: String, table: Weak<dyn AnyTable>) {
     let mut tables = TABLES.lock();
     tables.retain(|(_, table)| table.strong_count() > 0);
     tables.push((name, table));

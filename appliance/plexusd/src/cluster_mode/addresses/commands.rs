@@ -26,6 +26,7 @@ fn report(entry: &Entry) -> AddressReport {
     AddressReport {
         address: entry.address.to_string(),
         interface: entry.interface.clone(),
+        tenant: None,
         server_id: entry.server_id,
         node: entry.node,
         generation: entry.generation,

@@ -6,6 +6,7 @@
 
 use super::super::{Context, STOP_TIMEOUT};
 use crate::heads::{AddressServers, Heads, random_id};
+use crate::tenants::servers::TenantHeads;
 use client::{Address, ClientOptions, VfsClient};
 use control::documents::Documents;
 use node::cluster_node::ClusterNode;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use types::{Cred, FsError};
-use vfs::{Ctx, EndClient, Vfs};
+use vfs::{Ctx, EndClient, Tenancy, Vfs};
 
 /// How long a node keeps its addresses once a majority of the voters counts as down.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 struct Holder {
     context: Arc<Context>,
     heads: Arc<Heads<VfsClient>>,
+    tenant_heads: Arc<TenantHeads<VfsClient>>,
 }
 
 /// What exists while an address is served.
@@ -46,9 +48,10 @@ struct Serving {
 pub(in crate::cluster_mode) async fn run(
     context: Arc<Context>,
     heads: Arc<Heads<VfsClient>>,
+    tenant_heads: Arc<TenantHeads<VfsClient>>,
     stopped: Shutdown,
 ) {
-    let holder = Arc::new(Holder { context, heads });
+    let holder = Arc::new(Holder { context, heads, tenant_heads });
     let (mut tasks, mut stop) = (BTreeMap::new(), stopped.clone());
     tokio::select! {
         () = stop.fired() => {}
@@ -156,12 +159,13 @@ impl Holder {
         let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
         let files = Arc::new(VfsClient::for_heads(owners, options));
 
-        let mut serving = Serving::default();
+        let (mut serving, tenancy) = (Serving::default(), self.context.tenants.at(entry.address.ip()));
         let (outcome, has_session) = tokio::select! {
             biased;
             () = self.lost(holding) => (Ok(()), false),
             () = stopped.fired() => (Ok(()), true),
-            outcome = self.serve(&entry, files.clone(), &mut serving) => (outcome, true),
+            () = self.reassigned(&entry, &tenancy) => (Ok(()), true),
+            outcome = self.serve(&entry, &tenancy, files.clone(), &mut serving) => (outcome, true),
         };
         // Connections close while the address is still here, so that the clients notice at once.
         let servers = serving.servers.map(|servers| tokio::spawn(servers.stop()));
@@ -199,16 +203,26 @@ impl Holder {
         }
     }
 
+    /// Returns when the address belongs to another tenant.
+    async fn reassigned(&self, entry: &Entry, tenancy: &Arc<Tenancy>) {
+        let (tenants, mut changes) = (&self.context.tenants, self.context.tenants.changes());
+        while Arc::ptr_eq(&tenants.at(entry.address.ip()), tenancy) && changes.changed().await.is_ok() {}
+    }
+
     /// Starts the servers, and then keeps the address on its interface. Of an address that is being removed, it
     /// only ends the clients.
     async fn serve(
         &self,
         entry: &Entry,
+        tenancy: &Tenancy,
         files: Arc<VfsClient>,
         serving: &mut Serving,
     ) -> Result<(), Problem> {
-        let (config, identity) = (&self.context.config, self.context.identity(entry.server_id));
-        let nfs = self.heads.open_nfs(config, &identity, files.clone()).await;
+        let tenant = if entry.is_removed { vfs::tenant::DEFAULT } else { tenancy.name() };
+        let served =
+            self.tenant_heads.get(tenant).await.map_err(|error| failure(entry, &error, Problem::Failed))?;
+        let (heads, config, identity) = (&served.heads, &served.config, served.identity(entry.server_id));
+        let nfs = heads.open_nfs(config, &identity, files.clone()).await;
         if entry.is_removed && matches!(nfs, Ok(_) | Err(FsError::Io)) {
             if let Ok(nfs) = nfs {
                 nfs.end_all_clients().await;
@@ -222,7 +236,7 @@ impl Holder {
             Err(FsError::Delay | FsError::Grace | FsError::Uncertain) => return Ok(()),
             Err(error) => return Err(failure(entry, &error, Problem::Failed)),
         };
-        let servers = self.heads.serve_at(config, &identity, entry.address.ip(), nfs.clone());
+        let servers = heads.serve_at(config, &identity, entry.address.ip(), nfs.clone());
         serving.servers = Some(servers.map_err(|error| failure(entry, &error, Problem::Failed))?);
         let failed = |error: AddressError| failure(entry, &error, problem_of(&error));
         let begun = Instant::now();
@@ -235,7 +249,7 @@ impl Holder {
             }
         };
         tracing::info!(address = %entry.address, interface = held.interface(), "serving a floating address");
-        let resets = self.heads.reset_former_connections(entry.address.ip(), &nfs);
+        let resets = heads.reset_former_connections(entry.address.ip(), &nfs);
         tokio::select! {
             _ = async { tokio::join!(resets, self.report_served(entry)) } => Ok(()),
             refreshed = keep_refreshed(held) => refreshed.map_err(failed),

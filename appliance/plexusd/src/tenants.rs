@@ -1,0 +1,161 @@
+//! The tenants other than `default`: their stored table, and what this process keeps for each.
+//!
+//! Every tenant gets the settings and the protocol servers that the tenant `default` has ([`servers`]), with tables
+//! of its own ([`storage`]) and a view of only its filesystems ([`vfs::Confined`]). Design: docs/internals/tenants.md.
+
+mod limiter;
+pub(crate) mod row;
+pub(crate) mod servers;
+pub(crate) mod storage;
+
+use crate::table::{Table, TableError};
+use crate::table_file;
+use admin::{Answer, ControlCall, ControlError, DeleteFilesystem, ErrorKind, Removal};
+use control::documents::Documents;
+use limiter::Limiter;
+use row::Row;
+use std::net::IpAddr;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use vfs::Tenancy;
+
+/// The table's name.
+pub(crate) const TABLE: &str = "tenants";
+/// How long a command waits for the protocol servers, which in a cluster start with the first owner.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, ControlError>> + Send>>;
+
+/// One tenant.
+#[derive(Clone)]
+pub(crate) struct Tenant {
+    pub(crate) row: Row,
+    /// The same for as long as the tenant exists.
+    pub(crate) tenancy: Arc<Tenancy>,
+    pub(crate) limiter: Arc<Limiter>,
+}
+
+/// The protocol servers of all tenants, whatever file system they are on.
+pub(crate) trait Servers: Send + Sync {
+    /// Returns when this node's servers match the table, as far as they can be started.
+    fn settle(self: Arc<Self>) -> Pending<()>;
+    /// Runs a call on a tenant's servers.
+    fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static>;
+    /// Runs `delete` as [`crate::heads::Heads::delete_filesystem`] of the filesystem's tenant does.
+    fn delete_filesystem(
+        self: Arc<Self>,
+        request: DeleteFilesystem,
+        delete: Pending<Removal>,
+    ) -> Pending<Removal>;
+    /// Whether the root of the filesystem of this stored name has no entries.
+    fn is_empty(self: Arc<Self>, filesystem: String) -> Pending<bool>;
+    /// The ports of NFS, SMB and S3.
+    fn ports(&self) -> [Option<u16>; 3];
+    /// Why no tenant can be served at `ip`.
+    fn obstacle(&self, ip: IpAddr) -> Option<String>;
+}
+
+/// This node's view of the tenants.
+pub(crate) struct Tenants {
+    pub(crate) rows: Arc<Table<Row>>,
+    /// `None` on a single node.
+    documents: Option<Arc<dyn Documents>>,
+    current: watch::Sender<Arc<[Tenant]>>,
+    default: Arc<Tenancy>,
+    servers: watch::Sender<Option<Weak<dyn Servers>>>,
+}
+
+impl Tenants {
+    /// From the cluster's `documents`, or without them from the data directory.
+    pub(crate) fn open(
+        data: &Path,
+        documents: Option<Arc<dyn Documents>>,
+    ) -> Result<Arc<Tenants>, TableError> {
+        let rows = match &documents {
+            Some(documents) => Table::replicated(documents.clone(), row::format(), Vec::new())?,
+            None => table_file::open_as(data, row::format(), Vec::new())?,
+        };
+        let current = watch::Sender::new(Arc::default());
+        let published = current.clone();
+        rows.publish_to(move |rows| published.send_modify(|current| *current = follow(current, rows)));
+        let default = Tenancy::new(vfs::tenant::DEFAULT, None);
+        Ok(Arc::new(Tenants { rows, documents, current, default, servers: watch::Sender::new(None) }))
+    }
+
+    /// All but `default`, by name.
+    pub(crate) fn all(&self) -> Arc<[Tenant]> {
+        self.rows.refresh();
+        self.current.borrow().clone()
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<Tenant> {
+        self.all().iter().find(|tenant| tenant.row.name == name).cloned()
+    }
+
+    /// Changes with the table.
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<[Tenant]>> {
+        self.current.subscribe()
+    }
+
+    pub(crate) fn default_tenancy(&self) -> Arc<Tenancy> {
+        self.default.clone()
+    }
+
+    /// The tenant that NFS and SMB serve at an address of the server.
+    pub(crate) fn at(&self, ip: IpAddr) -> Arc<Tenancy> {
+        let all = self.all();
+        let owner = all.iter().find(|tenant| tenant.row.has(ip));
+        owner.map_or(&self.default, |tenant| &tenant.tenancy).clone()
+    }
+
+    /// Waits for the protocol servers.
+    pub(crate) async fn servers(&self) -> Result<Arc<dyn Servers>, ControlError> {
+        let mut servers = self.servers.subscribe();
+        drop(tokio::time::timeout(START_TIMEOUT, servers.wait_for(Option::is_some)).await);
+        let servers = servers.borrow().as_ref().and_then(Weak::upgrade);
+        servers.ok_or_else(|| ControlError::new(ErrorKind::Conflict, "this node serves no files yet"))
+    }
+
+    /// Empties the cluster's documents of a deleted tenant, which hold secrets. Each node removes its own files.
+    pub(crate) async fn erase(&self, row: &Row) -> Result<(), ControlError> {
+        match &self.documents {
+            Some(documents) => storage::erase(&**documents, row.id).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The tenants of `rows`. Those of `old` that are gone reach no file from now on.
+fn follow(old: &[Tenant], rows: &[Row]) -> Arc<[Tenant]> {
+    let is_same = |one: &Row, other: &Row| one.id == other.id && one.name == other.name;
+    for gone in old.iter().filter(|tenant| !rows.iter().any(|row| is_same(row, &tenant.row))) {
+        gone.tenancy.close();
+        gone.limiter.set(None, None);
+    }
+    let tenant = |row: &Row| {
+        let (tenancy, limiter) = match old.iter().find(|tenant| is_same(row, &tenant.row)) {
+            Some(tenant) => (tenant.tenancy.clone(), tenant.limiter.clone()),
+            None => {
+                let limiter = Arc::new(Limiter::default());
+                // The name is leaked, once for each tenant, so that requests can carry it without counting references.
+                (Tenancy::new(row.name.clone().leak(), Some(limiter.clone())), limiter)
+            }
+        };
+        limiter.set(row.bandwidth, row.operations);
+        Tenant { row: row.clone(), tenancy, limiter }
+    };
+    rows.iter().map(tenant).collect()
+}
+
+impl admin::TenantServers for Tenants {
+    fn exists(&self, tenant: &str) -> bool {
+        self.find(tenant).is_some()
+    }
+
+    fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static> {
+        Box::pin(async move { self.servers().await?.run(tenant, call).await })
+    }
+}

@@ -1,0 +1,326 @@
+//! Keeps this node's protocol servers for each tenant running.
+//!
+//! A tenant has no listeners on the node's own addresses. It is served as a floating address is: by listeners on the
+//! node's ports at each of its addresses. Those that do not float are served here, whether or not the machine has them.
+
+use super::row::Address;
+use super::storage::{self, TenantDocuments};
+use super::{Pending, Servers, Tenant, Tenants};
+use crate::core_admin::failed;
+use crate::heads::{AddressServers, HeadTasks, Heads, Listeners, ServerIdentity, Settings};
+use admin::{Answer, ControlCall, ControlError, DeleteFilesystem, ErrorKind, Removal};
+use config::{Config, GroupSource};
+use serve::Shutdown;
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use telemetry::alerts::{self, Severity};
+use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
+use types::{Cookie, Cred};
+use vfs::{Ctx, ReadDir, Tenancy, Vfs};
+
+/// The interval at which a server that could not start is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The bit that sets the ids of these servers apart from those of nodes and of floating addresses.
+const SERVER_ID_BIT: u32 = 1 << 31;
+const ALERT: &str = "tenant_not_served";
+
+/// One tenant's servers, and what they were started with.
+pub(crate) struct Served<V: Vfs> {
+    pub(crate) heads: Arc<Heads<V>>,
+    pub(crate) config: Config,
+    identity: ServerIdentity,
+}
+
+impl<V: Vfs> Served<V> {
+    /// The identity of its servers at one address.
+    pub(crate) fn identity(&self, server_id: u32) -> ServerIdentity {
+        ServerIdentity { node: Some(server_id), ..self.identity.clone() }
+    }
+
+    fn is_of(&self, tenancy: &Arc<Tenancy>) -> bool {
+        Arc::ptr_eq(&self.identity.tenancy, tenancy)
+    }
+}
+
+struct Running<V: Vfs> {
+    id: u64,
+    served: Arc<Served<V>>,
+    tasks: HeadTasks,
+    addresses: Vec<(Address, AddressServers<V>)>,
+}
+
+#[derive(Default)]
+struct Progress {
+    is_stopped: bool,
+    /// The tenants that have an alert.
+    alerted: Vec<String>,
+}
+
+/// The servers of all tenants.
+pub(crate) struct TenantHeads<V: Vfs> {
+    tenants: Arc<Tenants>,
+    default: Arc<Served<V>>,
+    /// All but `default`.
+    served: watch::Sender<Vec<Arc<Served<V>>>>,
+    /// Locked while servers are started or stopped.
+    running: Mutex<(Vec<Running<V>>, Progress)>,
+}
+
+impl<V: Vfs> TenantHeads<V> {
+    /// Starts the other tenants beside the tenant `default`, whose servers are `heads`.
+    pub(crate) async fn start(config: &Config, identity: &ServerIdentity, heads: Arc<Heads<V>>) -> Arc<Self> {
+        let default = Arc::new(Served { heads, config: config.clone(), identity: identity.clone() });
+        let (tenants, served) = (identity.tenants.clone(), watch::Sender::new(Vec::new()));
+        let all = Arc::new(TenantHeads { tenants, default, served, running: Mutex::default() });
+        all.reconcile().await;
+        let weak = Arc::downgrade(&all);
+        all.tenants.servers.send_replace(Some(weak.clone() as Weak<dyn Servers>));
+        let mut changes = all.tenants.changes();
+        tokio::spawn(async move {
+            while let Some(all) = weak.upgrade() {
+                all.reconcile().await;
+                drop(all);
+                drop(tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await);
+            }
+        });
+        all
+    }
+
+    /// The servers of a tenant, if they have started.
+    pub(crate) fn started(&self, tenant: &str) -> Option<Arc<Served<V>>> {
+        if tenant == vfs::tenant::DEFAULT {
+            return Some(self.default.clone());
+        }
+        let tenancy = self.tenants.find(tenant)?.tenancy;
+        self.served.borrow().iter().find(|served| served.is_of(&tenancy)).cloned()
+    }
+
+    /// The servers of a tenant, which another node may just have created.
+    pub(crate) async fn get(self: &Arc<Self>, tenant: &str) -> Result<Arc<Served<V>>, ControlError> {
+        if self.started(tenant).is_none() {
+            self.clone().settle().await?;
+        }
+        let why = || format!("this node does not serve the tenant {tenant}; its alerts and its log say why");
+        self.started(tenant).ok_or_else(|| ControlError::new(ErrorKind::Unavailable, why()))
+    }
+
+    /// Puts the changes of other nodes in force.
+    pub(crate) fn refresh_settings(&self) {
+        self.tenants.rows.refresh();
+        let others = self.served.borrow().clone();
+        others.iter().chain([&self.default]).for_each(|served| served.heads.refresh_settings());
+    }
+
+    /// Runs [`Heads::run_s3_jobs`] for every tenant until `stopped`.
+    pub(crate) async fn run_s3_jobs(self: Arc<Self>, mut stopped: Shutdown) {
+        let (mut changes, mut tasks) = (self.served.subscribe(), JoinSet::new());
+        let mut jobs: Vec<(Arc<Served<V>>, serve::Trigger)> = Vec::new();
+        loop {
+            let mut all = changes.borrow_and_update().clone();
+            all.push(self.default.clone());
+            jobs.retain(|(served, _)| all.iter().any(|other| Arc::ptr_eq(served, other)));
+            for served in all {
+                if !jobs.iter().any(|(other, _)| Arc::ptr_eq(&served, other)) {
+                    let (stop, stopped) = serve::shutdown();
+                    tasks.spawn(served.heads.clone().run_s3_jobs(stopped));
+                    jobs.push((served, stop));
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+            tokio::select! {
+                () = stopped.fired() => break,
+                _ = changes.changed() => {}
+            }
+        }
+        drop(jobs);
+        while tasks.join_next().await.is_some() {}
+    }
+
+    /// Stops the servers of all tenants but `default`. Their clients reclaim after the next start.
+    pub(crate) async fn stop(&self) {
+        let (running, progress) = &mut *self.running.lock().await;
+        progress.is_stopped = true;
+        self.tenants.all().iter().for_each(|tenant| tenant.limiter.set(None, None));
+        let mut stopping = JoinSet::new();
+        for Running { tasks, addresses, .. } in running.drain(..) {
+            for (_, servers) in addresses {
+                stopping.spawn(servers.stop());
+            }
+            stopping.spawn(async move { _ = tasks.stop().await });
+        }
+        while stopping.join_next().await.is_some() {}
+    }
+
+    /// Makes the servers match the table. Must not be cancelled.
+    async fn reconcile(&self) {
+        let (running, progress) = &mut *self.running.lock().await;
+        if progress.is_stopped {
+            return;
+        }
+        let all = self.tenants.all();
+        // All that ends comes first, because an address may pass from one tenant to another.
+        for one in running.iter_mut() {
+            let tenant = all.iter().find(|tenant| one.served.is_of(&tenant.tenancy));
+            let wanted = tenant.map(|tenant| self.fixed_addresses(tenant)).unwrap_or_default();
+            let ending: Vec<_> =
+                one.addresses.extract_if(.., |(address, _)| !wanted.contains(address)).collect();
+            for (_, servers) in ending {
+                servers.remove().await;
+            }
+        }
+        let is_gone = |one: &mut Running<V>| !all.iter().any(|tenant| one.served.is_of(&tenant.tenancy));
+        for gone in running.extract_if(.., is_gone).collect::<Vec<_>>() {
+            self.served.send_modify(|served| served.retain(|other| !Arc::ptr_eq(other, &gone.served)));
+            gone.served.heads.leave();
+            _ = gone.tasks.stop().await;
+            if all.iter().all(|tenant| tenant.row.id != gone.id)
+                && let Err(error) = std::fs::remove_dir_all(&gone.served.config.data)
+            {
+                tracing::warn!(%error, "cannot remove {}", gone.served.config.data.display());
+            }
+        }
+        let mut alerted = Vec::new();
+        for tenant in all.iter() {
+            let Err(why) = self.serve(tenant, running).await else { continue };
+            let name = &tenant.row.name;
+            if !progress.alerted.contains(name) {
+                tracing::error!(tenant = name, "cannot serve a tenant, will retry: {why}");
+            }
+            alerts::raise(ALERT, name, Severity::Critical, format!("tenant {name} is not served: {why}"));
+            alerted.push(name.clone());
+        }
+        progress
+            .alerted
+            .iter()
+            .filter(|name| !alerted.contains(name))
+            .for_each(|name| alerts::clear(ALERT, name));
+        progress.alerted = alerted;
+    }
+
+    /// The tenant's addresses that do not float.
+    fn fixed_addresses(&self, tenant: &Tenant) -> Vec<Address> {
+        let floating = self.default.identity.addresses.as_ref();
+        let is_fixed = |address: &Address| !floating.is_some_and(|floating| floating.contains(address.ip));
+        tenant.row.addresses.iter().copied().filter(is_fixed).collect()
+    }
+
+    /// Starts what is missing of one tenant.
+    async fn serve(&self, tenant: &Tenant, running: &mut Vec<Running<V>>) -> Result<(), String> {
+        let at = match running.iter().position(|one| one.served.is_of(&tenant.tenancy)) {
+            Some(at) => at,
+            None => {
+                let opened = Box::pin(self.open(tenant)).await?;
+                self.served.send_modify(|served| served.push(opened.served.clone()));
+                // A change since its tables were loaded has not been announced to it.
+                opened.served.heads.refresh_settings();
+                running.push(opened);
+                running.len() - 1
+            }
+        };
+        let (Running { served, addresses, .. }, mut outcome) = (&mut running[at], Ok(()));
+        for address in self.fixed_addresses(tenant) {
+            if addresses.iter().all(|(other, _)| *other != address) {
+                match Box::pin(self.listen(served, address)).await {
+                    Ok(servers) => addresses.push((address, servers)),
+                    Err(why) => outcome = Err(why),
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Loads a tenant's settings, and starts its servers without listeners.
+    async fn open(&self, tenant: &Tenant) -> Result<Running<V>, String> {
+        let (Served { heads, config, identity }, id) = (&*self.default, tenant.row.id);
+        let data = storage::create_directory(&config.data, id);
+        let data = data.map_err(|error| format!("cannot create its directory: {error}"))?;
+        // Exports of the configuration, outbound URLs and the users of this machine are the tenant `default`'s.
+        let (exports, s3_webhooks, nfs_groups) = (Vec::new(), Vec::new(), GroupSource::Client);
+        let config = Config { data, exports, s3_webhooks, nfs_groups, ..config.clone() };
+        // Its SMB GUID and SID, its NFS scope and its S3 canonical ids all derive from this.
+        let cluster = (u128::from_be_bytes(identity.cluster) ^ (u128::from(id) << 64)).to_be_bytes();
+        let (node, tenancy) = (Some(self.server_id(0)), tenant.tenancy.clone());
+        let identity = ServerIdentity { cluster, node, tenancy, ..identity.clone() };
+        let random = identity.random.clone();
+        let settings = match self.tenants.documents.clone() {
+            Some(all) => {
+                Settings::replicated(&config, Arc::new(TenantDocuments { all, id }), cluster, random)
+            }
+            None => Settings::read(&config, cluster, random),
+        }
+        .map_err(|error| error.to_string())?;
+        let files = heads.files.unconfined().clone();
+        let started = Listeners::beside(heads).serve(&config, settings, files, &identity).await;
+        let (heads, tasks) = started.map_err(|error| error.to_string())?;
+        Ok(Running { id, served: Arc::new(Served { heads, config, identity }), tasks, addresses: Vec::new() })
+    }
+
+    async fn listen(&self, served: &Served<V>, address: Address) -> Result<AddressServers<V>, String> {
+        if let Some(why) = self.obstacle(address.ip) {
+            return Err(why);
+        }
+        let (heads, identity) = (&served.heads, served.identity(self.server_id(address.number)));
+        let nfs = heads.open_nfs(&served.config, &identity, heads.files.unconfined().clone()).await;
+        let nfs = nfs.map_err(|error| format!("cannot load the NFS clients of {}: {error}", address.ip))?;
+        heads.serve_at(&served.config, &identity, address.ip, nfs)
+    }
+
+    /// The id of this node's servers at the address of this number. A single node becomes node 1 of its cluster.
+    fn server_id(&self, number: u8) -> u32 {
+        SERVER_ID_BIT | (u32::from(number) << 16) | self.default.identity.node.unwrap_or(1)
+    }
+}
+
+impl<V: Vfs> Servers for TenantHeads<V> {
+    fn settle(self: Arc<Self>) -> Pending<()> {
+        let settling = tokio::spawn(async move { self.reconcile().await });
+        Box::pin(async move {
+            settling.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
+        })
+    }
+
+    fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static> {
+        Box::pin(async move {
+            let served = self.get(&tenant).await?;
+            call.run(&*served.heads).await
+        })
+    }
+
+    fn delete_filesystem(
+        self: Arc<Self>,
+        request: DeleteFilesystem,
+        delete: Pending<Removal>,
+    ) -> Pending<Removal> {
+        Box::pin(async move {
+            let served = self.get(vfs::tenant::of(&request.name)).await?;
+            let request = DeleteFilesystem { name: vfs::tenant::local(&request.name).to_owned(), ..request };
+            served.heads.delete_filesystem(&request, delete).await
+        })
+    }
+
+    fn is_empty(self: Arc<Self>, filesystem: String) -> Pending<bool> {
+        Box::pin(async move {
+            let (files, ctx) = (&**self.default.heads.files.unconfined(), Ctx::new(Cred::root()));
+            let dir =
+                vfs::find_directory(files, &filesystem).await.map_err(|error| failed(&filesystem, error))?;
+            let first =
+                files.readdir(&ctx, ReadDir { dir, after: Cookie::START, limit: 1, attrs: false }).await;
+            Ok(first.map_err(|error| failed(&filesystem, error))?.entries.is_empty())
+        })
+    }
+
+    fn ports(&self) -> [Option<u16>; 3] {
+        self.default.heads.ports()
+    }
+
+    fn obstacle(&self, ip: IpAddr) -> Option<String> {
+        let heads = &self.default.heads;
+        if heads.listens_at(ip) {
+            return Some(format!("{ip} is the address at which the tenant default is served"));
+        }
+        let loopback = || format!("nothing can be served at {ip}: all protocols listen on loopback only");
+        (!heads.serves_at(ip)).then(loopback)
+    }
+}
