@@ -355,6 +355,27 @@ async function tour(page, prefix) {
 }
 
 /** @param {Page} page */
+async function manageATenant(page) {
+  await visit(page, "Tenants");
+  await button(page, "Create tenant").click();
+  await confirm(page, { Name: "acme", "Addresses (optional)": "127.0.0.2", "MiB/s per node (optional)": "50" });
+  await row(page, "acme").getByText("50 MiB/s").waitFor();
+  await page.getByRole("link", { name: "Enter acme" }).click();
+  await visit(page, "Administrators");
+  await button(page, "Create login").click();
+  await confirm(page, { Name: "admin", ...twice(PASSWORD) });
+  await button(page, "Log out").click();
+  await submit(page, { Name: "acme:admin", Password: PASSWORD });
+  await page.getByText("Tenant acme").waitFor();
+  assert.ok((await tour(page, "tenant")).includes("Create share"));
+  await visit(page, "Filesystems");
+  await row(page, "default").waitFor();
+  assert.equal(await row(page, "projects").count(), 0);
+  await button(page, "Log out").click();
+  await submit(page, { Name: "admin", Password: PASSWORD });
+}
+
+/** @param {Page} page */
 async function logOutAndReadOnly(page) {
   await button(page, "Dark theme").click();
   await button(page, "Log out").click();
@@ -392,6 +413,7 @@ await inBrowser(async (page) => {
   assert.ok(smbclient("get report.bin -").equals(REPORT));
   await grantAccess(page);
   await backUpAndRestore(page);
+  await manageATenant(page);
   assert.ok((await tour(page, "admin")).includes("Create share"));
   await logOutAndReadOnly(page);
 }).finally(() => other.close());

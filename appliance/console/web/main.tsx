@@ -3,7 +3,7 @@
 import { QueryClientProvider } from "@tanstack/react-query";
 import { useEffect } from "react";
 import { createRoot } from "react-dom/client";
-import { cache, get, session, useGet } from "./api/client";
+import { cache, get, session, useGet, useTenant } from "./api/client";
 import { Login } from "./pages/login";
 import { Wizard } from "./pages/wizard";
 import { useRoute } from "./route";
@@ -14,7 +14,8 @@ import "./style/layout.css";
 import "./style/components.css";
 
 function LoggedIn() {
-  const setup = useGet("/v1/setup", { seconds: 30 });
+  const tenant = useTenant();
+  const setup = useGet("/v1/setup", { seconds: 30, enabled: !tenant });
   const { page } = useRoute();
   // Nothing of one login is shown to the next.
   useEffect(
@@ -24,11 +25,11 @@ function LoggedIn() {
     },
     [],
   );
-  if (!setup.isFetched) return null;
+  if (!tenant && !setup.isFetched) return null;
   const configured = setup.data?.configured ?? true;
   return (
     <>
-      {!configured || page === "setup" ? <Wizard configured={configured} /> : <Shell />}
+      {!tenant && (!configured || page === "setup") ? <Wizard configured={configured} /> : <Shell />}
       <Overlays />
     </>
   );

@@ -2,7 +2,7 @@
 
 import * as icons from "lucide-react";
 import { Component, useEffect, useRef, useState, type ComponentType, type ReactNode } from "react";
-import { api, ApiError, call, messageOf, session, useAlerts, useIsAdmin, useStatus } from "./api/client";
+import { api, ApiError, call, messageOf, session, tenantLink, useAlerts, useIsAdmin, useStatus, useTenant } from "./api/client";
 import logo from "./logo.svg";
 import { Administrators, changeOwnPassword } from "./pages/administrators";
 import { Alerts } from "./pages/alerts";
@@ -22,6 +22,7 @@ import { Quotas } from "./pages/quotas";
 import { Shares } from "./pages/shares";
 import { Snapshots } from "./pages/snapshots";
 import { Tier } from "./pages/tier";
+import { TenantOverview, Tenants } from "./pages/tenants";
 import { Users } from "./pages/users";
 import { link, useRoute } from "./route";
 import { toggleTheme, useTheme } from "./theme";
@@ -66,15 +67,26 @@ const SECTIONS: [string, Entry[]][] = [
     [
       ["alerts", "Alerts", icons.Bell, Alerts],
       ["events", "Events", icons.ScrollText, Events],
+      ["tenants", "Tenants", icons.Building2, Tenants],
       ["administrators", "Administrators", icons.ShieldCheck, Administrators, "admin"],
       ["maintenance", "Maintenance", icons.Wrench, Maintenance, "admin"],
     ],
   ],
 ];
 
+/** The pages that exist inside a tenant. */
+const OF_TENANTS = "filesystems files snapshots quotas shares exports buckets mount-tokens users administrators".split(" ");
+const TENANT_SECTIONS: typeof SECTIONS = [
+  ["", [["", "Overview", icons.Gauge, TenantOverview]]],
+  ...SECTIONS.map(([section, entries]): [string, Entry[]] => [
+    section,
+    entries.filter(([page]) => OF_TENANTS.includes(page)),
+  ]),
+];
+
 export function logOut() {
   call(api.POST("/v1/logout")).then(
-    () => session.set(null),
+    () => (location.search ? location.assign("/") : session.set(null)),
     (error) => showDialog("You are still logged in", <Notice tone="critical">{messageOf(error)}</Notice>),
   );
 }
@@ -129,7 +141,9 @@ export function Shell() {
     scrollTo(0, 0);
   }, [page]);
   const allowed = (entries: Entry[]) => entries.filter((entry) => isAdmin || !entry[4]);
-  const View = SECTIONS.flatMap(([, entries]) => allowed(entries)).find(([name]) => name === page)?.[3];
+  const [tenant, mayLeave] = [useTenant(), !session.useValue()?.tenant];
+  const sections = (tenant ? TENANT_SECTIONS : SECTIONS).filter(([, entries]) => allowed(entries).length > 0);
+  const View = sections.flatMap(([, entries]) => allowed(entries)).find(([name]) => name === page)?.[3];
   return (
     <div className="shell">
       <button type="button" className="button primary skip" onClick={() => main.current?.focus()}>
@@ -147,7 +161,18 @@ export function Shell() {
           />
         </div>
         <nav aria-label="Pages" onClick={() => setMenuOpen(false)}>
-          {SECTIONS.map(([section, entries]) => (
+          {tenant && (
+            <div>
+              <p>Tenant {tenant}</p>
+              {mayLeave && (
+                <a href={tenantLink(null)}>
+                  <icons.ArrowLeft aria-hidden />
+                  Back to the cluster
+                </a>
+              )}
+            </div>
+          )}
+          {sections.map(([section, entries]) => (
             <div key={section}>
               {section && <p>{section}</p>}
               {allowed(entries).map(([name, label, Icon]) => (

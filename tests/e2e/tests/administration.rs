@@ -61,6 +61,21 @@ fn access() {
 }
 
 #[test]
+fn tenant_isolation() {
+    run("test_tenants.Isolation", &[]);
+}
+
+#[test]
+fn tenant_lifecycle() {
+    run("test_tenants.Lifecycle", &[]);
+}
+
+#[test]
+fn tenants_in_a_cluster() {
+    run("test_tenants.Cluster", &[]);
+}
+
+#[test]
 fn monitoring() {
     run("test_monitoring.Monitoring", &[]);
 }

@@ -10,6 +10,22 @@ export const REQUEST_HEADER = { "X-Plexus-Request": "1" };
 
 export const api = createClient<paths>({ headers: REQUEST_HEADER });
 
+/** The tenant that a cluster administrator has entered. Changing it loads the page again, so no reply outlives it. */
+export const ENTERED = new URLSearchParams(location.search).get("tenant");
+
+/** The address of the console inside a tenant, or outside all. */
+export const tenantLink = (tenant: string | null) => (tenant ? `/?tenant=${encodeURIComponent(tenant)}` : "/#/tenants");
+
+api.use({
+  async onRequest({ request }) {
+    if (!ENTERED) return undefined;
+    const url = new URL(request.url);
+    url.searchParams.set("tenant", ENTERED);
+    const body = request.method === "GET" ? "" : await request.text();
+    return new Request(url, { method: request.method, headers: request.headers, body: body || undefined });
+  },
+});
+
 type Json<T> = T extends { responses: { 200: { content: { "application/json": infer Body } } } } ? Body : never;
 /** The reply to `GET Path`. */
 export type Reply<Path extends keyof paths> = Json<paths[Path]["get"]>;
@@ -21,6 +37,11 @@ export const session = createStore<Session | null | undefined>(undefined);
 
 export function useIsAdmin() {
   return session.useValue()?.role === "admin";
+}
+
+/** The tenant that the console shows; `null` for the cluster with the tenant `default`. */
+export function useTenant() {
+  return session.useValue()?.tenant ?? ENTERED;
 }
 
 export class ApiError extends Error {
@@ -69,7 +90,13 @@ export function useGet<Path extends Plain>(path: Path, { seconds = 5, enabled = 
   return useQuery({ queryKey: [path], queryFn: () => get(path), refetchInterval: seconds * 1000, enabled });
 }
 
-export const useStatus = () => useGet("/v1/status", { seconds: 2 });
+export const useStatus = () => useGet("/v1/status", { seconds: 2, enabled: !useTenant() });
+/** Only inside a tenant. */
+export function useOwnTenant() {
+  const enabled = !!useTenant();
+  const { data } = useGet("/v1/tenant", { enabled });
+  return enabled ? data : undefined;
+}
 export const useAlerts = () => useGet("/v1/alerts", { seconds: 2 });
 
 /** Repeats `probe` while the daemon restarts, until it returns true. */

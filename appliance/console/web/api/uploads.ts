@@ -1,7 +1,7 @@
 // The queue of uploads. It continues while the user is on other pages.
 
 import { createStore } from "../store";
-import { ApiError, cache, errorOf, messageOf, REQUEST_HEADER, session, unreachable } from "./client";
+import { ApiError, cache, ENTERED, errorOf, messageOf, REQUEST_HEADER, session, unreachable } from "./client";
 
 export interface Upload {
   id: number;
@@ -24,7 +24,7 @@ const update = (id: number, change: Partial<Upload>) =>
 const forget = (id: number) => uploads.set(uploads.get().filter((it) => it.id !== id));
 
 export const contentUrl = (query: Record<string, string>) =>
-  `/v1/files/content?${new URLSearchParams(query).toString()}`;
+  `/v1/files/content?${new URLSearchParams(ENTERED ? { ...query, tenant: ENTERED } : query).toString()}`;
 
 /** Uses XMLHttpRequest, because fetch reports no progress. */
 function send({ id, file, path, replace }: Upload) {

@@ -1,7 +1,7 @@
 // Console logins and API tokens.
 
 import { Pencil, Plus, Terminal } from "lucide-react";
-import { api, call, session, useGet, type Session } from "../api/client";
+import { api, call, session, useGet, useTenant, type Session } from "../api/client";
 import { quote } from "../text/commands";
 import { dateTime } from "../text/format";
 import { Badge, Card, Empty, Page } from "../ui/basics";
@@ -56,6 +56,8 @@ export function changeOwnPassword() {
 
 function Logins() {
   const [query, me] = [useGet("/v1/administrators"), session.useValue()?.name];
+  const tenant = useTenant();
+  const isMe = (name: string) => (tenant ? `${tenant}:${name}` : name) === me;
   async function create(values: Values) {
     const body = { name: values.text("name"), role: roleOf(values), password: values.password() };
     await call(api.POST("/v1/administrators", { body }));
@@ -64,12 +66,12 @@ function Logins() {
   const save = (name: string) => async (values: Values) => {
     const body = { role: roleOf(values), password: values.raw("password") || undefined };
     await call(api.PUT("/v1/administrators/{name}", { params: { path: { name } }, body }));
-    if (name === me) session.set(await call(api.GET("/v1/session")));
+    if (isMe(name)) session.set(await call(api.GET("/v1/session")));
     return `Saved ${name}`;
   };
   const add = (
     <Action label="Create login" icon={Plus} submit="Create" run={create}>
-      <Input label="Name" name="name" />
+      <Input label="Name" name="name" hint={tenant && `The login name is ${tenant}:NAME.`} />
       <RoleSelect />
       <NewPassword minLength={PASSWORD_LENGTH_MIN} />
     </Action>
@@ -87,7 +89,7 @@ function Logins() {
                 (it) => (
                   <span className="inline">
                     {it.name}
-                    {it.name === me && <Badge>You</Badge>}
+                    {isMe(it.name) && <Badge>You</Badge>}
                     {it.locked && <Badge tone="warning">Locked out</Badge>}
                   </span>
                 ),
@@ -110,7 +112,7 @@ function Logins() {
                     hint="Saving also ends a lock-out."
                   />
                 </Action>
-                {name !== me && (
+                {!isMe(name) && (
                   <Remove
                     what={`login ${name}`}
                     run={() => call(api.DELETE("/v1/administrators/{name}", { params: { path: { name } } }))}

@@ -1,7 +1,7 @@
 // Filesystems: create, delete, and what serves each.
 
 import { FolderOpen, Plus } from "lucide-react";
-import { api, call, useGet, useIsAdmin, useStatus } from "../api/client";
+import { api, call, useGet, useIsAdmin, useStatus, useTenant } from "../api/client";
 import { link } from "../route";
 import { quote } from "../text/commands";
 import { bytes, count, plural } from "../text/format";
@@ -52,6 +52,8 @@ function ServedAs({ name }: { name: string }) {
 
 export function Filesystems() {
   const [query, isAdmin, removing] = [useGet("/v1/filesystems"), useIsAdmin(), useStatus().data?.removing ?? []];
+  const tenant = useTenant();
+  const stored = (name: string) => (tenant ? `${tenant}:${name}` : name);
   const add = (
     <Action label="Create filesystem" icon={Plus} look="primary" submit="Create" run={create}>
       <Input label="Name" name="name" {...FILESYSTEM_NAME} />
@@ -83,7 +85,7 @@ export function Filesystems() {
                 ["Used", (it) => bytes(it.used), "number"],
                 ["Files and directories", (it) => count(it.inodes), "number"],
                 ["Served as", (it) => <ServedAs name={it.name} />],
-                ["Mount on the server", (it) => <Copyable text={`plexus mount ${quote(it.name)} /mnt`} />, "wide"],
+                ["Mount on the server", (it) => <Copyable text={`plexus mount ${quote(stored(it.name))} /mnt`} />, "wide"],
               ]}
               actions={({ name }) => (
                 <>

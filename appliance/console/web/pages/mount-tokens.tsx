@@ -4,14 +4,13 @@ import { Plus, Ticket } from "lucide-react";
 import { useState } from "react";
 import { api, call, useGet } from "../api/client";
 import { link } from "../route";
-import { bracketed, quote } from "../text/commands";
+import { quote } from "../text/commands";
 import { dateTime } from "../text/format";
 import { Card, Empty, Page } from "../ui/basics";
 import { Copyable, ShownOnce } from "../ui/copy";
 import { Action, Remove } from "../ui/dialog";
 import { Check, FilesystemSelect, IdInput, Input, Select, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
-import { isCluster } from "./nodes";
 import { AccessBadge, Location } from "./shares";
 
 function IdentityFields() {
@@ -41,10 +40,10 @@ function IdentityFields() {
 }
 
 export function MountTokens() {
-  const nodes = useGet("/v1/nodes");
-  const enabled = isCluster(nodes.data);
+  const tenant = useGet("/v1/tenant");
+  const enabled = (tenant.data?.nodes.length ?? 0) > 0;
   const query = useGet("/v1/mount-tokens", { enabled });
-  const hosts = nodes.data?.nodes.map((node) => `${bracketed(node.address)}:${node.port}`).join(",") ?? "";
+  const hosts = tenant.data?.nodes.join(",") ?? "";
   const command = ({ name, filesystem }: { name: string; filesystem: string }) =>
     `plexus mount --cluster ${quote(hosts)} --token-file ${quote(`${name}.token`)} ${quote(filesystem)} /mnt`;
   async function create(values: Values) {
@@ -136,7 +135,7 @@ export function MountTokens() {
       actions={enabled && add}
     >
       <Card>
-        <Loaded query={nodes}>{() => (enabled ? table : single)}</Loaded>
+        <Loaded query={tenant}>{() => (enabled ? table : single)}</Loaded>
       </Card>
     </Page>
   );

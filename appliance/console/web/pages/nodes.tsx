@@ -67,6 +67,7 @@ function Addresses() {
             }
             columns={[
               ["Address", (it) => it.address, "name"],
+              ["Tenant", (it) => it.tenant ?? "default"],
               ["State", (it) => <Badge tone={it.state === "serving" ? "good" : "warning"}>{sentence(it.state)}</Badge>],
               ["Node", (it) => it.node ?? NONE],
               ["Interface", (it) => it.interface ?? "Automatic"],

@@ -1,6 +1,6 @@
 // The command lines that clients need.
 
-import { useGet, useStatus } from "../api/client";
+import { useGet, useOwnTenant, useStatus } from "../api/client";
 
 /** One word for a POSIX shell. */
 export const quote = (word: string) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
@@ -19,11 +19,18 @@ export const bracketed = (ip: string) => (ip.includes(":") ? `[${ip}]` : ip);
 export function useEndpoint(protocol: "nfs" | "smb" | "s3"): Endpoint | null | undefined {
   const status = useStatus().data;
   const addresses = useGet("/v1/addresses", { seconds: 30, enabled: status?.cluster != null }).data?.addresses;
+  const tenant = useOwnTenant();
+  if (tenant) {
+    // S3 finds the tenant by its key, at any address.
+    const ip = tenant.addresses[0] ?? (protocol === "s3" ? location.hostname.replace(/^\[|\]$/g, "") : undefined);
+    const port = tenant[`${protocol}_port`];
+    return ip && port ? { host: bracketed(ip), port, loopback: false } : null;
+  }
   const listen = status?.[protocol];
   if (!listen) return status && null;
   const colon = listen.lastIndexOf(":");
   const [ip, port] = [listen.slice(0, colon), Number(listen.slice(colon + 1))];
-  const floating = addresses?.find((it) => it.state === "serving")?.address.split("/")[0];
+  const floating = addresses?.find((it) => it.state === "serving" && !it.tenant)?.address.split("/")[0];
   const host = floating ? bracketed(floating) : ip === "0.0.0.0" || ip === "[::]" ? location.hostname : ip;
   return { host, port, loopback: !floating && (ip.startsWith("127.") || ip === "[::1]") };
 }
