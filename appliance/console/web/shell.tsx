@@ -75,7 +75,7 @@ const SECTIONS: [string, Entry[]][] = [
 ];
 
 /** The pages that exist inside a tenant. */
-const OF_TENANTS = "filesystems files snapshots quotas shares exports buckets mount-tokens users administrators".split(" ");
+const OF_TENANTS = "filesystems files snapshots quotas shares exports buckets mount-tokens users directory kerberos administrators".split(" ");
 const TENANT_SECTIONS: typeof SECTIONS = [
   ["", [["", "Overview", icons.Gauge, TenantOverview]]],
   ...SECTIONS.map(([section, entries]): [string, Entry[]] => [

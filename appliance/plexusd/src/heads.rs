@@ -122,6 +122,9 @@ impl<V: Vfs> Listeners<V> {
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
         let Settings { audits, exports, kerberos, keys, users, shares, buckets } = settings;
+        if self.beside.is_some() {
+            keys.ignore_host_users();
+        }
         keys.follow(&users);
         let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
         if self.beside.is_none() {

@@ -250,7 +250,9 @@ impl Gate for State {
 
     fn session(&self, secret: &str) -> Option<Session> {
         let now = admin::unix_now();
-        self.logins.session_holder(secret, now).or_else(|| self.directory_logins.session_holder(secret, now))
+        self.logins
+            .session_holder(secret, now)
+            .or_else(|| self.directory_logins.session_holder(secret, now, &self.tenants))
     }
 
     fn record(&self, mut event: Event) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
@@ -293,7 +295,7 @@ impl Control for Front {
 
     async fn login(&self, request: admin::Login) -> Result<Session, ControlError> {
         if request.name.contains(['@', '\\']) && self.state.accounts.find(&request.name).is_none() {
-            return self.state.directory_logins.login(&self.daemon, request).await;
+            return self.state.directory_logins.login(self, request).await;
         }
         self.state.logins.login(request).await
     }
@@ -324,7 +326,11 @@ impl Control for Front {
         if self
             .state
             .directory_logins
-            .session_holder(caller.cookie.as_deref().unwrap_or_default(), admin::unix_now())
+            .session_holder(
+                caller.cookie.as_deref().unwrap_or_default(),
+                admin::unix_now(),
+                &self.state.tenants,
+            )
             .is_some()
         {
             return Err(conflict("the password of a directory user is changed in the directory"));

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use types::Cred;
 
@@ -83,6 +84,8 @@ struct Resolver {
     cluster: [u8; 16],
     directory_users: parking_lot::Mutex<directory_users::Creds>,
     plexus_users: OnceLock<Arc<LocalUsers>>,
+    /// Whether the users of this machine do not count.
+    ignores_host: AtomicBool,
 }
 
 impl Resolver {
@@ -120,6 +123,9 @@ impl Resolver {
     /// A user of this machine with all its groups.
     fn cred(&self, user: &str) -> Option<Cred> {
         let uid = user.parse().ok();
+        if self.ignores_host.load(Ordering::Relaxed) {
+            return uid.map(|uid| Cred::user(uid, uid));
+        }
         let found = uid.map_or_else(|| identity::host_user(user), identity::host_user_by_uid);
         let found =
             found.inspect_err(|error| tracing::error!(user, %error, "a user cannot be looked up")).ok()?;
@@ -157,6 +163,7 @@ impl S3Keys {
             cluster,
             directory_users: Default::default(),
             plexus_users: OnceLock::new(),
+            ignores_host: AtomicBool::new(false),
         });
         let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
         let accounts = keys.accounts();
@@ -164,6 +171,12 @@ impl S3Keys {
             accounts.replace(keys.iter().map(|key| resolver.access_key(key)).collect())
         });
         keys
+    }
+
+    /// For a tenant other than `default`: a user that is not the tenant's is known only as a number.
+    pub(crate) fn ignore_host_users(&self) {
+        self.resolver.ignores_host.store(true, Ordering::Relaxed);
+        self.rows.republish();
     }
 
     /// Lets keys belong to these users, and follows their changes.
