@@ -245,6 +245,8 @@ class Isolation(TenantCase):
         session = daemon.login("acme:home", acme.password).session()
         self.assertEqual(daemon.request("GET", "/v1/tenant", headers=session).json()["addresses"], [acme.address])
         self.assertEqual(daemon.request("GET", "/v1/files/content?path=home/file", headers=session).body, acme.content)
+        refused = daemon.request("POST", "/v1/filesystems", {"name": "new", "key_server": "key-file"}, session)
+        self.assertEqual(refused.status, 403)
         self.assertEqual(daemon.login("home", acme.password).status, 403)
         daemon.kill()
         daemon.start()

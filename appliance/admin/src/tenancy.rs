@@ -95,6 +95,17 @@ impl Tenant {
 
     /// Runs a call in this tenant; `run` is the daemon.
     pub(crate) async fn run(&self, run: &Run, call: ControlCall) -> Result<Value, ControlError> {
+        if crate::caller().is_some_and(|caller| caller.tenant.is_some()) {
+            let arguments = call.arguments();
+            if let Some(field) =
+                rules::RESERVED_FIELDS.iter().find(|field| !arguments["request"][**field].is_null())
+            {
+                return Err(ControlError::new(
+                    ErrorKind::Denied,
+                    format!("only a cluster administrator can set {field}"),
+                ));
+            }
+        }
         let scope = Rule::of(call.operation().name).map(|rule| &rule.scope);
         match (scope, &self.servers) {
             (Some(Scope::Own), Some(servers)) => servers.clone().run(self.name.clone(), call).await,

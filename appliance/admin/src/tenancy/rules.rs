@@ -64,6 +64,7 @@ static RULES: &[Rule] = &[
     rule(&["snapshot_restore", "snapshot_diff"], shared(&["/name"], &[])),
     rule(&["snapshot_schedule_set", "snapshot_schedule_remove"], shared(&["/name"], &[])),
     rule(&["quotas", "quota_set", "quota_remove"], shared(&["/name"], &[])),
+    rule(&["filesystem_set_encoding"], shared(&["/name"], &[])),
     // The management also drops the quotas of other tenants from this reply.
     rule(&["all_quotas"], shared(&[], &["/filesystems/*/name"])),
     // A clone is put beside its origin.
@@ -84,6 +85,9 @@ static RULES: &[Rule] = &[
     reserved(&["audit_set", "audit_remove"], shared(&["/filesystem"], &[])),
     reserved(&["placement"], shared(&["/path"], &[])),
 ];
+
+/// The fields of a request body that only cluster administrators set, because they name something of the cluster.
+pub(super) const RESERVED_FIELDS: [&str; 1] = ["key_server"];
 
 impl Rule {
     pub(super) fn of(operation: &str) -> Option<&'static Rule> {
