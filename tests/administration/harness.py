@@ -72,7 +72,8 @@ class Daemon:
         self.directory, self.data = directory, directory / "data"
         self.ports = {key: free_port() for key in ["admin.", "admin.tls_", "nfs.", "smb.", "s3.", "cluster."]}
         lines = [f'{key}listen = "127.0.0.1:{port}"' for key, port in self.ports.items()]
-        lines += [f'drive_size = "{size}"', 'memory.cache = "16M"', 'memory.data = "16M"', 'memory.dirty = "32M"']
+        lines += [f'drive_size = "{size}"', 'memory.cache = "16M"', 'memory.dirty = "32M"']
+        lines += [] if "memory.data" in options else ['memory.data = "16M"']
         directory.mkdir()
         (directory / "plexus.toml").write_text("\n".join([*lines, options, ""]))
 
@@ -147,6 +148,16 @@ class Case(unittest.TestCase):
         self.addCleanup(daemon.kill)
         daemon.start()
         return daemon
+
+    def fuse(self, daemon, filesystem="default", *options):
+        """Mounts a filesystem, and returns the mount point."""
+        path = Path(tempfile.mkdtemp(dir=self.scratch))
+        command = [PROGRAMS / "plexus", "--data", daemon.data, "mount", filesystem, path, *options]
+        mount = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        self.addCleanup(subprocess.run, ["umount", "-f", "-l", path], capture_output=True, check=False)
+        self.addCleanup(mount.kill)
+        self.assertIn("mounted", mount.stdout.readline())
+        return path
 
     def serve(self, handler):
         """Returns the port, and the list to which the handler appends what it receives."""

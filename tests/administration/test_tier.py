@@ -1,6 +1,7 @@
 """The object tier against SeaweedFS: moving data, reading them, outages, and reclaiming objects."""
 
 import concurrent.futures
+import contextlib
 import json
 import os
 import random
@@ -230,6 +231,54 @@ class Tier(TierCase):
         for path in ["/v1/object-stores", "/v1/tier", "/v1/events", "/v1/support-bundle"]:
             self.assertNotIn(SECRET.encode(), daemon.request("GET", path).body, path)
         self.assertEqual(self.store.objects(self.bucket), {})
+
+
+class Together(TierCase):
+    def test_random_io_with_compression_encryption_tiering_and_snapshots(self):
+        """If FSX names the program of xfstests, it runs too, for FSX_OPERATIONS operations."""
+        daemon = self.daemon('drives = 3\nprotection = "2+1"\nfold.age = 1\nmemory.data = 0', size="256M")
+        self.store.add_to(daemon, "cold", self.bucket)
+        daemon.plexus("filesystem", "create", "all", "--encrypted", "--compression", "zstd")
+        daemon.plexus("tier", "set", "all", "--store", "cold", "--age", "0s", "--capacity", "1T")
+        top, pick, mark = self.fuse(daemon, "all"), random.Random(7), b"marked content "
+        self.assertGreater(os.statvfs(top).f_blocks * 4096, 1 << 40)
+        fsx = None
+        if "FSX" in os.environ:
+            command = [os.environ["FSX"], "-q", "-N", os.environ["FSX_OPERATIONS"], "-l", str(4 * MIB)]
+            fsx = self.enterContext(subprocess.Popen([*command, "-P", self.scratch, top / "fsx"]))
+            self.addCleanup(fsx.kill)
+        model, snapshots, rounds = bytearray(), {}, 0
+        (top / "file").touch()
+        while rounds < 8 or (fsx and fsx.poll() is None):
+            rounds += 1
+            with (top / "file").open("r+b") as file:
+                for _ in range(10):
+                    at, data = pick.randrange(2 * MIB), (mark + pick.randbytes(9)) * pick.randrange(1, 9000)
+                    model += bytes(max(0, at - len(model)))
+                    model[at : at + len(data)] = data
+                    os.pwrite(file.fileno(), data, at)
+                del model[pick.randrange(MIB, 3 * MIB) :]
+                file.truncate(len(model))
+            daemon.plexus("snapshot", "create", "all", f"s{rounds}")
+            snapshots[f"s{rounds}"] = bytes(model)
+            if len(snapshots) > 3:
+                name = pick.choice(sorted(snapshots))
+                daemon.plexus("snapshot", "delete", "all", name)
+                del snapshots[name]
+            daemon.plexus("tier", "fetch" if rounds % 4 == 3 else "release", "all")
+            self.assert_same((top / "file").read_bytes(), model)
+            for name, data in snapshots.items():
+                self.assert_same((top / ".snapshots" / name / "file").read_bytes(), data)
+        self.assertEqual(fsx.wait() if fsx else 0, 0)
+        status = daemon.get("/v1/tier")
+        print(f"{rounds} rounds, {status['uploaded_bytes']} bytes uploaded, {status['downloaded_bytes']} downloaded")
+        self.assertGreater(status["downloaded_bytes"], 0)
+        for key in self.objects():
+            with contextlib.suppress(self.store.s3.exceptions.NoSuchKey):
+                self.assertNotIn(mark, self.store.s3.get_object(Bucket=self.bucket, Key=key)["Body"].read())
+        daemon.plexus("fsck")
+        daemon.plexus("filesystem", "delete", "all", "--yes", "--force")
+        wait_for("reclaimed objects", lambda: not self.objects())
 
 
 class Layout(TierCase):

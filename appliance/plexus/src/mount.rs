@@ -123,6 +123,7 @@ fn as_the_kernel_has(options: &Options) -> MountOptions {
         suid: !options.no_suid,
         dev: !options.no_dev,
         exec: !options.no_exec,
+        relatime: options.relatime,
         require_allow_other: options.allow_other,
         ..MountOptions::default()
     }

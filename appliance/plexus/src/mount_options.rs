@@ -13,8 +13,10 @@ pub(crate) struct Options {
     pub(crate) no_exec: bool,
     /// `allow_other` was asked for. Without it, others are let in where the system permits.
     pub(crate) allow_other: bool,
-    /// The option that asked for access times, which reads do not update.
+    /// The last option that asked for access times.
     pub(crate) access_times: Option<String>,
+    /// Reads set the access times of files.
+    pub(crate) relatime: bool,
     /// Changes these of a mount that is there.
     pub(crate) remount: bool,
     /// The daemon's data folder, for lines in fstab(5).
@@ -72,9 +74,10 @@ impl Options {
                 ("log", file) if !file.is_empty() => options.log = Some(with_home(file.into())),
                 ("allow_other", "") => options.allow_other = true,
                 (name @ ("atime" | "relatime" | "strictatime" | "diratime"), "") => {
+                    options.relatime |= name != "diratime";
                     options.access_times = Some(name.to_owned())
                 }
-                ("noatime", "") => options.access_times = None,
+                ("noatime", "") => (options.access_times, options.relatime) = (None, false),
                 ("auto" | "noauto" | "nofail" | "_netdev" | "nouser" | "async", "") => {}
                 // Every mount behaves so.
                 (
@@ -106,8 +109,10 @@ impl Options {
 
     /// Tells the user about options that are accepted and not obeyed.
     pub(crate) fn warn(&self) {
-        if let Some(option) = &self.access_times {
-            eprintln!("plexus: mount option '{option}' has no effect: reads do not update access times");
+        match self.access_times.as_deref() {
+            Some("strictatime") => eprintln!("plexus: mount option 'strictatime' works as 'relatime'"),
+            Some("diratime") => eprintln!("plexus: mount option 'diratime' has no effect"),
+            _ => {}
         }
     }
 
@@ -118,6 +123,7 @@ impl Options {
             (self.no_suid, "nosuid"),
             (self.no_dev, "nodev"),
             (self.no_exec, "noexec"),
+            (self.relatime, "relatime"),
             (self.allow_other, "allow_other"),
         ];
         let set: Vec<&str> = flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| name).collect();

@@ -20,7 +20,7 @@ macro_rules! records {
 }
 
 records! {
-    Buried Scrub Unfolded Reserved Client Ended Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Orphan Intent Replay
+    Buried Scrub Unfolded Reserved Client Ended Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Intent Replay
 }
 
 impl Record for Account {
@@ -42,6 +42,13 @@ impl Record for Stripe {
     /// Version 2 appends how it is compressed and encrypted.
     fn of_version(version: u8, fields: &[u8]) -> Result<Stripe, Unreadable> {
         if version == 2 { crate::encoding::encoded_stripe(fields) } else { Err(unknown(version)) }
+    }
+}
+
+impl Record for Orphan {
+    /// Version 2 has the same fields, and may be linked.
+    fn of_version(version: u8, fields: &[u8]) -> Result<Orphan, Unreadable> {
+        if version == 2 { all_of(fields) } else { Err(unknown(version)) }
     }
 }
 

@@ -394,6 +394,20 @@ pub enum Action {
         /// At most [`types::limits::COMMAND_KEYS_MAX`].
         clients: Vec<u128>,
     },
+    /// Creates a regular file without a name, which [`Action::Link`] can give it.
+    CreateUnnamed {
+        /// The directory that it inherits from.
+        near: InodeId,
+        /// Its permission bits after the umask, and before.
+        modes: (Mode, Mode),
+        /// Its owner: the caller, unless that is root.
+        uid: u32,
+    },
+    /// Sets a regular file's access time to the command's time, and nothing else.
+    NoteRead {
+        /// The file.
+        ino: InodeId,
+    },
     /// The time of the last change of a file is at least what was said of it.
     Touch {
         /// The file.
@@ -447,6 +461,7 @@ impl Action {
             | Action::Create(_)
             | Action::Link { .. }
             | Action::Stage { .. }
+            | Action::CreateUnnamed { .. }
             | Action::CreateStream { .. }
             | Action::MakeSystem
             | Action::SplitDirectory { .. }
@@ -465,6 +480,7 @@ impl Action {
             Action::Rename { .. }
             | Action::Retain { .. }
             | Action::Guard { .. }
+            | Action::NoteRead { .. }
             | Action::Quota(_)
             | Action::Relocate { .. }
             | Action::RenameStream { .. }

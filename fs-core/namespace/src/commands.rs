@@ -19,4 +19,5 @@ pub(crate) mod stage;
 pub(crate) mod stream;
 pub(crate) mod stripes;
 pub(crate) mod system;
+pub(crate) mod unnamed;
 pub(crate) mod xattr;

@@ -61,6 +61,8 @@ impl Command {
             | Action::Retain { ino, .. }
             | Action::Guard { ino, .. }
             | Action::Stage { near: ino, .. }
+            | Action::CreateUnnamed { near: ino, .. }
+            | Action::NoteRead { ino }
             | Action::CreateStream { ino, .. }
             | Action::RemoveStream { ino, .. }
             | Action::RenameStream { ino, .. }
@@ -353,6 +355,10 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         }
         Action::SetXattr { ino, name, value, must_exist } => xattr::set(work, ino, &name, value, must_exist),
         Action::Stage { near, mode } => stage::stage(work, near, mode),
+        Action::CreateUnnamed { near, modes, uid } => {
+            crate::commands::unnamed::create(work, near, modes, uid)
+        }
+        Action::NoteRead { ino } => setattr::note_read(work, ino),
         Action::CreateStream { ino, name } => stream::create(work, ino, &name),
         Action::RemoveStream { ino, name, seen, keep } => stream::remove(work, ino, &name, seen, keep),
         Action::RenameStream { ino, from, to, seen } => stream::rename(work, ino, &from, &to, seen),

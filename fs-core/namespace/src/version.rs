@@ -24,7 +24,7 @@ impl Action {
             }
             Action::Encoding(_) => VERSION_3,
             action if action.has_encoded_stripe() => VERSION_3,
-            Action::Tier(_) => VERSION_3,
+            Action::Tier(_) | Action::CreateUnnamed { .. } | Action::NoteRead { .. } => VERSION_3,
             Action::Restripe { .. } => VERSION_2,
             _ => VERSION_1,
         }

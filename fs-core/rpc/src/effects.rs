@@ -153,6 +153,7 @@ pub fn places(request: &Request) -> Vec<Target> {
         Request::Mkdir(request) => request.touches(),
         Request::Mknod(request) => request.touches(),
         Request::Symlink(request) => request.touches(),
+        Request::NoteRead(request) => request.touches(),
         Request::Link(request) => request.touches(),
         Request::Unlink(request) => request.touches(),
         Request::Rmdir(request) => request.touches(),
@@ -199,7 +200,7 @@ pub fn is_read_only(request: &Request) -> bool {
 /// The clients that a head's request gives state at the owner. From then on they belong to the head's session.
 pub fn clients(ctx: &Ctx, request: &Request) -> Vec<HeadClient> {
     match request {
-        Request::Open(_) | Request::OpenHandle(_) | Request::Stage(_) => {
+        Request::Open(_) | Request::OpenHandle(_) | Request::Stage(_) | Request::Tmpfile(_) => {
             vec![HeadClient { client: ctx.client, is_kept: false }]
         }
         Request::Lock(lock) if lock.kind != LockKind::Unlock => {
@@ -265,6 +266,17 @@ impl Modifies for OpenHandle {
     fn need(&self) -> Need {
         let HandleMode { access, deny } = self.handle.mode;
         if access.write || deny.read || deny.write { Need::Change } else { Need::Look }
+    }
+}
+
+impl Modifies for NoteRead {
+    fn touches(&self) -> Vec<Target> {
+        vec![Target::File(self.file)]
+    }
+
+    /// Clients that only read the file keep their delegations and leases.
+    fn need(&self) -> Need {
+        Need::Look
     }
 }
 

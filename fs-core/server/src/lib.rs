@@ -472,6 +472,8 @@ implement! {
     may_end_early use_watcher(UseWatcher) -> Vec<vfs::WatchEvent>;
     whole removexattr(RemoveXattr) -> vfs::SetXattrReply;
     unremembered_whole stage(Stage) -> vfs::OpenReply;
+    unremembered_whole tmpfile(Tmpfile) -> vfs::OpenReply;
+    unremembered note_read(NoteRead) -> ();
     whole put(Put) -> vfs::PutReply;
     may_end_early list(List) -> vfs::ListReply;
     may_end_early system(System) -> vfs::SystemReply;

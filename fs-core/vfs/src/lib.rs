@@ -349,6 +349,10 @@ contract! {
     list_streams(ListStreams) -> Vec<NamedStream>;
     /// Watches directories for changes.
     use_watcher(UseWatcher) -> Vec<WatchEvent>;
+    /// Creates and opens a file without a name.
+    tmpfile(Tmpfile) -> OpenReply;
+    /// Sets a file's access time after a read.
+    note_read(NoteRead) -> ();
 }
 
 // Declared last, because it uses a macro that `contract!` defines.

@@ -29,6 +29,7 @@ fails!(
     ReplyData,
     ReplyEntry,
     ReplyAttr,
+    ReplyStatx,
     ReplyOpen,
     ReplyWrite,
     ReplyStatfs,

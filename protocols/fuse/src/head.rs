@@ -45,6 +45,8 @@ pub(crate) struct Head<V> {
     pub(crate) gone: Arc<Gone>,
     pub(crate) pages: Arc<Pages>,
     pub(crate) trusted: Arc<Trusted>,
+    /// `None` unless reads set access times.
+    pub(crate) access_times: Option<Arc<crate::access_times::AccessTimes>>,
     /// Whether the kernel can let go of a name and of nothing else.
     pub(crate) names_expire: bool,
     /// Whether the kernel marks the writes that must clear setuid and setgid bits.
@@ -65,6 +67,7 @@ impl<V: Vfs> Head<V> {
             vfs,
             numbers: Numbers { root },
             desk: Desk::new(runtime, options.in_flight),
+            access_times: (options.relatime && !options.read_only).then(Arc::default),
             options,
             callers: Callers::default(),
             lockers: Arc::default(),
@@ -299,6 +302,20 @@ impl<V: Vfs> Filesystem for Head<V> {
         );
     }
 
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        _flags: i32,
+        _kill_setid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        ops::file::tmpfile(self, request, parent, (mode, umask), reply);
+    }
+
     fn flush(&self, request: &Request, ino: INodeNo, open: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         ops::file::flush(self, request, (ino, open), owner, reply);
     }
@@ -470,15 +487,14 @@ impl<V: Vfs> Filesystem for Head<V> {
 
     fn statx(
         &self,
-        _request: &Request,
-        _ino: INodeNo,
+        request: &Request,
+        ino: INodeNo,
         _open: Option<FileHandle>,
         _flags: u32,
         _mask: fuser::StatxMask,
         reply: fuser::ReplyStatx,
     ) {
-        // The kernel uses getattr from now on.
-        reply.error(Errno::ENOSYS);
+        ops::attributes::statx(self, request, ino, reply);
     }
 
     fn ioctl(

@@ -44,7 +44,7 @@ pub(crate) fn remount(path: &Path, options: &MountOptions) -> io::Result<()> {
 }
 
 fn flags(options: &MountOptions) -> MountFlags {
-    let mut flags = MountFlags::NOATIME;
+    let mut flags = if options.relatime { MountFlags::RELATIME } else { MountFlags::NOATIME };
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOSUID, !options.suid);
     flags.set(MountFlags::NODEV, !options.dev);

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod abandoned;
+mod access_times;
 mod answer;
 mod caller;
 mod entries;

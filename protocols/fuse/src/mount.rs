@@ -164,8 +164,10 @@ fn config(options: &MountOptions) -> Config {
         MountOption::FSName(options.source.clone()),
         MountOption::Subtype("plexus".to_owned()),
         MountOption::DefaultPermissions,
-        MountOption::NoAtime,
     ];
+    if !options.relatime {
+        config.mount_options.push(MountOption::NoAtime);
+    }
     if options.read_only {
         config.mount_options.push(MountOption::RO);
     }

@@ -28,6 +28,8 @@ pub struct MountOptions {
     pub dev: bool,
     /// Run programs.
     pub exec: bool,
+    /// Let reads set access times, by the rule of `relatime` in mount(8).
+    pub relatime: bool,
     /// Requests that may wait in the runtime at once, beside waiting locks; more wait in the kernel.
     pub in_flight: usize,
     /// Kernel readahead in KiB; 0 leaves what the kernel chose. Needs the superuser.
@@ -48,6 +50,7 @@ impl Default for MountOptions {
             suid: true,
             dev: true,
             exec: true,
+            relatime: false,
             in_flight: 256,
             readahead_kib: 1024,
         }

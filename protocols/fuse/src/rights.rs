@@ -101,6 +101,15 @@ impl<V: Vfs> Rights<V> {
         self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
     }
 
+    pub(crate) async fn tmpfile(&self, request: Tmpfile) -> FsResult<OpenReply> {
+        let request = &request;
+        let attempt = |ctx: Ctx| async move {
+            let uid = Some(self.ctx.cred.uid).filter(|uid| *uid != ctx.cred.uid);
+            self.vfs.tmpfile(&ctx, Tmpfile { uid, ..request.clone() }).await
+        };
+        self.run(self.ctx.clone(), &[Check::Mode(request.dir)], attempt).await
+    }
+
     /// With `kill_setid`, a truncation clears the setuid and setgid bits whichever credential it needed.
     pub(crate) async fn open(&self, request: Open, kill_setid: bool) -> FsResult<OpenReply> {
         let request = &request;

@@ -96,6 +96,17 @@ fn quotas_in_a_cluster() {
 }
 
 #[test]
+fn unnamed_files_and_times() {
+    run("test_mounts.Mounts", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn tier_with_all_features() {
+    run("test_tier.Together", &[]);
+}
+
+#[test]
 fn tier() {
     run("test_tier.Tier", &[]);
 }

@@ -201,9 +201,9 @@ fn mount_8_can_call_it() {
 fn customary_options_are_taken_and_access_times_get_a_warning() {
     let scene = Scene::new();
     let mount = ["mount", "default", scene.at.to_str().unwrap(), "--background"];
-    let options = ["-o", "allow_other,default_permissions,nodiratime,lazytime", "-o", "relatime,ro"];
+    let options = ["-o", "allow_other,default_permissions,nodiratime,lazytime", "-o", "strictatime,ro"];
     let output = scene.daemon.plexus(&[&mount[..], &options].concat()).unwrap();
-    assert!(output.status.success() && said(&output).contains("'relatime'"), "{}", said(&output));
+    assert!(output.status.success() && said(&output).contains("'strictatime'"), "{}", said(&output));
     let (_, options) = scene.mounted().unwrap();
     assert!(options.starts_with("ro,") && options.contains("allow_other"), "{options}");
     scene.unmount();

@@ -384,6 +384,14 @@ impl Vfs for Model {
         self.state().stage(ctx, &request)
     }
 
+    async fn tmpfile(&self, _ctx: &Ctx, _request: vfs::Tmpfile) -> FsResult<OpenReply> {
+        Err(types::FsError::NotSupported)
+    }
+
+    async fn note_read(&self, _ctx: &Ctx, _request: vfs::NoteRead) -> FsResult<()> {
+        Err(types::FsError::NotSupported)
+    }
+
     async fn put(&self, ctx: &Ctx, request: Put) -> FsResult<PutReply> {
         self.change(ctx, |state| state.put(ctx, &request))
     }

@@ -85,8 +85,8 @@ impl Shared {
         }
     }
 
-    pub(crate) async fn stage(&self, ctx: &Ctx, request: Stage) -> FsResult<OpenReply> {
-        let (Reply::Stage(reply), _guard) = self.change(ctx, request.into()).await? else {
+    pub(crate) async fn open_unnamed(&self, ctx: &Ctx, request: Request) -> FsResult<OpenReply> {
+        let (Reply::Stage(reply) | Reply::Tmpfile(reply), _guard) = self.change(ctx, request).await? else {
             return Err(FsError::Io);
         };
         let open = self.opens.add(OpenFile {

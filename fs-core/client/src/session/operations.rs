@@ -60,6 +60,7 @@ impl Vfs for VfsClient {
         change retain(Retain) -> GetAttrReply;
         change remove_if(RemoveIf) -> RemoveReply;
         change set_guard(SetGuard) -> GetAttrReply;
+        ask note_read(NoteRead) -> ();
     }
 
     async fn getattr(&self, ctx: &Ctx, request: GetAttr) -> FsResult<GetAttrReply> {
@@ -105,7 +106,17 @@ impl Vfs for VfsClient {
         if self.shared.head.is_none() {
             return Err(FsError::NotSupported);
         }
-        self.shared.detached(ctx, |shared, ctx| async move { shared.stage(&ctx, request).await }).await
+        self.shared
+            .detached(ctx, |shared, ctx| async move { shared.open_unnamed(&ctx, request.into()).await })
+            .await
+    }
+
+    async fn tmpfile(&self, ctx: &Ctx, request: Tmpfile) -> FsResult<OpenReply> {
+        // No head has a use for it.
+        if self.shared.head.is_some() {
+            return Err(FsError::NotSupported);
+        }
+        self.shared.open_unnamed(ctx, request.into()).await
     }
 
     async fn use_watcher(&self, ctx: &Ctx, request: UseWatcher) -> FsResult<Vec<WatchEvent>> {

@@ -27,7 +27,7 @@ pub(crate) fn link(
         return Err(FsError::NotPermitted.into());
     }
     if inode.links == 0 {
-        return Err(FsError::NotFound.into());
+        super::unnamed::adopt(work, ino)?;
     }
     if inode.links >= LINKS_MAX {
         return Err(FsError::TooManyLinks.into());

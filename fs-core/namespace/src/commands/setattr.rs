@@ -66,6 +66,18 @@ pub(crate) fn setattr(
     work.changed(ino, &inode, before, drain)
 }
 
+/// See [`crate::Action::NoteRead`].
+pub(crate) fn note_read(work: &mut Work<'_>, ino: InodeId) -> Step<Reply> {
+    let mut inode = work.read().inode(ino)?;
+    inode.as_file()?;
+    allow(&work.cred, &inode, AccessMask::READ)
+        .or_else(|_| allow(&work.cred, &inode, AccessMask::EXECUTE))?;
+    permissions::refuse_flags(&inode, Flags::IMMUTABLE)?;
+    inode.atime = work.now;
+    work.put_inode(ino, &inode);
+    Ok(Reply::Done)
+}
+
 /// See [`crate::Action::Touch`].
 pub(crate) fn touch(work: &mut Work<'_>, ino: InodeId, at: Time, change_at_least: u64) -> Step<Reply> {
     let mut inode = work.read().inode(ino)?;

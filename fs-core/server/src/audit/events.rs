@@ -109,6 +109,7 @@ impl Event {
                 with(it.target.escape_ascii().to_string(), change("symlink", Entry(it.dir, it.name)))
             }
             Request::Mknod(it) => change("create", Entry(it.dir, it.name)),
+            Request::Tmpfile(it) => change("create_unnamed", File(it.dir)),
             Request::Put(it) => change("put", Entry(it.dir, it.name)),
             Request::Link(it) => to(Entry(it.dir, it.name), change("link", File(it.file))),
             Request::Unlink(it) => change("remove", Entry(it.dir, it.name)),

@@ -5,8 +5,8 @@ use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Reply};
 use std::time::Duration;
-use types::FsError;
-use vfs::{Ctx, OpenAccess, OpenReply, Stage};
+use types::{FsError, FsId};
+use vfs::{Ctx, OpenAccess, OpenReply, Stage, Tmpfile};
 
 const READ_WRITE: OpenAccess = OpenAccess { read: true, write: true };
 const NOTHING: OpenAccess = OpenAccess { read: false, write: false };
@@ -17,11 +17,29 @@ pub(crate) async fn stage<S: Shards, D: Stripes>(
     request: Stage,
 ) -> Result<OpenReply, FsError> {
     let Stage { near, mode } = request;
+    open_unnamed(fe, ctx, near.fs, Action::Stage { near: near.ino, mode }).await
+}
+
+pub(crate) async fn tmpfile<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    request: Tmpfile,
+) -> Result<OpenReply, FsError> {
+    let Tmpfile { dir, mode, mode_before_umask, uid } = request;
+    let (modes, uid) = ((mode, mode_before_umask), uid.unwrap_or(ctx.cred.uid));
+    open_unnamed(fe, ctx, dir.fs, Action::CreateUnnamed { near: dir.ino, modes, uid }).await
+}
+
+async fn open_unnamed<S: Shards, D: Stripes>(
+    fe: &Frontend<S, D>,
+    ctx: &Ctx,
+    fs: FsId,
+    action: Action,
+) -> Result<OpenReply, FsError> {
     // There is no name to recognise a retry by, so a retry creates another file.
     let ctx = Ctx { request: None, ..ctx.clone() };
     for _ in 0..TRIES {
-        let action = Action::Stage { near: near.ino, mode };
-        let file = match fe.propose(&ctx, near.fs, || Ok(action.clone())).await? {
+        let file = match fe.propose(&ctx, fs, || Ok(action.clone())).await? {
             Reply::Created { attr, .. } => attr.file,
             reply => return Err(unexpected(&reply)),
         };

@@ -72,7 +72,11 @@ pub(crate) struct Patience(Option<Instant>);
 /// Whether a command can add to any usage, other than by writing back data that was admitted.
 fn may_grow(action: &Action) -> bool {
     match action {
-        Action::Create(_) | Action::Stage { .. } | Action::Put(_) | Action::Link { .. } => true,
+        Action::Create(_)
+        | Action::CreateUnnamed { .. }
+        | Action::Stage { .. }
+        | Action::Put(_)
+        | Action::Link { .. } => true,
         Action::CloneRange { .. } => true,
         Action::Space { space, .. } => *space != Space::Punch,
         Action::SetAttr { set, .. } => set.uid.is_some() || set.gid.is_some(),

@@ -56,7 +56,7 @@ impl Session {
             | Reply::Unlink(RemoveReply { gone: Some(attr), .. })
             | Reply::Rmdir(RemoveReply { gone: Some(attr), .. })
             | Reply::Rename(RenameReply { gone: Some(attr), .. }) => sealer.seal_file(&mut attr.file),
-            Reply::Open(opened) => {
+            Reply::Open(opened) | Reply::Tmpfile(opened) => {
                 sealer.seal_file(&mut opened.attr.file);
                 sealer.seal(Kind::Open, &mut opened.open.0);
             }

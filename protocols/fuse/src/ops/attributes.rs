@@ -1,7 +1,11 @@
 //! Requests about attributes, rights and capacity.
 
+use crate::answer::Fail;
 use crate::head::Head;
-use fuser::{AccessFlags, FileHandle, INodeNo, ReplyAttr, ReplyEmpty, ReplyStatfs, Request};
+use fuser::{
+    AccessFlags, FileAttr, FileHandle, INodeNo, ReplyAttr, ReplyEmpty, ReplyStatfs, ReplyStatx, Request,
+    StatxAttr,
+};
 use std::time::Duration;
 use types::limits::NAME_BYTES_MAX;
 use types::{AccessMask, Attr, FsError, SetAttr};
@@ -11,7 +15,10 @@ use vfs::{Access, GetAttr, GetAttrReply, OpenId, SetAttrOf, StatFs, Vfs};
 const STATFS_UNIT: u32 = 4096;
 
 impl<V: Vfs> Head<V> {
-    fn attr(&self) -> impl FnOnce(ReplyAttr, (Attr, Duration)) + Send + 'static {
+    fn attr<R>(&self, send: fn(R, &Duration, &FileAttr)) -> impl FnOnce(R, (Attr, Duration)) + Send + 'static
+    where
+        R: Fail,
+    {
         let (numbers, timeout) = (self.numbers, self.options.attr_timeout);
         let (pages, trusted, owners) = (self.pages.clone(), self.trusted.clone(), self.owners.clone());
         let asked = trusted.asked();
@@ -27,12 +34,29 @@ impl<V: Vfs> Head<V> {
             }
             owners.refreshed(&attr);
             let trust = trusted.attributes(asked, attr.file, trust);
-            reply.attr(&timeout.max(trust), &numbers.attr(&attr));
+            send(reply, &timeout.max(trust), &numbers.attr(&attr));
         }
     }
 }
 
 pub(crate) fn getattr<V: Vfs>(head: &Head<V>, request: &Request, ino: INodeNo, reply: ReplyAttr) {
+    attributes(head, request, ino, reply, ReplyAttr::attr);
+}
+
+/// The kernel sends this instead of a getattr when a caller wants the birth time.
+pub(crate) fn statx<V: Vfs>(head: &Head<V>, request: &Request, ino: INodeNo, reply: ReplyStatx) {
+    attributes(head, request, ino, reply, |reply, trust, attr| {
+        reply.statx(trust, &StatxAttr { btime: Some(attr.crtime), ..(*attr).into() });
+    });
+}
+
+fn attributes<V: Vfs, R: Fail>(
+    head: &Head<V>,
+    request: &Request,
+    ino: INodeNo,
+    reply: R,
+    send: fn(R, &Duration, &FileAttr),
+) {
     let (ctx, file, gone) = (head.ctx(request), head.numbers.file(ino), head.gone.clone());
     let pages = head.pages.clone();
     head.serve(
@@ -50,7 +74,7 @@ pub(crate) fn getattr<V: Vfs>(head: &Head<V>, request: &Request, ino: INodeNo, r
                 Ok((attr, trust))
             })
         },
-        head.attr(),
+        head.attr(send),
     );
 }
 

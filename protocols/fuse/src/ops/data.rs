@@ -17,10 +17,19 @@ pub(crate) fn read<V: Vfs>(
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     let wanted = Read { file, open: Some(OpenId(open.0)), offset, length };
+    let sets_time = head.access_times.as_ref().is_some_and(|times| times.take(OpenId(open.0)));
     head.serve(
         request.pid(),
         reply,
-        |vfs| Ok(async move { vfs.read(&ctx, wanted).await }),
+        |vfs| {
+            Ok(async move {
+                let read = vfs.read(&ctx, wanted).await?;
+                if sets_time {
+                    Box::pin(crate::access_times::note_read(&*vfs, &ctx, file)).await;
+                }
+                Ok(read)
+            })
+        },
         |reply, read| reply.data(&read.data),
     );
 }

@@ -9,10 +9,11 @@ use fuser::{
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
+use std::time::Duration;
 use types::{ByteRange, Flags, FsError};
 use vfs::{
     Close, Commit, Create, CreateHow, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget,
-    ReleaseOwner, Vfs,
+    ReleaseOwner, Tmpfile, Vfs,
 };
 
 /// Set in the flags of an open by execve(2) (`__FMODE_EXEC` of the Linux kernel).
@@ -72,12 +73,14 @@ pub(crate) fn open<V: Vfs>(
     let (rights, file, caching) = (head.rights(request), head.numbers.file(ino), caching(head));
     let pages = head.pages.clone();
     let wanted = request_of(OpenTarget::File(file), flags, None);
+    let access_times = head.access_times.clone().filter(|_| !has(flags, OFlags::NOATIME));
     head.serve(
         UNTIL_DONE,
         reply,
         |_| Ok(async move { checked_open(&rights, wanted, flags, kill_setid).await }),
         move |reply, opened| {
             pages.opened(&opened.attr);
+            access_times.inspect(|times| times.opened(opened.open, &opened.attr));
             reply.opened(FileHandle(opened.open.0), caching);
         },
     );
@@ -112,6 +115,31 @@ pub(crate) fn create<V: Vfs>(
             let trust = timeout.max(trusts.made(&named, &opened.attr, opened.trust));
             let attr = numbers.attr(&opened.attr);
             reply.created(&trust, &attr, Generation(0), FileHandle(opened.open.0), caching);
+        },
+    );
+}
+
+/// The kernel enforces the access mode, and that a file opened with `O_EXCL` is never linked.
+pub(crate) fn tmpfile<V: Vfs>(
+    head: &Head<V>,
+    request: &Request,
+    parent: INodeNo,
+    (bits, umask): (u32, u32),
+    reply: ReplyCreate,
+) {
+    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head));
+    let (numbers, pages, owners) = (head.numbers, head.pages.clone(), head.owners.clone());
+    let (mode, set) = super::acl::creation_mode(bits, umask);
+    let wanted = Tmpfile { dir, mode, mode_before_umask: set.mode_before_umask.unwrap_or(mode), uid: None };
+    head.serve(
+        UNTIL_DONE,
+        reply,
+        |_| Ok(async move { rights.tmpfile(wanted).await }),
+        move |reply, opened| {
+            pages.opened(&opened.attr);
+            owners.looked_up(&opened.attr);
+            let attr = numbers.attr(&opened.attr);
+            reply.created(&Duration::ZERO, &attr, Generation(0), FileHandle(opened.open.0), caching);
         },
     );
 }
@@ -155,6 +183,9 @@ pub(crate) fn release<V: Vfs>(
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     head.pages.closed(file);
+    if let Some(times) = &head.access_times {
+        times.take(OpenId(open.0));
+    }
     let owners: Vec<_> =
         head.lockers.ends(file, open.0).into_iter().map(|owner| head.owner(LockOwner(owner))).collect();
     let lockers = head.lockers.clone();

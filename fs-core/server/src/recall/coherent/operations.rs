@@ -150,6 +150,7 @@ operations! {
         list_streams(ListStreams) -> Vec<NamedStream>;
         use_watcher(UseWatcher) -> Vec<WatchEvent>;
         stage(Stage) -> OpenReply;
+        tmpfile(Tmpfile) -> OpenReply;
         system(System) -> SystemReply;
         getsystem(GetSystem) -> GetSystemReply;
         release_owner(ReleaseOwner) -> ();
@@ -183,6 +184,7 @@ operations! {
         setsystem(SetSystem) -> GetAttrReply;
         retain(Retain) -> GetAttrReply;
         set_guard(SetGuard) -> GetAttrReply;
+        note_read(NoteRead) -> ();
     }
 
     async fn lock(&self, ctx: &Ctx, request: Lock) -> FsResult<()> {

@@ -1,0 +1,76 @@
+"""O_TMPFILE, birth times and access times through FUSE."""
+
+import errno
+import os
+import subprocess
+import time
+
+from harness import Case
+
+DAY = 86400
+
+
+def link(descriptor, path):
+    """linkat(2) with AT_SYMLINK_FOLLOW, which Python uses only with a directory descriptor."""
+    os.link(f"/proc/self/fd/{descriptor}", path, src_dir_fd=descriptor, follow_symlinks=True)
+
+
+class Mounts(Case):
+    def test_an_unnamed_file_appears_whole_or_goes(self):
+        daemon = self.daemon()
+        top, other, data = self.fuse(daemon), self.fuse(daemon), os.urandom(100_000)
+        (top / "team").mkdir()
+        (top / "team/taken").touch()
+        daemon.plexus("quota", "set", "default/team", "--bytes", "10M")
+        with open(os.open(top / "team", os.O_TMPFILE | os.O_RDWR, 0o640), "r+b", buffering=0) as file:
+            file.write(data)
+            os.utime(file.fileno(), (5, 7))
+            self.assertEqual((os.listdir(other / "team"), os.fstat(file.fileno()).st_nlink), (["taken"], 0))
+            self.assertRaises(FileExistsError, link, file.fileno(), top / "team/taken")
+            link(file.fileno(), top / "team/named")
+            found = (other / "team/named").stat()
+            self.assertEqual((found.st_nlink, found.st_size, found.st_mtime), (1, len(data), 7))
+            self.assertEqual((found.st_mode & 0o707, os.fstat(file.fileno()).st_nlink), (0o600, 1))
+            file.write(b"more")
+        self.assertEqual((other / "team/named").read_bytes(), data + b"more")
+
+        with open(os.open(top, os.O_TMPFILE | os.O_WRONLY, 0o600), "wb", buffering=0) as file:
+            file.write(data)
+            os.fsync(file.fileno())
+            daemon.plexus("fsck")
+            daemon.kill()
+            daemon.start()
+            link(file.fileno(), top / "survivor")
+        self.assertEqual((other / "survivor").read_bytes(), data)
+
+        # A file that another client has removed gets no name again.
+        with (top / "survivor").open("rb") as file:
+            (other / "survivor").unlink()
+            with self.assertRaises(OSError) as caught:
+                link(file.fileno(), top / "again")
+            self.assertIn(caught.exception.errno, [errno.ENOENT, errno.ESTALE])
+        os.close(os.open(top, os.O_TMPFILE | os.O_RDWR, 0o600))
+        self.assertEqual(os.listdir(other), ["team"])
+        daemon.plexus("fsck")
+
+    def test_birth_and_access_times(self):
+        daemon = self.daemon()
+        plain, relatime = self.fuse(daemon) / "file", self.fuse(daemon, "default", "-o", "relatime") / "file"
+        now = time.time()
+        plain.write_bytes(b"data")
+        os.utime(plain, (now - 100 * DAY,) * 2)
+        born = subprocess.check_output(["stat", "--format=%W", relatime])
+        self.assertAlmostEqual(int(born), now, delta=DAY)
+
+        before = plain.stat()
+        plain.read_bytes()
+        relatime.open("rb").close()
+        with open(os.open(relatime, os.O_RDONLY | os.O_NOATIME), "rb") as file:
+            file.read()
+        self.assertEqual(relatime.stat().st_atime_ns, before.st_atime_ns)
+        relatime.read_bytes()
+        after = plain.stat()
+        self.assertAlmostEqual(after.st_atime, now, delta=DAY)
+        self.assertEqual((after.st_mtime_ns, after.st_ctime_ns), (before.st_mtime_ns, before.st_ctime_ns))
+        relatime.read_bytes()
+        self.assertEqual(relatime.stat().st_atime_ns, after.st_atime_ns)
