@@ -95,8 +95,7 @@ class Protocols(QuotaCase):
         # Small writes are buffered in the mount.
         def write_behind():
             with open(team / "log", "wb", buffering=0) as log:
-                for _ in range(MIB // BLOCK + 1):
-                    log.write(b"x" * BLOCK)
+                log.writelines(b"x" * BLOCK for _ in range(MIB // BLOCK + 1))
 
         self.refused(errno.EDQUOT, write_behind)
         self.refused(errno.EDQUOT, write, team / "more", MIB)
@@ -179,7 +178,7 @@ class Protocols(QuotaCase):
         s3, bucket = daemon.s3(daemon.s3_key()), {"Bucket": "bucket"}
         s3.create_bucket(**bucket)
         s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
-        self.limit(daemon, "default/bucket", "--bytes", "8M")
+        self.limit(daemon, "default/buckets/bucket", "--bytes", "8M")
         self.limit(daemon, "default", "--bytes", "9M")
 
         def refused(call, **arguments):
@@ -195,7 +194,7 @@ class Protocols(QuotaCase):
         ]
         refused(s3.upload_part, **upload, PartNumber=3, Body=bytes(3 * MIB))
         joined = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
-        wait_for("the parts to go", lambda: used(daemon, "directory", "bucket")[0] == 6 * MIB)
+        wait_for("the parts to go", lambda: used(daemon, "directory", "buckets/bucket")[0] == 6 * MIB)
         refused(s3.copy_object, **bucket, Key="copy", CopySource="bucket/joined")
         for _ in range(2):
             s3.put_object(**bucket, Key="versions", Body=bytes(MIB))
@@ -204,7 +203,7 @@ class Protocols(QuotaCase):
         self.limit(daemon, "default", "--bytes", "1M", "--files", "1")
         s3.delete_object(**bucket, Key="joined")
         s3.delete_object(**bucket, Key="joined", VersionId=joined["VersionId"])
-        wait_for("the space", lambda: used(daemon, "directory", "bucket")[0] == 2 * MIB)
+        wait_for("the space", lambda: used(daemon, "directory", "buckets/bucket")[0] == 2 * MIB)
         daemon.plexus("fsck")
 
     def test_bad_requests(self):
