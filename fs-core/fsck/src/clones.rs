@@ -21,6 +21,8 @@ const WHITEOUT: u8 = 0xa1;
 pub(crate) const PIN: u8 = 0xa2;
 const REPLACED: u8 = 0xa3;
 const INHERITED: u8 = 0xa4;
+/// Of any filesystem (`docs/formats/archive.md`).
+const ARCHIVE: u8 = 0xa5;
 /// Set in the number of a clone.
 pub(crate) const CLONE_BIT: u32 = 1 << 29;
 /// Bytes of slot, filesystem and branch.
@@ -40,6 +42,12 @@ struct Usage {
     _inodes_and_used: (u64, u64),
 }
 
+#[derive(Deserialize)]
+struct Archive {
+    _revision_and_value: (u64, Bytes),
+}
+
+impl Record for Archive {}
 impl Record for Lineage {}
 impl Record for Mark {}
 impl Record for Usage {}
@@ -204,7 +212,7 @@ impl Walk<'_> {
 
     /// Checks a record of clones. Returns `false` for any other record.
     pub(crate) fn of_clones(&mut self, raw: &[u8], value: &[u8]) -> bool {
-        let [s0, s1, f0, f1, f2, f3, 0, 0, 0, 0, kind @ LINEAGE..=INHERITED, ref body @ ..] = *raw else {
+        let [s0, s1, f0, f1, f2, f3, 0, 0, 0, 0, kind @ LINEAGE..=ARCHIVE, ref body @ ..] = *raw else {
             return false;
         };
         let (slot, fs) = (Slot(u16::from_be_bytes([s0, s1])), FsId(u32::from_be_bytes([f0, f1, f2, f3])));
@@ -220,6 +228,7 @@ impl Walk<'_> {
                     self.unreadable(raw, "it keeps a snapshot for a clone that does not exist");
                 }
             }
+            (ARCHIVE, _) if slot == Slot(0) && body == LAYER => drop(self.read::<Archive>(raw, value)),
             _ if !fs.is_clone() => self.unreadable(raw, "it is in a filesystem that is no clone"),
             (LINEAGE, _) if body == LAYER => drop(self.read::<Lineage>(raw, value)),
             (WHITEOUT, _) => drop(self.read::<Mark>(raw, value)),

@@ -113,6 +113,13 @@ pub enum Action {
         /// Which.
         id: FsId,
     },
+    /// Replaces the filesystem's archive record. Fails with `Busy` unless its revision is the one before.
+    SetArchive {
+        /// The new revision.
+        revision: u64,
+        /// The new content.
+        value: Bytes,
+    },
     /// Creates a clone, or does background work for one.
     Clone(crate::clones::CloneAction),
     /// Takes, deletes or restores a snapshot.
@@ -469,6 +476,7 @@ impl Action {
             // What is staged has been taken already; without a name it would be lost.
             Action::Put(put) if matches!(put.source, PutSource::Staged(_)) => Claim::Other,
             Action::Clone(crate::clones::CloneAction::Create { .. }) => Claim::New,
+            Action::SetArchive { .. } => Claim::Other,
             Action::Snapshot(action) if action.is_new() => Claim::New,
             Action::Encoding(crate::encoding::EncodingAction::MakeFilesystem { .. }) => Claim::New,
             Action::Put(_) => Claim::New,

@@ -81,6 +81,7 @@ impl Command {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
             }
             Action::EmptySlot { slot, .. } => *slot,
+            Action::SetArchive { .. } => Slot(0),
             Action::Clone(action) => action.home(),
             Action::Snapshot(action) => action.home(),
             Action::MakeFilesystem { .. }
@@ -337,6 +338,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2]) -> Step<Reply> {
         Action::RemoveFilesystem { id, retained } => removal::remove(work, id, retained),
         Action::EmptySlot { slot, from, inodes } => removal::empty(work, slot, &from, inodes),
         Action::ForgetFilesystem { id } => removal::forget(work, id),
+        Action::SetArchive { revision, value } => snapshots::archive::set(work, revision, value),
         Action::Clone(action) => clones::run(work, action),
         Action::Snapshot(action) => snapshots::run(work, action),
         Action::Create(args) => create::create(work, places[0], args),

@@ -12,6 +12,7 @@
 //!
 //! The reasons are in `docs/internals/snapshots.md`, the bytes in `docs/formats/snapshots.md`.
 
+pub mod archive;
 mod catalog;
 pub mod keys;
 mod preserve;

@@ -16,7 +16,7 @@ impl Action {
     #[must_use]
     pub fn required_version(&self) -> u32 {
         match self {
-            Action::Clone(_) => VERSION_3,
+            Action::Clone(_) | Action::SetArchive { .. } => VERSION_3,
             Action::Snapshot(_) => VERSION_2,
             Action::Quota(_) => VERSION_3,
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {

@@ -9,6 +9,7 @@
 //! - `clones`: creating clones, their usage, and reclaiming what stayed for them.
 //! - `restore`, `diff`.
 
+mod archive;
 mod clones;
 mod diff;
 mod directory;
@@ -17,6 +18,7 @@ mod restore;
 mod schedule;
 mod sweep;
 
+pub use archive::SnapshotHold;
 pub use clones::CloneOrigin;
 pub use diff::{ChangeKind, PathChange};
 pub use manage::{SnapshotInfo, SnapshotList};
@@ -62,6 +64,8 @@ struct Known {
     changed: Time,
     /// A restore hides the filesystem's live files.
     hidden: bool,
+    /// The snapshot that is being archived.
+    held: std::sync::Weak<FsId>,
     /// Why a schedule last failed, until all succeed.
     schedule_error: Option<FsError>,
 }

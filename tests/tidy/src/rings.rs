@@ -62,6 +62,7 @@ pub const PLACES: &[Place] = &[
     place("control", 4, &[]),
     only("fsck", 4, &["types", "map", "drive", "cluster"]),
     place("server", 5, &[]),
+    place("archive", 5, &["server"]),
     place("node", 5, &["server"]),
     only("client", 5, &["types", "locking", "env", "vfs", "fabric", "rpc"]),
     only(

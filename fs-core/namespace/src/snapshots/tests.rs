@@ -78,6 +78,15 @@ fn commands_are_frozen() {
     }
 }
 
+#[test]
+fn the_archive_record_is_frozen() {
+    assert_eq!(hex(&super::archive::key(FS)), "00000000000300000000a5ffffffff");
+    assert_eq!(hex(&super::archive::Archive { revision: 2, value: "a".into() }.encode()), "01020161");
+    let action = Action::SetArchive { revision: 2, value: "a".into() };
+    let bytes = Command::new(Time::default(), Cred::root(), FS, action).encode().unwrap_or_default();
+    assert_eq!(hex(&bytes), "03000000000000038101020161");
+}
+
 proptest! {
     /// Each round changes some keys and ends with a snapshot.
     #[test]

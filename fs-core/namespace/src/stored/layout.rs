@@ -164,6 +164,7 @@ enums! {
         1 => RemoveFilesystem { id: FsId, retained: bool },
         2 => EmptySlot { slot: Slot, from: Bytes, inodes: bool },
         3 => ForgetFilesystem { id: FsId },
+        129 => SetArchive { revision: u64, value: Bytes },
         128 => Clone(value: crate::clones::CloneAction),
         96 => Snapshot(value: crate::snapshots::SnapshotAction),
         4 => Create(value: Create),

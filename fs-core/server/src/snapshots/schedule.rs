@@ -51,6 +51,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             for (schedule, rule) in &catalog.schedules {
                 for step in due(&catalog, schedule, *rule, self.0.clock.now()) {
                     let result = match step {
+                        Due::Delete(name) if self.is_held(fs, &name) => Ok(()),
                         Due::Delete(name) => {
                             self.delete_snapshot(fs, &name).await.map(|it| deleted.push(it.id))
                         }

@@ -1,0 +1,268 @@
+//! The operations on archives. They change the filesystem's record, and leave the work to `jobs`.
+
+use crate::format::Summary;
+use crate::jobs::{self, Jobs};
+use crate::record::{self, Archive, Place, Record, Restore, Retention, SNAPSHOTS_MAX};
+use crate::repository::Repository;
+use crate::{ArchiveError, Result, restore};
+use crypto::Key;
+use objects::Stores;
+use server::{Coherent, Frontend, Shards, Stripes};
+use std::sync::Arc;
+use tokio::task::JoinHandle;
+use types::{Cookie, Cred, FileId, FsId};
+use vfs::{Ctx, Vfs};
+
+/// Uploads that can wait for one filesystem.
+const REQUESTS_MAX: usize = 64;
+
+/// The archives of a node, or of a cluster on its owner. Their jobs end when this is dropped.
+pub struct Archiver<S: Shards, D: Stripes> {
+    files: Arc<Frontend<S, D>>,
+    shared: Arc<Coherent<Frontend<S, D>>>,
+    stores: Stores,
+    jobs: Arc<Jobs>,
+    task: JoinHandle<()>,
+}
+
+/// How far a job is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Activity {
+    /// The snapshot that it uploads or restores.
+    pub snapshot: String,
+    /// The inodes that are done.
+    pub files: u64,
+    /// The bytes that they use.
+    pub bytes: u64,
+}
+
+/// A filesystem's archive, and the restore into it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Status {
+    /// `None` if the filesystem has no archive.
+    pub locator: Option<String>,
+    /// What is uploaded without a request.
+    pub retention: Option<Retention>,
+    /// In the order of their uploads.
+    pub snapshots: Vec<Summary>,
+    /// The snapshots whose upload is requested and not complete.
+    pub requested: Vec<String>,
+    /// The snapshot that is being restored.
+    pub restoring: Option<Summary>,
+    /// The running job.
+    pub activity: Option<Activity>,
+    /// Why the last job failed. It will be repeated.
+    pub error: Option<String>,
+}
+
+fn conflict<T>(why: impl Into<String>) -> Result<T> {
+    Err(ArchiveError::Conflict(why.into()))
+}
+
+fn archive_of(record: &mut Record) -> Result<&mut Archive> {
+    let none =
+        || ArchiveError::NotFound("the filesystem has no archive: see `plexus archive set`".to_owned());
+    record.archive.as_mut().ok_or_else(none)
+}
+
+impl<S: Shards, D: Stripes> Drop for Archiver<S, D> {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl<S: Shards, D: Stripes> Archiver<S, D> {
+    /// Also resumes the jobs of the previous run. Restores write through `shared`, so that clients see them.
+    #[must_use]
+    pub fn start(
+        files: &Arc<Frontend<S, D>>,
+        shared: &Arc<Coherent<Frontend<S, D>>>,
+        stores: Stores,
+    ) -> Self {
+        let jobs = Arc::new(Jobs::default());
+        let task = tokio::spawn(jobs::run(
+            Arc::downgrade(files),
+            Arc::downgrade(shared),
+            stores.clone(),
+            jobs.clone(),
+        ));
+        Archiver { files: files.clone(), shared: shared.clone(), stores, jobs, task }
+    }
+
+    async fn update<T>(&self, fs: FsId, change: impl Fn(&mut Record) -> Result<T>) -> Result<T> {
+        let changed = record::update(&self.files, fs, change).await;
+        self.jobs.wake(fs);
+        changed
+    }
+
+    /// Gives a filesystem an archive in `store`, or changes the one that it has. Returns the locator and the key.
+    ///
+    /// # Errors
+    /// An unknown store or schedule, or another store than before.
+    pub async fn set(
+        &self,
+        fs: FsId,
+        store: Option<String>,
+        retention: Option<Option<Retention>>,
+    ) -> Result<(String, String)> {
+        if let Some(Some(Retention { schedule, keep })) = &retention {
+            if !(1..SNAPSHOTS_MAX).contains(&(*keep as usize)) {
+                return Err(ArchiveError::Invalid(format!(
+                    "an archive keeps 1 to {} snapshots",
+                    SNAPSHOTS_MAX - 1
+                )));
+            }
+            if !self.files.snapshots(fs).schedules.iter().any(|(name, _)| name == schedule) {
+                return Err(ArchiveError::NotFound(format!(
+                    "the filesystem has no snapshot schedule {schedule}"
+                )));
+            }
+        }
+        let change = |record: &mut Record| {
+            if record.restore.is_some() {
+                return conflict("the filesystem is being restored");
+            }
+            if let (None, Some(store)) = (&record.archive, &store) {
+                let place = Place { store: store.clone(), key: *Key::generate().as_bytes() };
+                Repository::open(&self.stores, &place)?;
+                let (requested, snapshots) = (Vec::new(), Vec::new());
+                let (retention, last_upload, last_scheduled, needs_pruning) = (None, 0, 0, false);
+                record.archive = Some(Archive {
+                    place,
+                    retention,
+                    last_upload,
+                    last_scheduled,
+                    requested,
+                    snapshots,
+                    needs_pruning,
+                });
+            }
+            let Some(archive) = &mut record.archive else {
+                return Err(ArchiveError::Invalid(
+                    "the filesystem has no archive yet: name a store".to_owned(),
+                ));
+            };
+            if store.as_ref().is_some_and(|store| *store != archive.place.store) {
+                return conflict(format!("the archive is in store {}: remove it first", archive.place.store));
+            }
+            archive.retention = retention.clone().unwrap_or_else(|| archive.retention.clone());
+            archive.expire();
+            Ok((archive.place.locator()?, archive.place.key()?.to_text()))
+        };
+        self.update(fs, change).await
+    }
+
+    /// Forgets a filesystem's archive and its key. Its objects stay, and can be restored.
+    ///
+    /// # Errors
+    /// There is none.
+    pub async fn remove(&self, fs: FsId) -> Result<()> {
+        self.update(fs, |record| archive_of(record).map(drop).map(|()| record.archive = None)).await?;
+        self.jobs.cancel(fs);
+        Ok(())
+    }
+
+    /// Requests the upload of a snapshot.
+    ///
+    /// # Errors
+    /// There is no such snapshot or no archive, or the archive has a snapshot of that name or is full.
+    pub async fn upload(&self, fs: FsId, name: &str) -> Result<()> {
+        let found = self.files.snapshots(fs).snapshots.into_iter().find(|it| it.name == name);
+        let number = found.and_then(|it| it.id.snapshot_number());
+        let number = number.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {name}")))?;
+        let change = |record: &mut Record| {
+            let archive = archive_of(record)?;
+            if archive.has(name) {
+                return conflict(format!("the archive has a snapshot {name} already"));
+            }
+            archive.requested.retain(|other| *other != number);
+            let waiting = archive.requested.len();
+            if waiting >= REQUESTS_MAX || waiting + archive.snapshots.len() >= SNAPSHOTS_MAX {
+                return conflict("the archive has too many snapshots, or too many are waiting");
+            }
+            archive.requested.push(number);
+            Ok(())
+        };
+        self.update(fs, change).await
+    }
+
+    /// Deletes a snapshot from the archive. Its objects are deleted in the background.
+    ///
+    /// # Errors
+    /// The archive has no such snapshot.
+    pub async fn delete(&self, fs: FsId, name: &str) -> Result<()> {
+        let change = |record: &mut Record| {
+            let archive = archive_of(record)?;
+            if !archive.has(name) {
+                return Err(ArchiveError::NotFound(format!("the archive has no snapshot {name}")));
+            }
+            archive.snapshots.retain(|(summary, _)| summary.name != name);
+            archive.needs_pruning = true;
+            Ok(())
+        };
+        self.update(fs, change).await
+    }
+
+    /// `None` if the filesystem has neither an archive nor a restore.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    pub async fn status(&self, fs: FsId) -> Result<Option<Status>> {
+        let (Record { archive, restore }, _) = record::read(&self.files, fs).await?;
+        let (activity, error) = self.jobs.state(fs);
+        let status = Status { restoring: restore.map(|it| it.summary), activity, error, ..Status::default() };
+        let Some(archive) = archive else { return Ok(status.restoring.is_some().then_some(status)) };
+        let is_requested = |id: FsId| id.snapshot_number().is_some_and(|it| archive.requested.contains(&it));
+        let local = self.files.snapshots(fs).snapshots.into_iter();
+        Ok(Some(Status {
+            locator: Some(archive.place.locator()?),
+            requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
+            snapshots: archive.snapshots.into_iter().map(|(summary, _)| summary).collect(),
+            retention: archive.retention,
+            ..status
+        }))
+    }
+
+    /// The snapshots of any archive, as its store has them, in the order of their uploads.
+    ///
+    /// # Errors
+    /// A wrong locator or key, and any error of the store.
+    pub async fn read(&self, locator: &str, key: &str) -> Result<Vec<Summary>> {
+        Repository::open(&self.stores, &Place::parse(locator, key)?)?.summaries().await
+    }
+
+    /// The snapshot of this name in any archive, or its newest.
+    ///
+    /// # Errors
+    /// As [`Self::read`], and if there is no such snapshot.
+    pub async fn find(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Summary> {
+        let named =
+            self.read(locator, key).await?.into_iter().filter(|it| name.is_none_or(|name| it.name == name));
+        let missing = || format!("the archive {locator} has no snapshot {}", name.unwrap_or("in this store"));
+        named.max_by_key(|it| (it.created, it.upload)).ok_or_else(|| ArchiveError::NotFound(missing()))
+    }
+
+    /// Begins to restore a snapshot that [`Self::find`] has returned.
+    ///
+    /// # Errors
+    /// The filesystem is not empty, or lacks the encryption that the snapshot had.
+    pub async fn restore(&self, fs: FsId, locator: &str, key: &str, summary: Summary) -> Result<()> {
+        let place = Place::parse(locator, key)?;
+        if summary.is_encrypted && !self.files.is_encrypted(fs).await? {
+            return conflict(
+                "the snapshot is of an encrypted filesystem: restore it into one that is encrypted",
+            );
+        }
+        let request = vfs::ReadDir { dir: FileId::root(fs), after: Cookie::START, limit: 1, attrs: false };
+        let is_empty = self.files.readdir(&Ctx::new(Cred::root()), request).await?.entries.is_empty();
+        let check = |record: &mut Record| match is_empty && *record == Record::default() {
+            true => Ok(()),
+            false => conflict("the filesystem is in use: restore into a new or empty one"),
+        };
+        // This fails, before anything has changed, where the cluster's version is too low.
+        self.update(fs, check).await?;
+        restore::close_root(&*self.shared, fs).await?;
+        let restore = Some(Restore { place, summary });
+        self.update(fs, |record| check(record).map(|()| record.restore = restore.clone())).await
+    }
+}

@@ -1,0 +1,74 @@
+//! Archives: snapshots in an object store, from which any cluster can restore them with the locator and the key.
+//!
+//! An archived snapshot is a table of its inodes, whose pages and data blocks are sealed *blobs* in large objects,
+//! the *packs*. An upload writes only the blobs that the previous one lacks.
+//!
+//! - `format`: what the store holds. `record`: what the cluster remembers.
+//! - `repository`: reading, writing and pruning objects.
+//! - `upload`, `restore`: one snapshot each way.
+//! - [`Archiver`]: the operations, and the background task that runs the uploads and restores.
+//!
+//! The reasons are in `docs/internals/archive.md`, the bytes in `docs/formats/archive.md`.
+
+#![forbid(unsafe_code)]
+
+mod archiver;
+mod format;
+mod jobs;
+mod record;
+mod repository;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub use archiver::{Activity, Archiver, Status};
+pub use format::Summary;
+pub use record::Retention;
+
+use objects::StoreError;
+use std::sync::atomic::{AtomicU64, Ordering};
+use types::FsError;
+
+/// Why an operation or a job failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The request is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request does not fit the present state.
+    #[error("{0}")]
+    Conflict(String),
+    /// Something that the request names does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// An object is missing, has been changed, or is of a newer format.
+    #[error("the archive is damaged: {0}")]
+    Damaged(String),
+    /// An error of the object store.
+    #[error("object store: {0}")]
+    Store(#[from] StoreError),
+    /// An error of the filesystem.
+    #[error(transparent)]
+    Fs(#[from] FsError),
+}
+
+type Result<T, E = ArchiveError> = std::result::Result<T, E>;
+
+/// What a job has done so far.
+#[derive(Default)]
+struct Progress {
+    files: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Progress {
+    fn add(&self, bytes: u64) {
+        self.files.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn read(&self) -> (u64, u64) {
+        (self.files.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+}

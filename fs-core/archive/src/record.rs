@@ -1,0 +1,128 @@
+//! What the cluster remembers of a filesystem's archive, and of a restore into it (`docs/formats/archive.md`).
+
+use crate::format::{Summary, decode, encode};
+use crate::{ArchiveError, Result};
+use crypto::Key;
+use serde::{Deserialize, Serialize};
+use server::{Frontend, Shards, Stripes};
+use types::{FsError, FsId};
+
+/// Snapshots in one archive.
+pub(crate) const SNAPSHOTS_MAX: usize = 1000;
+/// Changes that lose against others before an operation gives up.
+const TRIES: usize = 8;
+
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) archive: Option<Archive>,
+    pub(crate) restore: Option<Restore>,
+}
+
+/// An archive in a store.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) store: String,
+    pub(crate) key: [u8; 32],
+}
+
+impl Place {
+    pub(crate) fn key(&self) -> Result<Key> {
+        Key::from_bytes(&self.key)
+            .ok_or_else(|| ArchiveError::Damaged("its key has another length".to_owned()))
+    }
+
+    /// `STORE/ID`.
+    pub(crate) fn locator(&self) -> Result<String> {
+        Ok(format!("{}/{:016x}", self.store, self.key()?.id()))
+    }
+
+    pub(crate) fn parse(locator: &str, key: &str) -> Result<Place> {
+        let invalid = |why: &str| ArchiveError::Invalid(why.to_owned());
+        let (store, _) = locator.split_once('/').ok_or_else(|| invalid("a locator has the form STORE/ID"))?;
+        let key = Key::from_text(key).ok_or_else(|| invalid("the key is incomplete or mistyped"))?;
+        let place = Place { store: store.to_owned(), key: *key.as_bytes() };
+        if place.locator()? == locator {
+            Ok(place)
+        } else {
+            Err(invalid("the key belongs to another archive"))
+        }
+    }
+}
+
+/// Which snapshots are uploaded without a request, and how many of these stay.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Retention {
+    /// The snapshot schedule that takes them.
+    pub schedule: String,
+    /// How many.
+    pub keep: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Archive {
+    pub(crate) place: Place,
+    pub(crate) retention: Option<Retention>,
+    /// The number of the last upload that was begun.
+    pub(crate) last_upload: u64,
+    /// The newest snapshot that was uploaded for the schedule.
+    pub(crate) last_scheduled: u32,
+    /// The numbers of the snapshots whose upload was requested.
+    pub(crate) requested: Vec<u32>,
+    /// The complete uploads, oldest first, and whether each was for the schedule.
+    pub(crate) snapshots: Vec<(Summary, bool)>,
+    /// The store may have objects that none of these needs.
+    pub(crate) needs_pruning: bool,
+}
+
+impl Archive {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.snapshots.iter().any(|(summary, _)| summary.name == name)
+    }
+
+    /// Drops the schedule's oldest snapshots beyond the number to keep.
+    pub(crate) fn expire(&mut self) {
+        let Some(Retention { keep, .. }) = self.retention else { return };
+        let scheduled = self.snapshots.iter().filter(|(_, is_scheduled)| *is_scheduled).count();
+        let mut surplus = scheduled.saturating_sub(keep as usize);
+        self.needs_pruning |= surplus > 0;
+        self.snapshots.retain(|(_, is_scheduled)| {
+            let goes = *is_scheduled && surplus > 0;
+            surplus -= usize::from(goes);
+            !goes
+        });
+    }
+}
+
+/// A restore that is not complete.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restore {
+    pub(crate) place: Place,
+    pub(crate) summary: Summary,
+}
+
+/// The record, and its revision.
+pub(crate) async fn read<S: Shards, D: Stripes>(files: &Frontend<S, D>, fs: FsId) -> Result<(Record, u64)> {
+    let (revision, value) = files.archive_record(fs).await?;
+    Ok((if value.is_empty() { Record::default() } else { decode(&value)? }, revision))
+}
+
+/// Changes the record in one step. After an error it may have changed all the same.
+pub(crate) async fn update<S: Shards, D: Stripes, T>(
+    files: &Frontend<S, D>,
+    fs: FsId,
+    change: impl Fn(&mut Record) -> Result<T>,
+) -> Result<T> {
+    for _ in 0..TRIES {
+        let (mut record, revision) = read(files, fs).await?;
+        let changed = change(&mut record)?;
+        match files.set_archive_record(fs, revision, encode(&record)?.into()).await {
+            Err(FsError::Busy) => {}
+            Err(FsError::NotSupported) => {
+                let why = "archives need cluster version 3: run `plexus upgrade finish`";
+                return Err(ArchiveError::Conflict(why.to_owned()));
+            }
+            written => return Ok(written.map(|()| changed)?),
+        }
+    }
+    Err(FsError::Busy.into())
+}

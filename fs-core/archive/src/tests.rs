@@ -1,0 +1,129 @@
+//! Frozen bytes of archives.
+
+use crate::ArchiveError;
+use crate::format::{
+    Attribute, AttributeKind, Blob, Block, Entry, List, Node, Page, Run, Stamp, Summary, Table, decode,
+    encode,
+};
+use crate::record::{Archive, Place, Record, Restore, Retention};
+use crate::repository::Repository;
+use objects::{Store, Stores};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use types::{Ace, Acl, FileKind, Guard, Mode, Time, Who};
+
+fn frozen<T: Serialize + DeserializeOwned + PartialEq>(value: &T, expected: &[&str]) {
+    let bytes = encode(value).unwrap();
+    assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected.concat());
+    assert!(decode::<T>(&bytes).unwrap() == *value);
+}
+
+const ONES: &str = "01010101010101010101010101010101";
+const BLOB: Blob = Blob { pack: (1, 2), offset: 3, length: 4 };
+
+fn summary(upload: u64) -> Summary {
+    Summary {
+        upload,
+        name: "a".into(),
+        created: 2,
+        files: 3,
+        bytes: 4,
+        uploaded_bytes: 5,
+        is_encrypted: true,
+    }
+}
+
+fn archive(snapshots: Vec<(Summary, bool)>) -> Archive {
+    let (place, retention) =
+        (Place { store: "s".into(), key: [1; 32] }, Retention { schedule: "d".into(), keep: 2 });
+    let (last_upload, last_scheduled, requested) = (3, 4, vec![5]);
+    Archive {
+        place,
+        retention: Some(retention),
+        last_upload,
+        last_scheduled,
+        requested,
+        snapshots,
+        needs_pruning: false,
+    }
+}
+
+#[test]
+fn objects_are_frozen() {
+    frozen(&summary(1), &["01", "0101610403040501"]);
+    let page = Page { key: 7, digest: [1; 16], blob: BLOB, packs: vec![(1, 2)] };
+    frozen(
+        &Table { system: Some(9), pages: vec![page] },
+        &["01", "0109", "0107", ONES, "01020304", "010102"],
+    );
+    frozen::<Vec<Run>>(&vec![(2, "ab".into())], &["01", "0102026162"]);
+    let time = |seconds| Time { seconds, nanoseconds: 1 };
+    let entries = vec![Ace { allow: true, flags: 2, mask: 3, who: Who::Group(4) }];
+    let acl = Acl { entries, masked: true, default_mode: Some(Mode(5)), control: 6, ..Acl::default() };
+    let stamp = Stamp {
+        ino: 1,
+        kind: FileKind::Symlink,
+        mode: 3,
+        links: 4,
+        uid: 5,
+        gid: 6,
+        device: (7, 8),
+        size: 9,
+        used: 10,
+        atime: time(1),
+        mtime: time(2),
+        btime: time(3),
+        flags: 11,
+        acl: Some(acl),
+        change: 12,
+        content: (13, [1; 16]),
+    };
+    let attribute = Attribute { kind: AttributeKind::Outdated, name: "a".into(), value: "b".into() };
+    let node = Node {
+        stamp,
+        retention: types::Retention { until: 1, compliance: true, hold: false },
+        guard: Guard { until: 2, itself: true },
+        target: "t".into(),
+        attributes: List { pages: Vec::new(), rest: vec![attribute] },
+        streams: vec![Entry { name: "s".into(), ino: 2 }],
+        entries: List::default(),
+        blocks: List { pages: Vec::new(), rest: vec![Block { index: 5, digest: [1; 16], blob: BLOB }] },
+    };
+    let stamp =
+        ["0102030405060708090a", "020104010601", "0b", "01010102030404010105060000", "0c0d", ONES].concat();
+    let rest =
+        ["020100", "0401", "0174", "00010201610162", "01017302", "0000", "000105", ONES, "01020304"].concat();
+    frozen(&node, &["01", &stamp, &rest]);
+}
+
+#[test]
+fn the_record_is_frozen() {
+    let archive = archive(vec![(summary(1), true)]);
+    let restore = Some(Restore { place: archive.place.clone(), summary: summary(1) });
+    let (place, summary) = (&["0173", ONES, ONES].concat(), "0101610403040501");
+    let expected =
+        ["01", "01", place, "01016402", "0304", "0105", "01", summary, "01", "00", "01", place, summary];
+    frozen(&Record { archive: Some(archive), restore }, &expected);
+}
+
+#[test]
+fn a_sealed_blob_opens_only_in_its_place() {
+    let (stores, place) = (Stores::default(), archive(Vec::new()).place);
+    stores.replace([("s".to_owned(), Store::in_memory(Default::default()))].into());
+    let repository = Repository::open(&stores, &place).unwrap();
+    let packed = lz4_flex::block::compress_prepend_size(&encode(&summary(1)).unwrap());
+    let sealed = crypto::Cipher::new(&place.key().unwrap(), "archive").seal(b"packs/a@7", &packed);
+    let open = |place| repository.unseal::<Summary>(place, Ok(sealed.clone().into()));
+    assert_eq!(open(("packs/a", 7)), Ok(summary(1)));
+    for elsewhere in [("packs/a", 8), ("packs/b", 7)] {
+        assert!(matches!(open(elsewhere), Err(ArchiveError::Damaged(_))));
+    }
+}
+
+#[test]
+fn only_the_oldest_snapshots_of_the_schedule_expire() {
+    let mut archive = archive((1..6).map(|upload| (summary(upload), upload != 2)).collect());
+    archive.expire();
+    assert_eq!(archive.snapshots.iter().map(|(it, _)| it.upload).collect::<Vec<_>>(), [2, 4, 5]);
+    assert!(archive.needs_pruning);
+}

@@ -1,0 +1,258 @@
+//! Uploads a snapshot: goes through its inodes in order, beside the table of the previous upload.
+//!
+//! A page of inodes with unchanged attributes is used again without being read. A changed file is read whole, and
+//! only the blocks whose digests differ are written.
+
+use crate::format::{
+    Attribute, AttributeKind, BLOCK_BYTES, BLOCK_PAGE_BITS, Block, Digest, Entry, INODE_PAGE_BITS, Item,
+    List, Node, Page, Run, Stamp, Summary, Table, digest_of, encode, page_at,
+};
+use crate::repository::{Content, PackWriter, Repository};
+use crate::{Progress, Result};
+use bytes::Bytes;
+use server::{Frontend, Shards, Stripes};
+use std::collections::BTreeSet;
+use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
+use vfs::{Ctx, SeekWhat, Vfs};
+
+/// A list up to this long stays in its node.
+const INLINE_BYTES: usize = 1024;
+const ENTRIES_PER_PAGE: u32 = 1024;
+
+struct Upload<'a, S: Shards, D: Stripes> {
+    files: &'a Frontend<S, D>,
+    ctx: Ctx,
+    snapshot: FsId,
+    repository: &'a Repository,
+    packs: PackWriter<'a>,
+    progress: &'a Progress,
+}
+
+/// `base` is the table of an earlier snapshot of the same filesystem, or empty.
+pub(crate) async fn upload<S: Shards, D: Stripes>(
+    files: &Frontend<S, D>,
+    (snapshot, summary): (FsId, Summary),
+    (repository, base): (&Repository, &Table),
+    progress: &Progress,
+) -> Result<Summary> {
+    let (ctx, packs) = (Ctx::new(Cred::root()), PackWriter::new(repository, summary.upload));
+    let system = match files.system(&ctx, vfs::System { fs: snapshot }).await {
+        Err(FsError::ReadOnly) => None,
+        found => Some(found?.dir.ino.0),
+    };
+    let mut upload = Upload { files, ctx, snapshot, repository, packs, progress };
+    let (mut table, mut stamps) = (Table { system, pages: Vec::new() }, Vec::<Stamp>::new());
+    for slot in files.snapshot_slots().await? {
+        let mut position = Some(InodeId::new(slot, 0));
+        while let Some(ino) = position {
+            let (found, next) = files.snapshot_inodes(FileId { fs: snapshot, ino }).await?;
+            for (attr, extents) in found {
+                if stamps.last().is_some_and(|last| (last.ino ^ attr.file.ino.0) >> INODE_PAGE_BITS != 0) {
+                    table.pages.extend(upload.inodes(std::mem::take(&mut stamps), base).await?);
+                }
+                stamps.push(Stamp::of(&attr, extents));
+            }
+            position = next;
+            tokio::task::yield_now().await;
+        }
+    }
+    table.pages.extend(upload.inodes(stamps, base).await?);
+    let (files, bytes) = progress.read();
+    upload.packs.finish(&table, Summary { files, bytes, ..summary }).await
+}
+
+impl<S: Shards, D: Stripes> Upload<'_, S, D> {
+    /// The page of these inodes, which have the same key.
+    async fn inodes(&mut self, stamps: Vec<Stamp>, base: &Table) -> Result<Option<Page>> {
+        let Some(key) = stamps.first().map(|first| first.ino >> INODE_PAGE_BITS) else { return Ok(None) };
+        let digest = digest_of(&encode(&stamps)?);
+        let earlier: Vec<Node> = match page_at(&base.pages, key) {
+            Some(page) if page.digest == digest => {
+                stamps.iter().for_each(|stamp| self.progress.add(stamp.used));
+                return Ok(Some(page.clone()));
+            }
+            Some(page) => self.repository.read(page.blob).await?,
+            None => Vec::new(),
+        };
+        let mut nodes = Vec::with_capacity(stamps.len());
+        for stamp in stamps {
+            let used = stamp.used;
+            nodes.push(match earlier.iter().find(|old| old.stamp.ino == stamp.ino) {
+                Some(old) if old.stamp == stamp => old.clone(),
+                old => self.node(stamp, old).await?,
+            });
+            self.progress.add(used);
+        }
+        self.write_page(key, digest, &nodes).await.map(Some)
+    }
+
+    async fn write_page<T: Item>(&mut self, key: u64, digest: Digest, items: &[T]) -> Result<Page> {
+        let blob = self.packs.add(Content::Metadata, &encode(&items)?).await?;
+        let packs: BTreeSet<_> = items.iter().flat_map(Item::packs).chain([blob.pack]).collect();
+        Ok(Page { key, digest, blob, packs: packs.into_iter().collect() })
+    }
+
+    /// Appends `items` to a list: as the page `key`, or inline if they are few and the whole list.
+    async fn append<T: Item>(
+        &mut self,
+        list: &mut List<T>,
+        (key, items, is_last): (u64, Vec<T>, bool),
+        old: Option<&List<T>>,
+    ) -> Result<()> {
+        let bytes = encode(&items)?;
+        if items.is_empty() {
+            return Ok(());
+        }
+        if is_last && list.pages.is_empty() && bytes.len() <= INLINE_BYTES {
+            list.rest = items;
+            return Ok(());
+        }
+        let digest = digest_of(&bytes);
+        let page = match old.and_then(|old| page_at(&old.pages, key)) {
+            Some(page) if page.digest == digest => page.clone(),
+            _ => self.write_page(key, digest, &items).await?,
+        };
+        list.pages.push(page);
+        Ok(())
+    }
+
+    async fn node(&mut self, stamp: Stamp, old: Option<&Node>) -> Result<Node> {
+        let (files, ctx) = (self.files, &self.ctx.clone());
+        let file = FileId { fs: self.snapshot, ino: InodeId(stamp.ino) };
+        let system = files.getsystem(ctx, vfs::GetSystem { file }).await?;
+        let mut values = Vec::new();
+        for (name, vfs::SystemValue { value, fresh }) in system.values {
+            let kind = if fresh { AttributeKind::System } else { AttributeKind::Outdated };
+            values.push(Attribute { kind, name: Bytes::copy_from_slice(name.as_bytes()), value });
+        }
+        let mut attributes = List::default();
+        for name in files.listxattr(ctx, vfs::ListXattr { file }).await?.names {
+            let value = files.getxattr(ctx, vfs::GetXattr { file, name: name.clone() }).await?.value;
+            let name = Bytes::copy_from_slice(name.as_bytes());
+            values.push(Attribute { kind: AttributeKind::Extended, name, value });
+        }
+        self.append(&mut attributes, (0, values, true), old.map(|old| &old.attributes)).await?;
+        let streams = files.list_streams(ctx, vfs::ListStreams { file, only: None }).await?;
+        let mut node = Node {
+            retention: system.retention,
+            guard: system.guard,
+            target: Bytes::new(),
+            attributes,
+            streams: streams.iter().map(|stream| entry(&stream.name, stream.attr.file)).collect(),
+            entries: List::default(),
+            blocks: List::default(),
+            stamp,
+        };
+        match (node.stamp.kind, old) {
+            (FileKind::Symlink, _) => node.target = files.readlink(ctx, vfs::ReadLink { file }).await?.target,
+            (FileKind::Directory, _) => {
+                node.entries = self.entries(file, old.map(|old| &old.entries)).await?
+            }
+            (FileKind::File, Some(old))
+                if (old.stamp.content, old.stamp.size) == (node.stamp.content, node.stamp.size) =>
+            {
+                node.blocks = old.blocks.clone();
+            }
+            (FileKind::File, _) => node.blocks = self.blocks(file, old.map(|old| &old.blocks)).await?,
+            _ => {}
+        }
+        Ok(node)
+    }
+
+    /// A page ends at an entry that its cookie selects, so a new name changes only its own page.
+    async fn entries(&mut self, dir: FileId, old: Option<&List<Entry>>) -> Result<List<Entry>> {
+        let (mut list, mut key, mut items, mut after) = (List::default(), 0, Vec::new(), Cookie::START);
+        loop {
+            let request = vfs::ReadDir { dir, after, limit: ENTRIES_PER_PAGE, attrs: false };
+            let found = self.files.readdir(&self.ctx, request).await?;
+            for it in found.entries {
+                after = it.cookie;
+                items.push(entry(&it.name, it.file));
+                if after.0.is_multiple_of(256) || items.len() >= 4 * ENTRIES_PER_PAGE as usize {
+                    self.append(&mut list, (key, std::mem::take(&mut items), false), old).await?;
+                    key = after.0;
+                }
+            }
+            if found.end {
+                self.append(&mut list, (key, items, true), old).await?;
+                return Ok(list);
+            }
+        }
+    }
+
+    async fn blocks(&mut self, file: FileId, old: Option<&List<Block>>) -> Result<List<Block>> {
+        let mut reader = BlockReader { files: self.files, ctx: self.ctx.clone(), file, data: 0..0 };
+        let (mut list, mut key, mut items, mut earlier) =
+            (List::default(), None, Vec::new(), Vec::<Block>::new());
+        while let Some((index, runs)) = reader.next().await? {
+            let page = index >> BLOCK_PAGE_BITS;
+            if key != Some(page) {
+                self.append(&mut list, (key.unwrap_or(0), std::mem::take(&mut items), false), old).await?;
+                key = Some(page);
+                earlier = match old.and_then(|old| page_at(&old.pages, page)) {
+                    Some(page) => self.repository.read(page.blob).await?,
+                    None => old.map(|old| old.rest.clone()).unwrap_or_default(),
+                };
+            }
+            let plain = encode(&runs)?;
+            let digest = digest_of(&plain);
+            let blob = match earlier.iter().find(|block| block.digest == digest) {
+                Some(block) => block.blob,
+                None => self.packs.add(Content::Data, &plain).await?,
+            };
+            items.push(Block { index, digest, blob });
+            tokio::task::yield_now().await;
+        }
+        self.append(&mut list, (key.unwrap_or(0), items, true), old).await?;
+        Ok(list)
+    }
+}
+
+fn entry(name: &types::Name, file: FileId) -> Entry {
+    Entry { name: Bytes::copy_from_slice(name.as_bytes()), ino: file.ino.0 }
+}
+
+/// Reads a file block by block, without its holes.
+struct BlockReader<'a, V> {
+    files: &'a V,
+    ctx: Ctx,
+    file: FileId,
+    /// The unread part of the current run of data.
+    data: std::ops::Range<u64>,
+}
+
+impl<V: Vfs> BlockReader<'_, V> {
+    async fn seek(&self, offset: u64, what: SeekWhat) -> Result<Option<u64>> {
+        match self.files.seek(&self.ctx, vfs::Seek { file: self.file, offset, what }).await {
+            Err(FsError::NothingThere) => Ok(None),
+            found => Ok(Some(found?.offset)),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<(u64, Vec<Run>)>> {
+        let (mut index, mut runs) = (None, Vec::new());
+        loop {
+            if self.data.is_empty() {
+                let Some(start) = self.seek(self.data.end, SeekWhat::Data).await? else { break };
+                self.data = start..self.seek(start, SeekWhat::Hole).await?.ok_or(FsError::Io)?;
+            }
+            let offset = self.data.start;
+            if *index.get_or_insert(offset / BLOCK_BYTES) != offset / BLOCK_BYTES {
+                break;
+            }
+            let within = offset % BLOCK_BYTES;
+            let length = (self.data.end - offset).min(BLOCK_BYTES - within) as u32;
+            let data = self
+                .files
+                .read(&self.ctx, vfs::Read { file: self.file, open: None, offset, length })
+                .await?
+                .data;
+            if length == 0 || data.len() != length as usize {
+                return Err(FsError::Io.into());
+            }
+            self.data.start += u64::from(length);
+            runs.push((within as u32, data));
+        }
+        Ok(index.map(|index| (index, runs)))
+    }
+}
