@@ -84,6 +84,24 @@ crate::declare::operations! {
     /// Removes a snapshot schedule; its snapshots stay.
     snapshot_schedule_remove(path name: String, path schedule: String) -> SnapshotSchedule,
         DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
+    /// The filesystems' archives of snapshots in object stores, and the restores in progress.
+    archives() -> Archives, GET "/v1/archives", ReadOnly;
+    /// Gives a filesystem an archive, or changes it. The reply has its key.
+    archive_set(path name: String, body request: SetArchive) -> ArchiveAccess,
+        PUT "/v1/filesystems/{name}/archive", Admin;
+    /// Forgets a filesystem's archive and its key; the objects stay in the store.
+    archive_remove(path name: String) -> (), DELETE "/v1/filesystems/{name}/archive", Admin;
+    /// Requests the upload of a snapshot, which runs in the background.
+    archive_upload(path name: String, path snapshot: String) -> (),
+        PUT "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin;
+    /// Deletes a snapshot from the archive; its objects are deleted in the background.
+    archive_delete(path name: String, path snapshot: String) -> (),
+        DELETE "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin;
+    /// The snapshots in any cluster's archive.
+    archive_show(body request: ArchiveAccess) -> ArchivedSnapshots, POST "/v1/archives/show", Admin;
+    /// Restores an archived snapshot into a new or empty filesystem, in the background.
+    archive_restore(path name: String, body request: RestoreArchive) -> ArchivedSnapshot,
+        POST "/v1/filesystems/{name}/archive/restore", Admin;
 
     /// The quotas of all tenants and filesystems, with their usage.
     all_quotas() -> AllQuotas, GET "/v1/quotas", ReadOnly;

@@ -8,6 +8,7 @@
 
 mod addresses;
 mod administrators;
+mod archives;
 mod audit;
 mod backup;
 mod buckets;
@@ -48,6 +49,7 @@ mod users;
 
 pub use addresses::*;
 pub use administrators::*;
+pub use archives::*;
 pub use audit::*;
 pub use backup::*;
 pub use buckets::{BucketReport, Buckets, SetBucket};

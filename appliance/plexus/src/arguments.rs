@@ -146,6 +146,9 @@ pub(crate) enum Command {
     /// Manage drives
     #[command(subcommand)]
     Drive(DriveCommand),
+    /// Keep snapshots in an object store, and restore them from there
+    #[command(subcommand)]
+    Archive(crate::archive::ArchiveCommand),
     /// Take, compare and restore snapshots
     #[command(subcommand)]
     Snapshot(crate::snapshot::SnapshotCommand),

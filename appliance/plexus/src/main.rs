@@ -5,6 +5,7 @@
 mod address;
 mod administrators;
 mod alert;
+mod archive;
 mod arguments;
 mod audit;
 mod backup;

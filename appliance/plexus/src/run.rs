@@ -82,6 +82,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
                 eprintln!("plexus: {hint}");
             }
         }
+        Command::Archive(command) => crate::archive::run(command, &client, &out).await?,
         Command::Snapshot(command) => crate::snapshot::run(command, &client, &out).await?,
         Command::Quota(command) => crate::quota::run(command, &client, &out).await?,
         Command::Drive(DriveCommand::Resize(command)) => {

@@ -6,6 +6,7 @@
 
 mod another_life;
 mod api;
+mod archive_admin;
 mod args;
 mod audit;
 mod buckets;

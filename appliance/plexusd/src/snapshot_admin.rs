@@ -30,6 +30,7 @@ const ALERT_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) struct SnapshotAdmin {
     files: Arc<Files>,
     shared: Arc<Shared>,
+    archives: crate::archive_admin::ArchiveAdmin,
 }
 
 fn invalid(why: impl Into<String>) -> ControlError {
@@ -151,7 +152,8 @@ impl SnapshotAdmin {
     pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> SnapshotAdmin {
         tokio::spawn(Shared::run_snapshot_schedules(Arc::downgrade(shared)));
         tokio::spawn(report_failures(Arc::downgrade(files)));
-        SnapshotAdmin { files: files.clone(), shared: shared.clone() }
+        let archives = crate::archive_admin::ArchiveAdmin::start(files, shared);
+        SnapshotAdmin { files: files.clone(), shared: shared.clone(), archives }
     }
 
     async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
@@ -162,6 +164,10 @@ impl SnapshotAdmin {
 }
 
 impl Control for SnapshotAdmin {
+    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
+        call.run(&self.archives)
+    }
+
     async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
         let fs = self.filesystem(&name).await?;
         let preserved_bytes = self.files.preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;

@@ -68,8 +68,8 @@ pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
 pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
-pub use tier::{TierJob, TierJobKind, TierPolicy, TierReport, TierUsage};
 pub use snapshots::{CloneOrigin, SnapshotHold};
+pub use tier::{TierJob, TierJobKind, TierPolicy, TierReport, TierUsage};
 pub use token_mounts::{MountGrant, MountTokens, MountUser, serve_mount_nodes};
 
 use env::{Clock, Random, Workers};

@@ -76,6 +76,28 @@ fn tenants_in_a_cluster() {
 }
 
 #[test]
+fn clones() {
+    run("test_clones.Clones", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn clones_of_postgresql() {
+    run("test_clones.PostgreSQL", &[]);
+}
+
+#[test]
+fn archive_after_a_disaster() {
+    run("test_archive.Disaster", &[]);
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn archive_in_a_cluster() {
+    run("test_archive.Cluster", &[]);
+}
+
+#[test]
 fn monitoring() {
     run("test_monitoring.Monitoring", &[]);
 }

@@ -19,13 +19,13 @@ function OwnerSelect() {
 
 function BucketList() {
   const [query, endpoint] = [useGet("/v1/buckets"), useEndpoint("s3")];
-  async function publish({ text }: Values) {
+  async function publish({ text, optional }: Values) {
     // The route also changes a bucket, which this must not do.
     if (query.data?.buckets.some((it) => it.name === text("name")))
       throw new Error(`The bucket ${text("name")} exists already.`);
     await call(
       api.PUT("/v1/buckets", {
-        body: { name: text("name"), filesystem: text("filesystem"), path: text("path"), owner: text("owner") },
+        body: { name: text("name"), filesystem: text("filesystem"), path: text("path"), owner: text("owner"), snapshot: optional("snapshot") },
       }),
     );
     return `Published bucket ${text("name")}`;
@@ -37,6 +37,7 @@ function BucketList() {
         <FilesystemSelect />
         <Input label="Directory" name="path" defaultValue="/" hint="It must exist." />
       </div>
+      <Input label="Snapshot" name="snapshot" optional hint="Serves the directory as it was then, read-only." />
       <OwnerSelect />
     </Action>
   );
@@ -55,7 +56,7 @@ function BucketList() {
             }
             columns={[
               ["Name", (it) => it.name, "name"],
-              ["Directory", (it) => <Location {...it} />],
+              ["Directory", (it) => <Location {...it} filesystem={it.filesystem + (it.snapshot ? `@${it.snapshot}` : "")} />],
               ["Owner", (it) => it.owner ?? "The directory is gone"],
               [
                 "Client command",

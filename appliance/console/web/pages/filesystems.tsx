@@ -84,6 +84,7 @@ export function Filesystems() {
                 ["Name", (it) => it.name, "name"],
                 ["Used", (it) => bytes(it.used), "number"],
                 ["Files and directories", (it) => count(it.inodes), "number"],
+                ["Clone of", ({ origin }) => origin && `${origin.filesystem}@${origin.snapshot ?? "(deleted)"}`],
                 ["Served as", (it) => <ServedAs name={it.name} />],
                 ["Mount on the server", (it) => <Copyable text={`plexus mount ${quote(stored(it.name))} /mnt`} />, "wide"],
               ]}

@@ -1,7 +1,7 @@
 // Snapshots of one filesystem, and their schedules.
 
 import { useQuery } from "@tanstack/react-query";
-import { CalendarClock, Camera, FolderOpen, GitCompare, History, Lock, Pencil, Plus } from "lucide-react";
+import { CalendarClock, Camera, Copy, FolderOpen, GitCompare, History, Lock, Pencil, Plus } from "lucide-react";
 import { api, call, useGet, useIsAdmin, type Reply } from "../api/client";
 import { link, navigate, useRoute } from "../route";
 import { bytes, dateTime, duration, NONE, plural, sentence } from "../text/format";
@@ -9,6 +9,8 @@ import { Badge, Button, Card, Empty, LinkButton, Notice, Page } from "../ui/basi
 import { Action, Remove, showDialog } from "../ui/dialog";
 import { Check, Input, Select, TypeToConfirm, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
+import { Archive } from "./archive";
+import { FILESYSTEM_NAME } from "./filesystems";
 
 type List = Reply<"/v1/filesystems/{name}/snapshots">;
 type Snapshot = List["snapshots"][number];
@@ -66,6 +68,11 @@ function SnapshotActions({ name, snapshot }: { name: string; snapshot: Snapshot 
     );
     return `Restored ${name} to ${snapshot.name}`;
   }
+  async function clone(values: Values) {
+    const body = { name: values.text("name") };
+    await call(api.POST("/v1/filesystems/{name}/snapshots/{snapshot}/clones", { params, body }));
+    return `Created filesystem ${body.name}`;
+  }
   async function lock(values: Values) {
     await call(
       api.PUT("/v1/filesystems/{name}/snapshots/{snapshot}/lock", {
@@ -90,6 +97,10 @@ function SnapshotActions({ name, snapshot }: { name: string; snapshot: Snapshot 
           look="icon"
           onClick={() => showDialog(`Changes since ${snapshot.name}`, <Changes {...params} />)}
         />
+        <Action label={`Clone ${snapshot.name}`} icon={Copy} look="icon" submit="Clone" run={clone}>
+          <p>The clone is a writable filesystem at once, and takes space only for what changes in it.</p>
+          <Input label="New filesystem" name="name" {...FILESYSTEM_NAME} />
+        </Action>
         <Action label={`Lock ${snapshot.name}`} icon={Lock} look="icon" submit="Lock" run={lock}>
           <Input label="Days from now" name="days" type="number" min={1} max={36500} hint={LOCK_HINT} />
         </Action>
@@ -257,10 +268,13 @@ export function Snapshots() {
       actions={actions}
     >
       <Loaded query={query}>
-        {({ snapshots, schedules, restoring, deleting, preserved_bytes }) => (
+        {({ snapshots, schedules, restoring, deleting, kept_for_clones, preserved_bytes }) => (
           <>
             {restoring && <Notice tone="warning">Rolling back to {restoring}.</Notice>}
             {deleting > 0 && <Notice>Freeing the space of {plural(deleting, "deleted snapshot")}.</Notice>}
+            {!!kept_for_clones && (
+              <Notice>Clones still need the data of {plural(kept_for_clones, "deleted snapshot")}.</Notice>
+            )}
             <Card
               title={`Snapshots of ${name}`}
               about={preserved_bytes > 0 && `They keep up to ${bytes(preserved_bytes)} of changed and deleted data.`}
@@ -287,6 +301,7 @@ export function Snapshots() {
               />
             </Card>
             <Schedules name={name} schedules={schedules} />
+            <Archive name={name} snapshots={snapshots} schedules={schedules} />
           </>
         )}
       </Loaded>

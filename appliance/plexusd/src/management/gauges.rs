@@ -41,6 +41,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         }
         None => None,
     };
+    let archives = match storage {
+        Some(_) => tokio::time::timeout(STORAGE_TIMEOUT, daemon.archives()).await.ok().and_then(Result::ok),
+        None => None,
+    };
     telemetry::render_metrics(|scrape| {
         for (result, tickets) in [("accepted", &kerberos::ACCEPTED), ("refused", &kerberos::REFUSED)] {
             let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
@@ -70,6 +74,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }
+        archives.iter().for_each(|archives| crate::archive_admin::gauges(scrape, archives));
         for filesystem in &filesystems.filesystems {
             let labels = [("filesystem", filesystem.name.as_str())];
             filesystem.encoding.iter().for_each(|encoding| of_encoding(scrape, &labels, encoding));

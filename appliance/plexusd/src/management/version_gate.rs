@@ -9,6 +9,9 @@ fn new_feature(call: &ControlCall) -> Option<&'static str> {
         | ControlCall::kerberos_map { .. }
         | ControlCall::kerberos_set { .. } => Some("Kerberos"),
         ControlCall::directory_join { .. } => Some("a directory"),
+        ControlCall::bucket_set { request } if request.snapshot.as_ref().is_some_and(|it| !it.is_empty()) => {
+            Some("a bucket of a snapshot")
+        }
         ControlCall::export_set { export } => export
             .security
             .iter()

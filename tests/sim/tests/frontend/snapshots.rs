@@ -1,5 +1,6 @@
 //! Snapshots: the `.snapshots` directory, the cut over shards, locks, schedules, space and removal.
 
+mod archive;
 mod clones;
 mod model;
 mod random;

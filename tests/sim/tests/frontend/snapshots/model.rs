@@ -96,6 +96,18 @@ impl Tree {
         }
     }
 
+    /// Whether both have the same paths, contents and hard links, whatever their inode numbers.
+    pub(super) fn is_copy_of(&self, other: &Tree) -> bool {
+        let described = |tree: &Tree| {
+            let first_name =
+                |ino| tree.paths.iter().find(|(_, other)| *other == ino).map(|(path, _)| path.clone());
+            let each =
+                tree.paths.iter().map(|(path, ino)| (path.clone(), first_name(ino), tree.nodes[ino].clone()));
+            each.collect::<Vec<_>>()
+        };
+        described(self) == described(other)
+    }
+
     pub(super) fn inodes(&self) -> impl Iterator<Item = InodeId> {
         self.nodes.keys().copied()
     }

@@ -1,0 +1,133 @@
+// The archive of one filesystem: its snapshots in an object store, and restoring from any archive.
+
+import { CloudDownload, CloudUpload, Settings } from "lucide-react";
+import { api, call, useGet, type Reply } from "../api/client";
+import { bytes, count, dateTime, plural } from "../text/format";
+import { Card, Empty, Notice } from "../ui/basics";
+import { Copyable } from "../ui/copy";
+import { Action, Remove } from "../ui/dialog";
+import { Input, Select, type Values } from "../ui/form";
+import { Table } from "../ui/table";
+import { FILESYSTEM_NAME } from "./filesystems";
+
+type Report = Reply<"/v1/archives">["archives"][number];
+type Named = { name: string }[];
+
+const options = (all: Named) => all.map(({ name }): [string, string] => [name, name]);
+
+function SetUp({ name, archive, schedules }: { name: string; archive?: Report; schedules: Named }) {
+  const stores = useGet("/v1/object-stores").data?.stores ?? [];
+  async function save(values: Values) {
+    const schedule = values.text("schedule");
+    const body = {
+      store: archive ? undefined : values.text("store"),
+      schedule,
+      keep: schedule ? values.number("keep") : undefined,
+    };
+    const access = await call(api.PUT("/v1/filesystems/{name}/archive", { params: { path: { name } }, body }));
+    return (
+      <>
+        <Copyable label="Locator" text={access.locator} />
+        <Copyable label="Key" text={access.key} />
+        <Notice tone="warning">Keep both outside this cluster: a restore needs them.</Notice>
+      </>
+    );
+  }
+  return (
+    <Action label={archive ? "Archive settings" : "Set up archive"} icon={Settings} submit="Save" run={save}>
+      {!archive && <Select label="Object store" name="store" required options={options(stores)} />}
+      <div className="columns">
+        <Select
+          label="Upload the snapshots of"
+          name="schedule"
+          defaultValue={archive?.schedule ?? ""}
+          options={[["", "No schedule"], ...options(schedules)]}
+        />
+        <Input label="Of these, keep" name="keep" type="number" min={1} max={999} defaultValue={archive?.keep ?? 30} />
+      </div>
+    </Action>
+  );
+}
+
+async function restore(values: Values) {
+  const name = values.text("name");
+  const body = { locator: values.text("locator"), key: values.text("key"), snapshot: values.optional("snapshot") };
+  const found = await call(api.POST("/v1/filesystems/{name}/archive/restore", { params: { path: { name } }, body }));
+  return `Restoring ${found.name} into ${name}`;
+}
+
+export function Archive({ name, snapshots, schedules }: { name: string; snapshots: Named; schedules: Named }) {
+  const all = useGet("/v1/archives").data;
+  if (!all) return null;
+  const archive = all.archives.find((it) => it.filesystem === name);
+  const route = "/v1/filesystems/{name}/archive/snapshots/{snapshot}";
+  const missing = snapshots.filter((it) => !archive?.snapshots.some((other) => other.name === it.name));
+  async function upload(values: Values) {
+    await call(api.PUT(route, { params: { path: { name, snapshot: values.text("snapshot") } } }));
+    return `Uploading ${values.text("snapshot")}`;
+  }
+  const actions = (
+    <>
+      {archive?.locator && (
+        <Action label="Upload snapshot" icon={CloudUpload} submit="Upload" run={upload}>
+          <Select label="Snapshot" name="snapshot" required options={options(missing.toReversed())} />
+        </Action>
+      )}
+      {!archive?.restoring && <SetUp name={name} archive={archive} schedules={schedules} />}
+      <Action label="Restore from an archive" icon={CloudDownload} submit="Restore" run={restore}>
+        <Input label="Locator" name="locator" hint="STORE/ID, with the name that the object store has here." />
+        <Input label="Key" name="key" type="password" autoComplete="off" />
+        <Input label="Snapshot" name="snapshot" optional placeholder="The newest" />
+        <Input label="New or empty filesystem" name="name" {...FILESYSTEM_NAME} />
+      </Action>
+      {archive?.locator && (
+        <Remove
+          verb="Remove"
+          what={`the archive of ${name}`}
+          run={() => call(api.DELETE("/v1/filesystems/{name}/archive", { params: { path: { name } } }))}
+        >
+          <p>The cluster forgets its key. The objects stay in the store, and can be restored with your copy of it.</p>
+        </Remove>
+      )}
+    </>
+  );
+  return (
+    <Card title="Archive" about={archive?.locator} actions={actions}>
+      {archive?.error && <Notice tone="warning">{archive.error}</Notice>}
+      {archive?.restoring && (
+        <Notice tone="warning">
+          {name} is incomplete: {archive.restoring.name} is being restored.
+        </Notice>
+      )}
+      {archive?.activity && (
+        <Notice>
+          {archive.activity.snapshot}: {plural(archive.activity.files, "file")} and {bytes(archive.activity.bytes)} done.
+        </Notice>
+      )}
+      <Table
+        rows={archive?.snapshots.toReversed() ?? []}
+        id={(it) => it.name}
+        empty={
+          <Empty icon={CloudUpload} title="Nothing is archived">
+            An archive keeps snapshots in an object store, from which another cluster can restore them.
+          </Empty>
+        }
+        columns={[
+          ["Snapshot", (it) => it.name, "name"],
+          ["Taken", (it) => dateTime(it.created)],
+          ["Files", (it) => count(it.files), "number"],
+          ["Size", (it) => bytes(it.bytes), "number"],
+          ["Uploaded", (it) => bytes(it.uploaded_bytes), "number"],
+        ]}
+        actions={(it) => (
+          <Remove
+            what={`${it.name} from the archive`}
+            run={() => call(api.DELETE(route, { params: { path: { name, snapshot: it.name } } }))}
+          >
+            <p>It can no longer be restored from the object store.</p>
+          </Remove>
+        )}
+      />
+    </Card>
+  );
+}

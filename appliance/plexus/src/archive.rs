@@ -1,0 +1,214 @@
+//! `plexus archive`: snapshots in an object store, and restoring them in any cluster.
+
+use crate::printable::printable;
+use crate::run::{Failure, Output};
+use crate::snapshot::{qualified, utc};
+use crate::text::{bytes, table};
+use admin::{ArchiveAccess, ArchiveReport, ArchivedSnapshot, Client, Password, RestoreArchive, SetArchive};
+use clap::Subcommand;
+use std::fmt::Write as _;
+use std::io::{self, BufRead, IsTerminal, Read};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const KEY_BYTES_MAX: u64 = 1024;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum ArchiveCommand {
+    /// Give a filesystem an archive or change it, and show its locator and key; omitted options keep their values
+    Set {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The object store; required for a new archive
+        #[arg(long)]
+        store: Option<String>,
+        /// Upload the snapshots of this snapshot schedule; "" for none
+        #[arg(long)]
+        schedule: Option<String>,
+        /// How many of the schedule's snapshots the archive keeps
+        #[arg(long, value_name = "N", requires = "schedule")]
+        keep: Option<u32>,
+    },
+    /// List the archives of this cluster's filesystems, and the restores in progress
+    List,
+    /// Upload a snapshot; only what the previous upload lacks is sent
+    Upload {
+        /// The snapshot
+        #[arg(value_name = "FS@SNAPSHOT", value_parser = qualified)]
+        snapshot: (String, String),
+        /// Do not wait for the end
+        #[arg(long)]
+        background: bool,
+    },
+    /// Delete a snapshot from the archive
+    Delete {
+        /// The snapshot
+        #[arg(value_name = "FS@SNAPSHOT", value_parser = qualified)]
+        snapshot: (String, String),
+    },
+    /// Stop archiving a filesystem and forget the key; the objects stay in the store
+    Remove {
+        /// The filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+    },
+    /// List the snapshots in any cluster's archive; the key is read from standard input
+    Show {
+        /// STORE/ID
+        locator: String,
+    },
+    /// Restore a snapshot from any cluster's archive; the key is read from standard input
+    Restore {
+        /// STORE/ID, where STORE is the name that the object store has in this cluster
+        locator: String,
+        /// A new or empty filesystem
+        #[arg(value_name = "FS")]
+        filesystem: String,
+        /// The snapshot [default: the newest]
+        #[arg(long)]
+        snapshot: Option<String>,
+        /// Do not wait for the end
+        #[arg(long)]
+        background: bool,
+    },
+}
+
+fn read_key() -> io::Result<Password> {
+    if io::stdin().is_terminal() {
+        eprint!("The archive's key: ");
+    }
+    let mut key = String::new();
+    io::stdin().lock().take(KEY_BYTES_MAX).read_line(&mut key)?;
+    Ok(Password(key))
+}
+
+pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) -> Result<(), Failure> {
+    match command {
+        ArchiveCommand::Set { filesystem, store, schedule, keep } => {
+            let access = client.archive_set(&filesystem, &SetArchive { store, schedule, keep }).await?;
+            out.say(&access, |ArchiveAccess { locator, key }| {
+                let (locator, key) = (printable(locator), printable(&key.0));
+                format!("locator  {locator}\nkey      {key}\nKeep both outside this cluster: a restore needs them.\n")
+            })?;
+        }
+        ArchiveCommand::List => out.say(&client.archives().await?, |all| list(&all.archives))?,
+        ArchiveCommand::Upload { snapshot: (filesystem, name), background } => {
+            client.archive_upload(&filesystem, &name).await?;
+            if background {
+                out.done(&format!("the upload of {name} is requested"))?;
+                return Ok(());
+            }
+            let archive = wait(client, &filesystem, "uploading", |it| it.requested.contains(&name)).await?;
+            let found = archive.into_iter().flat_map(|it| it.snapshots).find(|it| it.name == name);
+            let found =
+                found.ok_or_else(|| io::Error::other("the snapshot or the archive was deleted meanwhile"))?;
+            out.say(&found, |it| {
+                format!("archived {}: {} uploaded\n", printable(&it.name), bytes(it.uploaded_bytes))
+            })?;
+        }
+        ArchiveCommand::Delete { snapshot: (filesystem, name) } => {
+            client.archive_delete(&filesystem, &name).await?;
+            out.done(&format!("deleted {name} from the archive"))?;
+        }
+        ArchiveCommand::Remove { filesystem } => {
+            client.archive_remove(&filesystem).await?;
+            out.done(&format!("{filesystem} is no longer archived; the objects stay in the store"))?;
+        }
+        ArchiveCommand::Show { locator } => {
+            let found = client.archive_show(&ArchiveAccess { locator, key: read_key()? }).await?;
+            out.say(&found, |found| snapshots(&found.snapshots))?;
+        }
+        ArchiveCommand::Restore { locator, filesystem, snapshot, background } => {
+            let request = RestoreArchive { locator, key: read_key()?, snapshot };
+            let restored = client.archive_restore(&filesystem, &request).await?;
+            if !background {
+                wait(client, &filesystem, "restoring", |it| it.restoring.is_some()).await?;
+                if !client.filesystems().await?.filesystems.iter().any(|it| it.name == filesystem) {
+                    return Err(io::Error::other("the filesystem was deleted meanwhile").into());
+                }
+            }
+            let verb = if background { "restoring" } else { "restored" };
+            out.say(&restored, |it| printable(&format!("{verb} {} into {filesystem}", it.name)) + "\n")?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits while `is_busy`, and returns the filesystem's last report. Fails with the daemon's first attempt.
+async fn wait(
+    client: &Client,
+    filesystem: &str,
+    verb: &'static str,
+    is_busy: impl Fn(&ArchiveReport) -> bool,
+) -> Result<Option<ArchiveReport>, Failure> {
+    let progress = crate::progress::spinner(verb);
+    loop {
+        match client.archives().await?.archives.into_iter().find(|it| it.filesystem == filesystem) {
+            Some(archive) if is_busy(&archive) => {
+                if let Some(error) = archive.error {
+                    return Err(io::Error::other(format!("{error} (the daemon keeps trying)")).into());
+                }
+                if let Some(activity) = archive.activity {
+                    progress.set_message(format!(
+                        "{verb}: {} files, {}",
+                        activity.files,
+                        bytes(activity.bytes)
+                    ));
+                }
+            }
+            done => return Ok(done),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn snapshots(all: &[ArchivedSnapshot]) -> String {
+    let row = |it: &ArchivedSnapshot| {
+        [
+            printable(&it.name),
+            utc(it.created),
+            it.files.to_string(),
+            bytes(it.bytes),
+            bytes(it.uploaded_bytes),
+        ]
+    };
+    table(["SNAPSHOT", "CREATED", "FILES", "SIZE", "UPLOADED"], &all.iter().map(row).collect::<Vec<_>>())
+}
+
+fn list(archives: &[ArchiveReport]) -> String {
+    let mut text =
+        if archives.is_empty() { "no filesystem has an archive\n".to_owned() } else { String::new() };
+    for archive in archives {
+        let (name, mut lines) = (&archive.filesystem, Vec::new());
+        lines.extend(archive.locator.as_ref().map(|locator| format!("{name} is archived in {locator}")));
+        lines.extend(
+            archive
+                .schedule
+                .as_ref()
+                .zip(archive.keep)
+                .map(|(it, keep)| format!("  schedule {it}, keeps {keep}")),
+        );
+        lines.extend(
+            archive
+                .restoring
+                .as_ref()
+                .map(|it| format!("{name} is incomplete: {} is being restored", it.name)),
+        );
+        lines.extend(archive.requested.iter().map(|it| format!("  the upload of {it} is requested")));
+        lines.extend(
+            archive
+                .activity
+                .as_ref()
+                .map(|it| format!("  {}: {} files and {} done", it.snapshot, it.files, bytes(it.bytes))),
+        );
+        lines.extend(archive.error.as_ref().map(|error| format!("  failed, and will be repeated: {error}")));
+        for line in lines {
+            let _ = writeln!(text, "{}", printable(&line));
+        }
+        if !archive.snapshots.is_empty() {
+            text += &snapshots(&archive.snapshots);
+        }
+    }
+    text
+}

@@ -1,0 +1,147 @@
+//! The administration of archives, on a single node or on a cluster's owner.
+
+use crate::core::{Files, Shared, filesystem_owner};
+use crate::core_admin::failed;
+use admin::{
+    ArchiveAccess, ArchiveActivity, ArchiveReport, ArchivedSnapshot, ArchivedSnapshots, Archives, Control,
+    ControlError, ErrorKind, Password, RestoreArchive, SetArchive,
+};
+use archive::{Activity, ArchiveError, Archiver, Retention, Status, Summary};
+use std::sync::Arc;
+use types::FsId;
+
+pub(crate) struct ArchiveAdmin {
+    files: Arc<Files>,
+    archiver: Archiver<node::shards::Shards, server::DataPlane>,
+}
+
+fn refused(error: ArchiveError) -> ControlError {
+    let kind = match error {
+        ArchiveError::Invalid(_) => ErrorKind::Invalid,
+        ArchiveError::Conflict(_) => ErrorKind::Conflict,
+        ArchiveError::NotFound(_) => ErrorKind::NotFound,
+        ArchiveError::Damaged(_) | ArchiveError::Store(_) | ArchiveError::Fs(_) => ErrorKind::Failed,
+    };
+    ControlError::new(kind, error.to_string())
+}
+
+fn snapshot(Summary { name, created, files, bytes, uploaded_bytes, .. }: Summary) -> ArchivedSnapshot {
+    ArchivedSnapshot { name, created, files, bytes, uploaded_bytes }
+}
+
+fn report(filesystem: String, status: Status) -> ArchiveReport {
+    let Status { locator, retention, snapshots, requested, restoring, activity, error } = status;
+    let (schedule, keep) = retention.map(|it| (it.schedule, it.keep)).unzip();
+    let activity =
+        activity.map(|Activity { snapshot, files, bytes }| ArchiveActivity { snapshot, files, bytes });
+    let (snapshots, restoring) = (snapshots.into_iter().map(snapshot).collect(), restoring.map(snapshot));
+    ArchiveReport { filesystem, locator, schedule, keep, snapshots, requested, restoring, activity, error }
+}
+
+impl ArchiveAdmin {
+    /// Also runs the uploads and restores, until this is dropped.
+    pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> ArchiveAdmin {
+        ArchiveAdmin {
+            files: files.clone(),
+            archiver: Archiver::start(files, shared, files.object_stores().clone()),
+        }
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<FsId>, ControlError> {
+        let known = self.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
+        Ok(known.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs))
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}"));
+        self.find(name).await?.ok_or_else(missing)
+    }
+
+    /// Creates the filesystem for a restore.
+    async fn create(&self, name: &str, summary: &Summary) -> Result<FsId, ControlError> {
+        let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
+        if self.files.cluster_version() < namespace::VERSION_3 {
+            return conflict("archives need cluster version 3: run `plexus upgrade finish`".to_owned());
+        }
+        if summary.is_encrypted {
+            return conflict(format!(
+                "the snapshot is of an encrypted filesystem: run `plexus filesystem create {name} --encrypted` first"
+            ));
+        }
+        let name = crate::snapshot_admin::name_beside("", name)?;
+        let made = self.files.make_filesystem_for(filesystem_owner(), &name, &env::SystemRandom).await;
+        made.map_err(|error| failed(&name, error))
+    }
+}
+
+impl Control for ArchiveAdmin {
+    async fn archives(&self) -> Result<Archives, ControlError> {
+        let mut archives = Vec::new();
+        for (name, fs) in self.files.filesystems().await.map_err(|error| failed("filesystems", error))? {
+            archives
+                .extend(self.archiver.status(fs).await.map_err(refused)?.map(|status| report(name, status)));
+        }
+        Ok(Archives { archives })
+    }
+
+    async fn archive_set(&self, name: String, request: SetArchive) -> Result<ArchiveAccess, ControlError> {
+        let retention = match (request.schedule, request.keep) {
+            (None, None) => None,
+            (Some(schedule), None) if schedule.is_empty() => Some(None),
+            (Some(schedule), Some(keep)) => Some(Some(Retention { schedule, keep })),
+            _ => {
+                return Err(ControlError::new(
+                    ErrorKind::Invalid,
+                    "a schedule and the number to keep go together",
+                ));
+            }
+        };
+        let fs = self.filesystem(&name).await?;
+        let (locator, key) = self.archiver.set(fs, request.store, retention).await.map_err(refused)?;
+        Ok(ArchiveAccess { locator, key: Password(key) })
+    }
+
+    async fn archive_remove(&self, name: String) -> Result<(), ControlError> {
+        self.archiver.remove(self.filesystem(&name).await?).await.map_err(refused)
+    }
+
+    async fn archive_upload(&self, name: String, snapshot: String) -> Result<(), ControlError> {
+        self.archiver.upload(self.filesystem(&name).await?, &snapshot).await.map_err(refused)
+    }
+
+    async fn archive_delete(&self, name: String, snapshot: String) -> Result<(), ControlError> {
+        self.archiver.delete(self.filesystem(&name).await?, &snapshot).await.map_err(refused)
+    }
+
+    async fn archive_show(&self, request: ArchiveAccess) -> Result<ArchivedSnapshots, ControlError> {
+        let found = self.archiver.read(&request.locator, &request.key.0).await.map_err(refused)?;
+        Ok(ArchivedSnapshots { snapshots: found.into_iter().map(snapshot).collect() })
+    }
+
+    async fn archive_restore(
+        &self,
+        name: String,
+        request: RestoreArchive,
+    ) -> Result<ArchivedSnapshot, ControlError> {
+        let (locator, key) = (&request.locator, &request.key.0);
+        let summary = self.archiver.find(locator, key, request.snapshot.as_deref()).await.map_err(refused)?;
+        let fs = match self.find(&name).await? {
+            Some(fs) => fs,
+            None => self.create(&name, &summary).await?,
+        };
+        self.archiver.restore(fs, locator, key, summary.clone()).await.map_err(refused)?;
+        Ok(snapshot(summary))
+    }
+}
+
+/// The metrics of archives.
+pub(crate) fn gauges(scrape: &telemetry::Scrape, all: &Archives) {
+    for archive in &all.archives {
+        let (labels, snapshots) = ([("filesystem", archive.filesystem.as_str())], &archive.snapshots);
+        scrape.add("plexus_archive_snapshots", "Snapshots in the archive.", &labels, snapshots.len() as f64);
+        if let Some(newest) = snapshots.iter().map(|it| it.created).max() {
+            let help = "When the newest snapshot in the archive was taken.";
+            scrape.add("plexus_archive_newest_snapshot_timestamp_seconds", help, &labels, newest as f64);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+"""Snapshots in SeaweedFS, and restoring them after the loss of everything else. Needs root."""
+
+import json
+import os
+import shutil
+import stat
+import subprocess
+
+from harness import wait_for
+from seaweed import Seaweed
+from trees import TreeCase, describe, overwrite
+
+MIB = 1 << 20
+MARK = b"marked-and-secret"
+
+
+def archive(daemon, filesystem):
+    reply = daemon.request("GET", "/v1/archives")
+    found = reply.json()["archives"] if reply.status == 200 else []
+    return next((it for it in found if it["filesystem"] == filesystem), {})
+
+
+def archived(daemon, filesystem):
+    return [it["name"] for it in archive(daemon, filesystem).get("snapshots", [])]
+
+
+class ArchiveCase(TreeCase):
+    def setUp(self):
+        super().setUp()
+        self.store = self.enterContext(Seaweed(self.scratch / "weed"))
+        self.store.bucket("cold")
+
+    def stored(self):
+        return sum(self.store.objects("cold").values())
+
+    def archive_in_store(self, daemon, filesystem):
+        """Returns the locator and the key."""
+        self.store.add_to(daemon, "cold", "cold")
+        access = json.loads(daemon.plexus("--json", "archive", "set", filesystem, "--store", "cold"))
+        return access["locator"], access["key"]
+
+    def upload(self, daemon, filesystem, snapshot):
+        """Returns the bytes that the store has received for it."""
+        before = self.store.transferred("PUT")
+        daemon.plexus("snapshot", "create", filesystem, snapshot)
+        daemon.plexus("archive", "upload", f"{filesystem}@{snapshot}")
+        return self.store.transferred("PUT") - before
+
+
+class Disaster(ArchiveCase):
+    def fill(self, top):
+        (top / "tree/deep").mkdir(parents=True)
+        (top / "tree/large").write_bytes(os.urandom(20 * MIB))
+        for number in range(200):
+            (top / f"tree/deep/{number}").write_bytes(os.urandom(50 * number))
+        (top / MARK.decode()).write_bytes(MARK * 1000)
+        os.setxattr(top / MARK.decode(), "user." + MARK.decode(), MARK + os.urandom(5000))
+        (top / "sparse").touch()
+        overwrite(top / "sparse", 1 << 40, b"far")
+        os.truncate(top / "sparse", 1 << 41)
+        os.link(top / "tree/large", top / "link")
+        (top / "symlink").symlink_to("tree/large")
+        os.mkfifo(top / "fifo")
+        os.mknod(top / "device", stat.S_IFCHR | 0o600, os.makedev(4, 5))
+        os.chown(top / "tree/deep/7", 7, 8)
+        (top / "tree/deep/7").chmod(0o4711)
+        subprocess.run(["setfacl", "-m", "u:9:rx,d:g:10:rwx", top / "tree"], check=True)
+        subprocess.run(["setfacl", "-m", "g:11:r", top / "link"], check=True)
+        top.chmod(0o1777)
+
+    def share(self, daemon, filesystem):
+        daemon.plexus("user", "create", "ann", "--uid", 1234, "--gid", 5678, "--password-stdin")
+        daemon.request("PUT", "/v1/shares", {"name": "home", "filesystem": filesystem}).json()
+        key = daemon.s3_key()
+        daemon.plexus("bucket", "set", "objects", "--filesystem", filesystem, "--path", "/objects", "--owner", "main")
+        return daemon.s3(key)
+
+    def of_windows_and_s3(self, daemon, s3):
+        self.samba("smbclient", daemon, "home", "-c", "get windows:stream stream")
+        info = self.samba("smbclient", daemon, "home", "-c", "allinfo windows").splitlines()
+        lines = [line for line in info if line.startswith(("create_time", "attributes", "stream"))][:4]
+        versions = s3.list_object_versions(Bucket="objects")["Versions"]
+        read = [s3.get_object(Bucket="objects", Key="key", VersionId=it["VersionId"]) for it in versions]
+        objects = [(it["VersionId"], it["ETag"], it["Metadata"], it["Body"].read()) for it in read]
+        acl = json.loads(daemon.request("GET", "/v1/files/permissions?path=home/windows").body)
+        return (self.scratch / "stream").read_bytes(), lines, objects, acl
+
+    def test_another_cluster_restores_from_the_locator_and_the_key(self):
+        daemon = self.daemon(name="first")
+        daemon.plexus("filesystem", "create", "home")
+        top = self.mount(daemon, "home")
+        self.fill(top)
+        (top / "objects").mkdir()
+        s3 = self.share(daemon, "home")
+        s3.put_bucket_versioning(Bucket="objects", VersioningConfiguration={"Status": "Enabled"})
+        for version in ["old", "new"]:
+            s3.put_object(Bucket="objects", Key="key", Body=version.encode() * 3000, Metadata={"version": version})
+        (self.scratch / "local").write_bytes(os.urandom(300_000))
+        self.samba("smbclient", daemon, "home", "-c", "put local windows; put local windows:stream; setmode windows +hs")
+        self.samba("smbcacls", daemon, "home", "windows", "--numeric", "-a", "ACL:S-1-22-1-77:1/0/0x00000002")
+        locator, key = self.archive_in_store(daemon, "home")
+        self.assertGreater(self.upload(daemon, "home", "one"), 20 * MIB)
+        one = describe(top)
+
+        overwrite(top / "link", 5 * MIB + 1, os.urandom(MIB))
+        (top / "tree").rename(top / "renamed")
+        (top / "renamed/deep/9").unlink()
+        (top / "new").write_bytes(os.urandom(MIB))
+        self.assertTrue(2 * MIB < self.upload(daemon, "home", "two") < 2.5 * MIB)
+        two, others = describe(top), self.of_windows_and_s3(daemon, s3)
+        self.assertEqual((len(others[1]), len(others[2])), (4, 2))
+        self.assertIn('plexus_archive_snapshots{filesystem="home"} 2', daemon.request("GET", "/metrics").body.decode())
+        self.assertNotIn(key, daemon.plexus("archive", "list") + daemon.plexus("events"))
+        for name in self.store.objects("cold"):
+            self.assertNotIn(MARK, self.store.s3.get_object(Bucket="cold", Key=name)["Body"].read())
+        daemon.kill()
+        shutil.rmtree(daemon.directory)
+
+        daemon = self.daemon(name="second")
+        self.store.add_to(daemon, "there", "cold")
+        self.assertIn("no object store cold", daemon.plexus("archive", "show", locator, stdin=key, status=1))
+        locator = locator.replace("cold/", "there/")
+        self.assertIn("mistyped", daemon.plexus("archive", "restore", locator, "home", stdin=key[:-1], status=1))
+        self.assertRegex(daemon.plexus("archive", "show", locator, stdin=key), r"\none .*\ntwo ")
+        daemon.plexus("archive", "restore", locator, "home", stdin=key)
+        self.assertEqual(describe(self.mount(daemon, "home")), two)
+        self.assertEqual(self.of_windows_and_s3(daemon, self.share(daemon, "home")), others)
+        self.assertIn("in use", daemon.plexus("archive", "restore", locator, "home", stdin=key, status=1))
+        self.assertNotIn(key, daemon.plexus("events"))
+
+        # A restore goes on after a crash.
+        daemon.plexus("archive", "restore", locator, "older", "--snapshot", "one", "--background", stdin=key)
+        daemon.kill()
+        daemon.start()
+        wait_for("the restore", lambda: daemon.get("/v1/archives")["archives"] == [])
+        self.assertEqual(describe(self.mount(daemon, "older")), one)
+        daemon.plexus("fsck")
+
+        pack = max(self.store.objects("cold").items(), key=lambda it: it[1])[0]
+        content = bytearray(self.store.s3.get_object(Bucket="cold", Key=pack)["Body"].read())
+        content[-100] ^= 1
+        self.store.s3.put_object(Bucket="cold", Key=pack, Body=bytes(content))
+        failure = daemon.plexus("archive", "restore", locator, "damaged", "--snapshot", "one", stdin=key, status=1)
+        self.assertIn(f"{pack} has been changed", failure)
+        wait_for("the alert", lambda: "archive_failed" in daemon.alerts())
+        daemon.plexus("filesystem", "delete", "damaged", "--yes")
+        wait_for("the end of the alert", lambda: "archive_failed" not in daemon.alerts())
+
+
+class Cluster(ArchiveCase):
+    def test_a_new_owner_goes_on_with_the_archive_of_a_clone(self):
+        nodes = self.cluster()
+        owner = next(it["id"] for it in nodes[0].get("/v1/nodes")["nodes"] if it["owner"]) - 1
+        node = nodes[owner - 1]
+        (self.mount(node, "default") / "file").write_bytes(os.urandom(4 * MIB))
+        node.plexus("snapshot", "create", "default", "base")
+        node.plexus("filesystem", "clone", "default@base", "work")
+        top = self.mount(node, "work")
+        locator, key = self.archive_in_store(node, "work")
+        self.upload(node, "work", "one")
+        overwrite(top / "file", 0, os.urandom(4 * MIB))
+
+        self.store.outage = "503"
+        node.plexus("snapshot", "schedule", "set", "work", "daily", "--every", "36500d", "--keep", 1)
+        node.plexus("archive", "set", "work", "--schedule", "daily", "--keep", 1)
+        wait_for("the schedule", lambda: len(node.get("/v1/filesystems/work/snapshots")["snapshots"]) == 2)
+        nodes[owner].kill()
+        self.store.outage = None
+        wait_for("the scheduled upload", lambda: len(archived(node, "work")) == 2)
+        node.plexus("archive", "delete", "work@one")
+        wait_for("the deletion of its objects", lambda: self.stored() < 5 * MIB)
+        node.plexus("archive", "restore", locator, "copy", stdin=key)
+        self.assertEqual(describe(self.mount(node, "copy")), describe(top))

@@ -1,0 +1,148 @@
+//! Archives against the model, with crashes, lost replies, outages of the store and deletion in any order.
+
+use super::model::Tree;
+use crate::rig::{Real, Rig, attr, commit, file, root, write};
+use ::archive::Archiver;
+use env::{Random, SeededRandom};
+use objects::{Faults, Store, Stores};
+use server::Coherent;
+use sim::parts::{MemoryStripes, SimShard};
+use sim::weather::Weather;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::sleep;
+use types::{FileId, FlagChange, Flags, FsId, Guard, Retention, SetAttr};
+use vfs::*;
+
+/// One run of a node.
+struct Node {
+    real: Real,
+    archiver: Archiver<metadata::ShardSet<SimShard>, MemoryStripes>,
+    _held: Arc<Real>,
+}
+
+async fn start(rig: &mut Rig, stores: &Stores) -> (Node, FileId) {
+    let (real, top) = rig.start().await;
+    let files = Arc::new(real.clone());
+    let shared = Arc::new(Coherent::new(files.clone(), std::time::Instant::now()));
+    (Node { real, archiver: Archiver::start(&files, &shared, stores.clone()), _held: files }, top)
+}
+
+fn store() -> (Arc<Faults>, Store, Stores) {
+    let (faults, stores) = (Arc::new(Faults::default()), Stores::default());
+    let store = Store::in_memory(faults.clone());
+    stores.replace([("s".to_owned(), store.clone())].into());
+    (faults, store, stores)
+}
+
+async fn finish(node: &Node, fs: FsId) {
+    for _ in 0..300 {
+        sleep(Duration::from_secs(1)).await;
+        let status = node.archiver.status(fs).await.unwrap();
+        if status.is_none_or(|it| it.requested.is_empty() && it.restoring.is_none()) {
+            return;
+        }
+    }
+    panic!("{:?}", node.archiver.status(fs).await);
+}
+
+async fn begin_restore(node: &Node, (locator, key): &(String, String), name: &str) -> FileId {
+    let fs = node.real.make_filesystem(name, &SeededRandom::new(3)).await.unwrap();
+    let summary = node.archiver.find(locator, key, Some(name)).await.unwrap();
+    node.archiver.restore(fs, locator, key, summary).await.unwrap();
+    FileId::root(fs)
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_archived_snapshot_restores_as_the_model_and_no_object_is_left() {
+    for seed in 0..6 {
+        println!("seed {seed}");
+        let (random, (faults, store, stores)) = (SeededRandom::new(seed), store());
+        let mut rig = Rig::of_seed(seed * 5, 8192, &Weather::delaying(seed, 30));
+        let (mut node, top) = start(&mut rig, &stores).await;
+        let access = node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
+        let (mut live, mut archived) = (Tree::read(&node.real, top).await.unwrap(), Vec::new());
+        for round in 0..8 {
+            for _ in 0..if round == 0 { 100 } else { random.below(30) } {
+                live.change(&node.real, top, &random).await;
+            }
+            let name = format!("s{round}");
+            node.real.create_snapshot(top.fs, &name, None, None).await.unwrap();
+            node.archiver.upload(top.fs, &name).await.unwrap();
+            let fault = [&faults.is_away, &faults.loses_replies][round % 2];
+            fault.store(random.below(2) == 0, Ordering::Relaxed);
+            sleep(Duration::from_millis(random.below(200))).await;
+            if random.below(2) == 0 {
+                drop(node);
+                (node, _) = start(&mut rig, &stores).await;
+            }
+            fault.store(false, Ordering::Relaxed);
+            finish(&node, top.fs).await;
+            node.real.delete_snapshot(top.fs, &name).await.unwrap();
+            archived.push((name, live.clone()));
+            if random.below(3) == 0 {
+                let (name, _) = archived.remove(random.below(archived.len() as u64) as usize);
+                node.archiver.delete(top.fs, &name).await.unwrap();
+            }
+        }
+        sleep(Duration::from_secs(100)).await;
+
+        let mut other = Rig::of_seed(seed * 3, 8192, &Weather::delaying(seed, 30));
+        let (mut elsewhere, _) = start(&mut other, &stores).await;
+        let listed = elsewhere.archiver.read(&access.0, &access.1).await.unwrap();
+        assert!(listed.iter().map(|it| &it.name).eq(archived.iter().map(|(name, _)| name)));
+        for (name, tree) in &archived {
+            let restored = begin_restore(&elsewhere, &access, name).await;
+            sleep(Duration::from_millis(random.below(100))).await;
+            drop(elsewhere);
+            (elsewhere, _) = start(&mut other, &stores).await;
+            finish(&elsewhere, restored.fs).await;
+            assert!(Tree::read(&elsewhere.real, restored).await.unwrap().is_copy_of(tree), "{name}");
+        }
+        other.audit().await;
+        for (name, _) in archived {
+            node.archiver.delete(top.fs, &name).await.unwrap();
+        }
+        sleep(Duration::from_secs(100)).await;
+        assert_eq!(store.list("snapshots", 10).await, Ok(Vec::new()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protected_files_come_back_protected_also_after_the_store_has_lost_the_previous_upload() {
+    let (mut rig, (_, store, stores)) = (Rig::new(8192), store());
+    let (node, top) = start(&mut rig, &stores).await;
+    let (real, ctx) = (&node.real, &root());
+    let (immutable, retained) = (file(real, top, "immutable").await, file(real, top, "retained").await);
+    write(real, immutable, 0, &[1; 20_000]).await.unwrap();
+    commit(real, immutable).await.unwrap();
+    real.link(ctx, Link { file: immutable, dir: top, name: crate::rig::name("second") }).await.unwrap();
+    let set = SetAttr { flags: Some(FlagChange::of(Flags::IMMUTABLE, true)), ..SetAttr::default() };
+    real.setattr(ctx, SetAttrOf { file: immutable, open: None, set, if_ctime: None }).await.unwrap();
+    let retention = Retention { until: rig.clock.now().seconds + 10_000, compliance: true, hold: true };
+    real.retain(ctx, Retain { file: retained, retention, bypass: false, seen: None }).await.unwrap();
+    let guard = Guard { until: Guard::ALWAYS, itself: true };
+    real.set_guard(ctx, SetGuard { dir: top, guard: Some(guard) }).await.unwrap();
+    let access = node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
+    for name in ["one", "two"] {
+        for (key, _) in store.list("snapshots", 10).await.unwrap() {
+            if key.contains("/packs/") {
+                store.delete(&key).await.unwrap();
+            }
+        }
+        real.create_snapshot(top.fs, name, None, None).await.unwrap();
+        node.archiver.upload(top.fs, name).await.unwrap();
+        finish(&node, top.fs).await;
+    }
+    let restored = begin_restore(&node, &access, "two").await;
+    finish(&node, restored.fs).await;
+    let system = async |file| real.getsystem(ctx, GetSystem { file }).await.unwrap();
+    let find = async |path| super::walk(real, ctx, restored, path).await.unwrap();
+    assert_eq!(
+        (system(restored).await.guard, system(find("retained").await).await.retention),
+        (guard, retention)
+    );
+    let found = attr(real, find("second").await).await.unwrap();
+    assert_eq!((found.flags.has(Flags::IMMUTABLE), found.links, found.size), (true, 2, 20_000));
+}
