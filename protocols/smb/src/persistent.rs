@@ -191,6 +191,11 @@ async fn restore_filesystem<V: Vfs>(server: &Server<V>, filesystem: &str) -> FsR
                 tracing::warn!(name = %entry.name, "the record of a persistent SMB handle is unreadable or of an unknown format: ignored");
                 continue;
             };
+            // A clone inherits the records of the handles that were open on its origin.
+            if record.file.fs != fs {
+                remove(server, dir, entry.name).await;
+                continue;
+            }
             match resume(server, (dir, id), record).await {
                 Err(error @ (FsError::Stale | FsError::ShareConflict | FsError::LockConflict)) => {
                     tracing::warn!(%error, "a persistent SMB handle is lost: another client has taken its file");
