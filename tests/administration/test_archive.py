@@ -96,10 +96,13 @@ class Disaster(ArchiveCase):
         for version in ["old", "new"]:
             s3.put_object(Bucket="objects", Key="key", Body=version.encode() * 3000, Metadata={"version": version})
         (self.scratch / "local").write_bytes(os.urandom(300_000))
-        self.samba("smbclient", daemon, "home", "-c", "put local windows; put local windows:stream; setmode windows +hs")
+        self.samba(
+            "smbclient", daemon, "home", "-c", "put local windows; put local windows:stream; setmode windows +hs"
+        )
         self.samba("smbcacls", daemon, "home", "windows", "--numeric", "-a", "ACL:S-1-22-1-77:1/0/0x00000002")
         locator, key = self.archive_in_store(daemon, "home")
         self.assertGreater(self.upload(daemon, "home", "one"), 20 * MIB)
+        self.assertIn("archive of home", daemon.plexus("object-store", "remove", "cold", status=1))
         one = describe(top)
 
         overwrite(top / "link", 5 * MIB + 1, os.urandom(MIB))

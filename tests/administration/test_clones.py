@@ -64,7 +64,9 @@ class Clones(TreeCase):
         daemon.kill()
         daemon.start()
         self.assertEqual(set(filesystems(daemon)), {"default", "trial"})
-        self.assertEqual(filesystems(daemon)["trial"]["origin"], {"filesystem": "work", "deleted": True, "snapshot": None})
+        self.assertEqual(
+            filesystems(daemon)["trial"]["origin"], {"filesystem": "work", "deleted": True, "snapshot": None}
+        )
         self.assertEqual(describe(self.mount(daemon, "trial")), now)
         self.assertGreater(chunks(daemon), 0)
         daemon.plexus("filesystem", "delete", "trial", "--yes", "--force", "--wait")
@@ -74,7 +76,9 @@ class Clones(TreeCase):
         daemon = self.daemon('drives = 3\nprotection = "2+1"')
         daemon.plexus("filesystem", "create", "data")
         content = os.urandom(6 * MIB)
-        daemon.request("PUT", "/v1/buckets", {"name": "data", "filesystem": "data", "owner": (key := daemon.s3_key())["name"]})
+        daemon.request(
+            "PUT", "/v1/buckets", {"name": "data", "filesystem": "data", "owner": (key := daemon.s3_key())["name"]}
+        )
         daemon.s3(key).put_object(Bucket="data", Key="file", Body=content)
         daemon.plexus("snapshot", "create", "data", "one")
         daemon.plexus("filesystem", "clone", "data@one", "work")
@@ -158,7 +162,7 @@ class PostgreSQL(TreeCase):
     def test_a_clone_of_a_running_database_recovers(self):
         daemon = self.daemon(size="2G")
         self.scratch.chmod(0o755)
-        self.sockets, live = self.scratch / "sockets", self.mount(daemon, "default") / "database"
+        self.sockets, live = (self.scratch / "sockets", self.mount(daemon, "default") / "database")
         for directory in [self.sockets, live]:
             directory.mkdir(0o700)
             os.chown(directory, NOBODY, NOBODY)

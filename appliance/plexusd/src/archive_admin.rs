@@ -15,7 +15,7 @@ pub(crate) struct ArchiveAdmin {
     archiver: Archiver<node::shards::Shards, server::DataPlane>,
 }
 
-fn refused(error: ArchiveError) -> ControlError {
+pub(crate) fn refused(error: ArchiveError) -> ControlError {
     let kind = match error {
         ArchiveError::Invalid(_) => ErrorKind::Invalid,
         ArchiveError::Conflict(_) => ErrorKind::Conflict,

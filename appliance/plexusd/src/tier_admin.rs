@@ -219,6 +219,11 @@ impl Control for TierAdmin {
                 "the object store {name} is in use: remove its tier policies, and fetch or delete its data"
             )));
         }
+        if let Some(user) =
+            archive::user_of_store(&self.files, &name).await.map_err(crate::archive_admin::refused)?
+        {
+            return Err(conflict(format!("the object store {name} is in use by the archive of {user}")));
+        }
         self.table.remove(name).await.map(|()| self.apply())
     }
 

@@ -24,7 +24,7 @@ mod upload;
 
 pub use archiver::{Activity, Archiver, Status};
 pub use format::Summary;
-pub use record::Retention;
+pub use record::{Retention, user_of_store};
 
 use objects::StoreError;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -126,3 +126,22 @@ pub(crate) async fn update<S: Shards, D: Stripes, T>(
     }
     Err(FsError::Busy.into())
 }
+
+/// The name of a filesystem that is archived in this object store, or is being restored from it.
+///
+/// # Errors
+/// Any error from reading the metadata.
+pub async fn user_of_store<S: Shards, D: Stripes>(
+    files: &Frontend<S, D>,
+    store: &str,
+) -> Result<Option<String>> {
+    for (name, fs) in files.filesystems().await? {
+        let (Record { archive, restore }, _) = read(files, fs).await?;
+        if archive.is_some_and(|it| it.place.store == store)
+            || restore.is_some_and(|it| it.place.store == store)
+        {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}

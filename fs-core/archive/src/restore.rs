@@ -164,6 +164,10 @@ impl<V: Vfs> Restorer<'_, V> {
         for some in entries.chunks(FILES_AT_ONCE) {
             let mut single = Vec::new();
             for Entry { name, ino } in some {
+                // The rest of the system directory is about the clients of the cluster that uploaded it.
+                if Some(level.node.stamp.ino) == self.table.system && name != S3 {
+                    continue;
+                }
                 let name = if level.is_of_buckets { self.renumbered(name) } else { Some(name.clone()) };
                 let Some(name) = name else { continue };
                 let (name, node) = (name_of(&name)?, self.node(*ino).await?);
