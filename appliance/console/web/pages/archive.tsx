@@ -1,7 +1,7 @@
 // The archive of one filesystem: its snapshots in an object store, and restoring from any archive.
 
 import { CloudDownload, CloudUpload, Settings } from "lucide-react";
-import { api, call, useGet, type Reply } from "../api/client";
+import { api, call, useGet, useTenant, type Reply } from "../api/client";
 import { bytes, count, dateTime, plural } from "../text/format";
 import { Card, Empty, Notice } from "../ui/basics";
 import { Copyable } from "../ui/copy";
@@ -57,7 +57,7 @@ async function restore(values: Values) {
 }
 
 export function Archive({ name, snapshots, schedules }: { name: string; snapshots: Named; schedules: Named }) {
-  const all = useGet("/v1/archives").data;
+  const all = useGet("/v1/archives", { enabled: !useTenant() }).data;
   if (!all) return null;
   const archive = all.archives.find((it) => it.filesystem === name);
   const route = "/v1/filesystems/{name}/archive/snapshots/{snapshot}";
@@ -101,7 +101,8 @@ export function Archive({ name, snapshots, schedules }: { name: string; snapshot
       )}
       {archive?.activity && (
         <Notice>
-          {archive.activity.snapshot}: {plural(archive.activity.files, "file")} and {bytes(archive.activity.bytes)} done.
+          {archive.activity.snapshot}: {plural(archive.activity.files, "file")} and {bytes(archive.activity.bytes)}{" "}
+          done.
         </Notice>
       )}
       <Table

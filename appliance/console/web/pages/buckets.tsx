@@ -25,7 +25,13 @@ function BucketList() {
       throw new Error(`The bucket ${text("name")} exists already.`);
     await call(
       api.PUT("/v1/buckets", {
-        body: { name: text("name"), filesystem: text("filesystem"), path: text("path"), owner: text("owner"), snapshot: optional("snapshot") },
+        body: {
+          name: text("name"),
+          filesystem: text("filesystem"),
+          path: text("path"),
+          owner: text("owner"),
+          snapshot: optional("snapshot"),
+        },
       }),
     );
     return `Published bucket ${text("name")}`;
@@ -56,7 +62,10 @@ function BucketList() {
             }
             columns={[
               ["Name", (it) => it.name, "name"],
-              ["Directory", (it) => <Location {...it} filesystem={it.filesystem + (it.snapshot ? `@${it.snapshot}` : "")} />],
+              [
+                "Directory",
+                (it) => <Location {...it} filesystem={it.filesystem + (it.snapshot ? `@${it.snapshot}` : "")} />,
+              ],
               ["Owner", (it) => it.owner ?? "The directory is gone"],
               [
                 "Client command",

@@ -86,7 +86,11 @@ export function Filesystems() {
                 ["Files and directories", (it) => count(it.inodes), "number"],
                 ["Clone of", ({ origin }) => origin && `${origin.filesystem}@${origin.snapshot ?? "(deleted)"}`],
                 ["Served as", (it) => <ServedAs name={it.name} />],
-                ["Mount on the server", (it) => <Copyable text={`plexus mount ${quote(stored(it.name))} /mnt`} />, "wide"],
+                [
+                  "Mount on the server",
+                  (it) => <Copyable text={`plexus mount ${quote(stored(it.name))} /mnt`} />,
+                  "wide",
+                ],
               ]}
               actions={({ name }) => (
                 <>
