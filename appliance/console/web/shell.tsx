@@ -9,6 +9,7 @@ import { Alerts } from "./pages/alerts";
 import { Buckets } from "./pages/buckets";
 import { Clients } from "./pages/clients";
 import { Dashboard } from "./pages/dashboard";
+import { Directory } from "./pages/directory";
 import { Drives } from "./pages/drives";
 import { Events } from "./pages/events";
 import { Exports } from "./pages/exports";
@@ -51,6 +52,7 @@ const SECTIONS: [string, Entry[]][] = [
       ["buckets", "S3 buckets", icons.Archive, Buckets],
       ["mount-tokens", "Mount tokens", icons.Ticket, MountTokens],
       ["users", "Users and groups", icons.Users, Users],
+      ["directory", "Directory", icons.BookUser, Directory],
       ["kerberos", "Kerberos", icons.KeyRound, Kerberos],
       ["clients", "Clients", icons.MonitorSmartphone, Clients],
     ],

@@ -140,8 +140,7 @@ pub(crate) async fn run(
 ) -> Result<ExitCode, Failure> {
     match command {
         DirectoryCommand::Join(join) => {
-            let note =
-                "no share admits its users yet: name them with `plexus share set NAME --groups GROUP@DOMAIN`\n";
+            let note = "no share admits its users yet: name them with `plexus share set NAME --groups GROUP@DOMAIN`\n";
             out.say(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
         }
         DirectoryCommand::Status => out.say(&client.directory().await?, status)?,

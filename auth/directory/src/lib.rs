@@ -19,7 +19,7 @@ mod service;
 
 pub use machine::{Credentials, Enrolment, delete_account, join};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};
-pub use service::{Health, ServerCheck, Service};
+pub use service::{Health, ServerCheck, Service, lookups};
 
 /// Why a request to a directory failed. The texts hold no secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

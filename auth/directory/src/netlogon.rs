@@ -19,7 +19,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use telemetry::Counter;
 
 /// For a logon, including the wait for the channel and its set-up.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,8 +31,6 @@ const WORKSTATION_CHANNEL: u16 = 2;
 /// Negotiable options (MS-NRPC 3.1.4.2): those that Windows members offer, and of them AES and secure RPC.
 const OFFERED: u32 = 0x612f_ffff;
 const REQUIRED: u32 = 0x4100_0000;
-
-static LOGONS: Counter = Counter::new("directory.ntlm_logons");
 
 /// The channel of one node, which is set up at the first logon.
 pub(crate) struct Netlogon {
@@ -68,7 +65,6 @@ impl Netlogon {
         machine: &Machine,
         response: NtlmResponse<'_>,
     ) -> Result<Validation, Error> {
-        LOGONS.add(1);
         let request = logon::request(&server.host, &machine.name, response);
         let request =
             request.ok_or_else(|| Error::Credentials("the NTLM response is too large".to_owned()))?;

@@ -26,10 +26,16 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 const LANES: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
 
-static HITS: Counter = Counter::new("directory.cache_hits");
-static QUERIES: Counter = Counter::new("directory.queries");
-static STALE: Counter = Counter::new("directory.stale_answers");
-static FAILURES: Counter = Counter::new("directory.failures");
+static HITS: Counter = Counter::new("directory.cached");
+static QUERIES: Counter = Counter::new("directory.queried");
+static STALE: Counter = Counter::new("directory.stale");
+static FAILURES: Counter = Counter::new("directory.failed");
+
+/// The lookups of this process, by result.
+#[must_use]
+pub fn lookups() -> [(&'static str, u64); 4] {
+    [("cached", HITS.get()), ("queried", QUERIES.get()), ("stale", STALE.get()), ("failed", FAILURES.get())]
+}
 
 /// The state of the connection to the directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -319,12 +325,6 @@ impl Service {
             Err(Error::Credentials(why)) => Err(LogonError::Refused(why)),
             Err(error) => Err(unavailable(error).into()),
         }
-    }
-
-    /// What the cache has about a user, however old.
-    #[must_use]
-    pub fn cached_user(&self, key: &Key) -> Option<Arc<DirectoryUser>> {
-        self.0.users.get(key)?.record
     }
 
     async fn lookup<T: Kind>(&self, key: Key) -> Lookup<T> {

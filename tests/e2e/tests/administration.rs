@@ -22,6 +22,32 @@ fn run_kerberos(tests: &str) {
 }
 
 #[test]
+fn directory_of_samba() {
+    run_kerberos("test_directory.ActiveDirectory");
+}
+
+#[test]
+fn directory_of_openldap() {
+    run_kerberos("test_directory.Ldap");
+}
+
+#[test]
+fn directory_outage() {
+    run_kerberos("test_directory.Outage");
+}
+
+#[test]
+#[ignore = "run by the full tests"]
+fn directory_in_a_cluster() {
+    run_kerberos("test_directory.Cluster");
+}
+
+#[test]
+fn local_and_host_users() {
+    run_kerberos("test_directory.OtherUsers");
+}
+
+#[test]
 fn kerberos_with_a_keytab() {
     run_kerberos("test_kerberos.Keytab");
 }

@@ -13,12 +13,12 @@ import { PASSWORD_LENGTH_MIN } from "./login";
 
 type Role = Session["role"];
 
-const roleOf = (values: Values): Role => (values.text("role") === "admin" ? "admin" : "read_only");
-const RoleBadge = ({ role }: { role: Role }) => (
+export const roleOf = (values: Values): Role => (values.text("role") === "admin" ? "admin" : "read_only");
+export const RoleBadge = ({ role }: { role: Role }) => (
   <Badge tone={role === "admin" ? "info" : "neutral"}>{role === "admin" ? "Administrator" : "Read-only"}</Badge>
 );
 
-function RoleSelect({ role = "read_only" }: { role?: Role }) {
+export function RoleSelect({ role = "read_only" }: { role?: Role }) {
   const hint = "The read-only role sees the state and the settings, but no files, secrets or backups.";
   return (
     <Select

@@ -227,7 +227,6 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
-        // A deletion may have been interrupted, or made by a release that kept the keys.
         self.keys.delete_orphans(&self.users, &request.name).await?;
         self.users.create(request).await
     }
@@ -237,8 +236,7 @@ impl<V: Vfs> admin::Control for Heads<V> {
     }
 
     async fn user_delete(&self, name: String) -> Result<(), ControlError> {
-        self.users.delete(name.clone()).await?;
-        self.keys.delete_orphans(&self.users, &name).await
+        self.users.delete(name).await
     }
 
     async fn directory(&self) -> Result<admin::DirectoryStatus, ControlError> {

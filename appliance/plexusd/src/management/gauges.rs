@@ -50,6 +50,10 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
             let (name, help) = ("plexus_kerberos_tickets_total", "Kerberos tickets that clients presented.");
             scrape.add(name, help, &[("result", result)], tickets.get() as f64);
         }
+        for (result, count) in directory::lookups() {
+            let (name, help) = ("plexus_directory_lookups_total", "Lookups of directory users and groups.");
+            scrape.add(name, help, &[("result", result)], count as f64);
+        }
         scrape.add("plexus_build_info", "The release.", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
         scrape.add(
             "plexus_storage_up",
