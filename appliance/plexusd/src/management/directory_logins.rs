@@ -4,7 +4,7 @@
 //! a disabled account or a leave ends the session. `TENANT:NAME` is a user of a tenant's directory.
 
 use super::logins::{Failures, SESSION_SECONDS, SESSIONS_MAX, wrong_login};
-use super::passwords::{admit_login, random_text, sha256};
+use super::passwords::{random_text, sha256};
 use super::{Daemon, Front};
 use crate::tenants::Tenants;
 use admin::{
@@ -22,6 +22,9 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Of all users of one directory; a further login ends the oldest.
 const ALL_SESSIONS_MAX: usize = 4096;
+
+/// Apart from those of local administrators, whom a directory that hangs must not keep out.
+static LOGINS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(64);
 
 /// The name and the id of the tenant whose directory a user is of; `None` for the cluster's.
 type Tenant = Option<(String, u64)>;
@@ -76,7 +79,8 @@ fn refusal(error: ControlError) -> ControlError {
 impl DirectoryLogins {
     /// Only the passwords of users with a role reach the directory, so the login page cannot lock others out there.
     pub(super) async fn login(&self, front: &Front, mut login: Login) -> Result<Session, ControlError> {
-        let _place = admit_login()?;
+        let busy = |_| ControlError::new(ErrorKind::Unavailable, "too many logins at once; try again");
+        let _place = LOGINS.try_acquire().map_err(busy)?;
         let mut tenant = None;
         if let Some((prefix, name)) = login.name.split_once(':') {
             let row = front.state.tenants.find(&prefix.to_ascii_lowercase()).ok_or_else(wrong_login)?.row;

@@ -26,8 +26,7 @@ impl DriveManager {
         let _guard = self.changing.lock().await;
         control::data_directory::mark_upgraded(&self.settings.data_dir)?;
         let raised = self.shards.raise_to_newest().await;
-        raised
-            .map_err(|error| DriveChangeError::Refused(format!("{error}; run the command again")))?;
+        raised.map_err(|error| DriveChangeError::Refused(format!("{error}; run the command again")))?;
         self.changed.notify_one();
         Ok(())
     }
