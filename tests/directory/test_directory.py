@@ -50,7 +50,7 @@ class Case(harness.Case):
     def smb(self, daemon, user, *arguments, share="team", password=PASSWORD, program="smbclient"):
         """Runs a client with NTLM. Returns its first NT status, or else its output."""
         command = [program, "--configfile=smb.conf", "--use-kerberos=off", "-U", f"{user}%{password}"]
-        command += [f"--option=smb ports={daemon.ports['smb.']}", f"//127.0.0.1/{share}"]
+        command += [f"//127.0.0.1/{share}"] + (["-p", str(daemon.ports["smb."])] if program == "smbclient" else [])
         command += arguments or ["-t", "120", "-c", "ls"]
         done = subprocess.run(command, cwd=self.scratch, capture_output=True, text=True, timeout=300, check=False)
         status = re.search(r"NT_STATUS_(\w+)", done.stdout + done.stderr)
@@ -75,13 +75,26 @@ class Domain(Case):
     @classmethod
     def setUpClass(cls):
         cls.dc = domain.Controller(Path(cls.enterClassContext(tempfile.TemporaryDirectory())))
+        cls.addClassCleanup(domain.run, "umount", "--lazy", cls.dc.root)
         cls.addClassCleanup(cls.dc.stop)
         cls.dc.start()
 
     def joined(self, *options):
-        daemon = self.daemon()
+        daemon = harness.Daemon(self.scratch / "node", "", "128M")
+        # smbcacls knows no other port.
+        config, port = daemon.directory / "plexus.toml", daemon.ports["smb."]
+        config.write_text(config.read_text().replace(f':{port}"', ':445"'))
+        daemon.ports["smb."] = 445
+        self.addCleanup(daemon.kill)
+        daemon.start()
         self.dc.join(daemon, "--reuse-account", *QUICK, *options)
         return daemon
+
+    def open_root(self, daemon):
+        """Lets everybody create files."""
+        daemon.plexus("user", "create", "root", "--uid", 0, "--gid", 0, "--password-stdin", stdin=PASSWORD)
+        entry = "ACL:Everyone:ALLOWED/0/FULL"
+        self.assertEqual(self.smb(daemon, "root", "/", "--add", entry, share="default", program="smbcacls"), "")
 
     def member(self, name, group="inner"):
         self.dc.tool("user", "create", name, PASSWORD)
@@ -121,7 +134,7 @@ class ActiveDirectory(Domain):
         for share in ["default", "old"]:
             self.assertEqual(self.smb(daemon, "CORP\\ann", share=share), "ACCESS_DENIED")
             self.assert_logs_on(daemon, "bob", share=share, password="local")
-        for name in ["CORP\\ann", "ann@corp.test", "ANN"]:
+        for name in ["CORP\\ann", "ann@corp.test", "corp.test\\ANN"]:
             self.assert_logs_on(daemon, name)
         self.assertEqual(self.smb(daemon, "CORP\\bob"), "ACCESS_DENIED")
         self.assertEqual(self.smb(daemon, "CORP\\bob", password="local"), "LOGON_FAILURE")
@@ -134,6 +147,7 @@ class ActiveDirectory(Domain):
     def test_acls_hold_the_ids_of_domain_sids(self):
         daemon = self.joined()
         self.share(daemon, "domain users@corp.test")
+        self.open_root(daemon)
         self.smb(daemon, "CORP\\bob", "-c", "put file")
         for entry in ["CORP\\staff:ALLOWED/0/FULL", "CORP\\many:DENIED/0/READ"]:
             self.assertEqual(self.smb(daemon, "CORP\\bob", "file", "--add", f"ACL:{entry}", program="smbcacls"), "")
@@ -200,6 +214,7 @@ class Outage(Domain):
     def test_open_work_goes_on_and_all_heals(self):
         daemon = self.joined()
         self.share(daemon)
+        self.open_root(daemon)
         daemon.plexus("directory", "grant", "staff", "--role", "admin")
         s3, console = self.bucket_of(daemon, "ann@corp.test"), daemon.login("ann@corp.test", PASSWORD).session()
         command = ["smbclient", "--configfile=smb.conf", "--use-kerberos=off", "-t", "120", "-U", f"ann%{PASSWORD}"]

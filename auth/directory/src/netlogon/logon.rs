@@ -13,8 +13,9 @@ const ALLOW_TRUST_ACCOUNTS: u32 = 0x820;
 const LOGON_GUEST: u32 = 1;
 
 /// The statuses that are a verdict on the user.
-const REFUSALS: [(u32, &str); 12] = [
+const REFUSALS: [(u32, &str); 13] = [
     (0xc000_000d, "the response is not valid"),
+    (0xc000_005e, "no controller of the domain that the client names can be reached"),
     (0xc000_0064, "no such user"),
     (0xc000_006a, "wrong password"),
     (0xc000_006d, "wrong name or password"),
@@ -27,8 +28,8 @@ const REFUSALS: [(u32, &str); 12] = [
     (0xc000_0224, "the password must be changed"),
     (0xc000_0234, "the account is locked out"),
 ];
-/// ACCESS_DENIED and NO_LOGON_SERVERS: the channel or the server has failed.
-const FAILURES: [u32; 2] = [0xc000_0022, 0xc000_005e];
+/// The channel is no longer valid. No status that a client can provoke may count as that.
+const ACCESS_DENIED: u32 = 0xc000_0022;
 
 /// What the domain controller says about a user whose response is right.
 pub(crate) struct Validation {
@@ -77,7 +78,7 @@ pub(super) fn reply(stub: &[u8]) -> io::Result<Result<Validation, String>> {
     let status = u32::from_le_bytes(*stub.last_chunk().ok_or_else(malformed)?);
     let mut reader = Reader::new(stub);
     let (level, has_validation) = (reader.u16(), reader.pointer());
-    if FAILURES.contains(&status) {
+    if status == ACCESS_DENIED {
         return Err(io::Error::other(format!("status {status:#x}")));
     }
     if status != 0 || (level, has_validation) != (Some(VALIDATION_SAM_INFO_4), Some(true)) {
