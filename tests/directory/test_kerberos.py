@@ -250,7 +250,7 @@ class Keytab(Case):
 
 
 class Cluster(Case):
-    def test_keys_survive_a_restart_reach_every_node_and_can_be_removed(self):
+    def test_keys_reach_every_node_and_can_be_removed(self):
         type(self).daemon = first = self.start_daemon()
         self.use_keytab()
         second, ann = self.start_daemon("second"), self.kdc.kinit("ann")
@@ -258,7 +258,8 @@ class Cluster(Case):
             self.nfs(ann, daemon=second)
         first.plexus("cluster", "create")
         harness.wait_for("the cluster", lambda: first.request("GET", "/v1/nodes").status == 200)
-        second.plexus("cluster", "join", first.plexus("cluster", "token").strip())
+        for node in [second, self.start_daemon("third")]:
+            node.plexus("cluster", "join", first.plexus("cluster", "token").strip())
         harness.wait_for("the second node", lambda: not failure_of(lambda: self.nfs(ann, daemon=second).at("secure")))
         client = self.nfs(ann, daemon=second)
         client.owners("secure")
@@ -294,6 +295,7 @@ class Ldap(Case):
         self.start(domain.Slapd(self.scratch)).join(self.daemon)
         self.daemon.plexus("kerberos", "import", kdc.keytab(f"nfs/{HOST}"))
         self.export("/both", "krb5p,sys")
+        self.daemon.plexus("user", "create", "ann", "--uid", 2001, "--gid", 2001, "--password-stdin")
         self.nfs().create("default", "file", b"text", 0o040)
         self.nfs().set_owners("default/file", "ann@example.test", "g999@example.test")
         many, plain = self.nfs(kdc.kinit("many")), self.nfs()

@@ -49,14 +49,12 @@ class OneIdentity(Case):
 
     def writer(self, user, directory):
         """Returns a function that writes a file by a protocol, and tells whether that was allowed."""
-        ticket, bucket = self.dc.kinit(user), f"{directory}-{user}"
+        ticket, account = self.dc.kinit(user), f"{directory}-{user}"
         nfs = self.nfs(ticket)
         s3 = self.daemon.s3(
-            self.daemon.request("POST", "/v1/s3/keys", {"name": bucket, "user": f"{user}@corp.test"}).json()
+            self.daemon.request("POST", "/v1/s3/keys", {"name": account, "user": f"{user}@corp.test"}).json()
         )
-        self.daemon.plexus(
-            "bucket", "set", bucket, "--filesystem", "default", "--path", f"/{directory}", "--owner", bucket
-        )
+        publish = ["bucket", "set", directory, "--filesystem", "default", "--path", f"/{directory}", "--owner", account]
 
         def write(protocol, name):
             if protocol == "nfs":
@@ -64,8 +62,10 @@ class OneIdentity(Case):
                 self.assertIn(failure, [None, ("nfs", ACCESS)])
                 return not failure
             if protocol == "s3":
+                # S3 allows the bucket's owner everything, so that only the directory's mode decides.
+                self.daemon.plexus(*publish)
                 try:
-                    return bool(s3.put_object(Bucket=bucket, Key=name, Body=b"text"))
+                    return bool(s3.put_object(Bucket=directory, Key=name, Body=b"text"))
                 except ClientError as error:
                     self.assertEqual(error.response["Error"]["Code"], "AccessDenied")
                     return False
@@ -121,6 +121,25 @@ class OneIdentity(Case):
         ticket = self.dc.kinit("bob")
         self.assertIn("tree connect failed: NT_STATUS_ACCESS_DENIED", self.smbclient(ticket, "ls"))
         self.assertEqual(failure_of(lambda: self.nfs(ticket).at("default", xdr(10))), ("nfs", WRONG_SEC))
+
+    def test_no_rule_gives_a_ticket_to_a_namesake(self):
+        self.daemon.plexus("user", "create", "dora", "--uid", 2001, "--gid", 2001, "--password-stdin")
+        self.daemon.plexus("kerberos", "map", "dora@CORP.TEST", "dora")
+        self.dc.tool("computer", "create", "dora")
+        self.dc.tool("user", "setpassword", "dora$", f"--newpassword={PASSWORD}")
+        self.dc.tool("user", "enable", "dora$")
+        directory, root = self.directory_of("staff"), self.nfs()
+        root.set_owners(f"default/{directory}", "2001", "0")
+        computer = self.nfs(self.dc.kinit("dora"))
+        self.assertEqual(failure_of(lambda: computer.create(f"secure/{directory}", "file")), ("nfs", ACCESS))
+
+        self.daemon.plexus("kerberos", "map", "*@CORP.TEST")
+        self.addCleanup(self.daemon.plexus, "kerberos", "unmap", "*@CORP.TEST")
+        self.dc.tool("user", "create", "emil", PASSWORD)
+        deleted = self.nfs(self.dc.kinit("emil"))
+        self.dc.tool("user", "delete", "emil")
+        self.dc.tool("user", "create", "emil", PASSWORD)
+        harness.wait_for("the refusal", lambda: failure_of(lambda: deleted.at("secure")))
 
     def test_the_groups_of_the_pac_count_while_the_controller_is_down(self):
         allowed, other = self.directory_of("staff"), self.directory_of("g0")

@@ -83,6 +83,13 @@ impl Client {
         self.principal.contains("$@") || MACHINE_SERVICES.iter().any(|it| self.principal.starts_with(it))
     }
 
+    /// Active Directory gives the computer `ann$` a ticket as `ann` if it has no such user, and any user may create
+    /// computers. Only the PAC reveals it.
+    fn is_named_as_its_account(&self) -> bool {
+        let name = self.principal.rsplit_once('@').map_or("", |(name, _)| name);
+        self.logon_info.as_ref().is_none_or(|info| info.name.to_lowercase() == name.to_lowercase())
+    }
+
     /// The name and realm, if the name has one component and no special characters.
     fn plain_name(&self) -> Option<(&str, &str)> {
         self.principal.split_once('@').filter(|(name, _)| !name.contains(['/', '\\']))
@@ -112,7 +119,8 @@ impl Kerberos {
             )));
         }
         let (settings, unknown) = (self.settings(), || Unidentified::Unknown(client.principal.clone()));
-        let rule = |principal: &str| settings.rules.iter().find(|rule| rule.principal == principal);
+        let rules = if client.is_named_as_its_account() { &settings.rules[..] } else { &[] };
+        let rule = |principal: &str| rules.iter().find(|rule| rule.principal == principal);
         if let Some(Rule { user: Some(user), .. }) = rule(&client.principal) {
             return self.named(user).await?.ok_or_else(unknown);
         }
@@ -122,7 +130,7 @@ impl Kerberos {
         let (name, realm) = client.plain_name().ok_or_else(unknown)?;
         let identity = match &rule(&format!("*@{realm}")).ok_or_else(unknown)?.user {
             Some(user) => self.named(user).await?,
-            None => self.of_same_name(name).await?,
+            None => self.of_same_name(name, client).await?,
         };
         identity.ok_or_else(unknown)
     }
@@ -153,11 +161,16 @@ impl Kerberos {
     }
 
     /// Principals differ by case, and users do not, so the spelling must match. It never yields the superuser.
-    async fn of_same_name(&self, name: &str) -> Result<Option<Identity>, Unidentified> {
-        let identity = match (self.named(name).await?, self.users.directory().domain()) {
-            (None, Some(domain)) => self.named(&domain.qualify(name)).await?,
-            (local, _) => local,
+    async fn of_same_name(&self, name: &str, client: &Client) -> Result<Option<Identity>, Unidentified> {
+        // The directory has been asked about its own clients. It may have given a deleted user's name to another.
+        let is_own = |domain: &Domain| {
+            client.plain_name().is_some_and(|(_, realm)| domain.name.eq_ignore_ascii_case(realm))
         };
+        let identity =
+            match (self.named(name).await?, self.users.directory().domain().filter(|it| !is_own(it))) {
+                (None, Some(domain)) => self.named(&domain.qualify(name)).await?,
+                (local, _) => local,
+            };
         Ok(identity.filter(|it| it.cred.uid != 0 && it.name.split('@').next() == Some(name)))
     }
 

@@ -25,15 +25,18 @@ fn fields<'a>(attributes: &'a mut Attributes, wanted: &Bitmap) -> Vec<(&'a mut O
     owner.into_iter().chain(group).chain(entries).collect()
 }
 
+/// If the domain is the directory's, a name in both places means the directory's user or group.
 async fn id_of(kerberos: &Kerberos, name: &str, is_group: bool) -> Result<u32, Status> {
     let (users, directory) = (kerberos.users(), kerberos.users().directory());
     let local = if is_group { users.group(name).map(|it| it.gid) } else { users.get(name).map(|it| it.uid) };
-    let id = match local.or((name == ROOT).then_some(0)) {
-        Some(id) => Ok(Some(id)),
-        None if is_group => directory.group(name).await.map(|found| found.map(|group| group.gid)),
-        None => directory.user(name).await.map(|found| found.map(|user| user.uid)),
+    let local = local.or((name == ROOT).then_some(0));
+    let is_directory_first = || directory.domain().map(|it| it.name.clone()) == kerberos.nfs_domain();
+    let id = match local {
+        Some(id) if name == ROOT || !is_directory_first() => return Ok(id),
+        _ if is_group => directory.group(name).await.map(|found| found.map(|group| group.gid)),
+        _ => directory.user(name).await.map(|found| found.map(|user| user.uid)),
     };
-    id.map_err(|_| Status::Delay)?.ok_or(Status::BadOwner)
+    id.map_err(|_| Status::Delay)?.or(local).ok_or(Status::BadOwner)
 }
 
 /// A name that [`id_of`] would give to another id is not used.

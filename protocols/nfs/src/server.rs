@@ -231,6 +231,7 @@ impl<V: Vfs> Shared<V> {
         let directory = self.config.kerberos.users().directory();
         if (self.groups.is_some() || caller.gids.len() == SYS_GROUPS_MAX)
             && let Ok(Some(user)) = Box::pin(directory.user_by_uid(caller.uid)).await
+            && !user.groups.is_empty()
         {
             if self.groups.is_some() {
                 return user.groups.clone();
