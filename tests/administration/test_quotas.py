@@ -111,6 +111,7 @@ class Protocols(QuotaCase):
         os.truncate(other / "tree/big", BLOCK)
         self.expect(daemon, "directory", "team", lambda: walk(team))
         os.rename(other / "tree", team / "tree")
+        quotas(daemon)
         os.link(team / "tree/big", team / "link")
         subprocess.run(["mv", team / "link", team / "a", other], check=True)
         os.rename(team, top / "renamed")

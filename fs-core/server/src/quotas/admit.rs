@@ -178,7 +178,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.reserve_quota(need).await.map(Some)
     }
 
-    /// Takes out of a need what the heads must be able to do in a full filesystem.
+    /// Takes out of a need what must be possible in a full filesystem.
     async fn exempt(&self, command: &Command, need: &mut Need) -> Result<(), FsError> {
         let file = |ino| FileId { fs: command.fs, ino };
         match &command.action {
@@ -189,6 +189,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 if let (inode, Some(_)) = self.unlocked(part).await? {
                     let charged = self.0.quotas.books.lock().quotas_over(command.fs, Owners::of(&inode));
                     need.retain(|(key, _)| !charged.contains(key));
+                }
+            }
+            // A file that was not relabelled yet only seems to enter its quota.
+            Action::Rename { from_dir, to_dir, exists, .. } if *exists != Exists::Whiteout => {
+                if self.directory_quotas(file(*from_dir)).await?
+                    == self.directory_quotas(file(*to_dir)).await?
+                {
+                    need.clear();
                 }
             }
             // The record of a persistent SMB handle, without which a file could not even be deleted.

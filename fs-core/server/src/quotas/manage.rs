@@ -166,10 +166,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 });
             }
         }
-        let mut searched = Subdirectories::new();
+        let (mut searched, is_hidden) = (Subdirectories::new(), self.0.removals.of(fs).is_some());
         for quota in &mut list.quotas {
             let Target::Directory(ino) = quota.target else { continue };
-            match self.path_of_quota(FileId { fs, ino }, &mut searched).await {
+            let dir = FileId { fs, ino };
+            // A restore hides the files, and must not keep the other quotas from being listed.
+            let path = match is_hidden {
+                true => self.last_path(dir).ok_or(FsError::Stale),
+                false => self.path_of_quota(dir, &mut searched).await,
+            };
+            match path {
                 Ok(path) => quota.name = path.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/'),
                 Err(FsError::Stale) => {}
                 Err(error) => return Err(error),
@@ -184,10 +190,13 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.0.quotas.refused.load(Ordering::Relaxed)
     }
 
+    fn last_path(&self, dir: FileId) -> Option<Vec<Name>> {
+        self.0.quotas.books.lock().get(dir.fs)?.paths.get(&dir.ino).cloned()
+    }
+
     /// A directory records its parent but not its name, so a path is searched only when the last one is wrong.
     async fn path_of_quota(&self, dir: FileId, searched: &mut Subdirectories) -> Result<Vec<Name>, FsError> {
-        let known = self.0.quotas.books.lock().get(dir.fs).and_then(|book| book.paths.get(&dir.ino).cloned());
-        if let Some(path) = known
+        if let Some(path) = self.last_path(dir)
             && self.resolve(dir.fs, &path).await == Some(dir.ino)
         {
             return Ok(path);

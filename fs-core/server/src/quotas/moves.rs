@@ -16,6 +16,7 @@ use vfs::Ctx;
 /// The entries of a tree that a rename adds up, at most.
 const TREE_ENTRIES_MAX: u64 = 10_000;
 const PAGE: usize = 256;
+const DEPTH_MAX: usize = 65_536;
 
 /// The reservation for a tree that is being moved.
 pub(crate) struct Move(FileId, Reservation);
@@ -43,20 +44,34 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         quotas.apply_to(fs) && quotas.books.lock().get(fs).is_some_and(|book| book.has_projects())
     }
 
+    /// The directory quotas that an inode belongs in, from the inside out. While trees are relabelled its project
+    /// may be out of date, so its ancestors decide. `None` if it is gone, or its parent is unknown.
+    pub(super) async fn directory_quotas(&self, file: FileId) -> Result<Option<Vec<Target>>, FsError> {
+        let (books, mut at, mut above) = (&self.0.quotas.books, file, Vec::new());
+        let is_settled = books.lock().get(file.fs).is_none_or(|book| book.relabels.is_empty());
+        while at.ino != InodeId::ROOT && above.len() < DEPTH_MAX {
+            let Some(inode) = unless_gone(self.inode(at).await)? else { return Ok(None) };
+            if is_settled {
+                return Ok(books.lock().get(file.fs).map(|book| book.chain(inode.extension.project)));
+            }
+            let Some(parent) = inode.parent() else { return Ok(None) };
+            above.push(Target::Directory(std::mem::replace(&mut at.ino, parent)));
+        }
+        above.retain(|target| books.lock().quota((file.fs, *target)).is_some());
+        Ok(Some(above))
+    }
+
     /// Refuses a link that would give a file names in different directory quotas.
     pub(crate) async fn check_link(&self, file: FileId, dir: FileId) -> Result<(), FsError> {
         // The command reports any error.
-        let (Ok(inode), Ok(to)) = (self.inode(file).await, self.inode(dir).await) else { return Ok(()) };
+        let Some(inode) = unless_gone(self.inode(file).await)? else { return Ok(()) };
         if inode.kind == FileKind::Directory || inode.parent() == Some(dir.ino) {
             return Ok(());
         }
-        let books = self.0.quotas.books.lock();
-        // While trees are relabelled, projects differ within one quota.
-        let crosses = books.get(dir.fs).is_some_and(|book| {
-            book.relabels.is_empty()
-                && book.chain(inode.extension.project) != book.chain(to.extension.project)
-        });
-        if crosses { Err(FsError::CrossFilesystem) } else { Ok(()) }
+        match (self.directory_quotas(file).await?, self.directory_quotas(dir).await?) {
+            (Some(old), Some(new)) if old != new => Err(FsError::CrossFilesystem),
+            _ => Ok(()),
+        }
     }
 
     /// Prepares a rename in which the file of each side, if it has one, moves to the other side's directory.
@@ -79,21 +94,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     async fn admit_move(&self, file: FileId, from: FileId, to: FileId) -> Result<Option<Move>, FsError> {
-        let inodes = (self.inode(file).await, self.inode(from).await, self.inode(to).await);
-        let (Ok(inode), Ok(from), Ok(to)) = inodes else { return Ok(None) };
-        let (gaining, has_quota, is_relabelling) = {
-            let books = self.0.quotas.books.lock();
-            let Some(book) = books.get(file.fs) else { return Ok(None) };
-            let (old, mut new) = (book.chain(from.extension.project), book.chain(to.extension.project));
-            if old == new {
-                return Ok(None);
-            }
-            let target = Target::Directory(file.ino);
-            new.retain(|other| !old.contains(other) && *other != target);
-            (new, book.quotas.contains_key(&target), !book.relabels.is_empty())
-        };
+        let (old, new) = (self.directory_quotas(from).await?, self.directory_quotas(to).await?);
+        let Some((old, mut gaining)) = old.zip(new).filter(|(old, new)| old != new) else { return Ok(None) };
+        let Some(inode) = unless_gone(self.inode(file).await)? else { return Ok(None) };
+        let own = Target::Directory(file.ino);
+        let has_quota = self.0.quotas.books.lock().quota((file.fs, own)).is_some();
+        gaining.retain(|other| !old.contains(other) && *other != own);
         if inode.kind != FileKind::Directory {
-            if inode.links > 1 && !is_relabelling {
+            if inode.links > 1 {
                 return Err(FsError::CrossFilesystem);
             }
             // Its dirty data is reserved in the old quotas.
@@ -108,7 +116,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             let _ = self.flush(node).await;
         }
         let tree = if has_quota {
-            Tree::Uses(self.0.quotas.books.lock().used((file.fs, Target::Directory(file.ino))))
+            Tree::Uses(self.0.quotas.books.lock().used((file.fs, own)))
         } else {
             self.add_up(file).await?
         };
