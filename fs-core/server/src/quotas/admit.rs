@@ -193,19 +193,16 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
             }
             // A file that was not relabelled yet only seems to enter its quota.
             Action::Rename { from_dir, to_dir, exists, .. } if *exists != Exists::Whiteout => {
-                if self.directory_quotas(file(*from_dir)).await?
-                    == self.directory_quotas(file(*to_dir)).await?
-                {
-                    need.clear();
-                }
+                let old = self.directory_quotas(file(*from_dir)).await?;
+                let crosses = old != self.directory_quotas(file(*to_dir)).await?;
+                need.retain(|_| crosses);
             }
             // The record of a persistent SMB handle, without which a file could not even be deleted.
             Action::Put(namespace::Put { dir, source: PutSource::Content { .. }, values, .. })
                 if values.is_empty() =>
             {
-                if self.is_in_system_directory(file(*dir)).await? {
-                    need.clear();
-                }
+                let is_system = self.is_in_system_directory(file(*dir)).await?;
+                need.retain(|_| !is_system);
             }
             // A delete in a bucket with versions makes an empty file and directories there.
             Action::Create(namespace::Create { dir, .. })

@@ -111,9 +111,17 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         whole(async move {
             let found = this.filesystems().await?.into_iter().find(|(_, other)| *other == fs);
             this.meter(fs, &found.ok_or(FsError::Stale)?.0, matches!(target, Target::Directory(_))).await?;
-            this.change_quotas(fs, QuotaAction::Set { target, limits, name: String::new() }).await.map(drop)
+            this.change_quotas(fs, QuotaAction::Set { target, limits, name: String::new() }).await?;
+            this.count_dirty().await;
+            Ok(())
         })
         .await
+    }
+
+    /// Data that was dirty before a quota was set has no reservation in it, and counts once it is written back.
+    async fn count_dirty(&self) {
+        // Data that fails to flush is kept and retried.
+        let _ = self.flush_all().await;
     }
 
     /// Like [`Self::set_quota`], over all present and future filesystems of a tenant.
@@ -127,7 +135,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.0.quotas.more.notify_one();
         whole(async move {
             this.change_quotas(TENANT_QUOTAS, QuotaAction::Set { target, limits, name }).await?;
-            this.meter_tenants().await
+            this.meter_tenants().await?;
+            this.count_dirty().await;
+            Ok(())
         })
         .await
     }
