@@ -69,7 +69,7 @@ fn commands_are_frozen() {
         let bytes = command.encode().unwrap();
         assert!(hex(&bytes).contains(&format!("9401{expected}")), "{}", hex(&bytes));
         assert_eq!(Namespace.required_version(&bytes), Ok(crate::VERSION_3));
-        assert_eq!(Command::decode(&bytes), Some(command));
+        assert_eq!(Command::decode(&bytes).unwrap().encode().unwrap(), bytes);
     }
 }
 
