@@ -135,8 +135,8 @@ class Daemon:
             config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"total_max_attempts": attempts}),
         )
 
-    def s3_key(self, name="main"):
-        return self.request("POST", "/v1/s3/keys", {"name": name, "user": str(os.geteuid())}).json()
+    def s3_key(self):
+        return self.request("POST", "/v1/s3/keys", {"name": "main", "user": str(os.geteuid())}).json()
 
 
 class Case(unittest.TestCase):

@@ -33,7 +33,7 @@ class Proxy(http.server.BaseHTTPRequestHandler):
             self.close_connection = True
             return
         if store.outage == "503":
-            self.send_response(503)
+            self.send_response_only(503)
             self.send_header("Content-Length", "0")
             self.end_headers()
             return

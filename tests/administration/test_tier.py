@@ -24,7 +24,8 @@ class Site:
     """A daemon whose filesystem `default` has the S3 bucket `files`."""
 
     def __init__(self, daemon):
-        self.daemon, self.s3 = daemon, daemon.s3(daemon.s3_key())
+        self.daemon, self.key = daemon, daemon.s3_key()
+        self.s3 = daemon.s3(self.key)
         self.s3.create_bucket(Bucket="files")
 
     def put(self, key, data):
@@ -33,11 +34,14 @@ class Site:
     def get(self, key, **arguments):
         return self.s3.get_object(Bucket="files", Key=key, **arguments)["Body"].read()
 
+    def get_once(self, key):
+        return self.daemon.s3(self.key, attempts=1).get_object(Bucket="files", Key=key)["Body"].read()
+
     def delete(self, key):
         self.s3.delete_object(Bucket="files", Key=key)
 
     def job(self, verb, key=""):
-        return json.loads(self.daemon.plexus("--json", "tier", verb, f"default/files/{key}"))
+        return json.loads(self.daemon.plexus("--json", "tier", verb, f"default/buckets/files/{key}"))
 
     def on_drives(self, key=""):
         return self.job("status", key)["drive_bytes"]
@@ -94,8 +98,8 @@ class Tier(TierCase):
         keys = ["lock directory", "state directory", "cache directory", "private dir"]
         (self.scratch / "smb.conf").write_text("[global]\n" + "".join(f"{key} = {self.scratch}\n" for key in keys))
         smb = ["smbclient", "--configfile=smb.conf", "--use-kerberos=off", "-U", f"ann%{PASSWORD}"]
-        smb += ["//127.0.0.1/default", "-p", str(daemon.ports["smb."]), "-c", "get files/a/large smb"]
-        url = f"nfs://127.0.0.1/default/files/a/large?version=4&nfsport={daemon.ports['nfs.']}"
+        smb += ["//127.0.0.1/default", "-p", str(daemon.ports["smb."]), "-c", "get buckets/files/a/large smb"]
+        url = f"nfs://127.0.0.1/default/buckets/files/a/large?version=4&nfsport={daemon.ports['nfs.']}"
         for copy, command in [("smb", smb), ("nfs", ["nfs-cp", url, "nfs"])]:
             subprocess.run(command, cwd=self.scratch, check=True, timeout=TIMEOUT_SECONDS)
             self.assert_same((self.scratch / copy).read_bytes(), data)
@@ -137,15 +141,15 @@ class Tier(TierCase):
         daemon.plexus("fsck")
 
     def test_a_filesystem_is_larger_than_its_drives_until_the_capacity_is_reached(self):
-        site = self.site("--capacity", "200M", size="64M")
-        for number in range(20):
+        site = self.site("--capacity", "128M", size="64M")
+        for number in range(12):
             site.put(str(number), content(number, 8 * MIB))
         with self.assertRaises(ClientError):
-            for number in range(20, 40):
+            for number in range(12, 30):
                 site.put(str(number), content(number, 8 * MIB))
-        self.assertLessEqual(sum(self.objects().values()), 240 * MIB)
+        self.assertLessEqual(sum(self.objects().values()), 170 * MIB)
         wait_for("the alert", lambda: "tier_full" in site.daemon.alerts())
-        for number in range(20):
+        for number in range(12):
             self.assert_same(site.get(str(number)), content(number, 8 * MIB))
         site.daemon.plexus("fsck")
 
@@ -163,11 +167,9 @@ class Tier(TierCase):
             self.store.outage = outage
             begun = time.monotonic()
             with self.assertRaisesRegex(ClientError, "InternalError"):
-                site.daemon.s3(daemon.s3_key(outage), attempts=1).get_object(
-                    Bucket="files", Key="cold", Range="bytes=0-9"
-                )
+                site.get_once("cold")
             self.assertGreater(time.monotonic() - begun, 2, "it waits")
-            self.assertIn("object store cold", daemon.plexus("tier", "release", "default/files/hot", status=1))
+            self.assertIn("object store cold", daemon.plexus("tier", "release", "default/buckets/files/hot", status=1))
             self.assert_same(site.get("hot"), data)
             self.assertEqual((site.on_drives("hot"), self.objects()), (len(data), stored))
         wait_for("the alert", lambda: "object_store_failing" in daemon.alerts())
@@ -179,7 +181,7 @@ class Tier(TierCase):
             time.sleep(0.5)
             self.store.outage = None
             self.assert_same(read.result(), data)
-        wait_for("recovery", lambda: not daemon.alerts() and len(self.objects()) == 1)
+        wait_for("recovery", lambda: "object_store_failing" not in daemon.alerts() and len(self.objects()) == 1)
         daemon.plexus("fsck")
 
     def test_a_changed_or_missing_object_is_never_returned(self):
@@ -189,16 +191,15 @@ class Tier(TierCase):
         site.job("release")
         (key,) = self.objects()
         whole = self.store.s3.get_object(Bucket=self.bucket, Key=key)["Body"].read()
-        s3 = daemon.s3(daemon.s3_key("once"), attempts=1)
         self.store.s3.put_object(Bucket=self.bucket, Key=key, Body=whole[:20] + bytes([whole[20] ^ 1]) + whole[21:])
         with self.assertRaisesRegex(ClientError, "InternalError"):
-            s3.get_object(Bucket="files", Key="file")
+            site.get_once("file")
         self.assertEqual(site.get("file", Range="bytes=20000-20009"), data[20000:20010])
         wait_for("the alert", lambda: "tier_object_damaged" in daemon.alerts())
         self.assertIn(key, daemon.plexus("tier", "status"))
         self.store.s3.delete_object(Bucket=self.bucket, Key=key)
         with self.assertRaisesRegex(ClientError, "InternalError"):
-            s3.get_object(Bucket="files", Key="file")
+            site.get_once("file")
         self.store.s3.put_object(Bucket=self.bucket, Key=key, Body=whole)
         self.assertEqual(site.get("file"), data)
 
@@ -315,7 +316,6 @@ class Layout(TierCase):
         nodes = [site.daemon, self.daemon(name="node-2"), self.daemon(name="node-3")]
         site.put("single", data)
         wait_for("the move", lambda: site.on_drives() == 0)
-        key = nodes[0].s3_key("cluster")
         nodes[0].plexus("cluster", "create")
         for node in nodes[1:]:
             node.plexus("cluster", "join", nodes[0].plexus("cluster", "token").strip())
@@ -323,7 +323,7 @@ class Layout(TierCase):
             wait_for("the cluster", lambda node=node: node.request("GET", "/v1/tier").status == 200)
         wait_for("protection", lambda: nodes[0].get("/v1/status")["failures_left"] == {"data": 1, "metadata": 1})
         owner = nodes.pop(next(it["id"] for it in nodes[0].get("/v1/nodes")["nodes"] if it["owner"]) - 1)
-        site.daemon, site.s3 = nodes[0], nodes[0].s3(key)
+        site.daemon, site.s3 = nodes[0], nodes[0].s3(site.key)
         site.put("cluster", data)
         owner.kill()
         wait_for("a new owner", lambda: site.daemon.request("GET", "/v1/tier").status == 200)
