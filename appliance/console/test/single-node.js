@@ -63,11 +63,10 @@ async function download(page, name) {
 async function setAndRemoveAQuota(page) {
   await visit(page, "Quotas");
   await button(page, "Set quota").click();
-  await page.getByLabel("Kind").selectOption("user");
-  await confirm(page, { "User id": "4321", "Hard limit in GiB (optional)": "2" });
-  await row(page, "4321 in").getByText("of 2").waitFor();
+  await confirm(page, { Kind: "User", Filesystem: "default", "User id": "4321", "Hard limit in GiB (optional)": "2" });
+  await row(page, "4321 in default").getByText("of 2").waitFor();
   await screenshot(page, "quotas");
-  await row(page, "4321 in").getByRole("button", { name: "Remove" }).click();
+  await row(page, "4321 in default").getByRole("button", { name: "Remove" }).click();
   await confirm(page);
   await page.getByText("No quotas").waitFor();
 }
