@@ -54,9 +54,9 @@ def check(layer, status):
 class Client:
     """With AUTH_SYS as root, until log_on."""
 
-    def __init__(self, port):
+    def __init__(self, port, address="127.0.0.1"):
         self.port, self.xid, self.sequence, self.context, self.service = port, 0, 0, None, 1
-        self.socket = socket.create_connection(("127.0.0.1", port), 120)
+        self.socket = socket.create_connection((address, port), 120)
         self.sys = xdr(0, "test", 0, 0, 0)
 
     def close(self):

@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest import mock
 
 import domain
+import nfs_gss
 import realm
 import smb_spnego as smb
 from kerberos_case import Case, failure_of, harness
@@ -224,6 +225,27 @@ class Keytab(Case):
         self.daemon.plexus("kerberos", "unmap", "Ann@EXAMPLE.TEST")
         harness.wait_for("NFS to refuse", lambda: failure_of(lambda: nfs.at("secure")) == ("auth", CREDENTIAL_PROBLEM))
         harness.wait_for("SMB to refuse", lambda: client.connect() == smb.SESSION_DELETED)
+
+    def test_a_tenant_accepts_only_its_own_keys_and_rules(self):
+        def acme(*arguments):
+            return self.daemon.plexus("--tenant", "acme", *arguments)
+
+        def at_acme(host):
+            client = nfs_gss.Client(self.daemon.ports["nfs."], "127.0.0.30")
+            self.addCleanup(client.close)
+            return client.log_on(self.ann, host)
+
+        self.daemon.plexus("tenant", "create", "acme", "--address", "127.0.0.30")
+        acme("export", "set", "/secure", "--filesystem", "default", "--security", "krb5p")
+        self.assertEqual(failure_of(lambda: at_acme(HOST)), ("auth", TOO_WEAK))
+        self.kdc.admin("addprinc", "-randkey", "nfs/acme.example.test")
+        acme("kerberos", "import", self.kdc.keytab("nfs/acme.example.test"))
+        self.assertEqual(failure_of(lambda: at_acme("acme.example.test")), ("gss", GSS_FAILURE))
+        acme("user", "create", "anna", "--uid", 7, "--gid", 7, "--password-stdin")
+        acme("kerberos", "map", "ann@EXAMPLE.TEST", "anna")
+        at_acme("acme.example.test").at("secure")
+        self.assertEqual(failure_of(lambda: at_acme(HOST)), ("gss", GSS_FAILURE))
+        self.assertEqual(failure_of(lambda: self.nfs().log_on(self.ann, "acme.example.test")), ("gss", GSS_FAILURE))
 
     def test_commands_refuse_bad_input_and_reveal_no_key(self):
         good = self.keytab.read_bytes()
