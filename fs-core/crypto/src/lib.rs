@@ -5,10 +5,12 @@
 mod cipher;
 pub mod cluster_key;
 mod key;
+mod keystream;
 mod stripe;
 
 pub use cipher::Cipher;
 pub use key::{KEY_BYTES, Key};
+pub use keystream::apply_keystream;
 pub use stripe::{Salt, StripeCipher};
 
 /// The length of an authentication tag.
@@ -16,7 +18,8 @@ pub const TAG_BYTES: usize = 16;
 
 /// Bytes from the library's generator, which the kernel seeds and which is safe across `fork`.
 #[expect(clippy::expect_used, reason = "the library aborts the process instead of failing")]
-fn random<const N: usize>() -> [u8; N] {
+#[must_use]
+pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("random bytes");
     bytes

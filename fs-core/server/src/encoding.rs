@@ -133,6 +133,15 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(self.encoding_policy(fs).await?.key.is_some())
     }
 
+    /// See [`vfs::StatFsReply::key_server`].
+    pub(crate) async fn key_server_of(&self, fs: FsId) -> Result<Option<String>, FsError> {
+        if !self.0.encodings.any_key() {
+            return Ok(None);
+        }
+        let key = Box::pin(self.past(|map| encoding::settings(map, fs))).await?.key;
+        Ok(key.map(|key| if key.server.is_empty() { "key-file".to_owned() } else { key.server }))
+    }
+
     /// Creates a filesystem that has `settings` from its first moment.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use crate::error::{custom, from_fs, from_staged};
 use crate::files::{FILE_MODE, Files, Held};
 use crate::hasher::{Awaited, Hasher};
 use crate::md5::Md5;
+use crate::sse::customer::Encryptor;
 use crate::sums::{Claimed, Sum, Summing, decode, encode};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -30,6 +31,8 @@ pub(crate) struct Expected {
     pub(crate) patience: Duration,
     pub(crate) budget: Budget,
     pub(crate) hasher: Hasher,
+    /// With a customer's key.
+    pub(crate) encryptor: Option<Encryptor>,
 }
 
 /// What has come: durable, but nowhere to be seen.
@@ -121,6 +124,7 @@ pub(crate) async fn receive<V: Vfs>(
         size: 0,
         hasher: expected.hasher,
         digest: Digest::Here(Md5::default()),
+        encryptor: expected.encryptor.as_ref(),
     };
     if let Some(mut body) = body {
         while let Some(data) = next_chunk(&mut body, expected.patience).await? {
@@ -155,7 +159,8 @@ pub(crate) async fn receive<V: Vfs>(
     if md5.is_some_and(|md5| md5 != computed) {
         return Err(bad_digest("The Content-MD5 you specified did not match what we received."));
     }
-    Ok(Received { content, size, md5: computed, sums })
+    let md5 = expected.encryptor.map_or(computed, |encryptor| encryptor.tag(computed));
+    Ok(Received { content, size, md5, sums })
 }
 
 /// The next bytes of a request's body, unless the client sends none for `timeout`.
@@ -208,6 +213,7 @@ struct Intake<'a, V: Vfs> {
     size: u64,
     hasher: Hasher,
     digest: Digest,
+    encryptor: Option<&'a Encryptor>,
 }
 
 /// The MD5 of what has left `waiting`.
@@ -285,7 +291,11 @@ impl<V: Vfs> Intake<'_, V> {
             self.staged = Some(self.files.stage(self.near, FILE_MODE).await.map_err(from_fs)?);
         }
         let Some(held) = &self.staged else { return Err(from_fs(FsError::Io)) };
-        write(self.files, held, offset, data).await
+        write(self.files, held, offset, self.stored(offset, data)).await
+    }
+
+    fn stored(&self, offset: u64, data: Bytes) -> Bytes {
+        self.encryptor.map_or_else(|| data.clone(), |encryptor| encryptor.encrypt(offset, &data))
     }
 
     /// What has come as a whole, its size and its MD5.
@@ -295,7 +305,7 @@ impl<V: Vfs> Intake<'_, V> {
         if self.staged.is_none() {
             self.hash(rest.clone(), None).await?;
             let md5 = self.md5().await?.finish();
-            return Ok((Content::Small { data: rest, _room: self.room }, size, md5));
+            return Ok((Content::Small { data: self.stored(0, rest), _room: self.room }, size, md5));
         }
         if !rest.is_empty() {
             self.leave(size - rest.len() as u64, rest).await?;

@@ -49,6 +49,7 @@ mod server;
 mod service;
 mod sharing;
 mod snapshot_bucket;
+mod sse;
 mod sums;
 mod tags;
 mod tenants;

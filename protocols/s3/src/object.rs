@@ -165,6 +165,13 @@ impl Object {
         acl.unwrap_or_else(|| Acl::private(owner))
     }
 
+    /// Its server-side encryption. A customer's key does not apply to content that another protocol has written.
+    pub(crate) fn encryption(&self) -> Option<crate::sse::Record> {
+        let value = find(&self.values, of_object::ENCRYPTION)?;
+        let applies = value.fresh || self.is_directory();
+        decode(&value.value).filter(|record| applies || !matches!(record, crate::sse::Record::Customer(_)))
+    }
+
     pub(crate) fn tags(&self) -> Vec<(String, String)> {
         find(&self.values, of_object::TAGS).and_then(|value| decode(&value.value)).unwrap_or_default()
     }

@@ -5,6 +5,7 @@ pub(crate) mod bucket;
 pub(crate) mod copy_object;
 pub(crate) mod cors;
 pub(crate) mod delete_object;
+pub(crate) mod encryption;
 pub(crate) mod get_object;
 pub(crate) mod lifecycle;
 pub(crate) mod list_objects;
@@ -90,6 +91,11 @@ impl Parts {
 /// A reply without anything special.
 pub(crate) fn reply<T>(output: T) -> s3s::S3Result<s3s::S3Response<T>> {
     Ok(s3s::S3Response::new(output))
+}
+
+/// A reply about an object, with the headers about its encryption.
+pub(crate) fn reply_with<T>(output: T, encryption: &crate::sse::Encryption) -> S3Result<s3s::S3Response<T>> {
+    Ok(s3s::S3Response::with_headers(output, encryption.headers()))
 }
 
 /// Only the type of requests is of use to the macro above.

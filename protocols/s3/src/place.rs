@@ -168,7 +168,7 @@ impl<V: Vfs> Head<V> {
                 return Err(access_denied());
             }
             let mut values = vec![(name(of_object::RECORD), Some(encode(&new.record)))];
-            for other in [of_object::ACL, of_object::TAGS, of_object::LOCK].map(name) {
+            for other in [of_object::ACL, of_object::TAGS, of_object::LOCK, of_object::ENCRYPTION].map(name) {
                 let value = new.values.iter().find(|(own, _)| *own == other).map(|(_, value)| value.clone());
                 if value.is_some() || there.is_some() {
                     values.insert(0, (other, value));
@@ -234,9 +234,13 @@ impl<V: Vfs> Head<V> {
             // The directory stops being an object. Its last key may be going right now, so it is pruned too.
             Err(FsError::NotEmpty) => {
                 let made = (of_object::RECORD, Some(encode(&ObjectRecord::made())));
-                for (attribute, value) in
-                    [(of_object::ACL, None), (of_object::TAGS, None), (of_object::LOCK, None), made]
-                {
+                for (attribute, value) in [
+                    (of_object::ACL, None),
+                    (of_object::TAGS, None),
+                    (of_object::LOCK, None),
+                    (of_object::ENCRYPTION, None),
+                    made,
+                ] {
                     match files.keep(attr.file, name(attribute), value).await {
                         Ok(_) | Err(FsError::Stale) => {}
                         Err(error) => return Err(from_fs(error)),

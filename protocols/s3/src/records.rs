@@ -15,6 +15,7 @@ pub(crate) mod of_bucket {
     pub(crate) const ACL: &str = "s3.acl";
     pub(crate) const POLICY: &str = "s3.policy";
     pub(crate) const CORS: &str = "s3.cors";
+    pub(crate) const ENCRYPTION: &str = "s3.default-encryption";
     pub(crate) const TAGS: &str = "s3.tags";
     pub(crate) const LIFECYCLE: &str = "s3.lifecycle";
     pub(crate) const EVENTS: &str = "s3.events";
@@ -28,6 +29,7 @@ pub(crate) mod of_object {
     pub(crate) const ACL: &str = "s3.acl";
     /// The bucket in which the record's owner counts.
     pub(crate) const OWNED_IN: &str = "s3.owned-in";
+    pub(crate) const ENCRYPTION: &str = "s3.encryption";
     pub(crate) const TAGS: &str = "s3.tags";
     pub(crate) const LOCK: &str = "s3.lock";
     /// Of an upload.

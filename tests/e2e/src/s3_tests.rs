@@ -42,7 +42,7 @@ pub enum S3TestsError {
 pub struct S3Tests {
     /// The clone.
     pub checkout: PathBuf,
-    /// Those that need encryption, too.
+    /// Run those about encryption, on an encrypted filesystem, instead of the others.
     pub encryption: bool,
     /// What is known to fail.
     pub known: Known,
@@ -83,11 +83,16 @@ impl S3Tests {
         let scratch = tempfile::tempdir()?;
         let flags = ["--drive-size", "6G"].map(str::to_owned).to_vec();
         let daemon = Daemon::start(scratch.path(), &DaemonOptions { flags, ..DaemonOptions::default() })?;
+        if self.encryption
+            && !daemon.plexus(&["filesystem", "set", "default", "--encrypted"])?.status.success()
+        {
+            return Err(io::Error::other("cannot encrypt the filesystem").into());
+        }
         let configuration = scratch.path().join("s3tests.conf");
         std::fs::write(&configuration, configuration_of(&daemon)?)?;
         let said = self.log.clone().unwrap_or_else(|| scratch.path().join("pytest.log"));
         let chosen = match self.encryption {
-            true => CHOSEN.to_owned(),
+            true => format!("{CHOSEN} and ({ENCRYPTION})"),
             false => format!("{CHOSEN} and not ({ENCRYPTION})"),
         };
         let output = File::create(&said)?;
@@ -127,7 +132,7 @@ fn configuration_of(daemon: &Daemon) -> io::Result<String> {
         let secret = key.secret_key.unwrap_or_default();
         text.push_str(&format!(
             "[{section}]\ndisplay_name = {}\nuser_id = {}\nemail = {email}\napi_name = default\ntenant =\n\
-             access_key = {}\nsecret_key = {secret}\n",
+             access_key = {}\nsecret_key = {secret}\nkms_keyid = key-file\nkms_keyid2 = key-file\n",
             key.display_name, key.canonical_id, key.access_key
         ));
     }

@@ -24,6 +24,7 @@ impl State {
             files,
             files_free: TOTAL_FILES - files,
             has_quotas: false,
+            key_server: None,
         }
     }
 

@@ -99,7 +99,7 @@ pub const PLACES: &[Place] = &[
             "kerberos",
         ],
     ),
-    only("s3", 5, &["types", "access", "env", "telemetry", "vfs", "serve", "identity", "mechs"]),
+    only("s3", 5, &["types", "access", "env", "crypto", "telemetry", "vfs", "serve", "identity", "mechs"]),
     only("fuse", 5, &["types", "access", "env", "telemetry", "vfs", "serve", "identity"]),
     place("config", 6, &[]),
     place("admin", 6, &["config"]),

@@ -39,7 +39,8 @@ pub(crate) async fn statfs<S: Shards, D: Stripes>(
     let Space { total, free, available } = fe.space_with_tier(fs);
     let files = fe.usage_of(fs).await?.inodes;
     let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
-    let mut reply = StatFsReply { total, free, available, files, files_free, has_quotas: false };
+    let key_server = fe.key_server_of(fs).await?;
+    let mut reply = StatFsReply { total, free, available, files, files_free, has_quotas: false, key_server };
     if fe.0.quotas.apply_to(fs) {
         Box::pin(fe.show_quotas(&ctx.cred, fs, request.at, &mut reply)).await;
     }

@@ -27,4 +27,6 @@ pub struct StatFsReply {
     pub files_free: u64,
     /// The filesystem or its tenant has a quota, which need not apply to the caller.
     pub has_quotas: bool,
+    /// If the filesystem is encrypted: the key server that wraps its key, or `key-file`.
+    pub key_server: Option<String>,
 }

@@ -11,11 +11,12 @@ use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::object::{Object, etag_of, timestamp};
 use crate::ops::get_object::{Conditions as Reading, find, version_shown};
-use crate::ops::{Parts, Request, parts};
+use crate::ops::{Parts, Request, parts, reply_with};
 use crate::permit::Act;
 use crate::place::New;
 use crate::records::ObjectRecord;
 use crate::sharing::{read, share};
+use crate::sse::customer::Source;
 use crate::sums::{Algorithm, Hashing, Sum, dto, summed};
 
 use s3s::dto::*;
@@ -74,7 +75,7 @@ pub(crate) async fn copy_object<V: Vfs>(
     let (from_name, from_key, from_version) = source_of(&source)?;
     let onto_itself = from_name == input.bucket && from_key == input.key && from_version.is_none();
     let changes = replaces || input.storage_class.is_some() || parts.context.content.redirect.is_some();
-    if onto_itself && !changes && input.checksum_algorithm.is_none() {
+    if onto_itself && !changes && input.checksum_algorithm.is_none() && !crate::sse::is_asked(&parts) {
         return Err(s3_error!(
             InvalidRequest,
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes."
@@ -98,7 +99,9 @@ pub(crate) async fn copy_object<V: Vfs>(
     let act = Act { key: Some(&input.key), ..Act::bucket("s3:PutObject", None) };
     bucket.permit_unless_denied(&caller, &parts.facts(&tags), &act)?;
     let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;
-    let values = given.values(&tags);
+    let unlocked = head.encryption_of_source(&from_bucket, &parts, &object).await?.key;
+    let encryption = head.encryption_of_new(&bucket, &parts).await?;
+    let values = given.values(&tags).into_iter().chain(encryption.value()).collect();
     let own = headers(&parts, input.metadata.take())?;
     let files = head.acting(&bucket)?;
     let conditions = parts.conditions()?;
@@ -116,7 +119,13 @@ pub(crate) async fn copy_object<V: Vfs>(
     let known = known.filter(has_asked).map(|record| (record.md5, record.sums.clone()));
     let of_source = object.record.as_ref().and_then(|record| record.sums.first()).map(|sum| sum.algorithm);
     parts.found_good();
-    let received = take(&from, &files, bucket.dir, &object, known, asked.or(of_source)).await?;
+    let received = match (unlocked.as_ref(), encryption.key.as_ref().map(|key| key.encryptor(None))) {
+        (None, None) => take(&from, &files, bucket.dir, &object, known, asked.or(of_source)).await?,
+        (key, encryptor) => {
+            let source = Source { files: from, object: &object, key, range: (0, object.size()) };
+            Box::pin(head.copy_bytes(source, (&files, bucket.dir), encryptor, asked.or(of_source))).await?
+        }
+    };
 
     let mut headers = match (&object.record, replaces) {
         (Some(record), false) => {
@@ -137,6 +146,7 @@ pub(crate) async fn copy_object<V: Vfs>(
             ));
         }
     };
+    encryption.check_directory(&content)?;
     let record = ObjectRecord {
         md5: received.md5,
         sums: received.sums.clone(),
@@ -167,7 +177,7 @@ pub(crate) async fn copy_object<V: Vfs>(
         version_id: done.version,
         ..CopyObjectOutput::default()
     };
-    Ok(S3Response::new(output))
+    reply_with(output, &encryption)
 }
 
 /// The content of a copy. Where nobody knows its MD5 and checksum, they are computed: unlike that of a part, the ETag of a

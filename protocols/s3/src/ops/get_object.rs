@@ -242,18 +242,23 @@ pub(crate) async fn get_object<V: Vfs>(
         if_unmodified_since: input.if_unmodified_since.as_ref(),
     };
     let mut looks = 0;
-    let (object, slice, body) = loop {
+    let (object, slice, body, encryption) = loop {
         let (files, object) = find(head, &parts, &caller, at, actions, Permission::Read).await?;
+        let encryption = head.encryption_of(&bucket, &parts, &object).await?;
         conditions.check(&object, not_modified)?;
         let slice = slice(&object, range_for(&parts, &object, input.range.as_ref()), input.part_number)?;
         looks += 1;
-        match content(head, files, &object, &slice).await {
-            Ok(body) => break (object, slice, Some(body)),
+        match content(head, files, &object, (slice.offset, slice.length)).await {
+            Ok(body) => break (object, slice, body, encryption),
             // Another has taken its place since it was found.
             Err(FsError::Stale) if looks < LOOKS => {}
             Err(error) => return Err(from_fs(error)),
         }
     };
+    let body = Some(match &encryption.key {
+        Some(key) => key.decrypting(body, slice.offset),
+        None => body,
+    });
     let whole = slice.range.is_none() || slice.length == object.size();
     let wants_sums = input.checksum_mode.as_ref().is_some_and(|mode| mode.as_str() == ChecksumMode::ENABLED);
     let sums = match &slice.sum {
@@ -265,20 +270,22 @@ pub(crate) async fn get_object<V: Vfs>(
     let tag_count = (tags > 0).then(|| i32::try_from(tags).unwrap_or(i32::MAX));
     let output =
         described!(sums, (&bucket, &object, slice), GetObjectOutput { body: body, tag_count: tag_count });
-    Ok(S3Response::with_headers(output, expires_header(&object)))
+    let mut headers = expires_header(&object);
+    headers.extend(encryption.headers());
+    Ok(S3Response::with_headers(output, headers))
 }
 
 /// The bytes that are asked for.
-async fn content<V: Vfs>(
+pub(crate) async fn content<V: Vfs>(
     head: &Head<V>,
     files: Files<V>,
     object: &Object,
-    slice: &Slice,
+    (offset, length): (u64, u64),
 ) -> FsResult<StreamingBlob> {
     if !object.is_directory() {
-        return send(files, object.attr.file, slice.offset, slice.length, head.0.budget.clone()).await;
+        return send(files, object.attr.file, offset, length, head.0.budget.clone()).await;
     }
-    let (from, to) = (slice.offset as usize, (slice.offset + slice.length) as usize);
+    let (from, to) = (offset as usize, (offset + length) as usize);
     let part = object.content().get(from..to).unwrap_or_default();
     Ok(StreamingBlob::from(s3s::Body::from(bytes::Bytes::copy_from_slice(part))))
 }
@@ -300,6 +307,7 @@ pub(crate) async fn head_object<V: Vfs>(
     let at = (&bucket, input.key.as_str(), input.version_id.as_deref());
     let actions = ("s3:GetObject", "s3:GetObjectVersion");
     let (_, object) = find(head, &parts, &caller, at, actions, Permission::Read).await?;
+    let encryption = head.encryption_of(&bucket, &parts, &object).await?;
     let conditions = Conditions {
         if_match: input.if_match.as_ref(),
         if_none_match: input.if_none_match.as_ref(),
@@ -316,6 +324,7 @@ pub(crate) async fn head_object<V: Vfs>(
     };
     let output = described!(sums, (&bucket, &object, slice), HeadObjectOutput {});
     let mut headers = expires_header(&object);
+    headers.extend(encryption.headers());
     if !object.tags().is_empty() {
         headers
             .insert(HeaderName::from_static("x-amz-tagging-count"), HeaderValue::from(object.tags().len()));
@@ -376,6 +385,7 @@ pub(crate) async fn get_object_attributes<V: Vfs>(
         &crate::permit::Facts { version: at.2, ..parts.facts(&[]) },
         &act,
     )?;
+    head.encryption_of(&bucket, &parts, &object).await?;
     let asked: Vec<&str> =
         input.object_attributes.iter().flat_map(|own| own.as_str().split(',')).map(str::trim).collect();
     let wants = |what: &str| asked.contains(&what);

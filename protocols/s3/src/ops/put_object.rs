@@ -6,7 +6,7 @@ use crate::head::Head;
 use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::object::etag_of;
-use crate::ops::{Request, parts, reply};
+use crate::ops::{Request, parts, reply_with};
 use crate::place::{Conditions, New};
 use crate::records::ObjectRecord;
 use crate::sums::{Algorithm, Claimed, dto, summed};
@@ -28,7 +28,8 @@ pub(crate) async fn put_object<V: Vfs>(
     let path = ObjectPath::of(&input.key)?;
     let given = head.given(&parts, (&caller, &bucket, &input.key), &tags, &wishes_of!(input, parts))?;
     let headers = headers(&parts, input.metadata.take())?;
-    let values = given.values(&tags);
+    let encryption = head.encryption_of_new(&bucket, &parts).await?;
+    let values = given.values(&tags).into_iter().chain(encryption.value()).collect();
     let conditions =
         Conditions { if_match: input.if_match.take(), if_none_match: input.if_none_match.take() };
     let files = head.acting(&bucket)?;
@@ -52,9 +53,11 @@ pub(crate) async fn put_object<V: Vfs>(
         patience: head.0.config.patience,
         budget: head.0.budget.clone(),
         hasher: head.0.hasher.clone(),
+        encryptor: encryption.key.as_ref().map(|key| key.encryptor(None)),
     };
     let received = receive(&files, bucket.dir, input.body.take(), expected).await?;
     let content = if path.file.is_none() { received.of_directory()? } else { Vec::new() };
+    encryption.check_directory(&content)?;
     let record = ObjectRecord {
         md5: received.md5,
         content,
@@ -70,10 +73,11 @@ pub(crate) async fn put_object<V: Vfs>(
     let kind = if parts.context.is_form { Kind::Post } else { Kind::Put };
     let told = Told { kind, key, size: received.size, etag: &etag, version, at };
     head.tell(&bucket, &parts, told).await;
-    reply(summed!(
+    let output = summed!(
         dto(&received.sums),
         PutObjectOutput { e_tag: Some(ETag::Strong(etag)), version_id: done.version }
-    ))
+    );
+    reply_with(output, &encryption)
 }
 
 /// The algorithm that a client asks for, also by announcing its trailer.

@@ -8,7 +8,7 @@ use crate::head::Head;
 use crate::incoming::{headers, wishes_of};
 use crate::key::ObjectPath;
 use crate::ops::put_object::algorithm_of;
-use crate::ops::{Request, parts, reply};
+use crate::ops::{Request, parts, reply_with};
 use crate::permit::Act;
 use crate::records::{ObjectRecord, PartRecord, UploadRecord, encode, name, of_object, of_upload};
 use crate::sums::{Algorithm, Claimed, dto, hex};
@@ -38,7 +38,8 @@ pub(crate) async fn create<V: Vfs>(
     if !conditions.is_any() {
         conditions.check(head.acting(&bucket)?.object(bucket.dir, &input.key).await?.as_ref())?;
     }
-    let values = given.values(&tags);
+    let encryption = head.encryption_of_new(&bucket, &parts).await?;
+    let values = given.values(&tags).into_iter().chain(encryption.value());
     let now = head.now();
     let algorithm = input.checksum_algorithm.as_ref().map(|name| Algorithm::of(name.as_str())).transpose()?;
     let asked = input.checksum_type.as_ref().map(|asked| asked.as_str().to_owned());
@@ -53,7 +54,7 @@ pub(crate) async fn create<V: Vfs>(
         initiator: caller.as_ref().map(|caller| caller.canonical_id.clone()).unwrap_or_default(),
         initiator_name: caller.as_ref().map(|caller| caller.display_name.clone()).unwrap_or_default(),
         begun: now.seconds.saturating_mul(1_000_000_000).saturating_add(i64::from(now.nanoseconds)),
-        values: values.into_iter().map(|(name, value)| (name.to_string(), value.to_vec())).collect(),
+        values: values.map(|(name, value)| (name.to_string(), value.to_vec())).collect(),
         algorithm,
         full_object,
         done: None,
@@ -67,14 +68,15 @@ pub(crate) async fn create<V: Vfs>(
     let set = types::SetAttr { project: (project != 0).then_some(project), ..Default::default() };
     let attr = root.mkdir(uploads, &own, crate::versions::MODE, set).await.map_err(from_fs)?;
     root.keep(attr.file, name(of_object::UPLOAD), Some(encode(&record))).await.map_err(from_fs)?;
-    reply(CreateMultipartUploadOutput {
+    let output = CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(id),
         checksum_algorithm: algorithm.map(Algorithm::dto),
         checksum_type: algorithm.map(|_| type_of(full_object)),
         ..CreateMultipartUploadOutput::default()
-    })
+    };
+    reply_with(output, &encryption)
 }
 
 /// Whether the checksum of the object is of all its bytes.
@@ -114,6 +116,7 @@ pub(crate) async fn upload_part<V: Vfs>(
     let (_, bucket, _) = head.may_put(&parts, at, None).await?;
     part_name(input.part_number)?;
     let upload = head.upload(&bucket, &input.key, &input.upload_id).await?;
+    let encryption = head.encryption_of_upload((&bucket, &upload.record), &parts, true).await?;
     let asked = algorithm_of(input.checksum_algorithm.as_ref().map(|name| name.as_str()), &parts.headers)?;
     let expected = Expected {
         length: input.content_length,
@@ -130,13 +133,14 @@ pub(crate) async fn upload_part<V: Vfs>(
         patience: head.0.config.patience,
         budget: head.0.budget.clone(),
         hasher: head.0.hasher.clone(),
+        encryptor: encryption.key.as_ref().map(|key| key.encryptor(Some(input.part_number))),
     };
     let root = head.files(Cred::root());
     let received = receive(&root, bucket.dir, input.body.take(), expected).await?;
     let record = keep_part(&root, &upload, input.part_number, &received).await?;
     head.join_soon(&bucket, upload, input.part_number);
     let sums = dto(&record.sums);
-    reply(UploadPartOutput {
+    let output = UploadPartOutput {
         e_tag: Some(ETag::Strong(hex(&record.md5))),
         checksum_crc32: sums.checksum_crc32,
         checksum_crc32c: sums.checksum_crc32c,
@@ -144,7 +148,8 @@ pub(crate) async fn upload_part<V: Vfs>(
         checksum_sha1: sums.checksum_sha1,
         checksum_sha256: sums.checksum_sha256,
         ..UploadPartOutput::default()
-    })
+    };
+    reply_with(output, &encryption)
 }
 
 /// A part takes its place, and that of one of the same number.

@@ -4,7 +4,7 @@ use crate::events::{Kind, Told};
 use crate::head::Head;
 use crate::key::ObjectPath;
 use crate::object::etag_of;
-use crate::ops::{Request, parts, reply};
+use crate::ops::{Request, parts, reply_with};
 use crate::place::{Conditions, New};
 use crate::records::{DoneRecord, ObjectRecord, PartOf};
 use crate::sums::{Algorithm, Claimed, Sum, decode, dto, hex, joined, md5_of_md5s, of_sums, summed};
@@ -29,8 +29,9 @@ pub(crate) async fn complete<V: Vfs>(
     let at = (input.bucket.as_str(), input.key.as_str());
     let (_, bucket, _) = head.may_put(&parts, at, None).await?;
     let upload = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?;
+    let encryption = head.encryption_of_upload((&bucket, &upload.record), &parts, false).await?;
     if let Some(done) = upload.record.done {
-        return reply(output(&parts.context.url, &input.bucket, &input.key, done));
+        return reply_with(output(&parts.context.url, &input.bucket, &input.key, done), &encryption);
     }
     let asked = input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default();
     if asked.is_empty() {
@@ -53,10 +54,11 @@ pub(crate) async fn complete<V: Vfs>(
         };
         let _lock = head.lock_upload(upload.dir).await?;
         if let Some(done) = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?.record.done {
-            return reply(output(&parts.context.url, &input.bucket, &input.key, done));
+            return reply_with(output(&parts.context.url, &input.bucket, &input.key, done), &encryption);
         }
     }
     let chosen = chosen?;
+    let encrypted = encryption.value_of_parts(&chosen)?;
     let size: u64 = chosen.iter().map(|part| part.record.size).sum();
     if input.mpu_object_size.is_some_and(|asked| u64::try_from(asked) != Ok(size)) {
         return Err(s3_error!(
@@ -107,7 +109,7 @@ pub(crate) async fn complete<V: Vfs>(
     let _lock = head.lock_upload(upload.dir).await?;
     if let Some(done) = head.upload_or_done(&bucket, &input.key, &input.upload_id).await?.record.done {
         head.0.joining.forget(upload.dir);
-        return reply(output(&parts.context.url, &input.bucket, &input.key, done));
+        return reply_with(output(&parts.context.url, &input.bucket, &input.key, done), &encryption);
     }
     let whole = head.join_all(&bucket, joined.take(), &chosen).await?;
     let record = ObjectRecord {
@@ -122,7 +124,8 @@ pub(crate) async fn complete<V: Vfs>(
         .values
         .iter()
         .filter_map(|(name, value)| Some((Name::new(name.clone()).ok()?, Bytes::copy_from_slice(value))));
-    let new = New { record: record.clone(), values: values.collect() };
+    let values = values.filter(|(name, _)| encrypted.as_ref().is_none_or(|(own, _)| own != name));
+    let new = New { record: record.clone(), values: values.chain(encrypted.clone()).collect() };
     let path = ObjectPath::of(&input.key)?;
     let done = head.put_at(&files, &bucket, &path, PutSource::Staged(whole.file), new, &conditions).await?;
     let etag = etag_of(&done.attr, Some(&record));
@@ -131,7 +134,7 @@ pub(crate) async fn complete<V: Vfs>(
     let done = DoneRecord { etag, version: done.version, sums, at: head.now().seconds };
     head.finish_upload(&upload, done.clone()).await?;
     head.0.joining.forget(upload.dir);
-    reply(output(&parts.context.url, &input.bucket, &input.key, done))
+    reply_with(output(&parts.context.url, &input.bucket, &input.key, done), &encryption)
 }
 
 fn output(url: &str, bucket: &str, key: &str, done: DoneRecord) -> CompleteMultipartUploadOutput {

@@ -31,6 +31,7 @@ pub(crate) async fn list_parts<V: Vfs>(
     act.key = Some(&input.key);
     bucket.permit(&caller, &parts.facts(&[]), &act)?;
     let upload = head.upload(&bucket, &input.key, &input.upload_id).await?;
+    head.encryption_of_upload((&bucket, &upload.record), &parts, false).await?;
     let most = input.max_parts.unwrap_or(PAGE_MAX).clamp(0, PAGE_MAX);
     let after = input.part_number_marker.unwrap_or(0);
     let limit = usize::try_from(most).unwrap_or(0);

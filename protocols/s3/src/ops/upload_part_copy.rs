@@ -7,8 +7,9 @@ use crate::object::Object;
 use crate::ops::copy_object::open_source;
 use crate::ops::get_object::{Conditions as Reading, version_shown};
 use crate::ops::upload::keep_part;
-use crate::ops::{Request, parts, reply};
+use crate::ops::{Request, parts, reply_with};
 use crate::sharing::{read, share};
+use crate::sse::customer::Source;
 use crate::sums::{Algorithm, Sum, Summing, dto, hex, joined};
 use crate::uploads::part_name;
 use s3s::dto::*;
@@ -35,13 +36,22 @@ pub(crate) async fn upload_part_copy<V: Vfs>(
         open_source(head, &parts, &caller, &input.copy_source, &reading).await?;
     let upload = head.upload(&bucket, &input.key, &input.upload_id).await?;
     let range = range_of(&object, input.copy_source_range.as_deref())?;
+    let unlocked = head.encryption_of_source(&from_bucket, &parts, &object).await?.key;
+    let encryption = head.encryption_of_upload((&bucket, &upload.record), &parts, true).await?;
     parts.found_good();
     let root = head.files(Cred::root());
-    let received = take(&from, &root, bucket.dir, &object, range, upload.record.algorithm).await?;
+    let encryptor = encryption.key.as_ref().map(|key| key.encryptor(Some(input.part_number)));
+    let received = match (unlocked.as_ref(), encryptor) {
+        (None, None) => take(&from, &root, bucket.dir, &object, range, upload.record.algorithm).await?,
+        (key, encryptor) => {
+            let source = Source { files: from, object: &object, key, range };
+            Box::pin(head.copy_bytes(source, (&root, bucket.dir), encryptor, upload.record.algorithm)).await?
+        }
+    };
     let record = keep_part(&root, &upload, input.part_number, &received).await?;
     head.join_soon(&bucket, upload, input.part_number);
     let sums = dto(&record.sums);
-    reply(UploadPartCopyOutput {
+    let output = UploadPartCopyOutput {
         copy_part_result: Some(CopyPartResult {
             e_tag: Some(ETag::Strong(hex(&record.md5))),
             last_modified: Some(crate::object::timestamp(head.now())),
@@ -53,7 +63,8 @@ pub(crate) async fn upload_part_copy<V: Vfs>(
         }),
         copy_source_version_id: version_shown(&from_bucket, &object),
         ..UploadPartCopyOutput::default()
-    })
+    };
+    reply_with(output, &encryption)
 }
 
 /// First byte and length of `bytes=first-last`, both there.

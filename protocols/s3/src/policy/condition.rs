@@ -121,9 +121,9 @@ impl Condition {
         }
     }
 
-    /// Whether it needs something that only AWS knows of a caller. Requests that ask for encryption are all refused.
+    /// Whether it needs something that only AWS knows of a caller.
     pub(super) fn never_holds(&self) -> bool {
-        self.key.starts_with("aws:") && keys::is_always_absent(&self.key) && !self.holds(&|_| Vec::new())
+        keys::is_always_absent(&self.key) && !self.holds(&|_| Vec::new())
     }
 
     /// Whether it limits a statement to fixed callers or a narrow network, which makes it not public on AWS.

@@ -57,9 +57,12 @@ const HEADERS: &[&str] = &[
     "x-amz-grant-write-acp",
     "x-amz-metadata-directive",
     "x-amz-object-ownership",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-customer-algorithm",
     "x-amz-storage-class",
 ];
-/// Keys of AWS that no request here has: there are no VPCs, organizations, services, MFA or encryption.
+/// Keys of AWS that no request here has: there are no VPCs, organizations, services or MFA.
 const ABSENT: &[&str] = &[
     "aws:multifactorauthage",
     "aws:multifactorauthpresent",
@@ -72,9 +75,6 @@ const ABSENT: &[&str] = &[
     "aws:sourcevpc",
     "aws:sourcevpce",
     "aws:vpcsourceip",
-    "s3:x-amz-server-side-encryption",
-    "s3:x-amz-server-side-encryption-aws-kms-key-id",
-    "s3:x-amz-server-side-encryption-customer-algorithm",
 ];
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 const REQUEST_TAG: &str = "s3:requestobjecttag/";

@@ -167,9 +167,7 @@ fn check_policy(encoded: &str, bucket: &str, forms: [&Fields; 2], now: i64) -> S
     }
     let is_exempt = |name: &str| {
         matches!(name, "awsaccesskeyid" | "policy" | "signature" | "submit" | "x-amz-signature")
-            || ["x-ignore-", "x-amz-checksum-", "x-amz-server-side-encryption"]
-                .iter()
-                .any(|start| name.starts_with(start))
+            || ["x-ignore-", "x-amz-checksum-"].iter().any(|start| name.starts_with(start))
     };
     let mut names = forms[0].keys().map(String::as_str).chain(["bucket"]);
     match names.find(|name| !is_exempt(name) && !covered.contains(name)) {

@@ -180,6 +180,7 @@ fn inputs_of(operation: &str) -> Option<(Names, &'static [Names])> {
 
         "GetBucketAcl" | "PutBucketAcl" => (&["acl"], &[]),
         "GetBucketCors" | "PutBucketCors" | "DeleteBucketCors" => (&["cors"], &[]),
+        "GetBucketEncryption" | "PutBucketEncryption" | "DeleteBucketEncryption" => (&["encryption"], &[]),
         "GetBucketLifecycleConfiguration" | "PutBucketLifecycleConfiguration" | "DeleteBucketLifecycle" => {
             (&["lifecycle"], &[&["x-amz-transition-default-minimum-object-size"]])
         }
@@ -233,7 +234,7 @@ impl S3Access for Check {
                 return Err(unsupported("query parameter", name));
             }
         }
-        check_headers(access.headers(), headers, reads)
+        check_headers(access.headers(), (operation, headers), reads)
     }
 }
 
@@ -252,15 +253,15 @@ fn is_ignorable(name: &str, value: &str, reads: bool) -> bool {
             || !(looks_like_subresource || SELECTING.contains(&name) || SUBRESOURCES.contains(&name)))
 }
 
-fn check_headers(headers: &HeaderMap, own: &[Names], reads: bool) -> S3Result<()> {
+fn check_headers(headers: &HeaderMap, (operation, own): (&str, &[Names]), reads: bool) -> S3Result<()> {
     let is_checksum = |name: &str| Algorithm::ALL.iter().any(|sum| sum.header().eq_ignore_ascii_case(name));
     for (name, value) in headers {
         let name = name.as_str();
         if name.starts_with("x-amz-") && name.contains("server-side-encryption") {
-            return Err(s3_error!(
-                NotImplemented,
-                "A header you provided implies functionality that is not implemented: server-side encryption"
-            ));
+            match crate::sse::obeys(operation, name) {
+                true => continue,
+                false => return Err(unsupported("header", name)),
+            }
         }
         if reads || !(name.starts_with("x-amz-") || RESTRICTING.contains(&name)) {
             continue;

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 struct Arguments {
     /// A clone of ceph/s3-tests; python3 must have what its requirements.txt says
     checkout: PathBuf,
-    /// Those that need server-side encryption, too
+    /// Run the tests of server-side encryption instead of the others
     #[arg(long)]
     encryption: bool,
     /// Where what pytest says is kept
