@@ -26,11 +26,11 @@ with KmipServer(
 
 
 def issue_certificates(directory):
-    """Writes ca, server and client, each as .pem and .key."""
+    """Writes ca, server and client, each as .pem and .key. PyKMIP has AEAD ciphers only for ECDSA keys."""
 
     def issue(name, *options):
         files = ["-keyout", f"{name}.key", "-out", f"{name}.pem", "-subj", f"/CN={name}"]
-        command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", *files, *options]
+        command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", *files, *options]
         subprocess.run(command, cwd=directory, capture_output=True, check=True)
 
     issue("ca")

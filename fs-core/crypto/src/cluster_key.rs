@@ -89,6 +89,12 @@ pub fn seal_file(content: Vec<u8>) -> Vec<u8> {
     }
 }
 
+/// Whether [`seal_file`] has encrypted this content.
+#[must_use]
+pub fn is_sealed(stored: &[u8]) -> bool {
+    stored.starts_with(FILE_MAGIC)
+}
+
 /// The inverse of [`seal_file`]. `None` if the file is encrypted, and is damaged or the key is missing.
 #[must_use]
 pub fn open_file(stored: Vec<u8>) -> Option<Vec<u8>> {

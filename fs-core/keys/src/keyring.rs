@@ -88,7 +88,18 @@ impl Keyring {
     /// # Errors
     /// There is an envelope, and the key file does not open it.
     pub fn load(&self) -> Result<(), String> {
-        self.load_from(self.drives(), None)
+        // Unless the data directory has lost its state, a foreign drive must not make it count as encrypted.
+        let state = |name: &str| read(&self.data.join(name)).ok().flatten();
+        if state("node").is_some_and(|node| !cluster_key::is_sealed(&node)) {
+            return self.load_from(Vec::new(), None);
+        }
+        let text = String::from_utf8(state("cluster").unwrap_or_default()).unwrap_or_default();
+        let own = text.lines().find_map(|line| line.strip_prefix("cluster = ")).map(str::to_owned);
+        let if_own = move |drive: PathBuf| {
+            let identity = read(&drive.join("identity")).ok().flatten().unwrap_or_default();
+            own.as_ref().is_none_or(|id| String::from_utf8_lossy(&identity).contains(id)).then_some(drive)
+        };
+        self.load_from(on_each(self.drives(), if_own).into_iter().flatten().collect(), None)
     }
 
     /// [`Keyring::load`] with the drives in these directories, adding a recovery key to the key file if it fits.

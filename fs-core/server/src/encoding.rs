@@ -287,6 +287,18 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         .await
     }
 
+    /// Whether a filesystem is a clone or has one.
+    #[must_use]
+    pub fn shares_with_clones(&self, fs: FsId) -> bool {
+        fs.is_clone() || !self.0.snapshots.catalog(fs).clones.is_empty()
+    }
+
+    /// Whether `fs` waits for its key. Background work skips it then, so that it holds up no other filesystem.
+    pub(crate) async fn is_locked(&self, fs: FsId) -> bool {
+        let key = self.encoding_policy(fs).await.ok().and_then(|policy| policy.key);
+        key.is_some_and(|id| self.unlocked_key(id).is_none())
+    }
+
     /// Fails unless data written to `fs` now could be written back.
     pub(crate) async fn require_unlocked(&self, fs: FsId) -> Result<(), FsError> {
         match self.encoding_policy(fs).await?.key {

@@ -99,7 +99,7 @@ impl Snapshots {
         if fs.is_live() { Ok(fs) } else { self.origin(fs).map(|origin| origin.fs).ok_or(FsError::Stale) }
     }
 
-    fn catalog(&self, fs: FsId) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self, fs: FsId) -> Arc<Catalog> {
         self.table.read().filesystems.get(&fs).map(|known| known.catalog.clone()).unwrap_or_default()
     }
 

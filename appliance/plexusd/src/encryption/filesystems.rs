@@ -219,9 +219,9 @@ impl Control for EncodingAdmin {
                     || conflict(format!("{name} is locked: {}", self.state.problems.lock().of_key(old.id)));
                 Some(files.unlocked_key(old.id).ok_or_else(locked)?)
             }
-            (None, Some(true)) if fs.is_clone() => {
+            (None, Some(true)) if files.shares_with_clones(fs) => {
                 return Err(conflict(format!(
-                    "{name} is a clone, and the data that it shares would stay unencrypted"
+                    "{name} is a clone or has one, and the data that they share would stay unencrypted"
                 )));
             }
             (None, Some(true)) => Some(Key::generate()),

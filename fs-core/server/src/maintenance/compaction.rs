@@ -175,6 +175,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let mut gained = 0;
         let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
         for fs in filesystems.into_iter().filter(|fs| self.0.removals.has_files(*fs)) {
+            if self.is_locked(fs).await {
+                continue;
+            }
             let mut after = None;
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;

@@ -117,6 +117,9 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     async fn fold_slot(&self, slot: Slot, age: Duration, pace: &mut Pace) -> Result<(), FsError> {
         let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
         for fs in filesystems.into_iter().filter(|fs| self.0.removals.has_files(*fs)) {
+            if self.is_locked(fs).await {
+                continue;
+            }
             self.fold_part(fs, slot, age, pace).await?;
         }
         Ok(())

@@ -56,7 +56,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let Ok(all) = self.all_encodings().await else { return false };
         let mut is_done = true;
         for (fs, _) in all.into_iter().filter(|(_, settings)| settings.is_converting) {
-            if self.0.removals.of(fs).is_some() {
+            if !self.0.removals.has_files(fs) {
                 is_done = false;
                 continue;
             }
