@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import threading
 
+from botocore.exceptions import ClientError
 from harness import PASSWORD, PROGRAMS, Case, wait_for
 from key_servers import Kmip, Vault
 from seaweed import Seaweed
@@ -58,8 +59,10 @@ class EncryptionCase(Case):
             try:
                 self.assertIn("mounted", mount.stdout.readline())
                 yield path
-                if subprocess.run(["umount", path], capture_output=True, check=False).returncode == 0:
-                    mount.wait(60)
+                # After a kill, the daemon would wait for the mount's leases.
+                mount.terminate()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    mount.wait(5)
             finally:
                 subprocess.run(["umount", "-f", "-l", path], capture_output=True, check=False)
                 mount.kill()
@@ -362,6 +365,46 @@ class Cluster(EncryptionCase):
         for node in nodes:
             self.assertIn(key, (node.data / "encryption.key").read_text())
             self.assertEqual(files_with(node, MARK), [])
+
+
+class S3(EncryptionCase):
+    def refused(self, code, call, **arguments):
+        with self.assertRaises(ClientError) as caught:
+            call(**arguments)
+        self.assertEqual(caught.exception.response["Error"]["Code"], code)
+
+    def test_the_three_kinds_of_server_side_encryption(self):
+        daemon = self.daemon(size="256M")
+        s3, at = daemon.s3(daemon.s3_key()), {"Bucket": "bucket", "Key": "key"}
+        s3.create_bucket(Bucket="bucket")
+        self.refused("NotImplemented", s3.put_object, **at, ServerSideEncryption="AES256")
+        daemon.plexus("filesystem", "set", "default", "--encrypted")
+        self.refused("InvalidArgument", s3.put_object, **at, ServerSideEncryption="aws:kms", SSEKMSKeyId="other")
+        rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}
+        s3.put_bucket_encryption(Bucket="bucket", ServerSideEncryptionConfiguration={"Rules": [rule]})
+        s3.put_object(**at, Body=b"x")
+        self.assertEqual(s3.head_object(**at)["SSEKMSKeyId"], "key-file")
+
+        key, other = [{"SSECustomerAlgorithm": "AES256", "SSECustomerKey": it * 32} for it in "ab"]
+        upload = {**at, "UploadId": s3.create_multipart_upload(**at, **key)["UploadId"]}
+        self.refused("InvalidRequest", s3.upload_part, **upload, PartNumber=1, Body=b"x", **other)
+        bodies = {2: content(5 * MIB + 1), 7: content(1000, 7)}
+        parts = [
+            {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=body, **key)["ETag"]}
+            for number, body in bodies.items()
+        ]
+        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+        whole, first = b"".join(bodies.values()), 5 * MIB - 7
+        self.restart(daemon)
+        self.assertEqual(s3.get_object(**at, **key, Range=f"bytes={first}-")["Body"].read(), whole[first:])
+        for wrong in [{}, other]:
+            self.refused("InvalidRequest", s3.get_object, **at, **wrong)
+        source = {f"CopySource{name}": value for name, value in key.items()}
+        s3.copy_object(Bucket="bucket", Key="copy", CopySource="bucket/key", **source, **other)
+        self.assertTrue(s3.get_object(Bucket="bucket", Key="copy", **other)["Body"].read() == whole)
+        with self.mounted(daemon, "default") as top:
+            for name in ["key", "copy"]:
+                self.assertFalse(MARK.encode() in (top / "buckets/bucket" / name).read_bytes())
 
 
 class Together(EncryptionCase):

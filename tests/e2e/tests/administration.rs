@@ -166,6 +166,12 @@ fn tier_with_changing_layouts() {
 }
 
 #[test]
+#[ignore = "run by the full tests"]
+fn encryption() {
+    run("test_encryption", &[]);
+}
+
+#[test]
 fn cluster() {
     run("test_monitoring.Cluster", &[]);
 }
