@@ -10,6 +10,7 @@ import { Copyable } from "../ui/copy";
 import { Action, Remove } from "../ui/dialog";
 import { Check, Input, Select, TypeToConfirm, type Values } from "../ui/form";
 import { Loaded, Table } from "../ui/table";
+import { ChangeEncoding, EncodingBadges, EncodingFields, encodingOf, Keys } from "./encryption";
 
 export const FILESYSTEM_NAME = { pattern: "[A-Za-z0-9._\\-]{1,64}", hint: "Letters, digits, “-”, “_” and “.”." };
 
@@ -22,7 +23,7 @@ function OwnerSelect() {
 
 async function create(values: Values) {
   const name = values.text("name");
-  await call(api.POST("/v1/filesystems", { body: { name } }));
+  await call(api.POST("/v1/filesystems", { body: { name, ...encodingOf(values) } }));
   if (values.text("owner")) {
     const [uid, gid] = values.text("owner").split(":").map(Number);
     await call(api.PUT("/v1/files/permissions", { params: { query: { path: name, uid, gid } } }));
@@ -58,6 +59,7 @@ export function Filesystems() {
     <Action label="Create filesystem" icon={Plus} look="primary" submit="Create" run={create}>
       <Input label="Name" name="name" {...FILESYSTEM_NAME} />
       <OwnerSelect />
+      <EncodingFields />
     </Action>
   );
   const remove = (name: string) => (values: Values) =>
@@ -85,6 +87,7 @@ export function Filesystems() {
                 ["Used", (it) => bytes(it.used), "number"],
                 ["Files and directories", (it) => count(it.inodes), "number"],
                 ["Clone of", ({ origin }) => origin && `${origin.filesystem}@${origin.snapshot ?? "(deleted)"}`],
+                ["Stored", (it) => <EncodingBadges encoding={it.encoding} />],
                 ["Served as", (it) => <ServedAs name={it.name} />],
                 [
                   "Mount on the server",
@@ -92,11 +95,12 @@ export function Filesystems() {
                   "wide",
                 ],
               ]}
-              actions={({ name }) => (
+              actions={({ name, encoding }) => (
                 <>
                   {isAdmin && (
                     <LinkButton label="Browse" icon={FolderOpen} look="small" href={link("files", { path: name })} />
                   )}
+                  <ChangeEncoding name={name} encoding={encoding} />
                   {name === "default" ? (
                     <span className="no-button" />
                   ) : (
@@ -116,6 +120,7 @@ export function Filesystems() {
           )}
         </Loaded>
       </Card>
+      {!tenant && <Keys />}
     </Page>
   );
 }

@@ -106,8 +106,8 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
     await started();
     next();
   }
-  const recover = (set: string) => async () => {
-    await call(api.POST("/v1/setup", { body: { recover: set } }));
+  const recover = (set: string) => async (values: Values) => {
+    await call(api.POST("/v1/setup", { body: { recover: set, recovery_secret: values.optional("key") } }));
     await started();
     navigate("");
     return "Took over the drives";
@@ -139,6 +139,7 @@ function DisksStep({ kind, back, next }: { kind: Kind; back: ReactNode; next: ()
           </p>
           <Action label="Take over these drives" look="small" submit="Take over" run={recover(set)}>
             <p>This server serves the files on these drives again. Nothing is erased.</p>
+            <Input label="Recovery key" name="key" optional hint="Needed if the drives are encrypted." />
           </Action>
         </Notice>
       ))}
