@@ -252,6 +252,9 @@ impl Control for SnapshotAdmin {
         let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),
+            FsError::NotPermitted => conflict(format!(
+                "{name} still has unencrypted data, also in its older snapshots: see `plexus encryption status`"
+            )),
             FsError::TooManyLinks => {
                 conflict(format!("{name} is a clone at the greatest depth: copy it instead"))
             }

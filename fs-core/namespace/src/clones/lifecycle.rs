@@ -4,7 +4,7 @@ use super::keys;
 use super::queries::bases;
 use super::records::{Base, Lineage, Pin, Usage};
 use crate::commands::filesystem::{check_name, next_id};
-use crate::encoding::settings_key;
+use crate::encoding::{Settings, settings_key};
 use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
 use crate::records::Filesystem;
@@ -52,8 +52,11 @@ pub(super) fn create(work: &mut Work<'_>, number: u32, name: String) -> Step<Rep
 
 /// Gives a clone its origin's compression and key.
 fn inherit(work: &mut Work<'_>, origin: FsId, clone: FsId) -> Step<()> {
-    if let Some(settings) = work.map.get(&settings_key(origin))? {
-        work.map.put(&settings_key(clone), settings);
+    match work.read().record::<Settings>(&settings_key(origin))? {
+        // The clone would count as encrypted, and keep the unencrypted stripes of its snapshot.
+        Some(settings) if settings.is_converting => return Err(FsError::NotPermitted.into()),
+        Some(settings) => work.put(&settings_key(clone), &settings),
+        None => {}
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// [`FsError::NotFound`] without that snapshot, [`FsError::Exists`], [`FsError::TooManyLinks`] if clones are
     /// nested too deeply, [`FsError::QuotaExceeded`] if the origin has too many, [`FsError::NotSupported`] before
-    /// cluster version 3, and any error of the shards.
+    /// cluster version 3, [`FsError::NotPermitted`] while it is being encrypted, and any error of the shards.
     pub async fn clone_filesystem(&self, origin: FsId, snapshot: &str, name: &str) -> Result<FsId, FsError> {
         let action =
             CloneAction::Create { number: self.snapshot(origin, snapshot)?.0, name: name.to_owned() };
