@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import stat
 import subprocess
@@ -82,7 +83,9 @@ class Disaster(ArchiveCase):
         versions = s3.list_object_versions(Bucket="objects")["Versions"]
         read = [s3.get_object(Bucket="objects", Key="key", VersionId=it["VersionId"]) for it in versions]
         objects = [(it["VersionId"], it["ETag"], it["Metadata"], it["Body"].read()) for it in read]
-        acl = json.loads(daemon.request("GET", "/v1/files/permissions?path=home/windows").body)
+        # Each cluster has its own domain SID.
+        acl = re.sub(r"S-1-5-21(-\d+){3}", "DOMAIN", self.samba("smbcacls", daemon, "home", "windows", "--numeric"))
+        self.assertIn("ACL:S-1-22-1-77:1/", acl)
         return (self.scratch / "stream").read_bytes(), lines, objects, acl
 
     def test_another_cluster_restores_from_the_locator_and_the_key(self):

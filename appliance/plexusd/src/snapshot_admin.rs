@@ -253,7 +253,7 @@ impl Control for SnapshotAdmin {
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),
             FsError::NotPermitted => conflict(format!(
-                "{name} still has unencrypted data, also in its older snapshots: see `plexus encryption status`"
+                "{name} still has unencrypted data, also in its older snapshots: see `plexus filesystem list`"
             )),
             FsError::TooManyLinks => {
                 conflict(format!("{name} is a clone at the greatest depth: copy it instead"))
