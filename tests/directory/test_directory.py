@@ -217,7 +217,15 @@ class Outage(Domain):
         self.open_root(daemon)
         daemon.plexus("directory", "grant", "staff", "--role", "admin")
         s3, console = self.bucket_of(daemon, "ann@corp.test"), daemon.login("ann@corp.test", PASSWORD).session()
-        command = ["smbclient", "--configfile=smb.conf", "--use-kerberos=off", "-t", "120", "-U", f"ann%{PASSWORD}"]
+        command = [
+            "smbclient",
+            "--configfile=smb.conf",
+            "--use-kerberos=off",
+            "-t",
+            "120",
+            "-U",
+            f"CORP/ann%{PASSWORD}",
+        ]
         command += ["-p", str(daemon.ports["smb."]), "//127.0.0.1/team"]
         client = self.enterContext(subprocess.Popen(command, cwd=self.scratch, stdin=subprocess.PIPE, bufsize=0))
 
@@ -246,7 +254,7 @@ class Outage(Domain):
         )
         daemon.plexus("directory", "test")
         metrics = daemon.request("GET", "/metrics").body.decode()
-        self.assertIn('plexus_directory_lookups_total{result="stale"}', metrics)
+        self.assertRegex(metrics, r'plexus_directory_lookups_total\{result="stale"\} [1-9]')
 
 
 class Cluster(Domain):
@@ -292,6 +300,12 @@ class Ldap(Case):
             self.assertEqual(len(gids(daemon, "many")), domain.MANY_GROUPS + 1)
             for name in ["toor", "*)(uid=ann", "a*"]:
                 self.assertIn("there is no user", daemon.plexus("explain", "user", name, status=1))
+            twin = f"dn: cn=twin,{server.base}\nchangetype: add\nobjectClass: account\nobjectClass: posixAccount\n"
+            server.modify(twin + "cn: twin\nuid: many\nuidNumber: 5004\ngidNumber: 6000\nhomeDirectory: /\n")
+            wait_for(
+                "a name of two users",
+                lambda: daemon.request("GET", "/v1/identity?name=many&numeric=true").status == 404,
+            )
             daemon.plexus("directory", "grant", "staff", "--role", "admin")
             self.assertEqual(
                 [daemon.login("ann@example.test", it).status for it in [PASSWORD, "", "x"]], [200, 403, 403]

@@ -89,21 +89,21 @@ struct Resolver {
 }
 
 impl Resolver {
-    fn access_key(&self, key: &Key) -> AccessKey {
+    fn access_key(&self, key: &Key, cred: Option<Cred>) -> AccessKey {
         AccessKey {
             id: key.access_key.clone(),
             secret: key.secret_key.clone(),
-            account: Arc::new(self.account(key)),
+            account: Arc::new(self.account(key, cred)),
         }
     }
 
-    fn account(&self, key: &Key) -> Account {
+    fn account(&self, key: &Key, cred: Option<Cred>) -> Account {
         Account {
             name: key.name.clone(),
             canonical_id: canonical_id(&self.cluster, &key.name),
             display_name: key.name.clone(),
             email: key.email.clone(),
-            cred: self.cred_of(key),
+            cred,
         }
     }
 
@@ -128,8 +128,9 @@ impl Resolver {
         }
         let found = uid.map_or_else(|| identity::host_user(user), identity::host_user_by_uid);
         let found =
-            found.inspect_err(|error| tracing::error!(user, %error, "a user cannot be looked up")).ok()?;
-        found.or(uid.map(|uid| Cred::user(uid, uid)))
+            found.inspect_err(|error| tracing::error!(user, %error, "a user cannot be looked up")).ok();
+        // A number needs no account, so it works while the name service is down.
+        found.flatten().or(uid.map(|uid| Cred::user(uid, uid)))
     }
 }
 
@@ -168,7 +169,14 @@ impl S3Keys {
         let keys = S3Keys { rows, random, resolver: resolver.clone(), accounts: Accounts::default() };
         let accounts = keys.accounts();
         keys.rows.publish_to(move |keys| {
-            accounts.replace(keys.iter().map(|key| resolver.access_key(key)).collect())
+            // The name service may be slow, so each user is looked up once.
+            let (mut creds, mut resolved) = (std::collections::HashMap::new(), Vec::new());
+            for key in keys {
+                let cred = creds.entry((&key.user, key.plexus_user, &key.directory_user));
+                resolved
+                    .push(resolver.access_key(key, cred.or_insert_with(|| resolver.cred_of(key)).clone()));
+            }
+            accounts.replace(resolved);
         });
         keys
     }

@@ -7,12 +7,12 @@ use ldap3::{Ldap, LdapError, LdapResult, Scope};
 use std::net::IpAddr;
 use std::time::Duration;
 use types::Sid;
-use types::limits::GROUPS_MAX;
 
 /// For one request, with all its pages.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Below the size limits that servers commonly have.
 const PAGE_ENTRIES: i32 = 100;
+const RESULT_BYTES_MAX: usize = 32 << 20;
 const NO_SUCH_OBJECT: u32 = 32;
 const INVALID_CREDENTIALS: u32 = 49;
 /// busy and unavailable.
@@ -47,6 +47,13 @@ impl Entry {
         };
         let (dn, attributes) = pair(tag)?;
         Some(Entry { dn, attributes: attributes.into_iter().map(attribute).collect::<Option<_>>()? })
+    }
+
+    /// Roughly its size in memory.
+    fn bytes(&self) -> usize {
+        let of_values = |values: &[Vec<u8>]| values.iter().map(|value| 32 + value.len()).sum::<usize>();
+        let attributes = self.attributes.iter().map(|(name, values)| 64 + name.len() + of_values(values));
+        64 + self.dn.len() + attributes.sum::<usize>()
     }
 
     fn values(&self, name: &str) -> &[Vec<u8>] {
@@ -145,9 +152,15 @@ impl Connection {
             }
             let mut ldap = self.ldap.clone();
             let mut stream = ldap.streaming_search_with(adapters, base, scope, filter, attributes).await?;
+            let mut bytes = 0;
             while let Some(entry) = stream.next().await? {
-                let entry = Entry::parse(entry.0).filter(|_| entries.len() < GROUPS_MAX);
-                entries.push(entry.ok_or_else(|| std::io::Error::other("a malformed entry, or too many"))?);
+                let entry =
+                    Entry::parse(entry.0).ok_or_else(|| std::io::Error::other("a malformed entry"))?;
+                bytes += entry.bytes();
+                if bytes > RESULT_BYTES_MAX {
+                    return Err(std::io::Error::other("too many entries").into());
+                }
+                entries.push(entry);
             }
             let mut result = stream.finish().await;
             if result.rc == NO_SUCH_OBJECT && scope == Scope::Base {

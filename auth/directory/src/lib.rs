@@ -16,6 +16,7 @@ mod netlogon;
 mod posix;
 mod servers;
 mod service;
+mod transport;
 
 pub use machine::{Credentials, Enrolment, delete_account, join};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};

@@ -26,12 +26,20 @@ async fn find(
         Key::Id(id) => equals(attributes[1], &id.to_string()),
         Key::Sid(_) => return Ok(None),
     };
-    let entries = connection.search(base, &format!("(&(objectClass={class}){term})"), attributes).await?;
-    if entries.len() > 1 && matches!(key, Key::Name(_)) {
-        tracing::warn!(?key, "several {class} entries have this name; none is used");
+    let filter = |term: &str| format!("(&(objectClass={class}){term})");
+    let entries = connection.search(base, &filter(&term), attributes).await?;
+    let mut namesakes = if matches!(key, Key::Name(_)) { entries.len() } else { 0 };
+    let Some(entry) = entries.into_iter().min_by(|a, b| a.dn.cmp(&b.dn)) else { return Ok(None) };
+    // The answer is also cached under the entry's first name, so that name must identify it too.
+    let name = entry.text(attributes[0]).unwrap_or_default();
+    if namesakes <= 1 && *key != Key::Name(name.to_lowercase()) {
+        namesakes = connection.search(base, &filter(&equals(attributes[0], name)), attributes).await?.len();
+    }
+    if namesakes > 1 {
+        tracing::warn!(name, "several {class} entries have this name; none is used");
         return Ok(None);
     }
-    Ok(entries.into_iter().min_by(|a, b| a.dn.cmp(&b.dn)))
+    Ok(Some(entry))
 }
 
 pub(crate) async fn user(

@@ -1,7 +1,7 @@
 //! Finds a directory's servers in DNS, and connects to the first that answers.
 
 use crate::connection::Connection;
-use crate::{Account, Error, Site};
+use crate::{Account, Error, Site, transport};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -142,13 +142,15 @@ impl Servers {
         let url = server.url();
         let open = async {
             let addresses = self.addresses(server).await?;
-            let stream = TcpStream::connect(&addresses[..]).await?;
+            let mut stream = TcpStream::connect(&addresses[..]).await?;
             stream.set_nodelay(true)?;
             let address = stream.peer_addr()?.ip();
-            let settings =
-                LdapConnSettings::new().set_config(self.tls.clone()).set_starttls(!server.is_ldaps);
-            let settings = settings.set_std_stream(StdStream::Tcp(stream.into_std()?));
-            let (driver, ldap) = LdapConnAsync::with_settings(settings, &url).await?;
+            if !server.is_ldaps {
+                transport::start_tls(&mut stream).await?;
+            }
+            let socket = transport::secure(stream, &server.host, self.tls.clone()).await?;
+            let settings = LdapConnSettings::new().set_std_stream(StdStream::Unix(socket));
+            let (driver, ldap) = LdapConnAsync::with_settings(settings, "ldapi://relay").await?;
             tokio::spawn(driver.drive());
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>((ldap, address))
         };
