@@ -37,7 +37,7 @@ class Tenant:
     def json(self, *arguments):
         return json.loads(self.plexus("--json", *arguments))
 
-    def request(self, verb, path, body=None, **query):
+    def request(self, verb, path, /, body=None, **query):
         return self.daemon.request(verb, f"{path}?{urllib.parse.urlencode(query | {'tenant': self.name})}", body)
 
     def create(self, *options):

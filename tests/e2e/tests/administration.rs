@@ -92,6 +92,11 @@ fn tenant_isolation() {
 }
 
 #[test]
+fn tenants_with_two_directories() {
+    run_kerberos("test_tenant_directories");
+}
+
+#[test]
 fn tenant_lifecycle() {
     run("test_tenants.Lifecycle", &[]);
 }
