@@ -158,7 +158,10 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         self.0.encodings.expect(&settings);
         let action = EncodingAction::MakeFilesystem { name: name.to_owned(), hash_key, settings };
         match self.propose_as(owner, FsId(0), Action::Encoding(action)).await? {
-            Reply::Filesystem(fs) => Ok(fs),
+            Reply::Filesystem(fs) => {
+                self.note_new_filesystem().await;
+                Ok(fs)
+            }
             reply => Err(unexpected(&reply)),
         }
     }

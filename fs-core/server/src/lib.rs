@@ -318,12 +318,18 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         let action = namespace::Action::MakeFilesystem { name: name.to_owned(), hash_key };
         match self.propose_as(owner, types::FsId(0), action).await? {
             namespace::Reply::Filesystem(fs) => {
-                // The background task does this too, and repeats it if it fails.
-                let _ = Box::pin(self.meter_tenants()).await;
+                self.note_new_filesystem().await;
                 Ok(fs)
             }
             reply => Err(propose::unexpected(&reply)),
         }
+    }
+
+    /// Includes a filesystem that was just created in `statfs` and in its tenant's quota.
+    pub(crate) async fn note_new_filesystem(&self) {
+        *self.0.counted.lock().await = None;
+        // The background task does this too, and repeats it if it fails.
+        let _ = Box::pin(self.meter_tenants()).await;
     }
 
     /// Names of all filesystems.
