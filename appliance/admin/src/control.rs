@@ -276,8 +276,9 @@ crate::declare::operations! {
     tenant_create(body request: CreateTenant) -> TenantReport, POST "/v1/tenants", Admin;
     /// Changes a tenant's addresses or limits.
     tenant_set(path name: String, body request: SetTenant) -> TenantReport, PUT "/v1/tenants/{name}", Admin;
-    /// Deletes a tenant with its settings and administrators. With `force` it may still have files.
-    tenant_delete(path name: String, query force: bool) -> (), DELETE "/v1/tenants/{name}", Admin;
+    /// Deletes a tenant with its settings and administrators. With `force` it may still have files, and with
+    /// `retained` also objects under S3 object lock.
+    tenant_delete(path name: String, query force: bool, query retained: bool) -> (), DELETE "/v1/tenants/{name}", Admin;
     /// The addresses, usage and limits of the request's tenant.
     tenant() -> TenantReport, GET "/v1/tenant", ReadOnly;
 

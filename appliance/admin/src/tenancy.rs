@@ -97,8 +97,9 @@ impl Tenant {
     pub(crate) async fn run(&self, run: &Run, call: ControlCall) -> Result<Value, ControlError> {
         if crate::caller().is_some_and(|caller| caller.tenant.is_some()) {
             let arguments = call.arguments();
+            let is_set = |value: &Value| !value.is_null() && *value != 0;
             if let Some(field) =
-                rules::RESERVED_FIELDS.iter().find(|field| !arguments["request"][**field].is_null())
+                rules::RESERVED_FIELDS.iter().find(|field| is_set(&arguments["request"][**field]))
             {
                 return Err(ControlError::new(
                     ErrorKind::Denied,

@@ -2,7 +2,18 @@
 
 import * as icons from "lucide-react";
 import { Component, useEffect, useRef, useState, type ComponentType, type ReactNode } from "react";
-import { api, ApiError, call, messageOf, session, tenantLink, useAlerts, useIsAdmin, useStatus, useTenant } from "./api/client";
+import {
+  api,
+  ApiError,
+  call,
+  messageOf,
+  session,
+  tenantLink,
+  useAlerts,
+  useIsAdmin,
+  useStatus,
+  useTenant,
+} from "./api/client";
 import logo from "./logo.svg";
 import { Administrators, changeOwnPassword } from "./pages/administrators";
 import { Alerts } from "./pages/alerts";
@@ -77,7 +88,10 @@ const SECTIONS: [string, Entry[]][] = [
 ];
 
 /** The pages that exist inside a tenant. */
-const OF_TENANTS = "filesystems files snapshots quotas shares exports buckets mount-tokens users directory kerberos administrators".split(" ");
+const OF_TENANTS =
+  "filesystems files snapshots quotas shares exports buckets mount-tokens users directory kerberos administrators".split(
+    " ",
+  );
 const TENANT_SECTIONS: typeof SECTIONS = [
   ["", [["", "Overview", icons.Gauge, TenantOverview]]],
   ...SECTIONS.map(([section, entries]): [string, Entry[]] => [

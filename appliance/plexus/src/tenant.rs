@@ -39,6 +39,9 @@ pub(crate) enum TenantCommand {
         /// Also if it has files or snapshots; they cannot be recovered
         #[arg(long)]
         force: bool,
+        /// Also if S3 objects in it are retained or on legal hold
+        #[arg(long, requires = "force")]
+        retained: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -104,11 +107,11 @@ pub(crate) async fn run(command: TenantCommand, client: &Client, out: &Output) -
         TenantCommand::Set { name, settings, no_addresses } => {
             out.say(&client.tenant_set(&name, &settings.request(no_addresses)).await?, one)?;
         }
-        TenantCommand::Delete { name, force, yes } => {
+        TenantCommand::Delete { name, force, retained, yes } => {
             if force && !yes && !confirmed(&name)? {
                 return Err(io::Error::other(format!("tenant {name} is left as it is")).into());
             }
-            client.tenant_delete(&name, force).await?;
+            client.tenant_delete(&name, force, retained).await?;
             out.done(&format!("deleted tenant {name}"))?;
         }
     }

@@ -358,8 +358,8 @@ impl Control for Front {
         self.set_tenant(name, request).await
     }
 
-    async fn tenant_delete(&self, name: String, force: bool) -> Result<(), ControlError> {
-        self.delete_tenant(name, force).await
+    async fn tenant_delete(&self, name: String, force: bool, retained: bool) -> Result<(), ControlError> {
+        self.delete_tenant(name, force, retained).await
     }
 
     async fn filesystem_delete(

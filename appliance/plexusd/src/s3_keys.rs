@@ -321,7 +321,10 @@ impl S3Keys {
                 email: email.clone().or(known.and_then(|known| known.email.clone())),
             };
             if resolver.cred_of(&key).is_none() {
-                let why = format!("neither Plexus nor this machine has a user {}", key.user);
+                let why = match resolver.ignores_host.load(Ordering::Relaxed) {
+                    true => format!("this tenant has no user {}", key.user),
+                    false => format!("neither Plexus nor this machine has a user {}", key.user),
+                };
                 return Err(ControlError::new(ErrorKind::NotFound, why));
             }
             keys.push(key.clone());

@@ -130,7 +130,9 @@ async fn report_failures(files: Weak<Files>) {
         for (name, fs) in filesystems {
             let why = match files.snapshots(fs).schedule_error {
                 None => continue,
-                Some(FsError::QuotaExceeded) => "it has too many snapshots".to_owned(),
+                Some(FsError::QuotaExceeded) => {
+                    "it has too many snapshots, or those of its tenant exceed its capacity".to_owned()
+                }
                 Some(error) => error.to_string(),
             };
             let subject = format!("filesystem {name}");
@@ -193,7 +195,9 @@ impl Control for SnapshotAdmin {
         created.map(report).map_err(|error| match error {
             FsError::Invalid => invalid(format!("a snapshot name has 1 to 64 {NAME_RULE}")),
             FsError::Exists => conflict(format!("{name} already has a snapshot {snapshot}")),
-            FsError::QuotaExceeded => conflict(format!("{name} has too many snapshots: delete some")),
+            FsError::QuotaExceeded => conflict(format!(
+                "{name} has too many snapshots, or those of its tenant exceed its capacity: delete some"
+            )),
             error => refused(&name, snapshot, error),
         })
     }

@@ -15,6 +15,7 @@ mod books;
 mod load;
 mod manage;
 mod moves;
+mod snapshots;
 mod upkeep;
 
 pub use manage::{QuotaInfo, QuotaList, TENANT_QUOTAS};

@@ -102,6 +102,7 @@ fn tenant_lifecycle() {
 }
 
 #[test]
+#[ignore = "run by the full tests"]
 fn tenants_in_a_cluster() {
     run("test_tenants.Cluster", &[]);
 }

@@ -60,7 +60,7 @@ static RULES: &[Rule] = &[
     rule(&["directory_role_set", "directory_role_remove", "explain_user"], Scope::Own),
     rule(&["filesystems"], shared(&[], &["/filesystems/*/name"])),
     rule(&["filesystem_create", "filesystem_delete"], shared(&["/request/name"], &["/name"])),
-    rule(&["snapshots", "snapshot_create", "snapshot_delete", "snapshot_lock"], shared(&["/name"], &[])),
+    rule(&["snapshots", "snapshot_create", "snapshot_delete"], shared(&["/name"], &[])),
     rule(&["snapshot_restore", "snapshot_diff"], shared(&["/name"], &[])),
     rule(&["snapshot_schedule_set", "snapshot_schedule_remove"], shared(&["/name"], &[])),
     rule(&["quotas", "quota_set", "quota_remove"], shared(&["/name"], &[])),
@@ -81,13 +81,15 @@ static RULES: &[Rule] = &[
     rule(&["api_token_revoke", "mount_token_revoke"], shared(&["/name"], &[])),
     reserved(&["addresses", "address_add", "address_remove"], Scope::Aware),
     reserved(&["directory_join", "directory_leave"], Scope::Own),
+    reserved(&["snapshot_lock"], shared(&["/name"], &[])),
     reserved(&["audits"], shared(&[], &["/audits/*/filesystem"])),
     reserved(&["audit_set", "audit_remove"], shared(&["/filesystem"], &[])),
     reserved(&["placement"], shared(&["/path"], &[])),
 ];
 
-/// The fields of a request body that only cluster administrators set, because they name something of the cluster.
-pub(super) const RESERVED_FIELDS: [&str; 1] = ["key_server"];
+/// The fields of a request body that only cluster administrators set. A key server may be another tenant's, and a locked
+/// snapshot holds space that nobody can free.
+pub(super) const RESERVED_FIELDS: [&str; 3] = ["key_server", "locked_until", "lock_seconds"];
 
 impl Rule {
     pub(super) fn of(operation: &str) -> Option<&'static Rule> {

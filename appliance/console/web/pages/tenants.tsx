@@ -52,7 +52,9 @@ const settingsOf = (values: Values) => ({
 });
 
 async function create(values: Values) {
-  const made = await call(api.POST("/v1/tenants", { body: { name: values.text("name"), settings: settingsOf(values) } }));
+  const made = await call(
+    api.POST("/v1/tenants", { body: { name: values.text("name"), settings: settingsOf(values) } }),
+  );
   return `Created tenant ${made.name}`;
 }
 

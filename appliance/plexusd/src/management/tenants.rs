@@ -114,8 +114,15 @@ impl Front {
                 "filesystems of an earlier tenant {name} remain: restore a backup, or `plexus tenant delete {name} --force`"
             )));
         }
+        let key_servers = self.daemon.encryption().await?.key_servers;
+        if let Some(server) = key_servers.iter().find(|server| server.default_for.as_ref() == Some(&name)) {
+            return Err(conflict(format!(
+                "the key server {} may be that of an earlier tenant {name}: remove it, and set it again afterwards",
+                server.name
+            )));
+        }
         self.state.accounts.remove_tenant(&name).await?;
-        self.remove_tenant_quota(&name).await?;
+        self.remove_quota_and_audits(&name).await?;
         let new = Row::new(name.clone(), SystemRandom.next().max(1));
         let add = move |rows: &mut Vec<Row>| {
             // An earlier attempt may have taken effect without being confirmed.
@@ -181,7 +188,12 @@ impl Front {
     }
 
     /// Can be repeated after a failure, and also removes what a lost tenant has left.
-    pub(super) async fn delete_tenant(&self, name: String, force: bool) -> Result<(), ControlError> {
+    pub(super) async fn delete_tenant(
+        &self,
+        name: String,
+        force: bool,
+        retained: bool,
+    ) -> Result<(), ControlError> {
         if name == DEFAULT {
             return Err(conflict("the tenant default cannot be deleted"));
         }
@@ -201,7 +213,7 @@ impl Front {
             }
         }
         // The tenant stays if one of them cannot go, for a locked snapshot or a retained object.
-        self.delete_filesystems_of(&name, force).await?;
+        self.delete_filesystems_of(&name, force, retained).await?;
         self.state.accounts.remove_tenant(&name).await?;
         let gone = name.clone();
         self.change_tenants(move |rows| {
@@ -210,20 +222,35 @@ impl Front {
         })
         .await?;
         // Its administrators may have created more meanwhile.
-        self.delete_filesystems_of(&name, force).await?;
-        self.remove_tenant_quota(&name).await?;
+        self.delete_filesystems_of(&name, force, retained).await?;
+        self.remove_quota_and_audits(&name).await?;
         match tenant {
             Some(tenant) => self.state.tenants.erase(&tenant.row).await,
             None => Ok(()),
         }
     }
 
-    async fn delete_filesystems_of(&self, tenant: &str, force: bool) -> Result<(), ControlError> {
+    /// These are kept by name, so they would apply to a later tenant.
+    async fn remove_quota_and_audits(&self, name: &str) -> Result<(), ControlError> {
+        for audit in
+            self.daemon.audits().await?.audits.into_iter().filter(|it| tenant::of(&it.filesystem) == name)
+        {
+            self.daemon.audit_remove(audit.filesystem).await?;
+        }
+        self.remove_tenant_quota(name).await
+    }
+
+    async fn delete_filesystems_of(
+        &self,
+        tenant: &str,
+        force: bool,
+        retained: bool,
+    ) -> Result<(), ControlError> {
         let mut names: Vec<_> = self.filesystems_of(tenant).await?.into_iter().map(|it| it.name).collect();
         // The tenant needs that one for as long as it stays.
         names.sort_by_key(|name| tenant::local(name) == crate::core::DEFAULT_FILESYSTEM);
         for name in names {
-            let request = DeleteFilesystem { name, force, retained: false };
+            let request = DeleteFilesystem { name, force, retained };
             match self.state.tenants.find(tenant) {
                 // As `filesystem delete` does it, with the exports and shares, in case a later one is refused.
                 Some(_) if force && tenant::local(&request.name) != crate::core::DEFAULT_FILESYSTEM => {

@@ -99,6 +99,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         locked_until: Option<i64>,
         schedule: Option<&str>,
     ) -> Result<SnapshotInfo, FsError> {
+        self.check_snapshot_space(fs).await?;
         self.flush_filesystem(fs).await?;
         let (locked_until, schedule) = (locked_until.unwrap_or(0), schedule.map(str::to_owned));
         let action = SnapshotAction::Create { name: name.to_owned(), locked_until, schedule };
