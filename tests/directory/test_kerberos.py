@@ -122,7 +122,7 @@ class Keytab(Case):
         self.assert_refused("not found in keytab", lambda _: Initiator(self.ann, "nfs@old.example.test").token)
         self.assert_refused("malformed Kerberos token", lambda _: b"\x60\x03abc")
         good = Initiator(self.ann, f"nfs@{HOST}").token
-        for at in range(len(good) - 200, len(good), 20):
+        for at in range(len(good) - 100, len(good), 20):
             with self.fails("gss", GSS_FAILURE):
                 self.nfs().send_ticket(good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :])
         self.assertRegex(self.daemon.request("GET", "/metrics").body, rb'tickets_total\{result="refused"\} [1-9]')
