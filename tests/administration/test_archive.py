@@ -85,7 +85,7 @@ class Disaster(ArchiveCase):
         objects = [(it["VersionId"], it["ETag"], it["Metadata"], it["Body"].read()) for it in read]
         # Each cluster has its own domain SID.
         acl = re.sub(r"S-1-5-21(-\d+){3}", "DOMAIN", self.samba("smbcacls", daemon, "home", "windows", "--numeric"))
-        self.assertIn("ACL:S-1-22-1-77:1/", acl)
+        self.assertIn("ACL:S-1-5-32-545:1/", acl)
         return (self.scratch / "stream").read_bytes(), lines, objects, acl
 
     def test_another_cluster_restores_from_the_locator_and_the_key(self):
@@ -102,7 +102,7 @@ class Disaster(ArchiveCase):
         self.samba(
             "smbclient", daemon, "home", "-c", "put local windows; put local windows:stream; setmode windows +hs"
         )
-        self.samba("smbcacls", daemon, "home", "windows", "--numeric", "-a", "ACL:S-1-22-1-77:1/0/0x00000002")
+        self.samba("smbcacls", daemon, "home", "windows", "--numeric", "-a", "ACL:S-1-5-32-545:1/0/0x00000002")
         locator, key = self.archive_in_store(daemon, "home")
         self.assertGreater(self.upload(daemon, "home", "one"), 20 * MIB)
         self.assertIn("archive of home", daemon.plexus("object-store", "remove", "cold", status=1))

@@ -5,8 +5,9 @@ import hashlib
 import os
 import stat
 import subprocess
+import sys
 
-from harness import PASSWORD, PROGRAMS, Case, wait_for
+from harness import PASSWORD, PROGRAMS, REPOSITORY, Case, wait_for
 
 
 def data_ranges(path):
@@ -64,9 +65,13 @@ class TreeCase(Case):
         """Runs smbclient or smbcacls as the user ann."""
         keys = ["lock directory", "state directory", "cache directory", "private dir"]
         (self.scratch / "smb.conf").write_text("[global]\n" + "".join(f"{key} = {self.scratch}\n" for key in keys))
-        options = ["--configfile=smb.conf", "--use-kerberos=off", "-p", str(daemon.ports["smb."])]
-        command = [program, *options, "-U", f"ann%{PASSWORD}", f"//127.0.0.1/{share}", *arguments]
-        done = subprocess.run(command, cwd=self.scratch, capture_output=True, text=True, check=False)
+        port = str(daemon.ports["smb."])
+        # smbcacls has no option for the port.
+        relayed = [sys.executable, REPOSITORY / "tests/e2e/tests/smb/on_port_445.py", port, program]
+        command = relayed if program == "smbcacls" else [program, "-p", port]
+        command += ["--configfile=smb.conf", "--use-kerberos=off", "-U", f"ann%{PASSWORD}", f"//127.0.0.1/{share}"]
+        done = subprocess.run([*command, *arguments], cwd=self.scratch, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertNotIn("NT_STATUS", done.stdout + done.stderr)
         return done.stdout
 
