@@ -80,6 +80,26 @@ fn format_3_cluster_killed() {
 }
 
 #[test]
+fn format_4_grown_stopped() {
+    check("format-4/grown-stopped");
+}
+
+#[test]
+fn format_4_grown_killed() {
+    check("format-4/grown-killed");
+}
+
+#[test]
+fn format_4_cluster_stopped() {
+    check("format-4/cluster-stopped");
+}
+
+#[test]
+fn format_4_cluster_killed() {
+    check("format-4/cluster-killed");
+}
+
+#[test]
 #[ignore = "run by the twenty-second part of test-full"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
