@@ -279,10 +279,11 @@ def state(tenant, document):
     for (verb, path, operation), text in itertools.product(
         routes(document), ["home", "other", "other/file"]
     ):
-        if verb == "GET" and "x-tenant" in operation and path != "/v1/openapi.json":
+        # A diff also shows the records that the S3 server keeps in the background.
+        if verb == "GET" and "x-tenant" in operation and not path.endswith(("/openapi.json", "/diff")):
             target = request_for(path, operation, text, document, is_full=False)[0]
             body = tenant.daemon.request(verb, f"{target}&tenant={tenant.name}").body
-            found[target] = re.sub(rb'"(used|inodes|preserved_bytes)":\w+', b"", body)
+            found[target] = re.sub(rb'"(used|inodes|preserved_bytes|counting)":\w+', b"", body)
     return found
 
 
