@@ -229,6 +229,12 @@ class Tier(TierCase):
         for arguments in [["--store", "none"], ["--store=cold", "--full=100"], ["--store=cold", "--capacity=1K"]]:
             daemon.plexus("tier", "set", "default", *arguments, status=1)
         daemon.plexus("tier", "fetch", "default/none", status=1)
+        daemon.request("POST", "/v1/object-stores", good).json()
+        backup = daemon.get("/v1/backup")
+        daemon.plexus("object-store", "remove", "x")
+        daemon.request("POST", "/v1/object-stores", good | {"name": "later"}).json()
+        daemon.request("POST", "/v1/restore", backup).json()
+        self.assertEqual([it["name"] for it in daemon.get("/v1/object-stores")["stores"]], ["cold", "later", "x"])
         for path in ["/v1/object-stores", "/v1/tier", "/v1/events", "/v1/support-bundle"]:
             self.assertNotIn(SECRET.encode(), daemon.request("GET", path).body, path)
         self.assertEqual(self.store.objects(self.bucket), {})

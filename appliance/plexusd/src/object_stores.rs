@@ -62,6 +62,21 @@ pub(crate) fn no_such_store(name: &str) -> ControlError {
     ControlError::new(ErrorKind::NotFound, format!("there is no object store {name:?}"))
 }
 
+/// The table after a restore of `backup`. The stores that are `present` stay as they are, since they may hold the only
+/// copy of data.
+pub(crate) fn merged(present: &str, backup: &str) -> Result<String, &'static str> {
+    let (format, damaged) = (table_file::format::<Row>(TABLE), "the table of object stores is damaged");
+    let mut rows = (format.decode)(TABLE, present).map_err(|_| damaged)?;
+    rows.extend((format.decode)(TABLE, backup).map_err(|_| damaged)?);
+    // The sort is stable, and the first of a name stays.
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    rows.dedup_by(|a, b| a.name == b.name);
+    if rows.len() > STORES_MAX {
+        return Err("there would be too many object stores");
+    }
+    (format.encode)(TABLE, &rows).map_err(|_| damaged)
+}
+
 /// The stored table.
 #[derive(Clone)]
 pub(crate) struct ObjectStoreTable(Arc<Table<Row>>);

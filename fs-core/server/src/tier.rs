@@ -65,6 +65,10 @@ enum TierError {
     Stripe(#[from] crate::StripeError),
     #[error("the filesystem has no tier policy")]
     NoPolicy,
+    #[error(
+        "some data stay on the drives: the filesystem that wrote them, such as a clone's origin, has no tier policy"
+    )]
+    Shared,
     #[error("the filesystem's objects have reached the capacity of its tier policy")]
     Full,
 }

@@ -144,6 +144,12 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
         if name == "exports" {
             crate::exports::check_with(&config.exports, &text).map_err(refused)?;
         }
+        let text = match name.as_str() {
+            crate::object_stores::TABLE => {
+                crate::object_stores::merged(&table.text()?, &text).map_err(refused)?
+            }
+            _ => text,
+        };
         // A backup from before the first login must not open the first login again.
         let decode = crate::table_file::format::<Account>(accounts::ADMINISTRATORS).decode;
         if name != accounts::ADMINISTRATORS

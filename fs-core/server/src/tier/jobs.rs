@@ -176,7 +176,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     async fn release_tree(&self, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
-        let (mut batch, mut bytes) = (BTreeMap::new(), 0);
+        let (mut batch, mut bytes, mut result) = (BTreeMap::new(), 0, Ok(()));
         loop {
             let parts = walk.next(self).await?;
             for (part, record) in parts.iter().flatten().filter(|(_, record)| !record.is_tiered()) {
@@ -184,17 +184,20 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 bytes += u64::from(part.length);
             }
             if parts.is_none() || bytes >= BATCH_BYTES || batch.len() >= BATCH_STRIPES {
-                self.release(std::mem::take(&mut batch)).await?;
+                if !self.release(std::mem::take(&mut batch)).await? {
+                    result = Err(TierError::Shared);
+                }
                 job.lock().moved += std::mem::take(&mut bytes);
             }
             if parts.is_none() {
-                return Ok(());
+                return result;
             }
         }
     }
 
     /// A stripe follows the policy of the filesystem that wrote it, which for a clone's files may be its origin.
-    async fn release(&self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<(), TierError> {
+    /// Returns whether all had a policy.
+    async fn release(&self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<bool, TierError> {
         let mut by_writer: BTreeMap<FsId, Vec<PlacedStripe>> = BTreeMap::new();
         for (stripe, place) in stripes {
             let writer = self.past(|map| {
@@ -209,10 +212,14 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
                 by_writer.entry(fs).or_default().push(place);
             }
         }
+        let mut is_complete = true;
         for (fs, stripes) in by_writer {
-            self.move_out(fs, stripes).await?;
+            match self.move_out(fs, stripes).await {
+                Err(TierError::NoPolicy) => is_complete = false,
+                moved => moved?,
+            }
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     async fn fetch_tree(&self, fs: FsId, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
