@@ -4,6 +4,7 @@ use super::{Tier, TierError, TierPolicy, TierUsage, layout};
 use crate::{Frontend, PlacedStripe, Shards, StripeError, Stripes};
 use bytes::Bytes;
 use namespace::queries::accounts;
+use namespace::records::Stripe;
 use namespace::tier::records::{Member, ObjectId};
 use namespace::tier::{MEMBERS_MAX, TierAction, queries};
 use objects::StoreError;
@@ -111,31 +112,36 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         {
             return Err(TierError::Store(policy.store.clone(), StoreError::Failed(outage.error.clone())));
         }
-        let (mut stripes, mut unreadable) = (Vec::new(), Ok(()));
+        // Plain and encrypted stripes go apart, so that the plain objects go when a filesystem has been encrypted.
+        let (mut stripes, mut unreadable) = ([Vec::new(), Vec::new()], Ok(()));
         for place in bundle {
-            if !self.is_live_at(place).await? {
-                continue;
-            }
+            let Some(record) = self.live_at(place).await? else { continue };
             match self.0.stripes.read(place, 0..place.length).await {
-                Ok(data) => stripes.push((place, data)),
-                Err(_) if !self.is_live_at(place).await? => {}
+                Ok(data) => stripes[usize::from(record.is_encrypted())].push((place, data)),
+                Err(_) if self.live_at(place).await?.is_none() => {}
                 // A lost stripe must not hold up the others.
                 Err(error @ StripeError::Gone(_)) => unreadable = Err(error.into()),
                 Err(error) => return Err(error.into()),
             }
         }
-        let places: Vec<PlacedStripe> = stripes.iter().map(|(place, _)| *place).collect();
+        let places: Vec<PlacedStripe> = stripes.iter().flatten().map(|(place, _)| *place).collect();
         if !places.is_empty() {
-            self.upload(fs, &policy.store, stripes).await?;
+            for stripes in stripes {
+                if !stripes.is_empty() {
+                    self.upload(fs, &policy.store, stripes).await?;
+                }
+            }
             drop(permit);
             self.free_moved(places).await?;
         }
         unreadable
     }
 
-    async fn is_live_at(&self, place: PlacedStripe) -> Result<bool, FsError> {
+    /// The record of a stripe that is live at `place`.
+    async fn live_at(&self, place: PlacedStripe) -> Result<Option<Stripe>, FsError> {
         let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
-        Ok(known.is_some_and(|known| known.live && PlacedStripe::of(place.stripe, &known.record) == place))
+        let live = known.filter(|known| known.live).map(|known| known.record);
+        Ok(live.filter(|record| PlacedStripe::of(place.stripe, record) == place))
     }
 
     /// `stripes` is a bundle, and not empty.
