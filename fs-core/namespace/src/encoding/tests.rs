@@ -40,7 +40,7 @@ fn records_and_commands_are_frozen() {
     let encoding = stripe.encoding;
     let new = NewStripe { stripe: StripeId(3), group, data_chunks, parity_chunks, cells, length, encoding };
     let restripe = command(Action::Restripe { from: GroupId(0), new });
-    assert!(restripe.ends_with(&[&b"\x03\x01\x02\x81\x07\x09"[..], tail].concat()));
+    assert!(restripe.ends_with(&[&b"\x03\x01\x00\xff\x02\x01\x07\x09"[..], tail].concat()));
     for logged in [set, restripe] {
         assert_eq!(Namespace.required_version(&logged), Ok(VERSION_3));
     }

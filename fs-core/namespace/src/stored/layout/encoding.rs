@@ -6,15 +6,17 @@ use crate::stored::{Decoded, Stored};
 use bytes::Bytes;
 use types::FsId;
 
-/// Set in the number of parity chunks, which is at most 4, if an encoding follows the stripe.
-const IS_ENCODED: u8 = 0x80;
+/// Numbers of data and parity chunks that no stripe has. They precede the real ones if an encoding follows.
+const IS_ENCODED: (u8, u8) = (0, 0xff);
 
 impl Stored for NewStripe {
     fn write(&self, out: &mut Vec<u8>) {
         let NewStripe { stripe, group, data_chunks, parity_chunks, cells, length, encoding } = self;
-        let flag = if encoding.is_some() { IS_ENCODED } else { 0 };
         (*stripe, *group).write(out);
-        (*data_chunks, (*parity_chunks & !IS_ENCODED) | flag).write(out);
+        if encoding.is_some() {
+            IS_ENCODED.write(out);
+        }
+        (*data_chunks, *parity_chunks).write(out);
         (*cells, *length).write(out);
         if let Some(encoding) = encoding {
             encoding.write(out);
@@ -23,10 +25,11 @@ impl Stored for NewStripe {
 
     fn read(input: &mut &[u8]) -> Decoded<Self> {
         let (stripe, group) = Stored::read(input)?;
-        let (data_chunks, parity): (u8, u8) = Stored::read(input)?;
+        let chunks: (u8, u8) = Stored::read(input)?;
+        let is_encoded = chunks == IS_ENCODED;
+        let (data_chunks, parity_chunks): (u8, u8) = if is_encoded { Stored::read(input)? } else { chunks };
         let (cells, length) = Stored::read(input)?;
-        let encoding = (parity & IS_ENCODED != 0).then(|| Encoding::read(input).map(Box::new)).transpose()?;
-        let parity_chunks = parity & !IS_ENCODED;
+        let encoding = is_encoded.then(|| Encoding::read(input).map(Box::new)).transpose()?;
         Ok(NewStripe { stripe, group, data_chunks, parity_chunks, cells, length, encoding })
     }
 }
