@@ -122,7 +122,7 @@ class Disaster(ArchiveCase):
         daemon.kill()
         shutil.rmtree(daemon.directory)
 
-        daemon = self.daemon(name="second")
+        daemon = self.daemon(name="second", size="256M")
         self.store.add_to(daemon, "there", "cold")
         self.assertIn("no object store cold", daemon.plexus("archive", "show", locator, stdin=key, status=1))
         locator = locator.replace("cold/", "there/")
