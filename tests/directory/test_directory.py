@@ -252,6 +252,9 @@ class Outage(Domain):
         wait_for(
             "the rotation", lambda: "changed the password of the computer" in (daemon.directory / "log").read_text()
         )
+        backup = daemon.get("/v1/backup")
+        daemon.plexus("directory", "rotate")
+        daemon.request("POST", "/v1/restore", backup).json()
         daemon.plexus("directory", "test")
         metrics = daemon.request("GET", "/metrics").body.decode()
         self.assertRegex(metrics, r'plexus_directory_lookups_total\{result="stale"\} [1-9]')

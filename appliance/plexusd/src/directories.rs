@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-const NAME: &str = "directory";
+pub(crate) const NAME: &str = "directory";
 
 /// The table has at most one. Format: docs/formats/directory.md.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -70,6 +70,23 @@ pub(crate) fn unavailable(error: identity::Unavailable) -> ControlError {
     ControlError::new(ErrorKind::Unavailable, error.to_string())
 }
 
+/// The table of a backup, with the present passwords if it has the present computer account: the domain accepts no
+/// older ones.
+pub(crate) fn restored(present: &str, backup: &str) -> Result<String, ControlError> {
+    let format = table_file::format::<Row>(NAME);
+    let decode =
+        |text: &str| (format.decode)(NAME, text).map_err(|_| invalid("the directory's table is damaged"));
+    let (present, mut rows) = (decode(present)?, decode(backup)?);
+    if let Some(newer) = present.first().and_then(|row| row.membership.machine())
+        && let Some(Account::Machine(older)) = rows.first_mut().map(|row| &mut row.membership.account)
+        && older.domain_sid == newer.domain_sid
+        && older.name == newer.name
+    {
+        older.clone_from(newer);
+    }
+    (format.encode)(NAME, &rows)
+}
+
 impl DirectoryStore {
     pub(crate) fn open(data: &Path, directory: Arc<Directory>) -> Result<DirectoryStore, TableError> {
         Ok(DirectoryStore::new(table_file::open(data, NAME, Vec::new())?, directory))
@@ -94,7 +111,7 @@ impl DirectoryStore {
         };
         let (table, directory, running) =
             (Arc::downgrade(&store.rows), store.directory.clone(), store.running.clone());
-        let runtime = Handle::try_current().ok();
+        let (runtime, place) = (Handle::try_current().ok(), store.rows.stored_name());
         store.rows.publish_to(move |rows| {
             let (membership, mut running) = (rows.first().map(|row| &row.membership), running.lock());
             if running.as_ref().zip(membership).is_some_and(|(keeper, new)| keeper.service.update(new)) {
@@ -111,7 +128,7 @@ impl DirectoryStore {
             *running = None;
             *running = service
                 .zip(runtime.as_ref())
-                .map(|(service, runtime)| Keeper::start(service, table.clone(), runtime));
+                .map(|(service, runtime)| Keeper::start(service, table.clone(), &place, runtime));
         });
         store
     }

@@ -84,7 +84,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     }
 
     /// The table's name, after that of its tenant's directory if it has one.
-    fn stored_name(&self) -> String {
+    pub(crate) fn stored_name(&self) -> String {
         let name = self.format.name;
         let directory = match &self.storage {
             Storage::Cluster(documents) => return documents.stored_name(name),

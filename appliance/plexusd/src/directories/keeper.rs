@@ -43,11 +43,11 @@ impl Alerts {
 }
 
 impl Keeper {
-    pub(super) fn start(service: Service, rows: Weak<Table<Row>>, runtime: &Handle) -> Keeper {
-        // Tenants that join one domain have different computer accounts.
+    /// `place` is the table's stored name, which keeps the alerts of tenants apart.
+    pub(super) fn start(service: Service, rows: Weak<Table<Row>>, place: &str, runtime: &Handle) -> Keeper {
         let account =
             service.machine_account().map(|account| format!(" as {}", account.name)).unwrap_or_default();
-        let alerts = Arc::new(Alerts(Some(format!("directory {}{account}", service.domain().name)).into()));
+        let alerts = Arc::new(Alerts(Some(format!("{place} {}{account}", service.domain().name)).into()));
         let task = runtime.spawn(keep(service.clone(), rows, alerts.clone())).abort_handle();
         Keeper { service, alerts, task }
     }

@@ -148,6 +148,14 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             crate::object_stores::TABLE => {
                 crate::object_stores::merged(&table.text()?, &text).map_err(refused)?
             }
+            stored if stored.rsplit('/').next() == Some(crate::directories::NAME) => {
+                match registry::find(stored) {
+                    Some(present) => {
+                        crate::directories::restored(&present.text()?, &text).map_err(refused)?
+                    }
+                    None => text,
+                }
+            }
             _ => text,
         };
         // A backup from before the first login must not open the first login again.
