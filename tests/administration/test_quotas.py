@@ -104,6 +104,7 @@ class Protocols(QuotaCase):
         with open(team / "more", "wb") as file:
             self.refused(errno.EDQUOT, os.posix_fallocate, file.fileno(), 0, 2 * MIB)
 
+        self.assertNotEqual(subprocess.run(["chattr", "-p", "7", team], capture_output=True, check=False).returncode, 0)
         write(other / "tree/big", 2 * MIB)
         self.refused(errno.EDQUOT, os.rename, other / "tree/big", team / "big")
         self.refused(errno.EDQUOT, os.rename, other / "tree", team / "tree")

@@ -6,6 +6,9 @@ use crate::inodes::{Step, Work};
 use crate::outcome::Reply;
 use types::{FsError, FsId, InodeId};
 
+/// Quotas take the projects above this one. Users may have given files low ones with `chattr -p`.
+const PROJECTS_FROM: u32 = 1 << 30;
+
 pub(super) fn publish(work: &mut Work<'_>, state: State) {
     for key in keys::states(work.fs) {
         work.put(&key, &state);
@@ -61,7 +64,7 @@ pub(super) fn set(work: &mut Work<'_>, target: Target, limits: Limits, name: Str
     };
     if quota.project == 0 {
         let Projects { last } = work.read().record(&keys::projects())?.unwrap_or_default();
-        quota.project = last.checked_add(1).ok_or(FsError::NoSpace)?;
+        quota.project = last.max(PROJECTS_FROM).checked_add(1).ok_or(FsError::NoSpace)?;
         work.put(&keys::projects(), &Projects { last: quota.project });
     }
     keep(work, target, &quota);

@@ -23,6 +23,10 @@ pub(crate) async fn setattr<S: Shards, D: Stripes>(
     if set.size.is_some() {
         may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
     }
+    // Directory quotas own the projects of files with names. S3 sets that of a staged file.
+    if set.project.is_some() && fe.has_directory_quotas(file.fs) && fe.inode(file).await?.links > 0 {
+        return Err(FsError::NotPermitted);
+    }
     let may_write = set.size.is_some() && open.is_some();
     let node = fe.0.nodes.get(file);
     let attr = change(fe, ctx, &node, set, may_write, if_ctime).await?;
