@@ -6,6 +6,7 @@ import subprocess
 import time
 
 from harness import Case
+from test_quotas import quotas
 
 DAY = 86400
 
@@ -22,6 +23,7 @@ class Mounts(Case):
         (top / "team").mkdir()
         (top / "team/taken").touch()
         daemon.plexus("quota", "set", "default/team", "--bytes", "10M")
+        quotas(daemon)
         with open(os.open(top / "team", os.O_TMPFILE | os.O_RDWR, 0o640), "r+b", buffering=0) as file:
             file.write(data)
             os.utime(file.fileno(), (5, 7))
