@@ -584,6 +584,8 @@ class Lifecycle(TenantCase):
         self.assertIsInstance(beta.smb("put data.bin"), bytes)
 
         acme.plexus("snapshot", "create", "home", "full")
+        daemon.plexus("tenant", "set", "acme", "--capacity", "2M")
+        self.assertEqual(acme.request("POST", "/v1/filesystems/home/snapshots/full/clones", {"name": "c"}).status, 409)
         self.assertIsInstance(acme.smb("del data.bin; del object"), bytes)
         daemon.plexus("tenant", "set", "acme", "--capacity", "1M")
         names = itertools.count()

@@ -279,6 +279,9 @@ impl Control for Front {
             {
                 self.check_filesystem_count(name).await?;
             }
+            if let ControlCall::snapshot_clone { name, .. } = &call {
+                self.check_room_for_clone(name).await?;
+            }
             self.daemon.otherwise(call).await
         })
     }

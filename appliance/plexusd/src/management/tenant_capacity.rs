@@ -1,6 +1,6 @@
 //! A tenant's capacity, which is the hard limit on bytes of its quota.
 
-use super::{Front, invalid};
+use super::{Front, conflict, invalid};
 use admin::{AllQuotas, Control, ControlError, ErrorKind, QuotaLimits};
 use std::collections::BTreeMap;
 
@@ -38,6 +38,22 @@ impl Front {
     pub(super) async fn remove_tenant_quota(&self, tenant: &str) -> Result<(), ControlError> {
         match self.daemon.tenant_quota_remove(tenant.to_owned()).await {
             Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a clone in a tenant that is at its capacity. A clone's data can be overwritten whatever the quota says,
+    /// so each takes space.
+    pub(super) async fn check_room_for_clone(&self, origin: &str) -> Result<(), ControlError> {
+        let tenant = vfs::tenant::of(origin);
+        if tenant == vfs::tenant::DEFAULT {
+            return Ok(());
+        }
+        let list = self.daemon.tenant_quotas().await?;
+        let Some(quota) = list.quotas.iter().find(|quota| quota.name == tenant) else { return Ok(()) };
+        match quota.bytes.hard {
+            Some(hard) if quota.bytes.used >= hard => Err(conflict("the tenant has used up its capacity")),
+            Some(_) if list.counting => Err(conflict("the tenant's usage is being counted: try again")),
             _ => Ok(()),
         }
     }
