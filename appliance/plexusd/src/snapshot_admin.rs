@@ -253,10 +253,6 @@ impl Control for SnapshotAdmin {
         request: admin::CreateClone,
     ) -> Result<admin::CloneReport, ControlError> {
         let (origin, clone) = (self.filesystem(&name).await?, name_beside(&name, &request.name)?);
-        // Otherwise a tenant could clone and overwrite without end.
-        if self.files.is_tenant_full(vfs::tenant::of(&name)) {
-            return Err(conflict("the tenant has used up its quota"));
-        }
         let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),

@@ -194,16 +194,6 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         Ok(list)
     }
 
-    /// Whether a tenant has used up the bytes or the files of its quota.
-    #[must_use]
-    pub fn is_tenant_full(&self, name: &str) -> bool {
-        let (key, now) = ((TENANT_QUOTAS, Target::tenant(name)), self.0.clock.now().seconds);
-        let books = self.0.quotas.books.lock();
-        let Some([bytes, files]) = books.quota(key).map(|quota| ceilings(quota, now)) else { return false };
-        let used = books.used(key);
-        used.bytes >= bytes || used.files >= files
-    }
-
     /// The requests that quotas have refused since startup.
     #[must_use]
     pub fn quota_refusals(&self) -> u64 {
