@@ -142,11 +142,12 @@ proptest! {
     fn any_bytes_are_a_record_or_refused(version in 0u8..5, bytes in prop::collection::vec(any::<u8>(), 0..100)) {
         let bytes = [&[version][..], &bytes].concat();
         prop_assert!(version == 4 || Inode::decode(&bytes).is_err(), "an unknown version is refused");
-        let two = Counters::decode(&bytes).is_err() && (version == 3 || Account::decode(&bytes).is_err());
+        let two = Counters::decode(&bytes).is_err() && (version >= 3 || Account::decode(&bytes).is_err());
         prop_assert!(version == 2 || two, "an unknown version is refused");
         let (known, none) = (version == 1, [
             Renames::decode(&bytes).is_err(), Entry::decode(&bytes).is_err(), EntryName::decode(&bytes).is_err(),
-            Extent::decode(&bytes).is_err(), Piece::decode(&bytes).is_err(), Stripe::decode(&bytes).is_err(),
+            Extent::decode(&bytes).is_err(), Piece::decode(&bytes).is_err(),
+            version == 2 || Stripe::decode(&bytes).is_err(),
             Xattr::decode(&bytes).is_err(), SystemValue::decode(&bytes).is_err(), Orphan::decode(&bytes).is_err(),
             Intent::decode(&bytes).is_err(), Reserved::decode(&bytes).is_err(), Unfolded::decode(&bytes).is_err(),
             Client::decode(&bytes).is_err(), Replay::decode(&bytes).is_err(), Filesystem::decode(&bytes).is_err(),
