@@ -21,25 +21,24 @@ pub(super) type Creds = BTreeMap<(String, String), Cred>;
 /// Ends when the keys are dropped.
 pub(super) async fn follow(rows: Weak<Table<Key>>, resolver: Arc<Resolver>, directory: Arc<Directory>) {
     while let Some(rows) = rows.upgrade() {
-        let has_directory = directory.domain().is_some();
-        let keys = if has_directory { rows.rows() } else { Vec::new() };
+        // Only users with a stored key are changed: one whose first key is being stored must stay.
         let wanted: BTreeSet<_> =
-            keys.into_iter().filter_map(|key| Some((key.user, key.directory_user?))).collect();
-        let (old, mut new) = (resolver.directory_users.lock().clone(), Creds::new());
+            rows.rows().into_iter().filter_map(|key| Some((key.user, key.directory_user?))).collect();
+        let mut has_changed = false;
         for user in wanted {
             let found = match Sid::parse(&user.1) {
                 Some(sid) => directory.user_by_sid(&sid).await,
                 None => directory.user(&user.0).await,
             };
             let found = found.ok().flatten().filter(|found| found.enabled && subject(found) == user.1);
-            new.extend(found.map(|found| (user, found.cred())));
+            let new = found.map(|found| found.cred());
+            let old = match new.clone() {
+                Some(cred) => resolver.directory_users.lock().insert(user, cred),
+                None => resolver.directory_users.lock().remove(&user),
+            };
+            has_changed |= old != new;
         }
-        if new != old {
-            let mut current = resolver.directory_users.lock();
-            // A key that was created meanwhile has added its user.
-            current.retain(|user, _| !old.contains_key(user));
-            current.extend(new);
-            drop(current);
+        if has_changed {
             rows.republish();
         }
         drop(rows);
