@@ -204,9 +204,9 @@ def test_deleting_each_page_of_versions_empties_the_bucket():
         s3.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
         for _ in range(4):
             s3.put_object(Bucket=name, Key="k")
-        pages = s3.get_paginator("list_object_versions").paginate(Bucket=name, PaginationConfig={"PageSize": 1})
-        same(sum(len(page["Versions"]) for page in pages), 4 + has_null)
-        for page in pages:
+        paginator, one_each = s3.get_paginator("list_object_versions"), {"Bucket": name, "MaxKeys": 1}
+        same(sum(len(page["Versions"]) for page in paginator.paginate(**one_each)), 4 + has_null)
+        for page in paginator.paginate(**one_each):
             for version in page.get("Versions", []):
                 s3.delete_object(Bucket=name, Key="k", VersionId=version["VersionId"])
         same(code(s3.delete_bucket, Bucket=name), "ok", has_null)
