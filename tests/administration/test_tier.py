@@ -116,43 +116,6 @@ class Tier(TierCase):
         self.assert_same(site.get("a/large"), data)
         daemon.plexus("fsck")
 
-    def test_old_data_move_and_a_snapshot_keeps_its_objects(self):
-        site, data = self.site("--age", "2s"), content(2, 3 * MIB)
-        daemon = site.daemon
-        other = self.site("--age", "2s", name="other")
-        for one in [site, other]:
-            one.put("file", data)
-        wait_for("the move", lambda: site.on_drives() == other.on_drives() == 0)
-        both = self.objects()
-        daemon.plexus("snapshot", "create", "default", "before")
-        site.delete("file")
-        site.put("probe", data)
-        wait_for("the move", lambda: site.on_drives() == 0)
-        site.delete("probe")
-        wait_for("the probe's objects to go", lambda: self.objects().keys() <= both.keys())
-        self.assertEqual(self.objects(), both)
-        daemon.plexus("snapshot", "restore", "default", "before", "--yes")
-        self.assert_same(site.get("file"), data)
-        daemon.plexus("snapshot", "delete", "default", "before")
-        site.delete("file")
-        wait_for("reclaimed objects", lambda: daemon.get("/v1/tier")["filesystems"][0]["objects"] == 0)
-        wait_for("their deletion", lambda: sum(self.objects().values()) < 4 * MIB)
-        self.assert_same(other.get("file"), data)
-        daemon.plexus("fsck")
-
-    def test_a_filesystem_is_larger_than_its_drives_until_the_capacity_is_reached(self):
-        site = self.site("--capacity", "128M", size="64M")
-        for number in range(12):
-            site.put(str(number), content(number, 8 * MIB))
-        with self.assertRaises(ClientError):
-            for number in range(12, 30):
-                site.put(str(number), content(number, 8 * MIB))
-        self.assertLessEqual(sum(self.objects().values()), 170 * MIB)
-        wait_for("the alert", lambda: "tier_full" in site.daemon.alerts())
-        for number in range(12):
-            self.assert_same(site.get(str(number)), content(number, 8 * MIB))
-        site.daemon.plexus("fsck")
-
     def test_an_outage_fails_only_cold_reads_and_deletes_nothing(self):
         site, data = self.site(options="tier.wait = 3"), content(3, 2 * MIB)
         daemon = site.daemon
@@ -238,6 +201,45 @@ class Tier(TierCase):
         for path in ["/v1/object-stores", "/v1/tier", "/v1/events", "/v1/support-bundle"]:
             self.assertNotIn(SECRET.encode(), daemon.request("GET", path).body, path)
         self.assertEqual(self.store.objects(self.bucket), {})
+
+
+class Policies(TierCase):
+    def test_old_data_move_and_a_snapshot_keeps_its_objects(self):
+        site, data = self.site("--age", "2s"), content(2, 3 * MIB)
+        daemon = site.daemon
+        other = self.site("--age", "2s", name="other")
+        for one in [site, other]:
+            one.put("file", data)
+        wait_for("the move", lambda: site.on_drives() == other.on_drives() == 0)
+        both = self.objects()
+        daemon.plexus("snapshot", "create", "default", "before")
+        site.delete("file")
+        site.put("probe", data)
+        wait_for("the move", lambda: site.on_drives() == 0)
+        site.delete("probe")
+        wait_for("the probe's objects to go", lambda: self.objects().keys() <= both.keys())
+        self.assertEqual(self.objects(), both)
+        daemon.plexus("snapshot", "restore", "default", "before", "--yes")
+        self.assert_same(site.get("file"), data)
+        daemon.plexus("snapshot", "delete", "default", "before")
+        site.delete("file")
+        wait_for("reclaimed objects", lambda: daemon.get("/v1/tier")["filesystems"][0]["objects"] == 0)
+        wait_for("their deletion", lambda: sum(self.objects().values()) < 4 * MIB)
+        self.assert_same(other.get("file"), data)
+        daemon.plexus("fsck")
+
+    def test_a_filesystem_is_larger_than_its_drives_until_the_capacity_is_reached(self):
+        site = self.site("--capacity", "128M", size="64M")
+        for number in range(12):
+            site.put(str(number), content(number, 8 * MIB))
+        with self.assertRaises(ClientError):
+            for number in range(12, 30):
+                site.put(str(number), content(number, 8 * MIB))
+        self.assertLessEqual(sum(self.objects().values()), 170 * MIB)
+        wait_for("the alert", lambda: "tier_full" in site.daemon.alerts())
+        for number in range(12):
+            self.assert_same(site.get(str(number)), content(number, 8 * MIB))
+        site.daemon.plexus("fsck")
 
 
 class Together(TierCase):

@@ -161,6 +161,12 @@ fn tier_with_all_features() {
 }
 
 #[test]
+#[ignore = "run by the full tests"]
+fn tier_by_age_and_fullness() {
+    run("test_tier.Policies", &[]);
+}
+
+#[test]
 fn tier() {
     run("test_tier.Tier", &[]);
 }
