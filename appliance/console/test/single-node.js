@@ -405,13 +405,13 @@ await inBrowser(async (page) => {
   const smbclient = await share(page);
   await browse(page, smbclient);
   await restoreFromASnapshot(page, smbclient);
-  await setAndRemoveAQuota(page);
   await namesAndContentsStayInert(page);
   await otherOriginsAreRefused(page);
   await failAndReplaceADrive(page);
   assert.ok(smbclient("get report.bin -").equals(REPORT));
   await grantAccess(page);
   await backUpAndRestore(page);
+  await setAndRemoveAQuota(page);
   await manageATenant(page);
   assert.ok((await tour(page, "admin")).includes("Create share"));
   await logOutAndReadOnly(page);
