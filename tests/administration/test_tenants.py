@@ -413,7 +413,8 @@ class Cluster(TenantCase):
         first.plexus("tenant", "set", "acme", "--bandwidth", "1M")
         with self.mounted(acme, tokens[0], "home") as point:
             begun = time.monotonic()
-            (point / "large").write_bytes(bytes(4 * MIB))
+            with (point / "large").open("wb", buffering=0) as file:
+                file.writelines([bytes(MIB // 16)] * 64)
         self.assertGreater(time.monotonic() - begun, 2.5)
         first.plexus("tenant", "set", "acme", "--bandwidth", 0)
 

@@ -25,6 +25,8 @@ pub type Pause = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub trait Throttle: Send + Sync {
     /// Charges a request, which has to wait if that exceeds a limit.
     fn charge(&self, operations: u32, bytes: u64) -> Option<Pause>;
+    /// Whether there is a limit on bytes.
+    fn limits_bandwidth(&self) -> bool;
 }
 
 /// What all views of one tenant in a process share.

@@ -54,6 +54,10 @@ impl Limiter {
 }
 
 impl Throttle for Limiter {
+    fn limits_bandwidth(&self) -> bool {
+        self.rates.lock()[0].per_second.is_some()
+    }
+
     fn charge(&self, operations: u32, bytes: u64) -> Option<Pause> {
         self.operations.fetch_add(operations.into(), Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);

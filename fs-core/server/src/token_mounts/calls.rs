@@ -36,7 +36,9 @@ impl<V: Vfs> Gate<V> {
             }),
             Call::WriteBehind { client, file, .. } => {
                 *client = own;
-                if session.grant.read_only || self.unseal_file(session, file).is_err() {
+                // Buffered writes cannot be delayed, so they would escape the limit.
+                let is_limited = session.throttle.as_ref().is_some_and(|it| it.limits_bandwidth());
+                if session.grant.read_only || is_limited || self.unseal_file(session, file).is_err() {
                     return refuse(Answer::WriteBehind(None));
                 }
             }
