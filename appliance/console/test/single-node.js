@@ -362,7 +362,7 @@ async function manageATenant(page) {
   await page.getByRole("link", { name: "Enter acme" }).click();
   await visit(page, "Administrators");
   await button(page, "Create login").click();
-  await confirm(page, { Name: "admin", ...twice(PASSWORD) });
+  await confirm(page, { Name: "admin", Role: "Administrator", ...twice(PASSWORD) });
   await button(page, "Log out").click();
   await submit(page, { Name: "acme:admin", Password: PASSWORD });
   await page.getByText("Tenant acme").waitFor();
@@ -372,6 +372,7 @@ async function manageATenant(page) {
   assert.equal(await row(page, "projects").count(), 0);
   await button(page, "Log out").click();
   await submit(page, { Name: "admin", Password: PASSWORD });
+  await visit(page, "Tenants");
 }
 
 /** @param {Page} page */
