@@ -151,19 +151,24 @@ impl<V: Vfs> Head<V> {
         let system =
             self.0.vfs.system(&root.ctx, vfs::System { fs: bucket.dir.fs }).await.map_err(from_fs)?.dir;
         let of_bucket = format!("{:016x}", bucket.dir.ino.0);
-        let mut dir = system;
-        for part in [&b"s3"[..], of_bucket.as_bytes(), what] {
-            let name = Name::new(Bytes::copy_from_slice(part)).map_err(|_| s3_error!(InternalError))?;
-            if make {
-                dir = root.sub(dir, &name, MODE).await.map_err(from_fs)?.0.file;
-            } else {
-                match root.find(dir, &name).await? {
-                    Some(attr) => dir = attr.file,
-                    None => return Ok(None),
-                }
+        'again: for _ in 0..crate::object::LOOKS {
+            let mut dir = system;
+            for part in [&b"s3"[..], of_bucket.as_bytes(), what] {
+                let name = Name::new(Bytes::copy_from_slice(part)).map_err(|_| s3_error!(InternalError))?;
+                dir = if make {
+                    match root.sub(dir, &name, MODE).await {
+                        // The deletion of another bucket has removed the empty directory above.
+                        Err(FsError::Stale) => continue 'again,
+                        made => made.map_err(from_fs)?.0.file,
+                    }
+                } else {
+                    let Some(attr) = root.find(dir, &name).await? else { return Ok(None) };
+                    attr.file
+                };
             }
+            return Ok(Some(dir));
         }
-        Ok(Some(dir))
+        Err(from_fs(FsError::Delay))
     }
 
     /// The directory and name for a new entry in the tree. Makes the directory.
