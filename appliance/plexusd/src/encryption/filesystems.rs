@@ -72,9 +72,9 @@ impl Encodings {
     pub(super) fn require_format(&self) -> Result<(), ControlError> {
         match self.files.cluster_version() >= namespace::VERSION_3 {
             true => Ok(()),
-            false => {
-                Err(conflict("compression and encryption need format 4: run `plexus upgrade finish` first"))
-            }
+            false => Err(conflict(
+                "compression and encryption need cluster version 3: run `plexus upgrade finish` first",
+            )),
         }
     }
 

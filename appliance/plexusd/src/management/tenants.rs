@@ -68,7 +68,7 @@ impl Front {
     /// Refuses tenants while a node may run a release that would take their administrators for the cluster's.
     pub(super) async fn require_tenants(&self) -> Result<(), ControlError> {
         if self.daemon.upgrade_status().await?.version < namespace::VERSION_3 {
-            return Err(conflict("tenants need format 4: run `plexus upgrade finish` first"));
+            return Err(conflict("tenants need cluster version 3: run `plexus upgrade finish` first"));
         }
         Ok(())
     }

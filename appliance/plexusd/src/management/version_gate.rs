@@ -28,7 +28,7 @@ pub(super) async fn check(daemon: &impl Control, call: &ControlCall) -> Result<(
         Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
             Err(ControlError::new(
                 ErrorKind::Conflict,
-                format!("{feature} needs format 4: run `plexus upgrade finish` first"),
+                format!("{feature} needs cluster version 3: run `plexus upgrade finish` first"),
             ))
         }
         _ => Ok(()),
