@@ -106,8 +106,8 @@ impl Machine {
             (DISK_PREFIX, format!("{root}/disk")),
             ("/var/lib/plexus", format!("{root}/data")),
             ("/etc/plexus", format!("{root}/etc")),
-            ("/mnt/plexus", format!("{root}/mnt")),
             ("/mnt/projects", "/tmp/projects".to_owned()),
+            ("/mnt/plexus", format!("{root}/mnt")),
         ]
         .iter()
         .fold(script.to_owned(), |script, (example, own)| script.replace(example, own))
