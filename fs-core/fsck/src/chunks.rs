@@ -169,7 +169,7 @@ fn cells(map: &ClusterMap, stripe: StripeId, record: &records::Stripe) -> Result
     if !(1..=DATA_CHUNKS_MAX).contains(&data) || usize::from(record.parity_chunks) > PARITY_CHUNKS_MAX {
         return Err("has an impossible scheme");
     }
-    if record.length == 0 || record.length as usize > data * CHUNK_BYTES_MAX {
+    if record.length == 0 || record.stored_length() as usize > data * CHUNK_BYTES_MAX {
         return Err("has an impossible length");
     }
     let group = map.row(types::GroupId(record.group), stripe).ok_or("is in a group that does not exist")?;
