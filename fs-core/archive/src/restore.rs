@@ -68,10 +68,11 @@ fn name_of(bytes: &Bytes) -> Result<Name> {
     Name::new(bytes.clone()).map_err(|_| damaged("it has an invalid name"))
 }
 
-/// Makes the root of an empty filesystem private.
+/// Makes the root of an empty filesystem private, and gives it a creation time that cannot mark it as complete.
 pub(crate) async fn close_root(files: &impl Vfs, fs: FsId) -> Result<()> {
     let acl = Some(AclChange { acl: None, mode: PRIVATE });
-    let set = SetAttr { uid: Some(0), gid: Some(0), mode: Some(PRIVATE), acl, ..SetAttr::default() };
+    let btime = Some(types::Time { seconds: 0, nanoseconds: 1 });
+    let set = SetAttr { uid: Some(0), gid: Some(0), mode: Some(PRIVATE), acl, btime, ..SetAttr::default() };
     let request = vfs::SetAttrOf { file: FileId::root(fs), open: None, set, if_ctime: None };
     Ok(files.setattr(&Ctx::new(Cred::root()), request).await.map(drop)?)
 }
