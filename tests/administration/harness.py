@@ -27,14 +27,21 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
 PORTS = random.sample(range(13000, 32000), 2000)
+RESERVATIONS = []
 
 
 def free_port():
-    """A port below the range that the kernel gives to outgoing connections, never the same twice."""
+    """A port below the range that the kernel gives to outgoing connections, never the same twice.
+
+    A socket with the port in its name keeps the tests in other processes from choosing it before its server listens.
+    """
     while True:
+        port, reservation = PORTS.pop(), socket.socket(socket.AF_UNIX)
+        RESERVATIONS.append(reservation)
         with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", PORTS.pop()))
-            return probe.getsockname()[1]
+            reservation.bind(f"\0plexus-test-port-{port}")
+            probe.bind(("127.0.0.1", port))
+            return port
 
 
 def wait_for(what, found):
