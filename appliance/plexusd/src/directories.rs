@@ -4,6 +4,7 @@ mod join;
 mod keeper;
 mod users;
 
+use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{
@@ -50,10 +51,6 @@ pub(crate) struct DirectoryStore {
 
 fn not_joined() -> ControlError {
     ControlError::new(ErrorKind::Conflict, "no directory is joined; see `plexus directory join`")
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why)
 }
 
 fn failure(error: directory::Error) -> ControlError {

@@ -10,6 +10,7 @@ mod unlock;
 
 pub(crate) use filesystems::EncodingAdmin;
 
+use crate::errors::{conflict, invalid};
 use admin::{ControlError, ErrorKind};
 use bytes::Bytes;
 use config::Config;
@@ -60,14 +61,6 @@ fn limits() -> Limits {
 
 fn failed(why: impl std::fmt::Display) -> ControlError {
     ControlError::new(ErrorKind::Failed, why.to_string())
-}
-
-fn conflict(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why)
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why)
 }
 
 fn parse(texts: &[String]) -> Vec<Key> {

@@ -5,6 +5,7 @@
 mod path;
 mod transfer;
 
+use crate::errors::invalid;
 use admin::{
     ControlError, CopyFile, DeleteFile, ErrorKind, FileAt, FileEntry, FileListing, FileStore, FileType,
     ListFiles, RenameFile, SetPermissions, UploadFile,
@@ -41,10 +42,6 @@ fn root() -> Ctx {
     // The event log has the administrator's name and address.
     let origin = vfs::audit::Origin { protocol: vfs::audit::Protocol::Console, address: None, user: None };
     Ctx { origin: Some(origin), ..Ctx::new(Cred::root()) }
-}
-
-fn invalid(message: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, message)
 }
 
 fn entry(name: String, attr: &Attr) -> FileEntry {

@@ -1,5 +1,6 @@
 //! Kerberos settings: imported keys, mapping rules and the NFSv4 domain.
 
+use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{ControlError, ErrorKind, ImportKeytab, KerberosKey, KerberosReport, KerberosRule, SetKerberos};
@@ -218,10 +219,6 @@ impl KerberosStore {
         };
         self.rows.update(change).await
     }
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why.into())
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
 mod encryption;
+mod errors;
 mod explain_access;
 mod explain_user;
 mod exports;

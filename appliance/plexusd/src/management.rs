@@ -24,6 +24,7 @@ mod version_gate;
 
 pub(crate) use gauges::drive_health;
 
+use crate::errors::{conflict, invalid};
 use crate::table::{Table, TableError};
 use crate::table_file;
 use crate::tenants::Tenants;
@@ -179,14 +180,6 @@ fn table<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
         Some(node) => Table::replicated(node.clone(), table_file::format(name), Vec::new()),
         None => table_file::open(&config.data, name, Vec::new()),
     }
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why)
-}
-
-fn conflict(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why)
 }
 
 fn not_found(what: &str, name: &str) -> ControlError {

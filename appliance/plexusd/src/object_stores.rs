@@ -1,5 +1,6 @@
 //! The table of named object stores, which the whole cluster shares. Format: docs/formats/tier.md.
 
+use crate::errors::conflict;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{AddObjectStore, ControlError, ErrorKind, ObjectStoreReport, SetStoreCredentials, StoreProvider};
@@ -52,10 +53,6 @@ impl Row {
         };
         Err(conflict(format!("cannot use the bucket {}: {why}", self.bucket)))
     }
-}
-
-fn conflict(why: String) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why)
 }
 
 pub(crate) fn no_such_store(name: &str) -> ControlError {

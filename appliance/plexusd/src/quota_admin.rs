@@ -2,6 +2,7 @@
 
 use crate::core::Files;
 use crate::core_admin::failed;
+use crate::errors::invalid;
 use admin::{
     AllQuotas, Control, ControlError, ErrorKind, FilesystemQuotas, QuotaKind, QuotaLimits, QuotaList,
     QuotaReport, QuotaState, QuotaUsage, SetQuota,
@@ -25,10 +26,6 @@ const ALERT_QUOTAS: usize = 3;
 
 pub(crate) struct QuotaAdmin {
     files: Arc<Files>,
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why.into())
 }
 
 fn not_found(why: String) -> ControlError {

@@ -3,6 +3,7 @@
 use crate::args::Options;
 use crate::disks::commands::to_the_end;
 use crate::disks::{self, Inventory, copies, refusal};
+use crate::errors::invalid;
 use crate::management::Management;
 use admin::{
     Access, AdminDoors, Answer, Control, ControlCall, ControlError, Disks, ErrorKind, Setup, SetupReport,
@@ -147,10 +148,6 @@ impl Control for Unconfigured {
 /// The answer of every other daemon to a setup.
 pub(crate) fn already_configured() -> ControlError {
     ControlError::new(ErrorKind::Conflict, "this node has its drives already; `plexus disk add` adds more")
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why)
 }
 
 async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), ControlError> {

@@ -1,6 +1,7 @@
 //! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
 
 use crate::core::DEFAULT_FILESYSTEM;
+use crate::errors::invalid;
 use crate::share_options::StoredOptions;
 use crate::table::{Format, Table, TableError};
 use crate::table_file;
@@ -148,7 +149,7 @@ impl ShareStore {
                 return Err(ControlError::new(ErrorKind::Conflict, message));
             }
             rows.push(row.clone());
-            row.share().map(|share| Some(share.into())).ok_or_else(|| invalid("invalid clients".into()))
+            row.share().map(|share| Some(share.into())).ok_or_else(|| invalid("invalid clients"))
         };
         self.rows.update(store).await
     }
@@ -180,13 +181,9 @@ fn find<'a>(rows: &'a [Row], name: &str) -> Option<&'a Row> {
     rows.iter().find(|row| row.name.to_uppercase() == name)
 }
 
-fn invalid(message: String) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, message)
-}
-
 fn check_name(name: &str) -> Result<(), ControlError> {
     if name.to_uppercase() == "IPC$" {
-        return Err(invalid("the share name IPC$ is reserved".into()));
+        return Err(invalid("the share name IPC$ is reserved"));
     }
     if !(1..=NAME_UNITS_MAX).contains(&name.encode_utf16().count())
         || name.contains(|c: char| c.is_control() || NAME_FORBIDDEN.contains(c))

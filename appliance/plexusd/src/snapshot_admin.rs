@@ -2,6 +2,7 @@
 
 use crate::core::{Files, Shared};
 use crate::core_admin::failed;
+use crate::errors::{conflict, invalid};
 use admin::{
     Control, ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot,
     RestoreSnapshot, SetSnapshotSchedule, SnapshotDiff, SnapshotList, SnapshotReport, SnapshotSchedule,
@@ -31,14 +32,6 @@ pub(crate) struct SnapshotAdmin {
     files: Arc<Files>,
     shared: Arc<Shared>,
     archives: crate::archive_admin::ArchiveAdmin,
-}
-
-fn invalid(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why.into())
-}
-
-fn conflict(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why.into())
 }
 
 /// The errors that all operations on a snapshot share.

@@ -2,6 +2,7 @@
 
 use crate::core::Files;
 use crate::core_admin::failed;
+use crate::errors::conflict;
 use crate::object_stores::{ObjectStoreTable, Row, no_such_store};
 use admin::{
     AddObjectStore, Control, ControlCall, ControlError, DamagedObject, ErrorKind, ObjectStoreReport,
@@ -36,10 +37,6 @@ pub(crate) struct TierAdmin {
     /// Held while a store is removed, or a policy begins to use one.
     using: tokio::sync::Mutex<()>,
     random: Arc<dyn Random>,
-}
-
-fn conflict(why: impl Into<String>) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why.into())
 }
 
 /// The alerts that this owner has raised, by kind and subject. They end with it.

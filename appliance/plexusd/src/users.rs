@@ -3,6 +3,7 @@
 mod groups;
 
 use crate::directories::DirectoryStore;
+use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
@@ -139,10 +140,6 @@ fn position(rows: &[Row], name: &str) -> Result<usize, ControlError> {
 
 fn report(LocalUser { name, uid, gid, groups, .. }: LocalUser) -> UserReport {
     UserReport { name, uid, gid, groups }
-}
-
-fn invalid(message: String) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, message)
 }
 
 fn check_name(what: &str, name: &str) -> Result<(), ControlError> {

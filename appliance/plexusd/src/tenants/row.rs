@@ -1,5 +1,6 @@
 //! A tenant as stored, and the rules for its fields. Format: docs/formats/tenants.md.
 
+use crate::errors::{conflict, invalid};
 use crate::table::Format;
 use crate::table_file;
 use admin::{ControlError, ErrorKind, SetTenant};
@@ -55,14 +56,6 @@ pub(crate) fn format() -> Format<Row> {
         },
         ..table_file::format(super::TABLE)
     }
-}
-
-fn invalid(why: String) -> ControlError {
-    ControlError::new(ErrorKind::Invalid, why)
-}
-
-fn conflict(why: String) -> ControlError {
-    ControlError::new(ErrorKind::Conflict, why)
 }
 
 pub(crate) fn check_name(name: &str) -> Result<(), ControlError> {
