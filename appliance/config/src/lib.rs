@@ -146,11 +146,11 @@ pub struct Config {
     pub scrub_period: Duration,
     /// How long a request waits for an object store that fails.
     pub tier_wait: Duration,
-    /// How many processors get an executor; 0 for none.
+    /// How many pinned threads run protocol requests; 0 for unpinned ones.
     pub executors: usize,
-    /// Whether executors poll instead of sleeping.
+    /// Whether the pinned threads poll instead of sleeping.
     pub executors_poll: bool,
-    /// How roles reach each other.
+    /// Has no effect; kept so that older configurations are accepted.
     pub fabric_transport: Transport,
     /// Whether a cluster node uses RDMA where it can.
     pub fabric_rdma: bool,

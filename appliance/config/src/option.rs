@@ -554,8 +554,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "0",
         unit: "processors",
-        meaning: "How many processors get an executor: a pinned thread that runs client connections and, on a \
-                  single node, metadata shards and their log writes. With 0, shards and logs have their own threads.",
+        meaning: "Runs protocol requests on this many threads, each pinned to one of the last processors that the \
+                  daemon may use. With 0 there is one thread for each processor, and none is pinned.",
         fits: "a number from 0 to 1024",
         reload: Reload::Cold,
         read: |config, value| {
@@ -569,8 +569,8 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "false",
         unit: "",
-        meaning: "Executors poll for work instead of sleeping, and use their processors fully even when idle. For \
-                  dedicated servers; needs executors.count.",
+        meaning: "The pinned threads poll for work instead of sleeping, and use their processors fully even when \
+                  idle. For dedicated servers; needs executors.count.",
         fits: "true or false",
         reload: Reload::Cold,
         read: |config, value| {
@@ -599,9 +599,7 @@ pub const OPTIONS: &[OptionSpec<Config>] = &[
         flag: None,
         default: "\"local\"",
         unit: "",
-        meaning: "The transport between this daemon's roles, and from mounts to the daemon: local uses \
-                  function calls and a Unix socket; tcp uses TCP on 127.0.0.1, authenticated by a secret \
-                  that only this user can read. tcp is for tests: it is slower and adds no features.",
+        meaning: "Has no effect, and is accepted so that older configurations start. tcp logs a warning.",
         fits: "\"local\" or \"tcp\"",
         reload: Reload::Cold,
         read: |config, value| {

@@ -1,13 +1,13 @@
-//! How roles reach each other.
+//! The values of `fabric.transport`, an option that has no effect any more.
 
 use std::fmt;
 
-/// How the roles of a daemon reach each other, and mounts the daemon.
+/// A value of `fabric.transport`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Transport {
-    /// As calls in one process; mounts through a Unix socket.
+    /// The default.
     Local,
-    /// Through TCP, in one process, too.
+    /// Selected loopback TCP in earlier releases.
     Tcp,
 }
 

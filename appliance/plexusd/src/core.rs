@@ -13,7 +13,6 @@ use node::drives::{DriveManager, DriveSet};
 use node::headrooms::{self, Headrooms};
 use node::replica_monitor;
 use node::shards::{self, Shards};
-use node::transport::Transport;
 use server::{DataPlane, Frontend, Options, Owners};
 use std::error::Error;
 use std::sync::Arc;
@@ -46,7 +45,6 @@ impl Core {
     pub(crate) async fn open(
         data_dir: &DataDirectory,
         config: &Config,
-        transport: &Transport,
         random: Arc<dyn Random>,
     ) -> Result<Core, Box<dyn Error>> {
         let layout = cluster_map::load_or_plan(data_dir, config.drive_size.0)?;
@@ -56,7 +54,6 @@ impl Core {
             bytes: config.drive_size.0,
             cache_bytes: config.memory_cache.0 / u64::from(layout.bays().max(1)),
             random: random.clone(),
-            transport: transport.clone(),
         };
         let mut current = DriveSet::open(layout, &settings, data_dir.state.complete).await?;
         let writer = Writer { id: 1, epoch: data_dir.state.starts };

@@ -12,8 +12,6 @@ use admin::AdminDoors;
 use config::Config;
 use control::data_directory::DataDirectory;
 use env::{Random, SystemClock, SystemRandom};
-use node::transport::Transport;
-use rpc::TcpEndpoint;
 use server::{Coherent, DelegationFile, LeaseMarker, MountRegistry, ServeOptions};
 use std::error::Error;
 use std::path::Path;
@@ -29,6 +27,8 @@ const TRUSTED_FILE: &str = "trusted";
 const MOUNTS_FILE: &str = "mounts";
 /// Lists the delegations.
 const DELEGATED_FILE: &str = "delegated";
+/// Left by earlier releases. Their mounts would prefer the TCP port in it to the socket.
+const TCP_ENDPOINT_FILE: &str = "vfs.tcp";
 /// The kernel's boot id. Unsynced writes to files are lost when it changes.
 const BOOT_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -49,15 +49,11 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let cluster = data_dir.cluster();
     let settings = Settings::read(&config, cluster, random.clone())?;
     let object_stores = crate::object_stores::ObjectStoreTable::open(&config.data)?;
-    let transport = match config.fabric_transport {
-        config::Transport::Local => Transport::Local,
-        config::Transport::Tcp => Transport::tcp(&*random),
-    };
     if config.upgrade_automatic {
         data_dir.mark_upgraded()?;
     }
     shape::grow_drives(&data_dir, drive_bytes, &*random).await;
-    let core = Core::open(&data_dir, &config, &transport, random.clone()).await?;
+    let core = Core::open(&data_dir, &config, random.clone()).await?;
     shape::warn_of_shared_disks(&config);
 
     // Every change passes the coherence layer, so that mounts may cache.
@@ -94,7 +90,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
 
     let options_of_mounts = ServeOptions { instance: random.next(), client_lease: config.nfs_lease };
-    let mounts = serve_mounts(&config.data, &transport, shared.clone(), options_of_mounts, stopped).await?;
+    let mounts = serve_mounts(&config.data, shared.clone(), options_of_mounts, stopped)?;
 
     heads.announce(&config);
     // Without a service manager this does nothing.
@@ -146,30 +142,23 @@ fn this_boot() -> String {
     std::fs::read_to_string(BOOT_FILE).map_or_else(|_| "-".to_owned(), |boot| boot.trim().to_owned())
 }
 
-/// Serves mounts of this machine: through a Unix socket, or through TCP where all roles use it. What a former life has
-/// left of either is removed.
-async fn serve_mounts<V: vfs::Backend>(
+/// Serves this machine's mounts through a Unix socket.
+fn serve_mounts<V: vfs::Backend>(
     data: &Path,
-    transport: &Transport,
     files: Arc<Coherent<V>>,
     options: ServeOptions,
     mut stopped: serve::Shutdown,
 ) -> Result<JoinHandle<()>, Box<dyn Error>> {
-    TcpEndpoint::none(data)?;
     let path = data.join(rpc::SOCKET);
-    let socket = |error| format!("{}: {error}", path.display());
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(socket(error).into()),
-        _ => {}
+    for stale in [&data.join(TCP_ENDPOINT_FILE), &path] {
+        match std::fs::remove_file(stale) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(format!("{}: {error}", stale.display()).into());
+            }
+            _ => {}
+        }
     }
-    let Some((listener, token)) = transport.listen().await? else {
-        let listener = UnixListener::bind(&path).map_err(socket)?;
-        let shutdown = async move { stopped.fired().await };
-        return Ok(tokio::spawn(server::serve_unix(files, listener, options, shutdown)));
-    };
-    let door = TcpEndpoint::open(data, listener.local_addr()?, &token)?;
-    Ok(tokio::spawn(async move {
-        server::serve_tcp(files, listener, token, options, stopped.fired()).await;
-        drop(door);
-    }))
+    let listener = UnixListener::bind(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let shutdown = async move { stopped.fired().await };
+    Ok(tokio::spawn(server::serve_unix(files, listener, options, shutdown)))
 }

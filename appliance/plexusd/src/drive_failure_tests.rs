@@ -9,7 +9,6 @@ use drive::Writer;
 use env::SystemRandom;
 use node::bays::OpenDrive;
 use node::drives::{DriveChangeError, DriveSet};
-use node::transport::Transport;
 use node::{headrooms, shards};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -25,7 +24,7 @@ async fn core(drives: u16, parity: u8) -> (TempDir, Core) {
         headrooms::release_for_startup,
     )
     .unwrap();
-    let core = Core::open(&data_dir, &config, &Transport::Local, Arc::new(SystemRandom)).await.unwrap();
+    let core = Core::open(&data_dir, &config, Arc::new(SystemRandom)).await.unwrap();
     (dir, core)
 }
 

@@ -109,13 +109,18 @@ fn main() -> ExitCode {
         eprintln!("plexusd: executors.poll needs an executors.count of at least 1");
         return ExitCode::from(USAGE);
     }
-    if config.executors > 0
-        && let Err(error) = env::executors::start(config.executors, config.executors_poll)
-    {
-        eprintln!("plexusd: cannot start {} executors (executors.count): {error}", config.executors);
-        return ExitCode::from(USAGE);
+    if config.fabric_transport == config::Transport::Tcp {
+        tracing::warn!("fabric.transport has no effect any more; remove it from the configuration");
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match config.executors {
+        0 => tokio::runtime::Builder::new_multi_thread().enable_all().build(),
+        count => env::threads::pinned_runtime(count, config.executors_poll),
+    };
+    let runtime = match runtime {
+        Err(error) if config.executors > 0 => {
+            eprintln!("plexusd: cannot start {} executors (executors.count): {error}", config.executors);
+            return ExitCode::from(USAGE);
+        }
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("plexusd: cannot start threads: {error}");

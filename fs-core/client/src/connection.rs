@@ -5,8 +5,8 @@ use crate::owner::{self, Joined};
 use crate::token_access::TokenAccess;
 use bytes::Bytes;
 use fabric::FabricError;
+use rpc::ClusterEndpoint;
 use rpc::wire::{self, Answer, Call};
-use rpc::{ClusterEndpoint, endpoint};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -130,7 +130,7 @@ pub(crate) async fn connect(
         Address::Cluster(nodes) => return owner::find(nodes, None, hello, None).await,
         Address::Token(access) => return access.connect(hello).await,
         Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
-            None => endpoint::of(folder)?,
+            None => fabric::Address::Unix(folder.join(rpc::SOCKET)),
             Some(cluster) => {
                 let addresses = cluster.addresses()?;
                 let nodes: Nodes = Arc::new(move || addresses.clone());

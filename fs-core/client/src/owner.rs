@@ -98,7 +98,7 @@ pub(crate) async fn find(
 fn key_of(address: &fabric::Address) -> NodeKey {
     match *address {
         fabric::Address::Node { address, node, .. } => Some((address, node)),
-        fabric::Address::Pinned { address, .. } | fabric::Address::Tcp(address, _) => Some((address, 0)),
+        fabric::Address::Pinned { address, .. } => Some((address, 0)),
         fabric::Address::Simulated { node, .. } => Some((([0; 4], 0).into(), node)),
         fabric::Address::Unix(_) => None,
     }

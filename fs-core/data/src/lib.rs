@@ -14,7 +14,7 @@ mod store;
 pub use codec::{Cauchy, Codec};
 pub use drive::Purpose;
 pub use error::DataError;
-pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive, serve_drive_tcp, serve_drive_unix};
+pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive};
 pub use place::StripePlace;
 pub use store::{
     Capacity, CellCopies, Counters, ListedStripe, PlannedStripe, RepairReport, StripeCursor, StripeListing,

@@ -7,7 +7,7 @@ mod tests;
 pub(crate) mod wire;
 
 pub use remote::RemoteDrive;
-pub use serve::{register_drive, serve_drive_tcp, serve_drive_unix};
+pub use serve::register_drive;
 
 use drive::{ChunkStore, DriveError, DriveReply, DriveRequest};
 use std::future::Future;

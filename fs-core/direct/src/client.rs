@@ -95,7 +95,7 @@ impl DirectClient {
         let to = match (self.nodes)().into_iter().next()? {
             Address::Node { identity, .. } => Address::Node { address, node, identity },
             Address::Pinned { fingerprint, .. } => Address::Pinned { address, fingerprint },
-            Address::Unix(_) | Address::Tcp(..) | Address::Simulated { .. } => return None,
+            Address::Unix(_) | Address::Simulated { .. } => return None,
         };
         let link = Arc::new(Link::new(to, wire::SERVICE.to_owned(), wire::limits()));
         Some(self.links.lock().entry((node, address)).or_insert(link).clone())

@@ -7,7 +7,6 @@
 mod commit;
 #[cfg(test)]
 mod crashes;
-mod direct;
 mod engine;
 #[cfg(test)]
 mod faults;
@@ -27,7 +26,7 @@ pub use open::DriveLog;
 pub use record::{LogRecord, Mark};
 pub use shard::{LogBounds, LogWrite, ShardLog};
 
-/// Called when a write is durable, or will never be; on the log's thread or an executor, so it must not block.
+/// Called when a write is durable, or will never be; on the log's thread, so it must not block.
 pub type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 /// Bytes of one record's body.

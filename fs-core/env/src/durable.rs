@@ -32,17 +32,6 @@ pub fn forget_cached(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
-/// Opens a file of at least one block for direct I/O in blocks of 4 KiB.
-///
-/// # Errors
-/// Those of the file system, also if it has no such I/O.
-pub fn open_direct(path: &Path) -> io::Result<File> {
-    use rustix::fs::{Mode, OFlags};
-    let file = rustix::fs::open(path, OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
-    rustix::io::pread(&file, &mut *crate::AlignedBuf::used(types::limits::BLOCK_BYTES), 0)?;
-    Ok(file.into())
-}
-
 fn replace_with(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut staged = path.as_os_str().to_owned();
     staged.push(".new");

@@ -7,7 +7,6 @@ pub mod awake;
 pub mod block;
 pub mod clock;
 pub mod durable;
-pub mod executors;
 pub mod local;
 mod memory;
 pub mod process;
@@ -15,6 +14,7 @@ pub mod random;
 pub mod sim;
 pub mod space;
 pub mod started;
+pub mod threads;
 pub mod workers;
 
 pub use aligned::AlignedBuf;

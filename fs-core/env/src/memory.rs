@@ -244,7 +244,7 @@ impl Drop for Memory {
         if pool.free_bytes >= FREE_BYTES_KEPT + SLAB_BYTES && !pool.is_watched {
             pool.least = pool.free_bytes;
             // Without a thread it stays, until there is one.
-            pool.is_watched = thread::Builder::new().name("memory".to_owned()).spawn(watch).is_ok();
+            pool.is_watched = crate::threads::spawn("memory", watch).is_ok();
         }
     }
 }

@@ -48,28 +48,6 @@ impl Workers {
         self.start_in(name, |runtime| runtime.enable_time(), task)
     }
 
-    /// Runs `task` on the executor for `number`, or as [`Workers::start`] does if there are no executors. On an
-    /// executor, what the task spawns does not end with it.
-    ///
-    /// # Errors
-    /// When the system has no thread for it.
-    pub fn start_on_executor(
-        &self,
-        name: &str,
-        number: usize,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) -> io::Result<Running> {
-        let (Kind::Threads, Some(executor)) = (&self.0, crate::executors::numbered(number)) else {
-            return self.start(name, task);
-        };
-        let (ending, ended) = watch::channel(());
-        executor.spawn(async move {
-            let _ending = ending;
-            task.await;
-        });
-        Ok(Running(ended))
-    }
-
     /// As [`Workers::start`], for a task that may use sockets.
     ///
     /// # Errors
@@ -100,13 +78,12 @@ impl Workers {
         let run = move || {
             // It goes after the runtime, which holds what the task has spawned.
             let _ending = ending;
-            crate::executors::unpin();
             match enable(&mut Builder::new_current_thread()).build() {
                 Ok(runtime) => runtime.block_on(task),
                 Err(error) => tracing::error!(%error, "cannot create a runtime for a worker thread"),
             }
         };
-        std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        crate::threads::spawn(name, run)?;
         Ok(Running(ended))
     }
 

@@ -2,18 +2,17 @@
 
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
-use crate::{FabricError, Handler, Limits, Message, Peer, Query, Token, Who};
+use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::future::Future;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, BufReader};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
@@ -97,23 +96,6 @@ impl<Q: Query, A: Message> Client<Q, A> {
         widen(&stream);
         let (from, to) = env::local::split(stream)?;
         Self::greet(from, to, Hello { service: service.to_owned(), token: None }, limits).await
-    }
-
-    /// Connects to `address` for `service` with the token that the listener knows.
-    ///
-    /// # Errors
-    /// When nobody listens, or the peer refuses.
-    pub async fn connect_tcp(
-        address: SocketAddr,
-        token: &Token,
-        service: &str,
-        limits: Limits,
-    ) -> Result<Self, FabricError> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let (from, to) = stream.into_split();
-        let hello = Hello { service: service.to_owned(), token: Some(*token.bytes()) };
-        Self::greet(from, to, hello, limits).await
     }
 
     pub(crate) async fn greet<R, W>(from: R, to: W, hello: Hello, limits: Limits) -> Result<Self, FabricError>

@@ -41,6 +41,7 @@ impl Kind {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) service: String,
+    /// Always `None`; it is kept because other releases expect the field.
     pub(crate) token: Option<[u8; 32]>,
 }
 

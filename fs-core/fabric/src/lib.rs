@@ -4,8 +4,8 @@
 //! and a payload that is never copied into it. Every queue and every length is bounded: a caller waits
 //! while too much is under way. A call ends with its reply, at its deadline, or when the connection does.
 //!
-//! TCP connections show a shared token in clear: they are for loopback and trusted wires. Between machines,
-//! a node's [`Port`] carries all its services over TLS 1.3, on TCP or, after [`enable_rdma`], on RDMA.
+//! Between machines, a node's [`Port`] carries all its services over TLS 1.3, on TCP or, after [`enable_rdma`], on
+//! RDMA.
 
 #![forbid(unsafe_code)]
 
@@ -23,7 +23,6 @@ mod port;
 mod server;
 pub mod sim;
 mod tls;
-mod token;
 
 pub use client::{Answer, Client};
 pub use identity::{Credentials, Identity, fingerprint, node_name};
@@ -31,8 +30,7 @@ pub use link::{Address, Link};
 pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};
 pub use port::{Access, Port, Registration, not_a_member};
-pub use server::{serve_tcp, serve_unix};
-pub use token::Token;
+pub use server::serve_unix;
 
 use bytes::Bytes;
 use serde::Serialize;

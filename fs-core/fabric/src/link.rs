@@ -2,7 +2,7 @@
 
 use crate::client::Answer;
 use crate::identity::pinned_config;
-use crate::{Client, FabricError, Identity, Limits, Message, Query, Token, node_name, sim, tls};
+use crate::{Client, FabricError, Identity, Limits, Message, Query, node_name, sim, tls};
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use std::net::SocketAddr;
@@ -20,8 +20,6 @@ const CONNECT: Duration = Duration::from_secs(2);
 pub enum Address {
     /// A Unix socket.
     Unix(PathBuf),
-    /// A TCP port, with the token that it knows.
-    Tcp(SocketAddr, Token),
     /// The port of a node, over mutual TLS.
     Node {
         /// The node's port.
@@ -59,7 +57,6 @@ impl Address {
     ) -> Result<Client<Q, A>, FabricError> {
         match self {
             Address::Unix(path) => Client::connect_unix(path, service, limits).await,
-            Address::Tcp(address, token) => Client::connect_tcp(*address, token, service, limits).await,
             Address::Node { address, node, identity } => {
                 let name = ServerName::try_from(node_name(*node))
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;

@@ -9,7 +9,7 @@ use std::future::Future;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::net::{UnixStream, tcp};
+use tokio::net::UnixStream;
 use tokio::sync::Notify;
 
 /// The writing half of a stream, which ends the stream when it is dropped.
@@ -18,16 +18,6 @@ pub(crate) trait Sink: Send + Sync + 'static {
     fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize>;
     /// Waits until something goes in.
     fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>>;
-}
-
-impl Sink for tcp::OwnedWriteHalf {
-    fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.try_write_vectored(parts)
-    }
-
-    fn writable(&self) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
-        Box::pin(tcp::OwnedWriteHalf::writable(self))
-    }
 }
 
 impl Sink for LocalWriter {

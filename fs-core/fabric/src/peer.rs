@@ -37,8 +37,6 @@ pub enum Who {
         /// Its number, where this process can see it.
         process: Option<u32>,
     },
-    /// A client that knows the listener's token.
-    Tcp(SocketAddr),
     /// A node of the cluster, proven by its certificate.
     Node(u32),
     /// A client of the cluster port without a certificate.

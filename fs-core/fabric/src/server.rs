@@ -2,7 +2,7 @@
 
 use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
-use crate::{FabricError, Handler, Limits, Message, Peer, Query, Token, Who};
+use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
 use env::start_here;
 use std::collections::HashMap;
@@ -12,9 +12,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, BufReader};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -47,10 +47,14 @@ pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let own = rustix::process::geteuid().as_raw();
-    let mut house = House::new(service, None, handler, limits);
+    let slots = Arc::new(Semaphore::new(limits.connections.max(1)));
+    let service = Arc::new(Service { name: service.to_owned(), handler, limits });
+    // Dropped on return, which ends the connections.
+    let mut connections = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     loop {
-        let permit = house.room().await;
+        while connections.try_join_next().is_some() {}
+        let permit = slots.clone().acquire_owned().await;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = &mut shutdown => return,
@@ -66,93 +70,12 @@ pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
         let Ok(credentials) = stream.peer_cred() else { continue };
         let uid = credentials.uid();
         widen(&stream);
-        // The socket and the connection's tasks belong to this runtime.
-        let runtime = env::executors::for_connection();
-        let _entered = runtime.enter();
         let Ok((from, to)) = env::local::split(stream) else { continue };
         let refusal = (uid != own && uid != 0).then(|| format!("user {uid} may not use this socket"));
         let process = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
-        house.take(Peer::new(Who::Unix { uid, process }), from, to, refusal, permit);
-    }
-}
-
-/// Serves `service` to whoever knows `token` until `shutdown`; then connections end.
-pub async fn serve_tcp<Q: Query, A: Message, H: Handler<Q, A>>(
-    listener: TcpListener,
-    token: Token,
-    service: &str,
-    handler: Arc<H>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let mut house = House::new(service, Some(token), handler, limits);
-    let mut shutdown = pin!(shutdown);
-    loop {
-        let permit = house.room().await;
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = &mut shutdown => return,
-        };
-        let (stream, address) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept");
-                sleep(PAUSE).await;
-                continue;
-            }
-        };
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "replies to this peer may be slow");
-        }
-        let (from, to) = stream.into_split();
-        house.take(Peer::new(Who::Tcp(address)), from, to, None, permit);
-    }
-}
-
-/// A listener's connections; they end with it.
-struct House<H> {
-    door: Arc<Door<H>>,
-    connections: JoinSet<()>,
-    room: Arc<Semaphore>,
-}
-
-struct Door<H> {
-    service: String,
-    token: Option<Token>,
-    handler: Arc<H>,
-    limits: Limits,
-}
-
-impl<H> House<H> {
-    fn new(service: &str, token: Option<Token>, handler: Arc<H>, limits: Limits) -> House<H> {
-        let room = Arc::new(Semaphore::new(limits.connections.max(1)));
-        let door = Arc::new(Door { service: service.to_owned(), token, handler, limits });
-        House { door, connections: JoinSet::new(), room }
-    }
-
-    /// Waits for room for one more connection.
-    async fn room(&mut self) -> Option<OwnedSemaphorePermit> {
-        while self.connections.try_join_next().is_some() {}
-        self.room.clone().acquire_owned().await.ok()
-    }
-
-    fn take<Q, A, R, W>(
-        &mut self,
-        peer: Peer,
-        from: R,
-        to: W,
-        refusal: Option<String>,
-        permit: Option<OwnedSemaphorePermit>,
-    ) where
-        Q: Query,
-        A: Message,
-        H: Handler<Q, A>,
-        R: AsyncRead + Unpin + Send + 'static,
-        W: Sink,
-    {
-        let door = self.door.clone();
-        self.connections.spawn(async move {
-            if let Err(error) = door.connection(&peer, from, to, refusal).await {
+        let (peer, service) = (Peer::new(Who::Unix { uid, process }), service.clone());
+        connections.spawn(async move {
+            if let Err(error) = service.connection(&peer, from, to, refusal).await {
                 tracing::debug!(%error, ?peer, "connection failed");
             }
             drop(permit);
@@ -160,40 +83,35 @@ impl<H> House<H> {
     }
 }
 
-impl<H> Door<H> {
-    async fn connection<Q, A, R, W>(
+/// What the connections of a Unix socket share.
+struct Service<H> {
+    name: String,
+    handler: Arc<H>,
+    limits: Limits,
+}
+
+impl<H> Service<H> {
+    async fn connection<Q: Query, A: Message>(
         &self,
         peer: &Peer,
-        from: R,
-        to: W,
+        from: impl AsyncRead + Unpin,
+        to: impl Sink,
         refusal: Option<String>,
     ) -> Result<(), FabricError>
     where
-        Q: Query,
-        A: Message,
         H: Handler<Q, A>,
-        R: AsyncRead + Unpin + Send + 'static,
-        W: Sink,
     {
         let mut from = BufReader::with_capacity(64 * 1024, from);
-        let greeting = timeout(HANDSHAKE, self.greet(&mut from)).await.map_err(|_| FabricError::TimedOut)?;
-        if let Some(reason) = refusal.or(greeting.err()) {
+        let hello = timeout(HANDSHAKE, read_hello(&mut from)).await.map_err(|_| FabricError::TimedOut)?;
+        let mismatch = match hello {
+            Ok(hello) => (hello.service != self.name).then(|| format!("this is {}", self.name)),
+            Err(reason) => Some(reason),
+        };
+        if let Some(reason) = refusal.or(mismatch) {
             greet(&to, Frame::new(Kind::Refuse, 0, &reason, Bytes::new(), &self.limits)?).await?;
             return Err(FabricError::Refused(reason));
         }
         serve_connection::<Q, A, H>(&self.handler, &self.limits, peer, from, to).await
-    }
-
-    async fn greet(&self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), String> {
-        let hello = read_hello(from).await?;
-        if hello.service != self.service {
-            return Err(format!("this is {}", self.service));
-        }
-        match (&self.token, &hello.token) {
-            (None, _) => Ok(()),
-            (Some(token), Some(shown)) if token.matches(shown) => Ok(()),
-            (Some(_), _) => Err("wrong token".to_owned()),
-        }
     }
 }
 

@@ -3,14 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
 
 use bytes::Bytes;
-use fabric::{Client, FabricError, Handler, Limits, Peer, Query, Token, serve_tcp, serve_unix};
+use fabric::{Client, FabricError, Handler, Limits, Peer, Query, serve_unix};
 use serde::{Deserialize, Serialize};
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
@@ -98,16 +98,6 @@ async fn everywhere() -> Vec<Served> {
     let listener = UnixListener::bind(&path).unwrap();
     let server = tokio::spawn(serve_unix(listener, "test", answers.clone(), limits(), pending()));
     let client = Client::connect_unix(&path, "test", limits()).await.unwrap();
-    all.push(Served { answers, client, server: Some(server), _dir: dir });
-
-    let dir = tempfile::tempdir().unwrap();
-    let answers = Answers::new();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let token = Token::new([7; 32]);
-    let server =
-        tokio::spawn(serve_tcp(listener, token.clone(), "test", answers.clone(), limits(), pending()));
-    let client = Client::connect_tcp(address, &token, "test", limits()).await.unwrap();
     all.push(Served { answers, client, server: Some(server), _dir: dir });
     all
 }
@@ -211,17 +201,14 @@ async fn too_much_is_refused_and_harms_nothing() {
 }
 
 #[tokio::test]
-async fn strangers_are_not_let_in() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let (right, wrong) = (Token::new([7; 32]), Token::new([8; 32]));
-    let server =
-        tokio::spawn(serve_tcp(listener, right.clone(), "test", Answers::new(), limits(), pending()));
-    let refused = Client::<Ask, u64>::connect_tcp(address, &wrong, "test", limits()).await;
+async fn a_client_of_another_service_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
+    let listener = UnixListener::bind(&path).unwrap();
+    let server = tokio::spawn(serve_unix(listener, "test", Answers::new(), limits(), pending()));
+    let refused = Client::<Ask, u64>::connect_unix(&path, "other", limits()).await;
     assert!(matches!(refused, Err(FabricError::Refused(_))));
-    let refused = Client::<Ask, u64>::connect_tcp(address, &right, "other", limits()).await;
-    assert!(matches!(refused, Err(FabricError::Refused(_))));
-    Client::<Ask, u64>::connect_tcp(address, &right, "test", limits()).await.unwrap();
+    Client::<Ask, u64>::connect_unix(&path, "test", limits()).await.unwrap();
     server.abort();
 }
 

@@ -47,7 +47,7 @@ pub use member::{Member, ShardView, UnderWay};
 pub use raft::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
 pub use recoverable::is_recoverable;
 pub use remote::{
-    AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardDoor, ShardLimits, ShardTell, serve_shard_tcp,
+    AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardLimits, ShardService, ShardTell,
 };
 pub use replicas::{LeaderShard, ReplicaSet, ReplicaSetConfig, Tenure};
 pub use roll::{HomeStanding, MapStanding, MapState, Standing};

@@ -19,6 +19,6 @@ pub(crate) mod wire;
 
 pub use anywhere::{AnyView, Anywhere};
 pub use member::RemoteShard;
-pub use serve::{ShardDoor, serve_shard_tcp};
+pub use serve::ShardService;
 pub use view::RemoteView;
 pub use wire::{ShardAsk, ShardLimits, ShardTell};

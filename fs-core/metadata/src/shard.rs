@@ -90,11 +90,8 @@ impl Shard {
         let (name, is_lone) = (format!("shard-{}", id.0), matches!(mode, Mode::Lone { .. }));
         let work = worker::run((config, mode), requests, of_worker, opened);
         // The transport's futures run on this thread.
-        let running = if is_lone {
-            workers.start_on_executor(&name, id.0.into(), work)
-        } else {
-            workers.start_with_sockets(&name, work)
-        };
+        let running =
+            if is_lone { workers.start(&name, work) } else { workers.start_with_sockets(&name, work) };
         let running = running.map_err(|e| MetadataError::Stopped(format!("cannot start its thread: {e}")))?;
         match opening.await.unwrap_or_else(|_| Err(gate.reason())) {
             Ok((maps, replica)) => {
@@ -226,13 +223,6 @@ impl Shard {
         // Who was stopped in between while the shard was opened anew has locks of before and a map of after.
         self.gate.check()?;
         Ok(view)
-    }
-
-    /// A view that is also given after the shard has closed. It is right only if the shard answered when its last command
-    /// was acknowledged, and no later opening has taken a command.
-    #[must_use]
-    pub fn last_view(&self, locking: Locking) -> View {
-        View::new(self.id, self.maps.clone(), self.board.some(), locking)
     }
 
     /// The transactions that have not ended here.

@@ -8,7 +8,6 @@ mod stores;
 
 pub use adding::grow_drives;
 
-use crate::transport::{ServerHandle, Transport};
 use control::topology::{GENERATION_STEP, drive_number};
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
@@ -115,7 +114,6 @@ pub struct OpenDrive {
     /// Its chunk store.
     pub chunks: Arc<ChunkStore>,
     pub(crate) peer: Arc<dyn ChunkPeer>,
-    server: ServerHandle,
     /// Its metadata store.
     pub map: DriveMap,
     log: Mutex<Option<DriveLog>>,
@@ -160,13 +158,12 @@ impl OpenDrive {
         self.store_failed.store(true, Ordering::Relaxed);
     }
 
-    /// Closes the log, the server and the chunk store, in that order.
+    /// Closes the log, then the chunk store.
     pub(crate) async fn close(&self) {
         let log = self.log.lock().take();
         if let Some(log) = log {
             log.close().await;
         }
-        self.server.stop().await;
         self.chunks.close().await;
     }
 }
@@ -184,8 +181,6 @@ pub struct DriveSettings {
     pub cache_bytes: u64,
     /// The source of randomness.
     pub random: Arc<dyn Random>,
-    /// The transport to drives and shards.
-    pub transport: Transport,
 }
 
 /// Why a drive cannot be opened or created.
@@ -312,10 +307,8 @@ impl DriveSettings {
         let opened = tokio::task::spawn_blocking(move || stores.repaired()).await;
         let (log, map) = opened.unwrap_or_else(|error| Err(error.to_string()))?;
         let chunks = Arc::new(chunks);
-        let (peer, server) = self.transport.drive(&chunks, &self.cluster).await.map_err(|e| e.to_string())?;
         Ok(OpenDrive {
-            peer,
-            server,
+            peer: Arc::new(chunks.clone()),
             chunks,
             map,
             log: Mutex::new(Some(log)),
@@ -404,8 +397,8 @@ mod tests {
 
     fn settings(data_dir: &Path, cluster: u8) -> DriveSettings {
         let (data_dir, random) = (data_dir.to_owned(), Arc::new(SeededRandom::new(u64::from(cluster))));
-        let (cluster, transport) = ([cluster; 16], Transport::Local);
-        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random, transport }
+        let cluster = [cluster; 16];
+        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random }
     }
 
     #[test]

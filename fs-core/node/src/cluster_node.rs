@@ -30,7 +30,6 @@ pub use workers::RemoteWorkers;
 
 use crate::bays::{BayError, DriveSettings};
 use crate::headrooms::{self, Headrooms};
-use crate::transport::Transport;
 use control::data_directory::DataDirectoryError;
 use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
@@ -163,7 +162,6 @@ impl ClusterNode {
                 bytes: record.drive_bytes,
                 cache_bytes,
                 random,
-                transport: Transport::Local,
             },
             roles,
             directory: Arc::new(directory),

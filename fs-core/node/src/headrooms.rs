@@ -110,7 +110,7 @@ impl Poller {
                 }
             }
         };
-        let thread = thread::Builder::new().name("headroom".to_owned()).spawn(poll_loop)?.thread().clone();
+        let thread = env::threads::spawn("headroom", poll_loop)?.thread().clone();
         Ok(Poller { thread, shared })
     }
 

@@ -1,8 +1,8 @@
 //! Makes this node's drives and metadata replicas match the cluster map.
 //!
 //! [`bays`] opens single drives, [`drives`] applies changes to the set of them, and [`shards`] runs the
-//! metadata shards on top. [`replica_monitor`] moves failed replicas, [`headrooms`] reserves space for
-//! metadata, and [`transport`] connects the roles. In a cluster, [`cluster_node`] takes the place of
+//! metadata shards on top. [`replica_monitor`] moves failed replicas, and [`headrooms`] reserves space for
+//! metadata. In a cluster, [`cluster_node`] takes the place of
 //! [`drives`] and [`replica_monitor`].
 
 #![forbid(unsafe_code)]
@@ -14,4 +14,3 @@ pub mod floating;
 pub mod headrooms;
 pub mod replica_monitor;
 pub mod shards;
-pub mod transport;

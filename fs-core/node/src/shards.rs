@@ -2,12 +2,11 @@
 
 use crate::bays::DriveSettings;
 use crate::drives::DriveSet;
-use crate::transport::{ServerHandle, Transport};
 use bytes::Bytes;
 use env::SystemClock;
 use metadata::{
-    Answer, AnyView, Anywhere, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, Shard,
-    ShardConfig, ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
+    Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, Shard, ShardConfig,
+    ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
 };
 use namespace::Namespace;
 use parking_lot::RwLock;
@@ -26,8 +25,8 @@ pub struct ShardHandle(Kind);
 
 #[derive(Clone)]
 enum Kind {
-    /// A single node's shard, and the route by which the other roles reach it.
-    Single { local: LocalShard, route: Anywhere<LocalShard>, server: Arc<ServerHandle> },
+    /// A single node's shard.
+    Single(LocalShard),
     /// A cluster's shard, for one tenure of this node.
     Replicated(LeaderShard),
     /// A shard that another owner of this tenure leads.
@@ -35,18 +34,9 @@ enum Kind {
 }
 
 impl ShardHandle {
-    /// Opens a shard of `cluster`, and serves it if `transport` needs a server.
-    pub(crate) async fn open(
-        config: ShardConfig,
-        transport: &Transport,
-        cluster: &[u8; 16],
-    ) -> Result<ShardHandle, MetadataError> {
-        let id = config.id;
-        let local = LocalShard::open(config).await?;
-        let route = transport.shard(local.clone(), cluster, id).await;
-        let (route, server) = route
-            .map_err(|error| MetadataError::Config(format!("cannot open a port for the shard: {error}")))?;
-        Ok(ShardHandle(Kind::Single { local, route, server: Arc::new(server) }))
+    /// Opens a single node's shard.
+    async fn open(config: ShardConfig) -> Result<ShardHandle, MetadataError> {
+        Ok(ShardHandle(Kind::Single(LocalShard::open(config).await?)))
     }
 
     pub(crate) fn replicated(leader: LeaderShard) -> ShardHandle {
@@ -60,7 +50,7 @@ impl ShardHandle {
     /// A view of what is stored, for checking.
     pub fn local_view(&self) -> Result<View, MetadataError> {
         match &self.0 {
-            Kind::Single { local, .. } => local.view(Locking::Nobody),
+            Kind::Single(local) => local.view(Locking::Nobody),
             Kind::Replicated(leader) => leader.view(Locking::Nobody),
             Kind::Remote(_) => Err(MetadataError::Config("another node owns the shard".to_owned())),
         }
@@ -68,15 +58,14 @@ impl ShardHandle {
 
     fn single(&self) -> Option<&LocalShard> {
         match &self.0 {
-            Kind::Single { local, .. } => Some(local),
+            Kind::Single(local) => Some(local),
             Kind::Replicated(_) | Kind::Remote(_) => None,
         }
     }
 
     /// Closes a single node's shard and makes its metadata store durable.
     async fn close(self) -> Result<(), MetadataError> {
-        let Kind::Single { local, server, .. } = self.0 else { return Ok(()) };
-        server.stop().await;
+        let Kind::Single(local) = self.0 else { return Ok(()) };
         local.close().await
     }
 }
@@ -86,7 +75,7 @@ impl Member for ShardHandle {
 
     async fn submit(&self, command: Bytes, aside: bool) -> Result<Bytes, MetadataError> {
         match &self.0 {
-            Kind::Single { route, .. } => route.submit(command, aside).await,
+            Kind::Single(local) => local.submit(command, aside).await,
             Kind::Replicated(leader) => Box::pin(Member::submit(leader, command, aside)).await,
             Kind::Remote(remote) => Box::pin(remote.submit(command, aside)).await,
         }
@@ -94,7 +83,7 @@ impl Member for ShardHandle {
 
     async fn tell(&self, record: Record) -> Result<Answer, MetadataError> {
         match &self.0 {
-            Kind::Single { route, .. } => route.tell(record).await,
+            Kind::Single(local) => local.tell(record).await,
             Kind::Replicated(leader) => Box::pin(Member::tell(leader, record)).await,
             Kind::Remote(remote) => Box::pin(remote.tell(record)).await,
         }
@@ -102,7 +91,7 @@ impl Member for ShardHandle {
 
     fn view(&self, locking: Locking) -> Result<AnyView<View>, MetadataError> {
         match &self.0 {
-            Kind::Single { route, .. } => route.view(locking),
+            Kind::Single(local) => local.view(locking).map(AnyView::Here),
             Kind::Replicated(leader) => leader.view(locking).map(AnyView::Here),
             Kind::Remote(remote) => remote.view(locking).map(AnyView::There),
         }
@@ -110,7 +99,7 @@ impl Member for ShardHandle {
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
         match &self.0 {
-            Kind::Single { route, .. } => route.under_way().await,
+            Kind::Single(local) => local.under_way().await,
             Kind::Replicated(leader) => leader.under_way().await,
             Kind::Remote(remote) => Box::pin(remote.under_way()).await,
         }
@@ -118,7 +107,7 @@ impl Member for ShardHandle {
 
     async fn ended(&self, tx: TxId) -> Result<(), MetadataError> {
         match &self.0 {
-            Kind::Single { route, .. } => route.ended(tx).await,
+            Kind::Single(local) => local.ended(tx).await,
             Kind::Replicated(leader) => leader.ended(tx).await,
             Kind::Remote(remote) => Box::pin(remote.ended(tx)).await,
         }
@@ -127,7 +116,7 @@ impl Member for ShardHandle {
     fn cluster_version(&self) -> Option<u32> {
         Some(match &self.0 {
             // A shard that could not be reopened accepts nothing.
-            Kind::Single { local, .. } => local.current().map_or(0, |shard| shard.cluster_version()),
+            Kind::Single(local) => local.current().map_or(0, |shard| shard.cluster_version()),
             Kind::Replicated(leader) => leader.cluster_version(),
             // All shards were raised before they were handed out.
             Kind::Remote(_) => return None,
@@ -136,7 +125,7 @@ impl Member for ShardHandle {
 
     async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
         match &self.0 {
-            Kind::Single { local, .. } => {
+            Kind::Single(local) => {
                 let _in_flight = local.0.commands.read().await;
                 local.current()?.raise_cluster_version(version).await
             }
@@ -155,26 +144,16 @@ struct Inner {
     commands: AsyncRwLock<()>,
     /// The shard, or the reason why reopening it failed.
     shard: RwLock<Result<Arc<Shard>, String>>,
-    /// While the shard is reopened on an executor: the old one, if it answered until then.
-    closing: RwLock<Option<Arc<Shard>>>,
-    /// Held for writing during that time, so that the status of the replicas is never that of a closed shard.
-    reopening: RwLock<()>,
 }
 
 impl LocalShard {
     async fn open(config: ShardConfig) -> Result<LocalShard, MetadataError> {
         let shard = Arc::new(Shard::open(config).await?);
-        let (commands, closing, reopening) = Default::default();
-        Ok(LocalShard(Arc::new(Inner { commands, shard: RwLock::new(Ok(shard)), closing, reopening })))
+        Ok(LocalShard(Arc::new(Inner { commands: AsyncRwLock::default(), shard: RwLock::new(Ok(shard)) })))
     }
 
     /// Closes the shard and opens it with `config`. Readers and writers wait meanwhile.
     async fn reopen(self, config: ShardConfig, is_joint: bool) -> Result<(), String> {
-        if env::executors::are_started() {
-            // As a task, so that a cancelled caller leaves no closed shard.
-            let reopening = tokio::spawn(self.reopen_beside_readers(config, is_joint));
-            return reopening.await.unwrap_or_else(|error| Err(error.to_string()));
-        }
         let inner = self.0.clone();
         let _exclusive = self.0.commands.write().await;
         // The shard's thread runs the continuations of answered commands, which may read the shard. Let them
@@ -186,37 +165,20 @@ impl LocalShard {
         // On a thread of its own: readers may block every worker of the runtime until this is done.
         let reopening = tokio::task::spawn_blocking(move || {
             let mut shard = inner.shard.write();
-            let result = handle.block_on(replace(shard.as_deref().ok(), config, is_joint));
+            let opened = handle.block_on(async {
+                if let Ok(shard) = &*shard
+                    && let Err(error) = shard.close().await
+                {
+                    tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
+                }
+                if is_joint { Shard::open_joint(config).await } else { Shard::open(config).await }
+            });
+            let result = opened.map(Arc::new).map_err(|error| error.to_string());
             let outcome = result.as_ref().map(|_| ()).map_err(Clone::clone);
             *shard = result;
             outcome
         });
         reopening.await.unwrap_or_else(|error| Err(error.to_string()))
-    }
-
-    /// Like [`Self::reopen`], but only writers wait. A reader that blocked would block the executor on which the shard
-    /// closes and opens. Nothing changes meanwhile, so readers use the old shard's store.
-    async fn reopen_beside_readers(self, config: ShardConfig, is_joint: bool) -> Result<(), String> {
-        let _exclusive = self.0.commands.write().await;
-        let (inner, old, handle) = (self.0.clone(), self.current().ok(), tokio::runtime::Handle::current());
-        // On a thread of its own: readers of the status may block every worker of the runtime.
-        let reopening = tokio::task::spawn_blocking(move || {
-            let _reopening = inner.reopening.write();
-            *inner.closing.write() = old.clone().filter(|old| old.answers());
-            let result = handle.block_on(replace(old.as_deref(), config, is_joint));
-            let outcome = result.as_ref().map(|_| ()).map_err(Clone::clone);
-            *inner.shard.write() = result;
-            *inner.closing.write() = None;
-            outcome
-        });
-        reopening.await.unwrap_or_else(|error| Err(error.to_string()))
-    }
-
-    /// The status of the replicas, if the shard answers. Waits for a reopening, so it is not for executors.
-    fn standing(&self) -> Option<Standing> {
-        let _settled = self.0.reopening.read();
-        let shard = self.current().ok().filter(|shard| shard.answers())?;
-        Some(shard.standing().borrow().clone())
     }
 
     /// Closes the shard and makes its metadata store durable.
@@ -228,17 +190,6 @@ impl LocalShard {
     fn current(&self) -> Result<Arc<Shard>, MetadataError> {
         self.0.shard.read().clone().map_err(MetadataError::Stopped)
     }
-}
-
-/// Closes `old`, and opens the shard with `config`.
-async fn replace(old: Option<&Shard>, config: ShardConfig, is_joint: bool) -> Result<Arc<Shard>, String> {
-    if let Some(old) = old
-        && let Err(error) = old.close().await
-    {
-        tracing::warn!(%error, "shard did not close cleanly; its log holds all changes");
-    }
-    let opened = if is_joint { Shard::open_joint(config).await } else { Shard::open(config).await };
-    opened.map(Arc::new).map_err(|error| error.to_string())
 }
 
 impl Member for LocalShard {
@@ -255,12 +206,7 @@ impl Member for LocalShard {
     }
 
     fn view(&self, locking: Locking) -> Result<View, MetadataError> {
-        // Held until the view is taken, so that the shard does not close in between.
-        let closing = self.0.closing.read();
-        match &*closing {
-            Some(old) => Ok(old.last_view(locking)),
-            None => self.current()?.view_as(locking),
-        }
+        self.current()?.view_as(locking)
     }
 
     async fn under_way(&self) -> Result<UnderWay, MetadataError> {
@@ -283,8 +229,7 @@ pub async fn open(
 ) -> Result<Shards, Box<dyn Error>> {
     let mut opening = JoinSet::new();
     for config in drives.shard_configs()? {
-        let (transport, cluster) = (settings.transport.clone(), settings.cluster);
-        opening.spawn(async move { (config.id, ShardHandle::open(config, &transport, &cluster).await) });
+        opening.spawn(async move { (config.id, ShardHandle::open(config).await) });
     }
     let mut members = BTreeMap::new();
     while let Some(opened) = opening.join_next().await {
@@ -336,7 +281,11 @@ pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
 
 /// The status of each shard's log and store replicas; `None` if any shard does not answer.
 pub fn replica_status(shards: &Shards) -> Option<Vec<Standing>> {
-    shards.members().map(|(_, shard)| shard.single()?.standing()).collect()
+    let status = |shard: &ShardHandle| {
+        let shard = shard.single()?.current().ok().filter(|shard| shard.answers())?;
+        Some(shard.standing().borrow().clone())
+    };
+    shards.members().map(|(_, shard)| status(shard)).collect()
 }
 
 /// Completes at the next change of [`replica_status`], or when a shard is reopened.

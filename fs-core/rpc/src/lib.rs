@@ -5,7 +5,6 @@
 pub mod callback;
 mod cluster_endpoint;
 pub mod effects;
-pub mod endpoint;
 #[cfg(feature = "example")]
 pub mod example;
 #[cfg(feature = "fuzz")]
@@ -16,4 +15,6 @@ pub mod tree;
 pub mod wire;
 
 pub use cluster_endpoint::ClusterEndpoint;
-pub use endpoint::{SOCKET, TcpEndpoint};
+
+/// Name of the Unix socket for mounts in a daemon's data directory.
+pub const SOCKET: &str = "vfs.sock";

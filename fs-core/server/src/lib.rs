@@ -79,7 +79,7 @@ pub use restripe::StripeTotals;
 pub use routed::Routed;
 pub use sessions::cluster::{ClusterHandler, ClusterService, HasLease};
 pub use sessions::mounts::{MountRegistry, SaveMounts};
-pub use sessions::serve::{ServeOptions, serve_tcp, serve_unix};
+pub use sessions::serve::{ServeOptions, serve_unix};
 pub use snapshots::{ChangeKind, PathChange, RestoreError, SnapshotInfo, SnapshotList, SnapshotSchedule};
 pub use snapshots::{CloneOrigin, SnapshotHold};
 pub use tier::{TierJob, TierJobKind, TierPolicy, TierReport, TierUsage};

@@ -44,7 +44,7 @@ impl Awaited {
 
 impl Default for Hasher {
     fn default() -> Hasher {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let processors = env::threads::parallelism();
         let lines = (0..processors.div_ceil(PROCESSORS)).map(|_| OnceCell::new()).collect();
         Hasher(Arc::new(Inner { lines, next: AtomicUsize::default() }))
     }

@@ -51,10 +51,6 @@ where
                         if let Err(error) = stream.set_nodelay(true) {
                             tracing::debug!(%peer, %error, "no TCP_NODELAY");
                         }
-                        // The socket and the connection's tasks belong to this runtime.
-                        let runtime = env::executors::for_connection();
-                        let _entered = runtime.enter();
-                        let Ok(stream) = register_here(stream) else { continue };
                         let connection = handler(stream, peer);
                         connections.spawn(async move {
                             connection.await;
@@ -82,11 +78,6 @@ where
         tracing::warn!(left = connections.len(), "connections closed after the drain timeout");
         connections.shutdown().await;
     }
-}
-
-/// Moves a socket to the runtime that is entered, if that is an executor.
-fn register_here(stream: TcpStream) -> std::io::Result<TcpStream> {
-    if env::executors::are_started() { TcpStream::from_std(stream.into_std()?) } else { Ok(stream) }
 }
 
 /// Room for a connection.

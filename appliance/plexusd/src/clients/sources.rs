@@ -88,7 +88,7 @@ impl<S: Shards, D: Stripes> Source for Mounts<S, D> {
                 Who::Unix { uid, process } => {
                     (process.map(|pid| format!("process {pid}")), Some(uid.to_string()))
                 }
-                Who::Tcp(address) | Who::Guest(address) => (Some(address.to_string()), None),
+                Who::Guest(address) => (Some(address.to_string()), None),
                 Who::Node(node) => (Some(format!("node {node}")), None),
                 Who::InProcess => (None, None),
             };

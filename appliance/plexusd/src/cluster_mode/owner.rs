@@ -18,7 +18,7 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 /// The document that lists the mounts and head sessions, for the next owner to wait for.
@@ -67,7 +67,7 @@ async fn serve_on_own_runtime(
     tenure: &Tenure,
     mut stopped: Shutdown,
 ) -> Result<(), Failure> {
-    let runtime = Builder::new_multi_thread().thread_name("owner").enable_all().build()?;
+    let runtime = env::threads::runtime("owner")?;
     let serving = runtime.spawn(serve(
         context.clone(),
         tenure.clone(),

@@ -1,4 +1,4 @@
-//! A drive over TCP and over a Unix socket: the same answers, refusals, ends and returns.
+//! A drive behind a socket: the same answers, refusals, ends and returns.
 
 use super::wire::{Expected, Tell};
 use super::*;
@@ -7,10 +7,10 @@ use drive::service::LIST_MAX;
 use drive::{ChunkData, ChunkInfo, ChunkKey, DriveStat, Incarnation, Shape, WriteChunk, Writer};
 use env::SeededRandom;
 use env::sim::SimDisk;
-use fabric::{Address, Token};
-use std::net::SocketAddr;
+use fabric::Address;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use types::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
@@ -19,10 +19,6 @@ use types::{ChunkId, DriveId, GroupId, StripeId};
 const CLUSTER: [u8; 16] = [7; 16];
 const DRIVE: DriveId = DriveId(3);
 const SHAPE: Shape = Shape { data: 1, parity: 0, cells: 1, stripe_length: 1 << 20 };
-
-fn token() -> Token {
-    Token::new([9; 32])
-}
 
 fn key(stripe: u64) -> ChunkKey {
     ChunkKey { group: GroupId(0), chunk: ChunkId { stripe: StripeId(stripe), index: 0 } }
@@ -41,30 +37,32 @@ async fn store(disk: &SimDisk) -> Arc<ChunkStore> {
 
 /// A drive that is served until this is stopped.
 struct Served {
-    address: SocketAddr,
+    path: PathBuf,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Served {
-    async fn at(address: &str, store: Arc<ChunkStore>) -> Served {
-        let listener = TcpListener::bind(address).await.unwrap();
-        let address = listener.local_addr().unwrap();
+    fn at(dir: &Path, store: Arc<ChunkStore>) -> Served {
+        let path = dir.join("drive.sock");
+        let listener = UnixListener::bind(&path).unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(async move {
             let end = async move { drop(stopped.await) };
-            serve_drive_tcp(store, &CLUSTER, listener, token(), end).await;
+            let (name, service) = (wire::service(&CLUSTER, DRIVE), serve::DriveService { store });
+            fabric::serve_unix(listener, &name, Arc::new(service), wire::limits(), end).await;
         });
-        Served { address, stop, task }
+        Served { path, stop, task }
     }
 
     fn peer(&self) -> RemoteDrive {
-        RemoteDrive::new(Address::Tcp(self.address, token()), &CLUSTER, DRIVE)
+        RemoteDrive::new(Address::Unix(self.path.clone()), &CLUSTER, DRIVE)
     }
 
     async fn stop(self) {
         drop(self.stop);
         self.task.await.unwrap();
+        std::fs::remove_file(self.path).unwrap();
     }
 }
 
@@ -95,47 +93,30 @@ fn requests() -> Vec<DriveRequest> {
 #[tokio::test]
 async fn a_drive_behind_a_wire_answers_as_one_in_this_process() {
     let (near, far) = (SimDisk::new(1, 16 << 20), SimDisk::new(1, 16 << 20));
-    let served = Served::at("127.0.0.1:0", store(&far).await).await;
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("drive.sock");
-    let (behind_socket, listener) =
-        (store(&SimDisk::new(1, 16 << 20)).await, UnixListener::bind(&path).unwrap());
-    let socket = tokio::spawn(async move {
-        serve_drive_unix(behind_socket, &CLUSTER, listener, std::future::pending()).await;
-    });
-    let peers: [Box<dyn ChunkPeer>; 3] = [
-        Box::new(store(&near).await),
-        Box::new(served.peer()),
-        Box::new(RemoteDrive::new(Address::Unix(path), &CLUSTER, DRIVE)),
-    ];
+    let served = Served::at(dir.path(), store(&far).await);
+    let peers: [Box<dyn ChunkPeer>; 2] = [Box::new(store(&near).await), Box::new(served.peer())];
     for request in requests() {
         let mut expected = peers[0].call(request.clone()).await;
         // Behind a wire that is for whoever reads.
         if let Ok(DriveReply::Data(found)) = &mut expected {
             found.verified = false;
         }
-        for peer in &peers[1..] {
-            assert_eq!(peer.call(request.clone()).await, expected);
-        }
+        assert_eq!(peers[1].call(request).await, expected);
     }
     drop(peers);
     served.stop().await;
-    socket.abort();
 }
 
 #[tokio::test]
 async fn a_drive_answers_for_itself_alone() {
-    let served = Served::at("127.0.0.1:0", store(&SimDisk::new(1, 8 << 20)).await).await;
-    let peer = |token: Token, cluster, drive| {
-        RemoteDrive::new(Address::Tcp(served.address, token), &cluster, drive).call(DriveRequest::Stat)
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::at(dir.path(), store(&SimDisk::new(1, 8 << 20)).await);
+    let peer = |cluster, drive| {
+        RemoteDrive::new(Address::Unix(served.path.clone()), &cluster, drive).call(DriveRequest::Stat)
     };
-    assert!(peer(token(), CLUSTER, DRIVE).await.is_ok());
-    let strangers = [
-        peer(Token::new([8; 32]), CLUSTER, DRIVE),
-        peer(token(), [8; 16], DRIVE),
-        peer(token(), CLUSTER, DriveId(4)),
-    ];
-    for stranger in strangers {
+    assert!(peer(CLUSTER, DRIVE).await.is_ok());
+    for stranger in [peer([8; 16], DRIVE), peer(CLUSTER, DriveId(4))] {
         assert_eq!(stranger.await, Err(DriveError::Closed));
     }
     served.stop().await;
@@ -145,8 +126,9 @@ async fn a_drive_answers_for_itself_alone() {
 async fn a_drive_that_goes_away_is_out_of_reach_and_found_again() {
     let (disk, writer) = (SimDisk::new(1, 8 << 20), Writer { id: 1, epoch: 1 });
     let there = store(&disk).await;
-    let served = Served::at("127.0.0.1:0", there.clone()).await;
-    let (peer, address) = (served.peer(), served.address);
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::at(dir.path(), there.clone());
+    let peer = served.peer();
     peer.call(DriveRequest::Write(chunk(1, BLOCK_BYTES))).await.unwrap();
     // A device that hangs: the call is cut off with the connection, and may have been carried out.
     disk.set_faults(|faults| faults.delay = Duration::from_millis(300));
@@ -160,7 +142,7 @@ async fn a_drive_that_goes_away_is_out_of_reach_and_found_again() {
         assert_eq!(peer.call(DriveRequest::Stat).await, Err(DriveError::Closed));
     }
     disk.set_faults(|faults| faults.delay = Duration::ZERO);
-    let served = Served::at(&address.to_string(), there).await;
+    let served = Served::at(dir.path(), there);
     // What was received has been finished, and may be asked for again.
     peer.call(DriveRequest::Fence { writer }).await.unwrap();
     let again = loop {

@@ -3,7 +3,6 @@
 use super::engine::Store;
 use super::shard::LogWrite;
 use super::{Done, LogError, LogOptions};
-use env::executors;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -60,7 +59,6 @@ pub(super) async fn run(
                     since_purge += bytes as u64;
                     if since_purge >= options.file_bytes / 2 {
                         since_purge = 0;
-                        executors::leave().await;
                         poisoned = purge(&*store, &pressures);
                     }
                 }
@@ -79,14 +77,11 @@ pub(super) async fn run(
                     done(Err(LogError::Closed));
                 }
             }
-            executors::leave().await;
             drop(store);
             let _ = done.send(());
             return;
         }
     }
-    // Closing the files blocks.
-    executors::leave().await;
 }
 
 fn tell_all(dones: Vec<Done>, error: &LogError) {

@@ -1,19 +1,16 @@
 //! The log engine behind a small trait, so that its file system does not show in our types.
 
-use super::direct::Appender;
 use super::record::{self, CUT_KEY, FLOOR_KEY, LogRecord, Mark, NOWHERE};
 use super::shard::{LogBounds, LogWrite};
 use super::watched::{Failed, Watched};
 use super::{BODY_BYTES_MAX, LogError};
 use bytes::Bytes;
-use env::executors;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::env::FileSystem;
 use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::ShardId;
 
@@ -50,8 +47,6 @@ pub(super) struct Files<F: FileSystem> {
     failed: Failed,
     /// Odd while files are freed.
     purges: AtomicU64,
-    /// `None` without executors.
-    appender: Option<Arc<Appender>>,
 }
 
 /// How often entries are looked for that a purge has moved.
@@ -95,12 +90,8 @@ struct Tail {
 }
 
 impl<F: FileSystem> Files<F> {
-    pub(super) fn new(
-        engine: Engine<Watched<F>>,
-        failed: Failed,
-        appender: Option<Arc<Appender>>,
-    ) -> Files<F> {
-        Files { engine, failed, purges: AtomicU64::new(0), appender }
+    pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed) -> Files<F> {
+        Files { engine, failed, purges: AtomicU64::new(0) }
     }
 
     fn tail(&self, shard: ShardId) -> Tail {
@@ -143,28 +134,6 @@ impl<F: FileSystem> Files<F> {
             self.guarded(|| self.engine.write(&mut batch, true))?;
         }
         Ok(results)
-    }
-
-    /// Writes through the executor's ring if nothing else has to wait for the disk, else on the log's own thread.
-    async fn write_direct(
-        &self,
-        appender: &Appender,
-        writes: &[(ShardId, LogWrite)],
-    ) -> Result<Vec<Result<(), LogError>>, String> {
-        let Some(ring) = executors::rejoin().await else { return self.write_now(writes) };
-        if !appender.arm(writes.iter().map(|(_, write)| write.bytes()).sum()) {
-            executors::leave().await;
-            return self.write_now(writes).inspect(|_| appender.prepare());
-        }
-        let results = self.write_now(writes);
-        if let Some(staged) = appender.disarm() {
-            let written = ring.write_synced(staged.file, staged.offset, staged.blocks).await;
-            appender.finish();
-            if let Err(error) = written {
-                self.failed.set(format!("a synced write failed: {error}"));
-            }
-        }
-        self.failed.reason().map_or(results, Err)
     }
 
     fn read_once(
@@ -299,13 +268,7 @@ fn put(batch: &mut LogBatch, shard: ShardId, write: &LogWrite, tail: &mut Tail) 
 
 impl<F: FileSystem> Store for Files<F> {
     fn write<'a>(&'a self, writes: &'a [(ShardId, LogWrite)]) -> Written<'a> {
-        Box::pin(async {
-            if let Some(appender) = &self.appender {
-                return self.write_direct(appender, writes).await;
-            }
-            executors::leave().await;
-            self.write_now(writes)
-        })
+        Box::pin(async { self.write_now(writes) })
     }
 
     fn purge(&self) -> Result<Vec<ShardId>, String> {

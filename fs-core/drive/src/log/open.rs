@@ -1,14 +1,13 @@
 //! Opening and closing a drive's log.
 
 use super::commit::{self, Pressures, QUEUE, Request};
-use super::direct::Appender;
 use super::engine::{Files, Store};
 use super::giving_way::GivingWay;
 use super::shard::ShardLog;
 use super::watched::{Failed, Watched};
 use super::{LogError, LogOptions, verify};
 use crate::headroom::Headroom;
-use env::{Workers, executors};
+use env::Workers;
 use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 use std::fs;
@@ -33,7 +32,7 @@ impl DriveLog {
     /// # Errors
     /// [`LogError::Open`] says why not; another process may have it. After [`LogError::Damaged`] no file was changed.
     pub fn open(dir: &Path, options: LogOptions) -> Result<DriveLog, LogError> {
-        DriveLog::open_files(dir, options, Arc::new(DefaultFileSystem), executors::are_started())
+        DriveLog::open_on(dir, options, Arc::new(DefaultFileSystem))
     }
 
     /// [`DriveLog::open`]; what it is short of it takes from `headroom`.
@@ -42,8 +41,7 @@ impl DriveLog {
         options: LogOptions,
         headroom: Headroom,
     ) -> Result<DriveLog, LogError> {
-        let files = Arc::new(GivingWay { inner: DefaultFileSystem, headroom });
-        DriveLog::open_files(dir, options, files, executors::are_started())
+        DriveLog::open_on(dir, options, Arc::new(GivingWay { inner: DefaultFileSystem, headroom }))
     }
 
     /// [`DriveLog::open`] with the content of files in another file system; their names are in
@@ -55,16 +53,6 @@ impl DriveLog {
         dir: &Path,
         options: LogOptions,
         files: Arc<F>,
-    ) -> Result<DriveLog, LogError> {
-        DriveLog::open_files(dir, options, files, false)
-    }
-
-    /// With `is_direct`, executors may write the files in `dir` without going through `files`.
-    fn open_files<F: FileSystem + 'static>(
-        dir: &Path,
-        options: LogOptions,
-        files: Arc<F>,
-        is_direct: bool,
     ) -> Result<DriveLog, LogError> {
         let fail = |reason: String| LogError::Open { dir: dir.display().to_string(), reason };
         let config = Config {
@@ -87,8 +75,7 @@ impl DriveLog {
             verify::queue(&*files, queue)?;
         }
         let failed = Failed::default();
-        let appender = is_direct.then(|| Arc::new(Appender::new(options.file_bytes)));
-        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat(), appender.clone()));
+        let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));
         let engine = catch_unwind(AssertUnwindSafe(|| Engine::open_with_file_system(config, watched)))
             .map_err(|_| fail("the log engine panicked in recovery".to_owned()))?
             .map_err(|e| fail(e.to_string()))?;
@@ -99,7 +86,7 @@ impl DriveLog {
         if let Some(reason) = failed.reason() {
             return Err(fail(reason));
         }
-        let store = Arc::new(Files::new(engine, failed, appender));
+        let store = Arc::new(Files::new(engine, failed));
         store.forget_purged().map_err(fail)?;
         DriveLog::over(store, options, &Workers::default()).map_err(|e| fail(e.to_string()))
     }
@@ -112,10 +99,7 @@ impl DriveLog {
     ) -> std::io::Result<DriveLog> {
         let (queue, receiver) = mpsc::channel(QUEUE);
         let pressures = Pressures::default();
-        workers.start(
-            "log",
-            executors::roaming(commit::run(store.clone(), receiver, options, pressures.clone())),
-        )?;
+        workers.start("log", commit::run(store.clone(), receiver, options, pressures.clone()))?;
         Ok(DriveLog { queue, store, pressures })
     }
 

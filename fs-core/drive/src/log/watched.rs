@@ -13,7 +13,6 @@
 //! Files are used again, and what was in them has often left the system's memory. Where a record ends within a block, the system would
 //! read the rest of that block from the drive first. So the last block of a record is written whole.
 
-use super::direct::{Appender, Tracked};
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::io::{Error, ErrorKind, Read, Result, Seek, SeekFrom, Write};
@@ -32,11 +31,6 @@ impl Failed {
         self.0.get().cloned()
     }
 
-    pub(super) fn set(&self, reason: String) {
-        // The first reason stays.
-        let _ = self.0.set(reason);
-    }
-
     fn has_not(&self) -> Result<()> {
         self.reason().map_or(Ok(()), |reason| Err(Error::other(reason)))
     }
@@ -47,27 +41,11 @@ pub(super) struct Watched<F> {
     failed: Failed,
     /// Files that are there, and that the engine has not opened yet.
     unseen: Mutex<Vec<PathBuf>>,
-    appender: Option<Arc<Appender>>,
 }
 
 impl<F> Watched<F> {
-    pub(super) fn new(
-        inner: Arc<F>,
-        failed: Failed,
-        listed: Vec<PathBuf>,
-        appender: Option<Arc<Appender>>,
-    ) -> Watched<F> {
-        Watched { inner, failed, unseen: Mutex::new(listed), appender }
-    }
-
-    fn handle<H>(&self, inner: H, path: &Path) -> WatchedHandle<H> {
-        let tracked = self.appender.as_ref().and_then(|appender| appender.track(path));
-        WatchedHandle {
-            inner: Arc::new(inner),
-            failed: self.failed.clone(),
-            unread: Failed::default(),
-            tracked,
-        }
+    pub(super) fn new(inner: Arc<F>, failed: Failed, listed: Vec<PathBuf>) -> Watched<F> {
+        Watched { inner, failed, unseen: Mutex::new(listed) }
     }
 
     fn has_seen_all(&self) -> Result<()> {
@@ -85,20 +63,17 @@ pub(super) struct WatchedHandle<H> {
     failed: Failed,
     /// A read of this file.
     unread: Failed,
-    tracked: Option<Tracked>,
 }
 
 pub(super) struct WatchedReader<R> {
     inner: R,
     unread: Failed,
-    tracked: Option<Tracked>,
 }
 
 pub(super) struct WatchedWriter<W> {
     inner: W,
     /// Bytes that the file has.
     size: usize,
-    tracked: Option<Tracked>,
 }
 
 impl<H: Handle> Handle for WatchedHandle<H> {
@@ -112,9 +87,6 @@ impl<H: Handle> Handle for WatchedHandle<H> {
     }
 
     fn sync(&self) -> Result<()> {
-        if self.tracked.as_ref().and_then(Tracked::staged).is_some() {
-            return Ok(());
-        }
         // After a failure the kernel may call dirty pages clean: a second sync proves nothing.
         if self.failed.0.get().is_none()
             && let Err(e) = self.inner.sync()
@@ -126,19 +98,13 @@ impl<H: Handle> Handle for WatchedHandle<H> {
     }
 }
 
-impl<R: Read + Seek> Read for WatchedReader<R> {
+impl<R: Read> Read for WatchedReader<R> {
     fn read(&mut self, buf: &mut [u8]) -> Result<usize> {
-        // Taken before the read, as the write may end during it.
-        let staged = self.tracked.as_ref().and_then(Tracked::staged);
-        let length = self.inner.read(buf).inspect_err(|e| {
+        self.inner.read(buf).inspect_err(|e| {
             if e.kind() != ErrorKind::Interrupted {
                 let _ = self.unread.0.set(format!("a read failed: {e}"));
             }
-        })?;
-        if let Some(staged) = staged {
-            staged.overlay(self.inner.stream_position()? - length as u64, &mut buf[..length]);
-        }
-        Ok(length)
+        })
     }
 }
 
@@ -153,29 +119,10 @@ impl<W: Write + Seek> Write for WatchedWriter<W> {
         self.inner.write(buf)
     }
 
-    fn write_all(&mut self, buf: &[u8]) -> Result<()> {
-        let begin = self.inner.stream_position()? as usize;
-        if self.tracked.as_ref().is_some_and(|tracked| tracked.stage(begin, buf)) {
-            return self.inner.seek(SeekFrom::Start((begin + buf.len()) as u64)).map(drop);
-        }
-        let written = self.write_blocks(begin, buf);
-        match (&self.tracked, &written) {
-            (Some(tracked), Ok(())) => tracked.written(begin, buf, self.size),
-            (Some(tracked), Err(_)) => tracked.forget(),
-            (None, _) => {}
-        }
-        written
-    }
-
-    fn flush(&mut self) -> Result<()> {
-        self.inner.flush()
-    }
-}
-
-impl<W: Write + Seek> WatchedWriter<W> {
     /// Writes zeros behind a record to the end of its last block, as nothing there is of use. But not behind the file's header: that is written
     /// before the file's new name is durable, and under the old name the rest still counts.
-    fn write_blocks(&mut self, begin: usize, buf: &[u8]) -> Result<()> {
+    fn write_all(&mut self, buf: &[u8]) -> Result<()> {
+        let begin = self.inner.stream_position()? as usize;
         let end = begin + buf.len();
         let last_block = (end / BLOCK_BYTES * BLOCK_BYTES).max(begin);
         let block_end = end.next_multiple_of(BLOCK_BYTES);
@@ -191,6 +138,12 @@ impl<W: Write + Seek> WatchedWriter<W> {
         Ok(())
     }
 
+    fn flush(&mut self) -> Result<()> {
+        self.inner.flush()
+    }
+}
+
+impl<W: Write + Seek> WatchedWriter<W> {
     fn fill(&mut self, offset: usize, size: usize) -> Result<()> {
         self.inner.seek(SeekFrom::Start(offset as u64))?;
         let mut left = size;
@@ -211,7 +164,6 @@ impl<W: Seek> Seek for WatchedWriter<W> {
 
 impl<W: WriteExt + Write + Seek> WriteExt for WatchedWriter<W> {
     fn truncate(&mut self, offset: usize) -> Result<()> {
-        self.tracked.iter().for_each(Tracked::forget);
         self.inner.truncate(offset)?;
         self.size = offset;
         Ok(())
@@ -234,12 +186,14 @@ impl<F: FileSystem> FileSystem for Watched<F> {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
         self.may_change()?;
-        Ok(self.handle(self.inner.create(&path)?, path.as_ref()))
+        let inner = Arc::new(self.inner.create(path)?);
+        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> Result<Self::Handle> {
         self.unseen.lock().retain(|file| file != path.as_ref());
-        Ok(self.handle(self.inner.open(&path, perm)?, path.as_ref()))
+        let inner = Arc::new(self.inner.open(path, perm)?);
+        Ok(WatchedHandle { inner, failed: self.failed.clone(), unread: Failed::default() })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> Result<()> {
@@ -257,16 +211,11 @@ impl<F: FileSystem> FileSystem for Watched<F> {
         Ok(WatchedReader {
             inner: self.inner.new_reader(handle.inner.clone())?,
             unread: handle.unread.clone(),
-            tracked: handle.tracked.clone(),
         })
     }
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> Result<Self::Writer> {
         let size = handle.inner.file_size()?;
-        Ok(WatchedWriter {
-            inner: self.inner.new_writer(handle.inner.clone())?,
-            size,
-            tracked: handle.tracked.clone(),
-        })
+        Ok(WatchedWriter { inner: self.inner.new_writer(handle.inner.clone())?, size })
     }
 }

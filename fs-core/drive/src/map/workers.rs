@@ -57,7 +57,7 @@ impl Workers {
     }
 
     fn begin(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        self.threads.push(std::thread::Builder::new().name(name.into()).spawn(work)?);
+        self.threads.push(env::threads::spawn(name, work)?);
         Ok(())
     }
 

@@ -97,9 +97,7 @@ impl UringFile {
             wake_count: Box::new(0),
             rest: Box::new(types::Timespec::from(REST)),
         };
-        let thread = std::thread::Builder::new()
-            .name("drive-io".into())
-            .spawn(move || engine.run())
+        let thread = crate::threads::spawn("drive-io", move || engine.run())
             .map_err(|e| BlockError::io("thread", &e))?;
         Ok(UringFile { shared, permits: Arc::new(Semaphore::new(QUEUE_DEPTH)), length, thread: Some(thread) })
     }

@@ -3,7 +3,7 @@
 use super::entries::Packer;
 use super::member::Way;
 use super::wire::{Ask, Found, ShardAsk, ShardTell, Tell, Want};
-use super::{RemoteView, ShardDoor};
+use super::{RemoteView, ShardService};
 use crate::sim::MemoryShard;
 use crate::{Locking, TxId};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(crate) fn message(small: &[u8], payload: &Bytes) {
     if let Ok(ShardAsk(ask)) = postcard::from_bytes(small) {
         let Ok(slots) = SlotTable::even(1) else { return };
         let Ok(shard) = MemoryShard::new(ShardId(0), Arc::new(slots), Arc::new(Echo)) else { return };
-        let door = ShardDoor::new(shard);
+        let door = ShardService::new(shard);
         for _ in 0..2 {
             // One that waits for others waits for ever.
             let _ = door.answer(&Peer::of_this_process(), ask.clone(), payload.clone()).now_or_never();

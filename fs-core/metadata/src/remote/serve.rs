@@ -4,33 +4,18 @@ use super::entries::Packer;
 use super::known::after;
 use super::view::one;
 use super::wire::{
-    Ask, Failure, Found, PAGE_BYTES, PAGE_ENTRIES, ShardAsk, ShardLimits, ShardTell, Stopped, Tell,
-    VIEWS_MAX, WANTS_MAX, Want, service,
+    Ask, Failure, Found, PAGE_BYTES, PAGE_ENTRIES, ShardAsk, ShardTell, Stopped, Tell, VIEWS_MAX, WANTS_MAX,
+    Want,
 };
 use crate::{Locking, Member, Record};
 use bytes::Bytes;
-use fabric::{Handler, Peer, Token};
+use fabric::{Handler, Peer};
 use map::{MapError, OrderedMap};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::time::Instant;
-use types::ShardId;
-
-/// Serves shard `shard` of `cluster` to whoever knows `token` until `shutdown`; then connections end, and what was
-/// received is finished.
-pub async fn serve_shard_tcp<M: Member>(
-    member: M,
-    (cluster, shard): (&[u8; 16], ShardId),
-    listener: TcpListener,
-    token: Token,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let (door, service) = (Arc::new(ShardDoor::new(member)), service(cluster, shard));
-    fabric::serve_tcp(listener, token, &service, door, ShardLimits::of_connection(), shutdown).await;
-}
 
 /// How long a view is kept that nobody uses.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
@@ -47,17 +32,17 @@ struct Table<V> {
 }
 
 /// Answers for a shard.
-pub struct ShardDoor<M: Member> {
+pub struct ShardService<M: Member> {
     member: M,
     table: Mutex<Table<M::View>>,
 }
 
-impl<M: Member> ShardDoor<M> {
+impl<M: Member> ShardService<M> {
     /// For `member`.
     #[must_use]
-    pub fn new(member: M) -> ShardDoor<M> {
+    pub fn new(member: M) -> ShardService<M> {
         let table = Table { of: HashMap::new(), looked: Instant::now() };
-        ShardDoor { member, table: Mutex::new(table) }
+        ShardService { member, table: Mutex::new(table) }
     }
 
     /// The view of that number, opened where `open` says so.
@@ -142,7 +127,7 @@ impl<M: Member> ShardDoor<M> {
     }
 }
 
-impl<M: Member> Handler<ShardAsk, ShardTell> for ShardDoor<M> {
+impl<M: Member> Handler<ShardAsk, ShardTell> for ShardService<M> {
     async fn handle(&self, peer: &Peer, ShardAsk(ask): ShardAsk, payload: Bytes) -> (ShardTell, Bytes) {
         match self.answer(peer, ask, payload).await {
             Ok((tell, payload)) => (ShardTell(Ok(tell)), payload),

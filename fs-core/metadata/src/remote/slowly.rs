@@ -1,7 +1,7 @@
 //! For simulations: a shard behind a fabric in memory that takes its time.
 
 use super::wire::{Failure, ShardAsk, ShardLimits, ShardTell};
-use super::{RemoteShard, ShardDoor};
+use super::{RemoteShard, ShardService};
 use crate::Member;
 use bytes::Bytes;
 use fabric::{Client, Handler, Peer};
@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 struct Slowly<M: Member, W> {
-    door: ShardDoor<M>,
+    door: ShardService<M>,
     wait: W,
 }
 
 /// `member` as one sees it from afar: every message is written down and read again, and waits both ways.
 pub fn far_away<M: Member>(member: M, wait: impl Fn() -> Duration + Send + Sync + 'static) -> RemoteShard {
-    let slowly = Slowly { door: ShardDoor::new(member), wait };
+    let slowly = Slowly { door: ShardService::new(member), wait };
     RemoteShard::over(&Client::in_process(Arc::new(slowly), &ShardLimits::of_connection()))
 }
 

@@ -6,14 +6,14 @@ use super::*;
 use crate::host::Unlocked;
 use crate::{Answer, Locking, Member, MetadataError, Pending, Record, ShardView, TxId, UnderWay};
 use bytes::Bytes;
-use fabric::{Address, Handler, Peer, Token};
+use fabric::{Address, Handler, Peer};
 use map::{MapError, MemoryMap, OrderedMap, OrderedMapMut, Visit};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::UnixListener;
 use tokio::time::Instant;
 use types::ShardId;
 
@@ -250,19 +250,25 @@ async fn views_end_with_their_readers_and_when_there_are_too_many() {
 }
 
 #[tokio::test]
-async fn a_shard_is_served_over_tcp_and_found_again() {
-    let (fixed, token, cluster) = (Fixed::default(), Token::new([1; 32]), [9; 16]);
+async fn a_shard_is_served_over_a_socket_and_found_again() {
+    let (fixed, cluster, dir) = (Fixed::default(), [9; 16], tempfile::tempdir().unwrap());
     fixed.put(b"key", b"value");
     let serve = |listener, shard| {
-        let (member, token) = (fixed.clone(), token.clone());
+        let (name, handler) = (wire::service(&cluster, shard), Arc::new(ShardService::new(fixed.clone())));
         tokio::spawn(async move {
-            serve_shard_tcp(member, (&cluster, shard), listener, token, std::future::pending()).await;
+            fabric::serve_unix(
+                listener,
+                &name,
+                handler,
+                ShardLimits::of_connection(),
+                std::future::pending(),
+            )
+            .await;
         })
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
-    let server = serve(listener, ShardId(3));
-    let shard = RemoteShard::new(&Address::Tcp(at, token.clone()), &cluster, ShardId(3));
+    let at = dir.path().join("shard.sock");
+    let server = serve(UnixListener::bind(&at).unwrap(), ShardId(3));
+    let shard = RemoteShard::new(&Address::Unix(at.clone()), &cluster, ShardId(3));
     assert_eq!(shard.submit(Bytes::from_static(b"hello"), false).await.unwrap(), "hello");
     assert!(matches!(shard.submit(Bytes::new(), false).await, Err(MetadataError::Closed)));
     let record = Record::Resolve { tx: TxId { executor: 1, epoch: 2, number: 3 } };
@@ -270,13 +276,14 @@ async fn a_shard_is_served_over_tcp_and_found_again() {
     assert!(shard.under_way().await.unwrap().is_empty());
     let view = shard.view(Locking::Nobody).unwrap();
     assert_eq!(read(&view, |map| map.get(b"key")).await.0, Ok(Some(Bytes::from_static(b"value"))));
-    let other = RemoteShard::new(&Address::Tcp(at, token.clone()), &cluster, ShardId(4));
+    let other = RemoteShard::new(&Address::Unix(at.clone()), &cluster, ShardId(4));
     assert!(matches!(other.submit(Bytes::from_static(b"x"), false).await, Err(MetadataError::Busy)));
     server.abort();
     assert!(server.await.is_err());
     fixed.until_views(0).await;
     assert!(shard.submit(Bytes::from_static(b"x"), false).await.is_err());
-    let listener = TcpListener::bind(at).await.unwrap();
+    std::fs::remove_file(&at).unwrap();
+    let listener = UnixListener::bind(&at).unwrap();
     let server = serve(listener, ShardId(3));
     assert_eq!(shard.submit(Bytes::from_static(b"again"), false).await.unwrap(), "again");
     // The server has forgotten the view; a new one is as good.
@@ -332,7 +339,7 @@ async fn answers_that_do_not_fit_are_not_believed() {
 
 #[tokio::test]
 async fn questions_that_make_no_sense_are_refused() {
-    let door = Arc::new(ShardDoor::new(Fixed::default()));
+    let door = Arc::new(ShardService::new(Fixed::default()));
     let client = fabric::Client::in_process(door, &ShardLimits::of_connection());
     let ask = async |ask: Ask, payload: &'static [u8]| {
         let (ShardTell(tell), _) =

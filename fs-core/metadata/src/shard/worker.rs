@@ -15,7 +15,7 @@ use env::answer_and_go_on;
 use futures_util::future::join;
 use openraft::{ReadPolicy, ServerState};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -155,8 +155,7 @@ pub(super) fn run(
     let ending = Ending(gate.clone());
     async move {
         let _ending = ending;
-        let mut stores = Weak::new();
-        match start((config, mode), gate.clone(), (roll, board), &mut stores).await {
+        match start((config, mode), gate.clone(), (roll, board)).await {
             Ok(running) => {
                 gate.open();
                 let _ = opened.send(Ok((running.maps.shared(), running.replica.clone())));
@@ -166,10 +165,6 @@ pub(super) fn run(
                 gate.stop(&e);
                 let _ = opened.send(Err(e));
             }
-        }
-        // An executor outlives the shard, so Raft's tasks have to end by themselves before the stores are free.
-        while env::executors::is_current() && stores.strong_count() > 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 }
@@ -182,7 +177,6 @@ async fn start(
     (config, mode): (ShardConfig, Mode),
     gate: Arc<Gate>,
     (roll, board): (Arc<Roll>, Arc<Board>),
-    stores: &mut Weak<Maps>,
 ) -> Result<Running, MetadataError> {
     let (needed, peers) = match mode {
         Mode::Lone { needed } => (needed, None),
@@ -193,7 +187,6 @@ async fn start(
     let opened = maps::open(&config, &log).await?;
     let progress = opened.progress.clone();
     let maps = Arc::new(Maps::start(opened, roll, config.options.fill_bytes, config.workers.clone()));
-    *stores = Arc::downgrade(&maps);
     let settings = raft::config(peers.is_none()).map_err(stopped)?;
     let running = async {
         let host = config.hosting().over(&maps.primary().map)?;

@@ -72,7 +72,7 @@ impl Local {
         }
         let (copying, path, (done, copied)) = (self.copying.clone(), drive.clone(), oneshot::channel());
         // A thread of its own: the runtime would wait for a hung one at its end.
-        let started = std::thread::Builder::new().name("node-copy".to_owned()).spawn(move || {
+        let started = env::threads::spawn("node-copy", move || {
             let result = NodeDirectory::copy_to_drive(&path, &state);
             copying.lock().remove(&path);
             drop(done.send(result));

@@ -11,7 +11,7 @@ use control::topology::node_of_voter;
 use data::StripeStore;
 use fabric::{Access, Client, FabricError, Handler, Limits, Message, Peer, Query, Registration};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use metadata::{RemoteShard, ShardDoor, ShardLimits, Tenure};
+use metadata::{RemoteShard, ShardLimits, ShardService, Tenure};
 use serde::{Deserialize, Serialize};
 use server::{OwnerLinks, Owners, Topic};
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ impl Service {
         let shards = assignment.owners.iter().flat_map(|(_, shards)| shards);
         let register = |shard: &ShardId| {
             let (name, door) =
-                (shard_service(assignment.epoch, *shard), ShardDoor::new(self.tenure.member(*shard)?));
+                (shard_service(assignment.epoch, *shard), ShardService::new(self.tenure.member(*shard)?));
             Some(port.register(&name, Access::Nodes, Arc::new(door), ShardLimits::of_connection()))
         };
         let mut services: Vec<Registration> = shards.filter_map(register).collect();

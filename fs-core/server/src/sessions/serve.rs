@@ -6,7 +6,7 @@ use crate::sessions::among_owners::{Departure, SessionCall};
 use crate::sessions::mounts::Process;
 use bytes::Bytes;
 use env::{Clock, SystemClock, awake};
-use fabric::{Handler, Peer, Token, Who};
+use fabric::{Handler, Peer, Who};
 use locking::{Granted, Mark};
 use parking_lot::Mutex;
 use rpc::callback::LEASE_TTL;
@@ -19,7 +19,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::sync::RwLock;
 use types::{Attr, DelegationId, FileId, FileKind, FsError, FsId, InodeId, Leased, Name};
 use vfs::{
@@ -52,18 +52,6 @@ pub async fn serve_unix<V: Backend>(
 ) {
     let service = Service::new(vfs, options);
     fabric::serve_unix(listener, wire::SERVICE, service, wire::limits(), shutdown).await;
-}
-
-/// Serves `vfs` to clients that present `token` until `shutdown`.
-pub async fn serve_tcp<V: Backend>(
-    vfs: Arc<Coherent<V>>,
-    listener: TcpListener,
-    token: Token,
-    options: ServeOptions,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let service = Service::new(vfs, options);
-    fabric::serve_tcp(listener, token, wire::SERVICE, service, wire::limits(), shutdown).await;
 }
 
 /// Shared with the tasks that end clients.
@@ -252,8 +240,7 @@ impl<V: Backend> Service<V> {
 
 /// What a mount says of its origin does not count.
 fn origin_of(peer: &Peer) -> vfs::audit::Origin {
-    let address =
-        if let Who::Tcp(at) | Who::Guest(at) = peer.who { Some(at.ip().to_canonical()) } else { None };
+    let address = if let Who::Guest(at) = peer.who { Some(at.ip().to_canonical()) } else { None };
     vfs::audit::Origin { protocol: vfs::audit::Protocol::Fuse, address, user: None }
 }
 
