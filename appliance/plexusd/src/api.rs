@@ -25,7 +25,7 @@ pub(crate) struct Daemon {
     core: CoreAdmin,
     drives: Arc<DriveManager>,
     headrooms: Arc<Headrooms>,
-    heads: Arc<Heads<Shared>>,
+    heads: Arc<Heads>,
     enroller: Arc<Enroller>,
 }
 
@@ -33,11 +33,12 @@ impl Daemon {
     pub(crate) fn new(
         core: &Core,
         object_stores: crate::object_stores::ObjectStoreTable,
-        heads: Arc<Heads<Shared>>,
+        shared: Arc<Shared>,
+        heads: Arc<Heads>,
         enroller: Arc<Enroller>,
         random: Arc<dyn Random>,
     ) -> Daemon {
-        let frontend = (core.files.clone(), heads.files.unconfined().clone());
+        let frontend = (core.files.clone(), shared);
         Daemon {
             core: CoreAdmin::new(frontend, core.drives.clone(), object_stores, core.rebuilt.clone(), random),
             drives: core.drives.clone(),

@@ -13,7 +13,7 @@ use types::FsId;
 
 pub(crate) struct ArchiveAdmin {
     files: Arc<Files>,
-    archiver: Archiver<node::shards::Shards, server::DataPlane>,
+    archiver: Archiver,
 }
 
 pub(crate) fn refused(error: ArchiveError) -> ControlError {

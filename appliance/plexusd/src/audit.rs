@@ -120,7 +120,7 @@ impl AuditStore {
 
     pub(crate) async fn set(
         &self,
-        files: &impl Vfs,
+        files: &dyn Vfs,
         filesystem: String,
         request: SetAudit,
     ) -> Result<(), ControlError> {

@@ -85,10 +85,7 @@ impl BucketStore {
     }
 
     /// The published buckets, and those that S3 clients have created.
-    pub(crate) async fn list<V: Vfs>(
-        &self,
-        server: &s3::Server<V>,
-    ) -> Result<Vec<BucketReport>, ControlError> {
+    pub(crate) async fn list(&self, server: &s3::Server) -> Result<Vec<BucketReport>, ControlError> {
         self.refresh();
         let report = |BucketSummary { name, location, owner, is_published }| BucketReport {
             name,
@@ -101,10 +98,10 @@ impl BucketStore {
         Ok(server.buckets().await.map_err(failure)?.into_iter().map(report).collect())
     }
 
-    pub(crate) async fn set<V: Vfs>(
+    pub(crate) async fn set(
         &self,
-        files: &V,
-        server: &s3::Server<V>,
+        files: &dyn Vfs,
+        server: &s3::Server,
         request: SetBucket,
     ) -> Result<BucketReport, ControlError> {
         require_format_3(files, "published buckets").await?;

@@ -53,10 +53,10 @@ struct Context {
     mount_tokens: Arc<MountTokenStore>,
     object_stores: crate::object_stores::ObjectStoreTable,
     /// `None` until the cluster has had an owner.
-    heads: watch::Sender<Option<Arc<Heads<VfsClient>>>>,
+    heads: watch::Sender<Option<Arc<Heads>>>,
     tenants: Arc<Tenants>,
     /// Set together with `heads`, which are those of the tenant `default`.
-    tenant_heads: watch::Sender<Option<Arc<TenantHeads<VfsClient>>>>,
+    tenant_heads: watch::Sender<Option<Arc<TenantHeads>>>,
 }
 
 impl Context {
@@ -199,7 +199,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
 async fn start_heads(
     context: &Context,
     files: Arc<VfsClient>,
-) -> Result<(Arc<Heads<VfsClient>>, crate::heads::HeadTasks), Box<dyn Error>> {
+) -> Result<(Arc<Heads>, crate::heads::HeadTasks), Box<dyn Error>> {
     let Context { config, node, random, .. } = context;
     if let Some(forming) = node.topology().forming() {
         println!("plexus is node {}; {forming}", node.id());

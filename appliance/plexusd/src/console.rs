@@ -6,14 +6,14 @@ use crate::tenants::servers::TenantHeads;
 use admin::{Access, AdminDoors};
 use config::Config;
 use std::sync::Arc;
-use vfs::Vfs;
 
 /// `servers` returns `None` while the daemon serves no files.
-pub(crate) fn add<V: Vfs>(
+pub(crate) fn add(
     listeners: AdminDoors,
-    servers: impl Fn() -> Option<Arc<TenantHeads<V>>> + Send + Sync + 'static,
+    servers: impl Fn() -> Option<Arc<TenantHeads>> + Send + Sync + 'static,
 ) -> AdminDoors {
-    let vfs = move || Some(servers()?.started(&admin::tenant().ok()?)?.heads.files.clone());
+    let vfs =
+        move || Some(servers()?.started(&admin::tenant().ok()?)?.heads.files.clone() as Arc<dyn vfs::Vfs>);
     listeners
         .with_routes(Access::Public, web_console::routes())
         .with_tenant_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))

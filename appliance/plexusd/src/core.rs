@@ -26,10 +26,10 @@ pub(crate) const DEFAULT_FILESYSTEM: &str = "default";
 const LOGIN_UID_MIN: u32 = 1000;
 
 /// The file system of this daemon.
-pub(crate) type Files = Frontend<Shards, DataPlane>;
+pub(crate) type Files = Frontend;
 
 /// The same, as all heads see it.
-pub(crate) type Shared = server::Coherent<Files>;
+pub(crate) type Shared = server::Coherent;
 
 /// Everything below the heads.
 pub(crate) struct Core {

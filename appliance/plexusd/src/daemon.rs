@@ -82,7 +82,8 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let s3_jobs = tokio::spawn(tenant_heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
-    let control = Daemon::new(&core, object_stores, heads.clone(), enroller.clone(), random.clone());
+    let control =
+        Daemon::new(&core, object_stores, shared.clone(), heads.clone(), enroller.clone(), random.clone());
     let control = Arc::new(crate::disks::commands::WithDisks::new(control, config.data.clone(), 0));
     let of_console = tenant_heads.clone();
     let doors = crate::console::add(doors, move || Some(of_console.clone()));
@@ -143,9 +144,9 @@ fn this_boot() -> String {
 }
 
 /// Serves this machine's mounts through a Unix socket.
-fn serve_mounts<V: vfs::Backend>(
+fn serve_mounts(
     data: &Path,
-    files: Arc<Coherent<V>>,
+    files: Arc<Coherent>,
     options: ServeOptions,
     mut stopped: serve::Shutdown,
 ) -> Result<JoinHandle<()>, Box<dyn Error>> {

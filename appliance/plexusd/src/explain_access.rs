@@ -30,8 +30,8 @@ const FLAGS: [(u8, &str); 5] = [
 ];
 
 /// `path` is `FILESYSTEM/PATH`; `user` is a local user's name, `root`, or `UID:GID[,GID...]`.
-pub(crate) async fn explain<V: Vfs>(
-    files: &V,
+pub(crate) async fn explain(
+    files: &dyn Vfs,
     users: &LocalUsers,
     path: &str,
     user: &str,
@@ -96,7 +96,7 @@ fn credential(users: &LocalUsers, text: &str) -> Option<Cred> {
 }
 
 /// The directories on the path with their paths, and the file. Symbolic links are not followed.
-async fn walk<V: Vfs>(files: &V, path: &str) -> FsResult<(Vec<(String, Attr)>, Attr)> {
+async fn walk(files: &dyn Vfs, path: &str) -> FsResult<(Vec<(String, Attr)>, Attr)> {
     let (ctx, mut parts) = (Ctx::new(Cred::root()), path.split('/').filter(|part| !part.is_empty()));
     let mut walked = parts.next().ok_or(FsError::Invalid)?.to_owned();
     let file = vfs::find_directory(files, &walked).await?;

@@ -67,12 +67,12 @@ pub(crate) struct Loaded {
 }
 
 /// The exports of a running NFS server, which receives every change.
-pub(crate) struct Exports<V> {
+pub(crate) struct Exports {
     rows: Arc<Table<Export>>,
     configured: Arc<Mutex<Vec<Export>>>,
     /// Keeps a reload and a change from each being checked against the state before the other.
     changing: tokio::sync::Mutex<()>,
-    files: Arc<V>,
+    files: Arc<dyn Vfs>,
 }
 
 impl Lists {
@@ -172,7 +172,7 @@ impl Loaded {
     }
 
     /// Served by `server` out of `files` from now on.
-    pub(crate) fn served<V: Vfs>(self, server: Server<V>, files: Arc<V>) -> Exports<V> {
+    pub(crate) fn served(self, server: Server, files: Arc<dyn Vfs>) -> Exports {
         let configured = Arc::new(Mutex::new(self.configured));
         let current = configured.clone();
         self.rows.publish_to(move |set| {
@@ -189,7 +189,7 @@ impl Loaded {
     }
 }
 
-impl<V: Vfs> Exports<V> {
+impl Exports {
     /// Puts the changes of other nodes in force.
     pub(crate) fn refresh(&self) {
         self.rows.refresh();

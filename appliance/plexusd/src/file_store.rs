@@ -22,17 +22,17 @@ const DIRECTORY_MODE: Mode = Mode(0o755);
 const MODE_BITS: u16 = 0o7777;
 
 /// The filesystems of this daemon.
-pub(crate) struct VfsFileStore<V> {
-    vfs: Box<dyn Fn() -> Option<Arc<V>> + Send + Sync>,
+pub(crate) struct VfsFileStore {
+    vfs: Box<dyn Fn() -> Option<Arc<dyn Vfs>> + Send + Sync>,
 }
 
-impl<V: Vfs> VfsFileStore<V> {
+impl VfsFileStore {
     /// `vfs` returns `None` until the cluster has had an owner.
-    pub(crate) fn new(vfs: impl Fn() -> Option<Arc<V>> + Send + Sync + 'static) -> VfsFileStore<V> {
+    pub(crate) fn new(vfs: impl Fn() -> Option<Arc<dyn Vfs>> + Send + Sync + 'static) -> VfsFileStore {
         VfsFileStore { vfs: Box::new(vfs) }
     }
 
-    fn vfs(&self) -> Result<Arc<V>, ControlError> {
+    fn vfs(&self) -> Result<Arc<dyn Vfs>, ControlError> {
         let forming = "the cluster serves no files yet; see `plexus node list`";
         (self.vfs)().ok_or_else(|| ControlError::new(ErrorKind::Conflict, forming))
     }
@@ -60,9 +60,9 @@ fn owned_like(attr: &Attr) -> SetAttr {
     SetAttr { uid: Some(attr.uid), gid: Some(attr.gid), ..SetAttr::default() }
 }
 
-impl<V: Vfs> FileStore for VfsFileStore<V> {
-    type FileReader = FileDownload<V>;
-    type FileWriter = FileUpload<V>;
+impl FileStore for VfsFileStore {
+    type FileReader = FileDownload;
+    type FileWriter = FileUpload;
 
     async fn list(&self, request: ListFiles) -> Result<FileListing, ControlError> {
         let (vfs, path) = (self.vfs()?, FilePath::parse(&request.path)?);
@@ -90,11 +90,11 @@ impl<V: Vfs> FileStore for VfsFileStore<V> {
         Ok(FileListing { directory: entry(path.name(), &dir), entries, next })
     }
 
-    async fn download(&self, request: FileAt) -> Result<FileDownload<V>, ControlError> {
+    async fn download(&self, request: FileAt) -> Result<FileDownload, ControlError> {
         FileDownload::open(self.vfs()?, FilePath::parse(&request.path)?).await
     }
 
-    async fn upload(&self, request: UploadFile) -> Result<FileUpload<V>, ControlError> {
+    async fn upload(&self, request: UploadFile) -> Result<FileUpload, ControlError> {
         FileUpload::begin(self.vfs()?, FilePath::parse(&request.path)?, request.replace == Some(true)).await
     }
 
@@ -157,7 +157,7 @@ impl<V: Vfs> FileStore for VfsFileStore<V> {
 }
 
 /// Deletes everything below `top`, depth first, and stops at the first error.
-async fn empty_directory<V: Vfs>(vfs: &V, top: FileId) -> FsResult<()> {
+async fn empty_directory(vfs: &dyn Vfs, top: FileId) -> FsResult<()> {
     let ctx = root();
     let remove = async |dir, name, file| match vfs.remove_if(&ctx, RemoveIf { dir, name, file }).await {
         Ok(_) | Err(FsError::NotFound) => Ok(()),

@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use vfs::{ClientId, Confined, Tenancy, Vfs};
 
 /// The protocols' ports, and what else can be checked before the file system is open.
-pub(crate) struct Listeners<V: Vfs> {
+pub(crate) struct Listeners {
     /// `None` for a tenant other than `default`, which has listeners only at its addresses.
     nfs: Option<TcpListener>,
     nfs3: Option<nfs::Version3Sockets>,
@@ -41,7 +41,7 @@ pub(crate) struct Listeners<V: Vfs> {
     smb: SmbListener,
     webhooks: Vec<s3::Webhook>,
     /// For such a tenant, the servers of `default`, whose ports it uses.
-    beside: Option<Arc<Heads<V>>>,
+    beside: Option<Arc<Heads>>,
 }
 
 /// Who the servers are.
@@ -62,9 +62,9 @@ pub(crate) struct ServerIdentity {
 }
 
 /// The running servers, as administration sees them.
-pub(crate) struct Heads<V: Vfs> {
-    pub(crate) files: Arc<Confined<V>>,
-    pub(crate) exports: Arc<Exports<Confined<V>>>,
+pub(crate) struct Heads {
+    pub(crate) files: Arc<Confined>,
+    pub(crate) exports: Arc<Exports>,
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
@@ -73,8 +73,8 @@ pub(crate) struct Heads<V: Vfs> {
     kerberos: crate::kerberos_store::KerberosStore,
     clients: Arc<ClientDirectory>,
     _nfs_clients: Arc<dyn Source>,
-    nfs_server: nfs::Server<Confined<V>>,
-    s3_server: s3::Server<Confined<V>>,
+    nfs_server: nfs::Server,
+    s3_server: s3::Server,
     certificate: Option<S3Certificate>,
     export_paths: Vec<String>,
     nfs: SocketAddr,
@@ -96,20 +96,20 @@ pub(crate) struct HeadTasks {
     smb: SmbService,
 }
 
-impl<V: Vfs> Listeners<V> {
+impl Listeners {
     /// No listeners, for a further tenant.
-    pub(crate) fn beside(default: &Arc<Heads<V>>) -> Listeners<V> {
+    pub(crate) fn beside(default: &Arc<Heads>) -> Listeners {
         let (smb, beside) = (SmbListener(None), Some(default.clone()));
         Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks: Vec::new(), beside }
     }
 
     /// No listeners, for a node without the role `frontend`.
-    pub(crate) fn none(config: &Config) -> Result<Listeners<V>, Box<dyn Error>> {
+    pub(crate) fn none(config: &Config) -> Result<Listeners, Box<dyn Error>> {
         let (smb, webhooks) = (SmbListener(None), webhooks(config)?);
         Ok(Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks, beside: None })
     }
 
-    pub(crate) async fn bind(config: &Config) -> Result<Listeners<V>, Box<dyn Error>> {
+    pub(crate) async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
         let nfs = listen("nfs", config.nfs_listen).await?;
         let nfs3 = nfs3::bind(config, nfs.local_addr()?).await?;
         let s3 = match config.s3_listen {
@@ -129,9 +129,9 @@ impl<V: Vfs> Listeners<V> {
         self,
         config: &Config,
         settings: Settings,
-        files: Arc<V>,
+        files: Arc<dyn Vfs>,
         identity: &ServerIdentity,
-    ) -> Result<(Arc<Heads<V>>, HeadTasks), Box<dyn Error>> {
+    ) -> Result<(Arc<Heads>, HeadTasks), Box<dyn Error>> {
         let Settings { audits, exports, kerberos, keys, users, shares, buckets } = settings;
         if self.beside.is_some() {
             keys.ignore_host_users();
@@ -251,9 +251,9 @@ impl HeadTasks {
     }
 }
 
-impl<V: Vfs> Heads<V> {
+impl Heads {
     /// Takes the ports and the certificate of the tenant `default`, and the S3 requests that have one of its own keys.
-    fn join(&mut self, default: &Heads<V>) {
+    fn join(&mut self, default: &Heads) {
         (self.nfs, self.rpcbind, self.smb) = (default.nfs, default.rpcbind, default.smb);
         (self.s3, self.s3_tls, self.certificate) = (default.s3, default.s3_tls, default.certificate.clone());
         (self.is_frontend, self.has_s3) = (default.is_frontend, default.has_s3);

@@ -106,7 +106,7 @@ impl ShareStore {
     }
 
     /// Adds or changes a share. Its root must be a directory in `files`.
-    pub(crate) async fn set(&self, files: &impl Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
+    pub(crate) async fn set(&self, files: &dyn Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
         check_name(&request.name)?;
         loop {
             if let Some(report) = self.try_set(files, request.clone()).await? {
@@ -116,11 +116,7 @@ impl ShareStore {
     }
 
     /// Returns `None` if the share was changed while its path was being resolved.
-    async fn try_set(
-        &self,
-        files: &impl Vfs,
-        request: SetShare,
-    ) -> Result<Option<ShareReport>, ControlError> {
+    async fn try_set(&self, files: &dyn Vfs, request: SetShare) -> Result<Option<ShareReport>, ControlError> {
         let before = find(&self.rows.rows(), &request.name).cloned();
         let old = before.as_ref();
         let options = old.map(|old| old.options.clone()).unwrap_or_default().changed_by(&request)?;
@@ -200,7 +196,7 @@ fn check_name(name: &str) -> Result<(), ControlError> {
 
 /// Fails before cluster version 2, when a node may run a release that would ignore a setting. The owner offers named
 /// streams exactly from that version on.
-pub(crate) async fn require_format_3(files: &impl Vfs, what: &str) -> Result<(), ControlError> {
+pub(crate) async fn require_format_3(files: &dyn Vfs, what: &str) -> Result<(), ControlError> {
     let file = resolve(files, DEFAULT_FILESYSTEM, "/").await?.1;
     match files.list_streams(&Ctx::new(Cred::root()), vfs::ListStreams { file, only: None }).await {
         Ok(_) => Ok(()),
@@ -217,7 +213,7 @@ pub(crate) async fn require_format_3(files: &impl Vfs, what: &str) -> Result<(),
 /// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form,
 /// with that directory.
 pub(crate) async fn resolve(
-    files: &impl Vfs,
+    files: &dyn Vfs,
     filesystem: &str,
     path: &str,
 ) -> Result<(String, FileId), ControlError> {

@@ -48,11 +48,11 @@ impl SmbListener {
         self.0.as_ref()?.local_addr().ok()
     }
 
-    pub(crate) fn start<V: vfs::Vfs>(
+    pub(crate) fn start(
         self,
         config: &Config,
         identity: &ServerIdentity,
-        files: Arc<V>,
+        files: Arc<dyn vfs::Vfs>,
         users: &UserStore,
         shares: &ShareStore,
         kerberos: &crate::kerberos_store::KerberosStore,

@@ -9,7 +9,7 @@ use crate::{ArchiveError, Result, restore};
 use crypto::Key;
 use namespace::arrival::Stage;
 use objects::Stores;
-use server::{Coherent, Frontend, Shards, Stripes};
+use server::{Coherent, Frontend};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 use types::{Cookie, Cred, FileId, FsId};
@@ -19,9 +19,9 @@ use vfs::{Ctx, Vfs};
 const REQUESTS_MAX: usize = 64;
 
 /// The archives of a node, or of a cluster on its owner. Their jobs end when this is dropped.
-pub struct Archiver<S: Shards, D: Stripes> {
-    files: Arc<Frontend<S, D>>,
-    shared: Arc<Coherent<Frontend<S, D>>>,
+pub struct Archiver {
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
     stores: Stores,
     jobs: Arc<Jobs>,
     verifications: Verifications,
@@ -72,20 +72,16 @@ fn archive_of(record: &mut Record) -> Result<&mut Archive> {
     record.archive.as_mut().ok_or_else(none)
 }
 
-impl<S: Shards, D: Stripes> Drop for Archiver<S, D> {
+impl Drop for Archiver {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl<S: Shards, D: Stripes> Archiver<S, D> {
+impl Archiver {
     /// Also resumes the jobs of the previous run. Restores write through `shared`, so that clients see them.
     #[must_use]
-    pub fn start(
-        files: &Arc<Frontend<S, D>>,
-        shared: &Arc<Coherent<Frontend<S, D>>>,
-        stores: Stores,
-    ) -> Self {
+    pub fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>, stores: Stores) -> Self {
         let jobs = Arc::new(Jobs::default());
         let task = tokio::spawn(jobs::run(
             Arc::downgrade(files),
@@ -107,6 +103,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// An unknown store or schedule, or another store than before.
+    #[env::boxed]
     pub async fn set(
         &self,
         fs: FsId,
@@ -164,6 +161,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// There is none.
+    #[env::boxed]
     pub async fn remove(&self, fs: FsId) -> Result<()> {
         self.update(fs, |record| archive_of(record).map(drop).map(|()| record.archive = None)).await?;
         self.jobs.cancel(fs);
@@ -174,6 +172,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// There is no such snapshot or no archive, or the archive has a snapshot of that name or is full.
+    #[env::boxed]
     pub async fn upload(&self, fs: FsId, name: &str) -> Result<()> {
         let found = self.files.snapshots(fs).snapshots.into_iter().find(|it| it.name == name);
         let number = found.and_then(|it| it.id.snapshot_number());
@@ -198,6 +197,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// The archive has no such snapshot.
+    #[env::boxed]
     pub async fn delete(&self, fs: FsId, name: &str) -> Result<()> {
         let change = |record: &mut Record| {
             let archive = archive_of(record)?;
@@ -215,6 +215,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn status(&self, fs: FsId) -> Result<Option<Status>> {
         let (Record { archive, restore }, _) = record::read(&self.files, fs).await?;
         let (restoring, (mut activity, error)) = (restore.map(|it| it.summary), self.jobs.state(fs));
@@ -245,6 +246,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// A wrong locator or key, and any error of the store.
+    #[env::boxed]
     pub async fn read(&self, locator: &str, key: &str) -> Result<Vec<Summary>> {
         Repository::open(&self.stores, &Place::parse(locator, key)?)?.summaries().await
     }
@@ -253,6 +255,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// As [`Self::read`], and if there is no such snapshot.
+    #[env::boxed]
     pub async fn find(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Summary> {
         let named =
             self.read(locator, key).await?.into_iter().filter(|it| name.is_none_or(|name| it.name == name));
@@ -264,6 +267,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// As [`Self::find`], and if too many verifications are running.
+    #[env::boxed]
     pub async fn verify(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Verification> {
         let repository = Repository::open(&self.stores, &Place::parse(locator, key)?)?;
         let mut wanted = Vec::new();
@@ -280,6 +284,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// There is no such snapshot or no archive, or too many verifications are running.
+    #[env::boxed]
     pub async fn verify_own(&self, fs: FsId, name: Option<&str>) -> Result<Verification> {
         let (mut record, _) = record::read(&self.files, fs).await?;
         let Archive { place, snapshots, .. } = archive_of(&mut record)?;
@@ -312,6 +317,7 @@ impl<S: Shards, D: Stripes> Archiver<S, D> {
     ///
     /// # Errors
     /// The filesystem is not empty, or lacks the encryption that the snapshot had.
+    #[env::boxed]
     pub async fn restore(&self, fs: FsId, locator: &str, key: &str, summary: Summary) -> Result<()> {
         let place = Place::parse(locator, key)?;
         if summary.is_encrypted && !self.files.is_encrypted(fs).await? {

@@ -11,7 +11,7 @@ use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result, staged, upload};
 use objects::Stores;
 use parking_lot::Mutex;
-use server::{Coherent, Frontend, Routed, Shards, SnapshotInfo, Stripes};
+use server::{Coherent, Frontend, Routed, SnapshotInfo};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -152,12 +152,7 @@ impl Job {
     }
 }
 
-pub(crate) async fn run<S: Shards, D: Stripes>(
-    files: Weak<Frontend<S, D>>,
-    shared: Weak<Coherent<Frontend<S, D>>>,
-    stores: Stores,
-    jobs: Arc<Jobs>,
-) {
+pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: Stores, jobs: Arc<Jobs>) {
     let mut tasks: JoinSet<()> = JoinSet::new();
     while let Some((files, shared)) = files.upgrade().zip(shared.upgrade()) {
         while tasks.try_join_next().is_some() {}
@@ -193,15 +188,15 @@ pub(crate) async fn run<S: Shards, D: Stripes>(
     }
 }
 
-struct Worker<S: Shards, D: Stripes> {
-    files: Arc<Frontend<S, D>>,
-    shared: Arc<Coherent<Frontend<S, D>>>,
+struct Worker {
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
     stores: Stores,
     fs: FsId,
     progress: Arc<Progress>,
 }
 
-impl<S: Shards, D: Stripes> Worker<S, D> {
+impl Worker {
     async fn run(self, job: Job) -> Result<()> {
         match job {
             Job::Restore(restore) => self.restore(&restore).await,
@@ -226,7 +221,7 @@ impl<S: Shards, D: Stripes> Worker<S, D> {
             staged::run((&self.files, &files), fs, (restore, &repository), progress).await?;
         } else {
             let table = repository.table(restore.summary.upload).await?;
-            let target = (&files, Data::<S, D>::Copied);
+            let target = (&files as &dyn vfs::Vfs, Data::Copied);
             restore::below_root(target, fs, (&repository, &table), progress).await?;
             restore::root(target, fs, (&repository, &table), progress).await?;
             let done = |record: &mut Record| {

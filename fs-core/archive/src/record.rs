@@ -4,7 +4,7 @@ use crate::format::{Summary, decode, encode};
 use crate::{ArchiveError, Result};
 use crypto::Key;
 use serde::{Deserialize, Serialize};
-use server::{Frontend, Shards, Stripes};
+use server::Frontend;
 use types::{FsError, FsId};
 
 /// Snapshots in one archive.
@@ -101,14 +101,14 @@ pub(crate) struct Restore {
 }
 
 /// The record, and its revision.
-pub(crate) async fn read<S: Shards, D: Stripes>(files: &Frontend<S, D>, fs: FsId) -> Result<(Record, u64)> {
+pub(crate) async fn read(files: &Frontend, fs: FsId) -> Result<(Record, u64)> {
     let (revision, value) = files.archive_record(fs).await?;
     Ok((if value.is_empty() { Record::default() } else { decode(&value)? }, revision))
 }
 
 /// Changes the record in one step. After an error it may have changed all the same.
-pub(crate) async fn update<S: Shards, D: Stripes, T>(
-    files: &Frontend<S, D>,
+pub(crate) async fn update<T>(
+    files: &Frontend,
     fs: FsId,
     change: impl Fn(&mut Record) -> Result<T>,
 ) -> Result<T> {
@@ -131,10 +131,8 @@ pub(crate) async fn update<S: Shards, D: Stripes, T>(
 ///
 /// # Errors
 /// Any error from reading the metadata.
-pub async fn user_of_store<S: Shards, D: Stripes>(
-    files: &Frontend<S, D>,
-    store: &str,
-) -> Result<Option<String>> {
+#[env::boxed]
+pub async fn user_of_store(files: &Frontend, store: &str) -> Result<Option<String>> {
     for (name, fs) in files.filesystems().await? {
         let (Record { archive, restore }, _) = read(files, fs).await?;
         if archive.is_some_and(|it| it.place.store == store)

@@ -14,7 +14,7 @@ use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use server::{Frontend, Shards, Stripes};
+use server::Frontend;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use types::{
@@ -35,24 +35,24 @@ const BUCKET: &[u8] = b"s3.bucket";
 const S3: &[u8] = b"s3";
 
 /// What becomes of files' data.
-pub(crate) enum Data<'a, S: Shards, D: Stripes> {
+pub(crate) enum Data<'a> {
     /// They are written before a file is complete.
     Copied,
     /// They become archived extents.
-    Declared(&'a Frontend<S, D>),
+    Declared(&'a Frontend),
 }
 
-impl<S: Shards, D: Stripes> Clone for Data<'_, S, D> {
+impl Clone for Data<'_> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<S: Shards, D: Stripes> Copy for Data<'_, S, D> {}
+impl Copy for Data<'_> {}
 
-struct Restorer<'a, V, S: Shards, D: Stripes> {
-    files: &'a V,
-    data: Data<'a, S, D>,
+struct Restorer<'a> {
+    files: &'a dyn Vfs,
+    data: Data<'a>,
     ctx: Ctx,
     repository: &'a Repository,
     table: &'a Table,
@@ -91,7 +91,7 @@ fn name_of(bytes: &Bytes) -> Result<Name> {
 }
 
 /// Makes the root of an empty filesystem private, and gives it a creation time that cannot mark it as complete.
-pub(crate) async fn close_root(files: &impl Vfs, fs: FsId) -> Result<()> {
+pub(crate) async fn close_root(files: &dyn Vfs, fs: FsId) -> Result<()> {
     let acl = Some(AclChange { acl: None, mode: PRIVATE });
     let btime = Some(types::Time { seconds: 0, nanoseconds: 1 });
     let set = SetAttr { uid: Some(0), gid: Some(0), mode: Some(PRIVATE), acl, btime, ..SetAttr::default() };
@@ -104,8 +104,8 @@ pub(crate) fn damaged_files(count: u64, first: &str) -> ArchiveError {
 }
 
 /// Restores everything but the attributes of the root.
-pub(crate) async fn below_root<V: Vfs, S: Shards, D: Stripes>(
-    (files, data): (&V, Data<'_, S, D>),
+pub(crate) async fn below_root(
+    (files, data): (&dyn Vfs, Data<'_>),
     fs: FsId,
     (repository, table): (&Repository, &Table),
     progress: &Progress,
@@ -125,8 +125,8 @@ pub(crate) async fn below_root<V: Vfs, S: Shards, D: Stripes>(
 }
 
 /// Restores the attributes of the root, which lets users in.
-pub(crate) async fn root<V: Vfs, S: Shards, D: Stripes>(
-    (files, data): (&V, Data<'_, S, D>),
+pub(crate) async fn root(
+    (files, data): (&dyn Vfs, Data<'_>),
     fs: FsId,
     (repository, table): (&Repository, &Table),
     progress: &Progress,
@@ -138,7 +138,7 @@ pub(crate) async fn root<V: Vfs, S: Shards, D: Stripes>(
     this.protect().await
 }
 
-impl<V: Vfs, S: Shards, D: Stripes> Restorer<'_, V, S, D> {
+impl Restorer<'_> {
     async fn node(&self, ino: u64) -> Result<Node> {
         let key = ino >> INODE_PAGE_BITS;
         let known = self.state.lock().pages.get(&key).cloned();
@@ -378,7 +378,7 @@ impl<V: Vfs, S: Shards, D: Stripes> Restorer<'_, V, S, D> {
     }
 
     /// Declares every range that may have data, and returns the end of the last. It may include holes.
-    async fn declare(&self, frontend: &Frontend<S, D>, file: FileId, node: &Node) -> Result<Option<u64>> {
+    async fn declare(&self, frontend: &Frontend, file: FileId, node: &Node) -> Result<Option<u64>> {
         const PAGE_BYTES: u64 = BLOCK_BYTES << BLOCK_PAGE_BITS;
         let (Stamp { ino, size, used, .. }, pages) = (&node.stamp, &node.blocks.pages);
         let range = |number: u64, bytes: u64| {

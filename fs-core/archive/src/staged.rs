@@ -9,13 +9,13 @@ use crate::repository::Repository;
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result};
 use namespace::arrival::Stage;
-use server::{ArrivalError, Frontend, Shards, Stripes};
+use server::{ArrivalError, Frontend};
 use types::{FsError, FsId, InodeId};
 use vfs::Vfs;
 
 /// Runs what is left of a restore, and removes it from the record. `files` reaches all owners.
-pub(crate) async fn run<S: Shards, D: Stripes>(
-    (frontend, files): (&Frontend<S, D>, &impl Vfs),
+pub(crate) async fn run(
+    (frontend, files): (&Frontend, &dyn Vfs),
     fs: FsId,
     (restore, repository): (&Restore, &Repository),
     progress: &Progress,
@@ -40,12 +40,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(
     set(None).await
 }
 
-async fn set_stage<S: Shards, D: Stripes>(
-    frontend: &Frontend<S, D>,
-    fs: FsId,
-    restore: &Restore,
-    stage: Option<Stage>,
-) -> Result<()> {
+async fn set_stage(frontend: &Frontend, fs: FsId, restore: &Restore, stage: Option<Stage>) -> Result<()> {
     let (mut record, revision) = record::read(frontend, fs).await?;
     // A delayed command may have ended the restore since this job read the record.
     if record.restore.as_ref() != Some(restore) {
@@ -59,7 +54,7 @@ async fn set_stage<S: Shards, D: Stripes>(
 }
 
 /// Moves all archived extents to the drives. Damaged data do not stop the others, but fail the job at its end.
-async fn fill<S: Shards, D: Stripes>(frontend: &Frontend<S, D>, fs: FsId, progress: &Progress) -> Result<()> {
+async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> {
     let mut before = None;
     loop {
         let (mut missing, firsts) = frontend.count_archived(fs).await?;

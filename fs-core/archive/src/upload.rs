@@ -10,7 +10,7 @@ use crate::format::{
 use crate::repository::{Content, PackWriter, Repository};
 use crate::{Progress, Result};
 use bytes::Bytes;
-use server::{Frontend, Shards, Stripes};
+use server::Frontend;
 use std::collections::BTreeSet;
 use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
@@ -19,8 +19,8 @@ use vfs::{Ctx, SeekWhat, Vfs};
 const INLINE_BYTES: usize = 1024;
 const ENTRIES_PER_PAGE: u32 = 1024;
 
-struct Upload<'a, S: Shards, D: Stripes> {
-    files: &'a Frontend<S, D>,
+struct Upload<'a> {
+    files: &'a Frontend,
     ctx: Ctx,
     snapshot: FsId,
     repository: &'a Repository,
@@ -29,8 +29,8 @@ struct Upload<'a, S: Shards, D: Stripes> {
 }
 
 /// `base` is the table of an earlier snapshot of the same filesystem, or empty.
-pub(crate) async fn upload<S: Shards, D: Stripes>(
-    files: &Frontend<S, D>,
+pub(crate) async fn upload(
+    files: &Frontend,
     (snapshot, summary): (FsId, Summary),
     (repository, base): (&Repository, &Table),
     progress: &Progress,
@@ -61,7 +61,7 @@ pub(crate) async fn upload<S: Shards, D: Stripes>(
     upload.packs.finish(&table, Summary { files, bytes, ..summary }).await
 }
 
-impl<S: Shards, D: Stripes> Upload<'_, S, D> {
+impl Upload<'_> {
     /// The page of these inodes, which have the same key.
     async fn inodes(&mut self, stamps: Vec<Stamp>, base: &Table) -> Result<Option<Page>> {
         let Some(key) = stamps.first().map(|first| first.ino >> INODE_PAGE_BITS) else { return Ok(None) };
@@ -213,15 +213,15 @@ fn entry(name: &types::Name, file: FileId) -> Entry {
 }
 
 /// Reads a file block by block, without its holes.
-struct BlockReader<'a, V> {
-    files: &'a V,
+struct BlockReader<'a> {
+    files: &'a dyn Vfs,
     ctx: Ctx,
     file: FileId,
     /// The unread part of the current run of data.
     data: std::ops::Range<u64>,
 }
 
-impl<V: Vfs> BlockReader<'_, V> {
+impl BlockReader<'_> {
     async fn seek(&self, offset: u64, what: SeekWhat) -> Result<Option<u64>> {
         match self.files.seek(&self.ctx, vfs::Seek { file: self.file, offset, what }).await {
             Err(FsError::NothingThere) => Ok(None),

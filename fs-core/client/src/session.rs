@@ -119,6 +119,7 @@ impl VfsClient {
     ///
     /// # Errors
     /// If the daemon is unreachable now, so that the attempt to mount reports it.
+    #[env::boxed]
     pub async fn connect(address: Address, options: ClientOptions) -> Result<VfsClient, ConnectError> {
         let hello = || Call::Hello { client: options.client(), mounted: None, listens: false };
         let connection = connection::connect(&address, hello).await?;
@@ -181,6 +182,7 @@ impl VfsClient {
     ///
     /// # Errors
     /// [`FsError::NotSupported`] below cluster version 5.
+    #[env::boxed]
     pub async fn buffer_metadata(&self) -> FsResult<()> {
         self.shared.enable_trees().await?;
         self.tasks.lock().push(tokio::spawn(trees::send(self.shared.clone())).abort_handle());
@@ -200,6 +202,7 @@ impl VfsClient {
     ///
     /// # Errors
     /// An error that one of the files hit. The other files are still flushed.
+    #[env::boxed]
     pub async fn flush(&self) -> FsResult<()> {
         self.shared.trees.end_all().await;
         self.shared.deliver_all().await;

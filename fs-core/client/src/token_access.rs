@@ -35,6 +35,7 @@ impl TokenAccess {
     ///
     /// # Errors
     /// When none of them can be reached, or knows the token.
+    #[env::boxed]
     pub async fn discover(
         seeds: Vec<SocketAddr>,
         fingerprint: [u8; 32],

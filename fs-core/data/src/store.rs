@@ -216,6 +216,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// Those of [`StripeStore::read`] and [`StripeStore::write`].
+    #[env::boxed]
     pub async fn reencode(&self, purpose: Purpose, old: &StripePlace) -> Result<StripePlace, DataError> {
         let data = self.read(old, 0..old.length).await?;
         write::reencode(&self.inner, old, &data, purpose).await
@@ -247,6 +248,7 @@ impl StripeStore {
     /// # Errors
     /// `NoSpace`, `Fenced`, `Narrow` (too many drives gone, or free space too scattered, for this
     /// length), `Unavailable`, `Invalid`.
+    #[env::boxed]
     pub async fn write(&self, id: StripeId, group: GroupId, data: Bytes) -> Result<StripePlace, DataError> {
         write::write(&self.inner, id, group, data, Purpose::Ordinary).await
     }
@@ -255,6 +257,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// As [`StripeStore::write`].
+    #[env::boxed]
     pub async fn write_for(
         &self,
         purpose: Purpose,
@@ -291,6 +294,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Lost`, `Unavailable`, `BadPlace`, `Invalid` (beyond the stripe).
+    #[env::boxed]
     pub async fn read(&self, place: &StripePlace, range: Range<u32>) -> Result<Bytes, DataError> {
         read::read(&self.inner, place, range).await
     }
@@ -300,12 +304,14 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Fenced`, `Unavailable`, `BadPlace`.
+    #[env::boxed]
     pub async fn free(&self, place: &StripePlace) -> Result<(), DataError> {
         self.free_all(std::slice::from_ref(place)).await.into_iter().collect()
     }
 
     /// Frees many stripes with one request per drive and 512 chunks. What came of each comes back in their
     /// order, as from [`StripeStore::free`]; the chunks on drives that answer are freed in any case.
+    #[env::boxed]
     pub async fn free_all(&self, places: &[StripePlace]) -> Vec<Result<(), DataError>> {
         write::free(&self.inner, places).await
     }
@@ -314,6 +320,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Lost`, `Unavailable`, `BadPlace`, `Fenced`.
+    #[env::boxed]
     pub async fn repair(&self, place: &StripePlace) -> Result<RepairReport, DataError> {
         repair::repair(&self.inner, place).await
     }
@@ -323,16 +330,19 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[env::boxed]
     pub async fn list_stripes(&self, from: StripeCursor, limit: usize) -> Result<StripeListing, DataError> {
         list::list(&self.inner, from, limit).await
     }
 
     /// Space, net of protection.
+    #[env::boxed]
     pub async fn capacity(&self) -> Capacity {
         capacity::capacity(&self.inner).await
     }
 
     /// As [`StripeStore::capacity`], asking the drives in any case.
+    #[env::boxed]
     pub async fn capacity_now(&self) -> Capacity {
         capacity::capacity_now(&self.inner).await
     }

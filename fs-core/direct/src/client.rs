@@ -69,6 +69,7 @@ impl DirectClient {
     }
 
     /// Whether any node says that the cluster offers direct I/O.
+    #[env::boxed]
     pub async fn is_offered(&self) -> bool {
         let ask = |address: Address| async move {
             let client: Client<ChunkCall, ChunkReply> =

@@ -165,6 +165,7 @@ impl DriveDirectory {
     ///
     /// # Errors
     /// `Exists`, `InUse`, `Io` (no space, no permission), `Chunks` (too small).
+    #[env::boxed]
     pub async fn create(
         path: &Path,
         cluster: &[u8; 16],
@@ -216,6 +217,7 @@ impl DriveDirectory {
     ///
     /// # Errors
     /// One variant for each way in which it is another, damaged, missing or in use.
+    #[env::boxed]
     pub async fn open(
         path: &Path,
         cluster: &[u8; 16],
@@ -250,6 +252,7 @@ impl DriveDirectory {
     ///
     /// # Errors
     /// `InUse`, `Io` (no space), `Chunks` (too small a step); those of [`DriveIdentity::read`].
+    #[env::boxed]
     pub async fn grow(
         path: &Path,
         size: u64,

@@ -211,6 +211,7 @@ impl ReplicaSet {
     /// # Errors
     /// [`MetadataError::Damaged`] if log or store is damaged, missing or another voter's; those of
     /// [`Shard::open`].
+    #[env::boxed]
     pub async fn open(config: ReplicaSetConfig) -> Result<ReplicaSet, MetadataError> {
         ReplicaSet::open_on(config, Arc::new(BootClock), None).await
     }
@@ -240,6 +241,7 @@ impl ReplicaSet {
     }
 
     /// Answers a message of another voter. A malformed one, or one for another voter id, gets an error reply.
+    #[env::boxed]
     pub async fn handle(&self, message: Bytes) -> Bytes {
         wire::encode(&inbox::answer(&self.0.0, &message).await.unwrap_or_else(Reply::Error))
     }
@@ -249,6 +251,7 @@ impl ReplicaSet {
     ///
     /// # Errors
     /// The reason why the set has stopped.
+    #[env::boxed]
     pub async fn tenure(&self) -> Result<Tenure, MetadataError> {
         tokio::select! {
             biased;
@@ -268,6 +271,7 @@ impl ReplicaSet {
     ///
     /// # Errors
     /// Those of [`Shard::close`].
+    #[env::boxed]
     pub async fn close(&self) -> Result<(), MetadataError> {
         self.0.0.closing.set();
         once_set(&self.0.0.closed).await

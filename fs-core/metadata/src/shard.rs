@@ -45,6 +45,7 @@ impl Shard {
     ///
     /// # Errors
     /// [`MetadataError`]; nothing that was acknowledged was changed.
+    #[env::boxed]
     pub async fn open(config: ShardConfig) -> Result<Shard, MetadataError> {
         config.check_home_count()?;
         let needed = crate::log_quorum(config.home_count);
@@ -57,6 +58,7 @@ impl Shard {
     ///
     /// # Errors
     /// Those of [`Shard::open`], also if any replica fails.
+    #[env::boxed]
     pub async fn open_joint(config: ShardConfig) -> Result<Shard, MetadataError> {
         let needed = config.homes.len().max(1);
         Shard::open_counting(config, needed).await
@@ -151,6 +153,7 @@ impl Shard {
     ///
     /// # Errors
     /// Those of [`Shard::submit`]. A version that the machine does not implement is refused.
+    #[env::boxed]
     pub async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
         self.request(version::raise(version), false, None).await.map(|_| ())
     }
@@ -265,6 +268,7 @@ impl Shard {
     ///
     /// # Errors
     /// [`MetadataError`]: it had stopped before, or no copy of the map is known to be durable.
+    #[env::boxed]
     pub async fn close(&self) -> Result<(), MetadataError> {
         let (done, closed) = oneshot::channel();
         let outcome = match self.queue.send(Request::Close { done }).await {

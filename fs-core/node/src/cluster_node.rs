@@ -131,6 +131,7 @@ pub struct ClusterNode {
 impl ClusterNode {
     /// Opens the node in the data directory `path`, with its drives and its voter, and serves its cluster port.
     /// `cache_bytes` is the cache of its metadata store. Its drives grow to `drive_bytes`, if that is given.
+    #[env::boxed]
     pub async fn start(
         path: &Path,
         cache_bytes: u64,
@@ -260,6 +261,7 @@ impl ClusterNode {
     }
 
     /// Waits until this node leads all shards, or its part of them. Cancel-safe.
+    #[env::boxed]
     pub async fn tenure(&self) -> Tenure {
         let mut replicas = self.replicas.subscribe();
         loop {
@@ -275,6 +277,7 @@ impl ClusterNode {
     }
 
     /// Hands over the leadership, and closes the voter and the drives.
+    #[env::boxed]
     pub async fn close(&self) -> Result<(), MetadataError> {
         let closed = self.close_local().await;
         self.tasks.lock().abort_all();

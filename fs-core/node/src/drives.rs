@@ -119,6 +119,7 @@ impl DriveSet {
     }
 
     /// Opens all bays concurrently. Until the data directory is `complete`, absent drives are created.
+    #[env::boxed]
     pub async fn open(
         layout: ClusterLayout,
         settings: &DriveSettings,
@@ -151,6 +152,7 @@ impl DriveSet {
     }
 
     /// Fences earlier epochs of `writer` on all drives. A drive that cannot record the fence is not used.
+    #[env::boxed]
     pub async fn fence(&mut self, writer: Writer) -> Result<(), DriveError> {
         for bay in &mut self.bays {
             let Ok(open) = &bay.open else { continue };
@@ -368,12 +370,14 @@ impl DriveManager {
 
     /// Takes a drive out of service permanently. Its chunks move to the other drives if there are enough of
     /// them.
+    #[env::boxed]
     pub async fn fail(&self, number: u32) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         self.fail_one(number, true).await
     }
 
     /// Puts an empty drive into the bay of one that is failed or missing.
+    #[env::boxed]
     pub async fn replace(&self, number: u32) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();
@@ -476,6 +480,7 @@ impl DriveManager {
     /// Rebuilds damaged stores in place.
     /// Moves replicas that a shard has dropped, or whose drives are absent, to usable drives. Then deletes
     /// the store replicas that are no longer assigned.
+    #[env::boxed]
     pub async fn move_failed_replicas(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();
@@ -534,6 +539,7 @@ impl DriveManager {
     }
 
     /// Closes the shards, then the drives.
+    #[env::boxed]
     pub async fn close(&self) -> Result<(), metadata::MetadataError> {
         let _guard = self.changing.lock().await;
         let closed = shards::close(&self.shards).await;

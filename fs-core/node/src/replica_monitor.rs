@@ -10,6 +10,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the task is aborted, which is safe at any point.
+#[env::boxed]
 pub async fn run(drives: Arc<DriveManager>) {
     loop {
         // Subscribe before the check, so that no change during it is missed.

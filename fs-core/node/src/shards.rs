@@ -267,6 +267,7 @@ async fn reopen_all(shards: &Shards, configs: Vec<ShardConfig>, is_joint: bool) 
 }
 
 /// Closes all shards and makes their metadata stores durable.
+#[env::boxed]
 pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
     let mut closing = JoinSet::new();
     for (_, shard) in shards.members() {

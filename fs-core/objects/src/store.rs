@@ -85,6 +85,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`].
+    #[env::boxed]
     pub async fn put(&self, key: &str, parts: Vec<Bytes>) -> Result<(), StoreError> {
         self.inner.put(&self.path(key)?, PutPayload::from_iter(parts)).await?;
         self.inject(|faults| &faults.loses_replies)
@@ -94,6 +95,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`]; [`StoreError::Failed`] if the object is longer than `bytes_max`.
+    #[env::boxed]
     pub async fn get(&self, key: &str, bytes_max: u64) -> Result<Bytes, StoreError> {
         self.read(key, GetOptions::default(), bytes_max).await
     }
@@ -102,6 +104,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`]; [`StoreError::Failed`] if the object ends before the range does.
+    #[env::boxed]
     pub async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         let length = range.end.saturating_sub(range.start);
         if length == 0 {
@@ -134,6 +137,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`].
+    #[env::boxed]
     pub async fn size(&self, key: &str) -> Result<u64, StoreError> {
         Ok(self.inner.head(&self.path(key)?).await?.size)
     }
@@ -142,6 +146,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`] but [`StoreError::NotFound`].
+    #[env::boxed]
     pub async fn delete(&self, key: &str) -> Result<(), StoreError> {
         match self.inner.delete(&self.path(key)?).await.map_err(StoreError::from) {
             Ok(()) | Err(StoreError::NotFound) => self.inject(|faults| &faults.loses_replies),
@@ -153,6 +158,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`].
+    #[env::boxed]
     pub async fn list(&self, prefix: &str, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let (mut stream, mut listed) = (self.inner.list(Some(&self.path(prefix)?)).take(limit), Vec::new());
         while let Some(object) = stream.try_next().await? {
@@ -165,6 +171,7 @@ impl Store {
     ///
     /// # Errors
     /// Any [`StoreError`].
+    #[env::boxed]
     pub async fn probe(&self, nonce: u64) -> Result<(), StoreError> {
         let key = format!("probe-{nonce:016x}");
         self.put(&key, vec![Bytes::from_static(b"plexus probe")]).await?;

@@ -25,6 +25,7 @@ use vfs::*;
 /// A data plane that stores nothing.
 struct NoStripes;
 
+#[async_trait::async_trait]
 impl Stripes for NoStripes {
     fn stripe_bytes_max(&self) -> usize {
         1 << 20
@@ -70,7 +71,7 @@ impl Stripes for NoStripes {
 }
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-type Real = Frontend<ShardSet<Shard>, NoStripes>;
+type Real = Frontend;
 
 fn cpu() -> Duration {
     // utime and stime, fields 14 and 15 of proc(5) stat, in ticks of 10 ms.

@@ -7,7 +7,7 @@
 use crate::maintenance::Pace;
 use crate::propose::TRIES;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, Purpose, Shards, StripeError, Stripes};
+use crate::{Frontend, Purpose, StripeError};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -97,7 +97,7 @@ struct Piece {
     begins_extent: bool,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Whether a restore may leave data in the archive and serve them from there.
     #[must_use]
     pub fn serves_archives(&self) -> bool {
@@ -108,6 +108,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn restore_stage(&self, fs: FsId) -> Result<Option<Stage>, FsError> {
         self.unlocked(|| self.look_behind(|map| arrival::stage(map, fs))).await
     }
@@ -116,6 +117,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Busy`] if the record has changed or the stage is further, and those of the shard.
+    #[env::boxed]
     pub async fn set_restore_stage(
         &self,
         fs: FsId,
@@ -131,6 +133,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Delay`] if the file has changed meanwhile, and those of quotas and the shard.
+    #[env::boxed]
     pub async fn declare_archived(
         &self,
         file: FileId,
@@ -242,6 +245,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn count_archived(&self, fs: FsId) -> Result<(u64, Vec<Position>), FsError> {
         let (mut bytes, mut firsts) = (0u64, Vec::new());
         for slot in self.snapshot_slots().await? {
@@ -262,6 +266,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Those of the object store, the drives and the shard.
+    #[env::boxed]
     pub async fn fill_archived(&self, fs: FsId, from: Position) -> Result<Filled, ArrivalError> {
         let (extents, after) = self.archived_from(fs, from).await?;
         let filled = self.fill_extents(fs, &extents, None).await?;

@@ -6,7 +6,7 @@
 mod events;
 mod paths;
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use env::awake;
 use events::{Effect, Event, Subject};
 use parking_lot::Mutex;
@@ -94,7 +94,7 @@ fn outcome(event: &Event, protocol: Protocol, error: Option<FsError>) -> Option<
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Begins to audit `request`; `None` if its filesystem is not audited.
     pub(crate) async fn begin_audit(
         &self,

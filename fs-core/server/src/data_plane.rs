@@ -51,6 +51,7 @@ pub struct DataPlane {
 
 impl DataPlane {
     /// Wraps `store`, and refreshes its capacity periodically until the last clone is dropped.
+    #[env::boxed]
     pub async fn start(store: StripeStore, room: AskRoom) -> DataPlane {
         let usage = Arc::new(Mutex::new(usage_of(&store).await));
         let narrow = Arc::new(AtomicU32::new(u32::MAX));
@@ -163,6 +164,7 @@ fn failed(stripe: StripeId, error: DataError) -> StripeError {
     }
 }
 
+#[async_trait::async_trait]
 impl Stripes for DataPlane {
     fn stripe_bytes_max(&self) -> usize {
         self.store.stripe_bytes_max().min(self.narrow.load(Ordering::Relaxed)) as usize

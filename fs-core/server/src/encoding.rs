@@ -8,7 +8,7 @@ mod blocks;
 
 use crate::peers::Upkeep;
 use crate::propose::{unexpected, whole};
-use crate::{Frontend, PlacedStripe, Purpose, Shards, StripeError, Stripes};
+use crate::{Frontend, PlacedStripe, Purpose, StripeError};
 use bytes::Bytes;
 use crypto::Key;
 use env::Random;
@@ -125,7 +125,7 @@ pub struct Compressed {
     pub stored: u64,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(crate) async fn load_encodings(&self) -> Result<(), FsError> {
         for (_, settings) in self.all_encodings().await? {
             self.0.encodings.expect_any(settings.key.is_some());
@@ -140,6 +140,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn all_encodings(&self) -> Result<Vec<(FsId, Settings)>, FsError> {
         self.past(encoding::all_settings).await
     }
@@ -148,6 +149,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn is_encrypted(&self, fs: FsId) -> Result<bool, FsError> {
         Ok(self.encoding_policy(fs).await?.key.is_some())
     }
@@ -171,6 +173,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Exists`]; those of the shard.
+    #[env::boxed]
     pub async fn make_encoded_filesystem(
         &self,
         owner: Cred,
@@ -223,6 +226,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn key_servers(&self) -> Result<String, FsError> {
         self.past(encoding::key_servers).await
     }
@@ -231,6 +235,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Those of the shard.
+    #[env::boxed]
     pub async fn set_key_servers(&self, table: String) -> Result<(), FsError> {
         self.decide_encoding(EncodingAction::SetKeyServers { table }).await
     }
@@ -277,6 +282,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn compressed(&self) -> Result<Compressed, FsError> {
         let total = self.total_usage().await?;
         Ok(Compressed { plain: total.data, stored: total.data.saturating_sub(total.saved) })
@@ -286,6 +292,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn compressed_by_filesystem(&self) -> Result<BTreeMap<FsId, Compressed>, FsError> {
         let all = self.usage_by_filesystem().await?.into_iter();
         Ok(all

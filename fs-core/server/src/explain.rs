@@ -1,6 +1,6 @@
 //! Queries for where data is stored, used by operators and by rebuild.
 
-use crate::{Frontend, PlacedStripe, Shards, Stripes};
+use crate::{Frontend, PlacedStripe};
 use namespace::queries::content::{Place, locate};
 use namespace::queries::pending::{self, StripeAt};
 use namespace::queries::{accounts, inode};
@@ -12,11 +12,12 @@ const RUNS_MAX: usize = 1024;
 /// The fewest records read in one step, since tiered stripes are passed over.
 const TIERED_PAGE: usize = 64;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The stripes that hold a file's data, each listed once. Content stored inline in the metadata has none.
     ///
     /// # Errors
     /// Any error from writing back dirty data or reading the metadata.
+    #[env::boxed]
     pub async fn stripes_of(&self, file: FileId) -> Result<Vec<PlacedStripe>, FsError> {
         self.flush_at_owner(file).await?;
         let mut stripes: Vec<PlacedStripe> = Vec::new();
@@ -48,6 +49,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn live_stripes(
         &self,
         fs: FsId,
@@ -102,6 +104,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn knows_stripe(&self, fs: FsId, stripe: StripeId) -> Result<bool, FsError> {
         self.past(|map| pending::knows_stripe(map, fs, stripe)).await
     }

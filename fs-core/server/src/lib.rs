@@ -66,7 +66,7 @@ pub use ops::{FilesystemUsage, Space};
 pub use owners::{Answering, OwnerCall, OwnerLinks, Owners, Topic};
 pub use parts::{
     ListFrom, ListedStripe, PlacedStripe, Purpose, Room, Shards, ShardsView, StripeError, StripePage,
-    Stripes, Usage, Verified,
+    Stripes, Usage, Verified, View,
 };
 pub use quotas::{QuotaAmount, QuotaInfo, QuotaLimit, QuotaLimits, QuotaList, QuotaTarget, TENANT_QUOTAS};
 pub use read_cache::ReadCacheUse;
@@ -105,7 +105,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 use types::FsError;
 use usage::Ledger;
-use vfs::{Verifier, Vfs};
+use vfs::{BoxFuture, Verifier, Vfs};
 use writeback::in_flight::InFlightStripes;
 use writeback::stripe_ids::StripeIds;
 
@@ -164,17 +164,17 @@ impl Default for Options {
 }
 
 /// The file system as heads see it. Cheap to clone.
-pub struct Frontend<S: Shards, D: Stripes>(Arc<Inner<S, D>>);
+pub struct Frontend(Arc<Inner>);
 
-impl<S: Shards, D: Stripes> Clone for Frontend<S, D> {
+impl Clone for Frontend {
     fn clone(&self) -> Self {
         Frontend(self.0.clone())
     }
 }
 
-struct Inner<S, D> {
-    shards: S,
-    stripes: D,
+struct Inner {
+    shards: Box<dyn Shards>,
+    stripes: Box<dyn Stripes>,
     options: Options,
     clock: Arc<dyn Clock>,
     verifier: Verifier,
@@ -230,30 +230,35 @@ struct Inner<S, D> {
 }
 
 /// The components a frontend is started with.
-struct Parts<S, D> {
-    shards: S,
-    stripes: D,
+struct Parts {
+    shards: Box<dyn Shards>,
+    stripes: Box<dyn Stripes>,
     options: Options,
     clock: Arc<dyn Clock>,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Starts on the existing state: resumes the work that the previous run left unfinished, and frees
     /// stripes that it wrote but never committed.
     ///
     /// # Errors
     /// [`FsError::Io`] when shards or drives cannot be read.
     pub async fn start(
-        shards: S,
-        stripes: D,
+        shards: impl Shards,
+        stripes: impl Stripes,
         options: Options,
         clock: Arc<dyn Clock>,
         random: &dyn Random,
     ) -> Result<Self, FsError> {
+        let (shards, stripes) = (Box::new(shards), Box::new(stripes));
         Self::start_with(Parts { shards, stripes, options, clock }, random, false).await
     }
 
-    async fn start_with(parts: Parts<S, D>, random: &dyn Random, hasty: bool) -> Result<Self, FsError> {
+    fn start_with(parts: Parts, random: &dyn Random, hasty: bool) -> BoxFuture<'_, Result<Self, FsError>> {
+        Box::pin(Self::recover(parts, random, hasty))
+    }
+
+    async fn recover(parts: Parts, random: &dyn Random, hasty: bool) -> Result<Self, FsError> {
         let Parts { shards, stripes, options, clock } = parts;
         let (clients, forgetting, removals) = {
             let view = shards.view(Locking::Nobody);
@@ -328,6 +333,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from the shard.
+    #[env::boxed]
     pub async fn make_filesystem(&self, name: &str, random: &dyn Random) -> Result<types::FsId, FsError> {
         self.make_filesystem_for(types::Cred::root(), name, random).await
     }
@@ -336,6 +342,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Those of the shard.
+    #[env::boxed]
     pub async fn make_filesystem_for(
         &self,
         owner: types::Cred,
@@ -368,6 +375,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Io`].
+    #[env::boxed]
     pub async fn filesystems(&self) -> Result<Vec<(String, types::FsId)>, FsError> {
         let found = self.past(namespace::queries::inode::filesystems).await?;
         Ok(found.into_iter().filter(|fs| !fs.is_retired()).map(|fs| (fs.name, fs.id)).collect())
@@ -384,6 +392,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// The first error of any file; an error that means a change may still take effect takes precedence. The
     /// remaining files are flushed regardless.
+    #[env::boxed]
     pub async fn flush_all(&self) -> Result<(), FsError> {
         let (mut result, mut under_way) = (Ok(()), JoinSet::new());
         for party in self.parties(self.0.nodes.chosen(|state| !state.is_clean())) {
@@ -402,7 +411,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
 macro_rules! implement {
     ($($kind:ident $method:ident($request:ident) -> $reply:ty;)*) => {
-        impl<S: Shards, D: Stripes> Vfs for Frontend<S, D> {
+        implement! { @vfs Frontend {
             $(async fn $method(&self, ctx: &vfs::Ctx, request: vfs::$request) -> vfs::FsResult<$reply> {
                 let pending = match audit::log_for(ctx) {
                     Some(log) => Box::pin(self.begin_audit(log, ctx, request.clone().into())).await,
@@ -415,11 +424,10 @@ macro_rules! implement {
                 }
                 result
             })*
+        }}
 
-            implement!(@grants_nothing);
-        }
-
-        impl<S: Shards, D: Stripes> vfs::Backend for Frontend<S, D> {
+        #[async_trait::async_trait]
+        impl vfs::Backend for Frontend {
             async fn accepts_batches(&self, root: Option<types::FileId>) -> bool {
                 self.cluster_version() >= namespace::VERSION_5
                     && match root {
@@ -477,24 +485,26 @@ macro_rules! implement {
             }
         }
 
-        impl<S: Shards, D: Stripes> Vfs for Routed<S, D> {
+        implement! { @vfs Routed {
             $(async fn $method(&self, ctx: &vfs::Ctx, request: vfs::$request) -> vfs::FsResult<$reply> {
                 match Box::pin(self.run(ctx, request.into())).await? {
                     vfs::Reply::$request(reply) => Ok(reply),
                     _ => Err(FsError::Io),
                 }
             })*
-
-            implement!(@grants_nothing);
-        }
+        }}
     };
     // Only `Coherent` grants delegations, and only a mount's client buffers writes.
-    (@grants_nothing) => {
+    (@vfs $type:ident { $($operations:tt)* }) => {
+        #[async_trait::async_trait]
+        impl Vfs for $type {
+$($operations)*
+
         fn tenant(&self) -> &'static str {
             vfs::tenant::DEFAULT
         }
 
-        fn subscribe<F, R>(&self, _: vfs::Subscription, _: F) {}
+        fn subscribe(&self, _: vfs::Subscription, _: vfs::CallbackHandler) {}
 
         async fn delegate(&self, _: &vfs::Ctx, _: vfs::Delegate) -> Result<types::DelegationId, vfs::NotDelegated> {
             Err(vfs::NotDelegated::NotSupported)
@@ -513,6 +523,7 @@ macro_rules! implement {
         fn take_loss(&self, _: types::FileId, _: vfs::OpenId) -> vfs::FsResult<()> {
             Ok(())
         }
+}
     };
     (@may_end_early $this:ident, $ctx:ident, $request:ident, $method:ident) => {
         ops::$method($this, $ctx, $request).await

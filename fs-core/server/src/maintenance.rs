@@ -23,7 +23,7 @@ pub use usage_audit::{Check, OnDrives};
 use crate::inode::active::{Held, Node, State};
 use crate::metadata_read::read;
 use crate::sessions::{grace, reply_expiry};
-use crate::{Frontend, Inner, Options, PlacedStripe, Shards, Stripes};
+use crate::{Frontend, Inner, Options, PlacedStripe};
 use namespace::queries::{inode, pending};
 use namespace::{Action, NewStripe, Reply};
 use std::convert::Infallible;
@@ -52,8 +52,8 @@ pub(crate) enum Work {
 }
 
 /// Starts the tasks; they end with the frontend.
-pub(crate) async fn start<S: Shards, D: Stripes>(
-    frontend: &Frontend<S, D>,
+pub(crate) async fn start(
+    frontend: &Frontend,
     receiver: mpsc::Receiver<Work>,
     ended: oneshot::Receiver<Infallible>,
 ) -> Result<(), FsError> {
@@ -73,8 +73,8 @@ pub(crate) async fn start<S: Shards, D: Stripes>(
 }
 
 /// Runs the background tasks until the frontend is dropped.
-async fn upkeep<S: Shards, D: Stripes>(
-    weak: Weak<Inner<S, D>>,
+async fn upkeep(
+    weak: Weak<Inner>,
     users: Arc<Activity>,
     options: Options,
     ended: oneshot::Receiver<Infallible>,
@@ -99,7 +99,7 @@ async fn upkeep<S: Shards, D: Stripes>(
     let _ = ended.await;
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Queues work. If the queue is full, a later scan finds the work again.
     pub(crate) fn later(&self, work: Work) {
         if let Err(full) = self.0.work.try_send(work) {
@@ -178,7 +178,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-async fn work<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, mut receiver: mpsc::Receiver<Work>) {
+async fn work(weak: Weak<Inner>, mut receiver: mpsc::Receiver<Work>) {
     let permits = Arc::new(Semaphore::new(CONCURRENT_FILES));
     while let Some(work) = receiver.recv().await {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
@@ -198,7 +198,7 @@ async fn work<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, mut receiver: mpsc
     }
 }
 
-async fn age<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, limit: Duration) {
+async fn age(weak: Weak<Inner>, limit: Duration) {
     let mut ticks = tokio::time::interval((limit / 2).max(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

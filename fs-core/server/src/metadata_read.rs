@@ -3,8 +3,9 @@
 
 mod split_directory;
 
+use crate::Frontend;
+use crate::View;
 use crate::inode::active::{Node, State};
-use crate::{Frontend, Shards, ShardsView, Stripes};
 use map::{Locked, MapError, OrderedMap, Reads, Recorder};
 use metadata::Locking;
 use namespace::entries_of_split;
@@ -75,21 +76,21 @@ pub(crate) fn answer<T>(answer: Answer<T>) -> Result<T, FsError> {
 }
 
 /// A read of the shards that may take several tries, all on the same views.
-pub(crate) struct ReadAttempt<V> {
-    views: V,
+pub(crate) struct ReadAttempt {
+    views: View,
     /// Shards are read one after another, so the earlier reads are validated against these later views.
-    far: Option<V>,
+    far: Option<View>,
     recorded: bool,
     /// The record to fetch is missing from `far`.
     missing_far: bool,
     /// Views that ignore locks, if the parts of split directories are read that way.
-    past: Option<V>,
+    past: Option<View>,
     /// The record to fetch is missing from `past`.
     missing_past: bool,
 }
 
-impl<V: ShardsView> ReadAttempt<V> {
-    fn new(views: V, recorded: bool) -> ReadAttempt<V> {
+impl ReadAttempt {
+    fn new(views: View, recorded: bool) -> ReadAttempt {
         ReadAttempt { views, far: None, recorded, missing_far: false, past: None, missing_past: false }
     }
 
@@ -133,18 +134,12 @@ enum Glance<T> {
 
 /// Runs `query` on a view, fetching missing records until it completes. No lock can block it, because
 /// [`Locking::Nobody`] views have none.
-pub(crate) async fn read<T>(
-    view: &impl ShardsView,
-    query: impl Fn(&dyn OrderedMap) -> Answer<T>,
-) -> Result<T, FsError> {
+pub(crate) async fn read<T>(view: &View, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<T, FsError> {
     fetching(view, query).await.map_err(Stop::into_error)
 }
 
 /// Like [`read`], for a view that observes locks.
-async fn fetching<T>(
-    view: &impl ShardsView,
-    query: impl Fn(&dyn OrderedMap) -> Answer<T>,
-) -> Result<T, Stop> {
+async fn fetching<T>(view: &View, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<T, Stop> {
     loop {
         match query(view) {
             Err(QueryError::Map(MapError::Absent)) => {}
@@ -157,15 +152,15 @@ async fn fetching<T>(
 /// Returns a generation number that changes whenever a file's dirty data does.
 pub(crate) type Turn = fn(&State) -> u64;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
-    fn eyes(&self, recorded: bool) -> ReadAttempt<S::View> {
+impl Frontend {
+    fn eyes(&self, recorded: bool) -> ReadAttempt {
         ReadAttempt::new(self.0.shards.view(Locking::AllOthers(None)), recorded)
     }
 
     /// One non-blocking try, after `torn` inconsistent ones. An error from the query counts as a result.
     fn glance<T>(
         &self,
-        eyes: &mut ReadAttempt<S::View>,
+        eyes: &mut ReadAttempt,
         torn: usize,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<Glance<T>, Stop> {
@@ -314,7 +309,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
     /// A view for counting and for finding work. It may be slightly stale and is not consistent across
     /// shards.
-    pub(crate) fn past_view(&self) -> S::View {
+    pub(crate) fn past_view(&self) -> View {
         self.0.shards.view(Locking::Nobody)
     }
 
@@ -324,7 +319,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// Like [`Self::past_view`], but takes every shard's snapshot now instead of on first read.
-    pub(crate) async fn view_of_all(&self) -> Result<S::View, FsError> {
+    pub(crate) async fn view_of_all(&self) -> Result<View, FsError> {
         let view = self.past_view();
         match view.ask_all().await {
             Ok(()) => Ok(view),

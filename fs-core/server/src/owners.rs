@@ -163,6 +163,7 @@ impl Owners {
     ///
     /// # Errors
     /// Those of the handler.
+    #[env::boxed]
     pub async fn serve(&self, topic: Topic, message: Bytes) -> Result<Bytes, FsError> {
         let mut handlers = self.0.handlers.subscribe();
         crate::propose::whole(async move {

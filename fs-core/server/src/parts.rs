@@ -1,36 +1,29 @@
 //! The interfaces a frontend is built on: metadata shards and data stripes.
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use map::{Locked, MapError, OrderedMap, Reads};
+use map::{Locked, MapError, OrderedMap, Reads, Visit};
 use metadata::{Course, Locking, Member, MetadataError, ShardSet, Views};
-use std::future::Future;
 use std::ops::Range;
 use types::{FsId, GroupId, ShardId, Slot, StripeId};
 
 /// The shards that hold the namespace. Each owns some of the slots.
+#[async_trait]
 pub trait Shards: Send + Sync + 'static {
-    /// A view of all shards.
-    type View: ShardsView;
-
     /// See [`ShardSet::submit`].
     ///
     /// # Errors
     /// Those of [`ShardSet::submit`].
-    fn submit(
-        &self,
-        home: Slot,
-        command: Bytes,
-        course: Course,
-    ) -> impl Future<Output = Result<Bytes, MetadataError>> + Send;
+    async fn submit(&self, home: Slot, command: Bytes, course: Course) -> Result<Bytes, MetadataError>;
 
     /// See [`ShardSet::view`].
-    fn view(&self, locking: Locking) -> Self::View;
+    fn view(&self, locking: Locking) -> View;
 
     /// See [`ShardSet::unlocked`].
-    fn unlocked(&self, locked: Locked) -> impl Future<Output = ()> + Send;
+    async fn unlocked(&self, locked: Locked);
 
     /// See [`ShardSet::settled`].
-    fn settled(&self) -> impl Future<Output = bool> + Send;
+    async fn settled(&self) -> bool;
 
     /// The shard of a slot.
     fn shard_of(&self, slot: Slot) -> ShardId;
@@ -45,11 +38,29 @@ pub trait Shards: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any error from the shards.
-    fn held(&self) -> impl Future<Output = Result<Vec<Slot>, MetadataError>> + Send;
+    async fn held(&self) -> Result<Vec<Slot>, MetadataError>;
+}
+
+/// A view of all shards.
+pub type View = Box<dyn ShardsView>;
+
+impl OrderedMap for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
+        (**self).get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
+        (**self).scan(from, to, visit)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
+        (**self).scan_back(from, to, visit)
+    }
 }
 
 /// A view of all shards. Each shard's snapshot is taken when the view first reads from it.
-pub trait ShardsView: OrderedMap + Send + Sync + Sized + 'static {
+#[async_trait]
+pub trait ShardsView: OrderedMap + Send + Sync + 'static {
     /// The number of shards read so far.
     fn asked(&self) -> usize;
 
@@ -57,13 +68,13 @@ pub trait ShardsView: OrderedMap + Send + Sync + Sized + 'static {
     ///
     /// # Errors
     /// Any error from the shards.
-    fn ask_all(&self) -> impl Future<Output = Result<(), MetadataError>> + Send;
+    async fn ask_all(&self) -> Result<(), MetadataError>;
 
     /// See [`Views::fetch`].
     ///
     /// # Errors
     /// Those of [`Views::fetch`].
-    fn fetch(&self) -> impl Future<Output = Result<(), MapError>> + Send;
+    async fn fetch(&self) -> Result<(), MapError>;
 
     /// See [`Views::forget`].
     fn forget(&self);
@@ -73,18 +84,17 @@ pub trait ShardsView: OrderedMap + Send + Sync + Sized + 'static {
 
     /// See [`Views::again`].
     #[must_use]
-    fn again(&self) -> Self;
+    fn again(&self) -> View;
 }
 
+#[async_trait]
 impl<M: Member> Shards for ShardSet<M> {
-    type View = Views<M>;
-
     async fn submit(&self, home: Slot, command: Bytes, course: Course) -> Result<Bytes, MetadataError> {
         ShardSet::submit(self, home, command, course).await
     }
 
-    fn view(&self, locking: Locking) -> Views<M> {
-        ShardSet::view(self, locking)
+    fn view(&self, locking: Locking) -> View {
+        Box::new(ShardSet::view(self, locking))
     }
 
     async fn unlocked(&self, locked: Locked) {
@@ -112,6 +122,7 @@ impl<M: Member> Shards for ShardSet<M> {
     }
 }
 
+#[async_trait]
 impl<M: Member> ShardsView for Views<M> {
     fn asked(&self) -> usize {
         Views::asked(self).len()
@@ -133,8 +144,8 @@ impl<M: Member> ShardsView for Views<M> {
         Views::older(self, reads)
     }
 
-    fn again(&self) -> Self {
-        Views::again(self)
+    fn again(&self) -> View {
+        Box::new(Views::again(self))
     }
 }
 
@@ -265,6 +276,7 @@ pub enum Purpose {
 }
 
 /// The stripes of the data plane.
+#[async_trait]
 pub trait Stripes: Send + Sync + 'static {
     /// Length in bytes of the largest stripe that is likely to be accepted now.
     fn stripe_bytes_max(&self) -> usize;
@@ -280,43 +292,35 @@ pub trait Stripes: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StripeError`]; after `Narrow` the same data may be written as several shorter stripes.
-    fn write(
+    async fn write(
         &self,
         purpose: Purpose,
         fs: FsId,
         stripe: StripeId,
         data: Bytes,
-    ) -> impl Future<Output = Result<PlacedStripe, StripeError>> + Send;
+    ) -> Result<PlacedStripe, StripeError>;
 
     /// Reads verified bytes of a stripe.
     ///
     /// # Errors
     /// [`StripeError`].
-    fn read(
-        &self,
-        place: PlacedStripe,
-        range: Range<u32>,
-    ) -> impl Future<Output = Result<Bytes, StripeError>> + Send;
+    async fn read(&self, place: PlacedStripe, range: Range<u32>) -> Result<Bytes, StripeError>;
 
     /// Reads all chunks of a stripe from their devices and rewrites those that are damaged or missing.
     ///
     /// # Errors
     /// [`StripeError::Gone`] when too few chunks are left.
-    fn verify(&self, place: PlacedStripe) -> impl Future<Output = Result<Verified, StripeError>> + Send;
+    async fn verify(&self, place: PlacedStripe) -> Result<Verified, StripeError>;
 
     /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order.
-    fn free(&self, places: &[PlacedStripe]) -> impl Future<Output = Vec<Result<(), StripeError>>> + Send;
+    async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>>;
 
     /// Lists about `limit` stripes that have chunks on the drives, in order, starting at `from` or at the
     /// beginning.
     ///
     /// # Errors
     /// [`StripeError`] if a drive cannot be queried; the caller must then draw no conclusions.
-    fn list(
-        &self,
-        from: Option<ListFrom>,
-        limit: usize,
-    ) -> impl Future<Output = Result<StripePage, StripeError>> + Send;
+    async fn list(&self, from: Option<ListFrom>, limit: usize) -> Result<StripePage, StripeError>;
 
     /// Whether the stripes of `group` await re-encoding. Chunks that such a stripe has in another group may be about
     /// to be committed, and must not be freed as leftovers. Ask after listing them.
@@ -336,5 +340,5 @@ pub trait Stripes: Send + Sync + 'static {
     fn metadata_room(&self) -> Room;
 
     /// Queries the drives again, so that [`Stripes::usage`] is current.
-    fn look_at_usage(&self) -> impl Future<Output = ()> + Send;
+    async fn look_at_usage(&self);
 }

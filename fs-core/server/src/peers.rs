@@ -21,7 +21,7 @@ use crate::maintenance::Check;
 use crate::propose::whole;
 use crate::quotas::QuotaCall;
 use crate::removals::RemovalProgress;
-use crate::{Frontend, OwnerCall, PlacedStripe, Shards, Stripes, Topic};
+use crate::{Frontend, OwnerCall, PlacedStripe, Topic};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl OwnerCall for Upkeep {
 }
 
 /// Begins to answer the other owners and to send them news. Call when everything is loaded: requests wait until then.
-pub(crate) fn start<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) {
+pub(crate) fn start(frontend: &Frontend) {
     if frontend.owners().is_alone() {
         return;
     }
@@ -112,7 +112,7 @@ pub(crate) fn start<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) {
     });
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Runs a request at all owners, including this one, and waits for all of them.
     pub(crate) async fn on_all_owners(&self, call: Upkeep) -> Result<Vec<Answer>, FsError> {
         let own = Box::pin(self.answer_upkeep(call.clone()));

@@ -1,6 +1,6 @@
 //! Proposes commands to the shards and handles their failures and retries.
 
-use crate::{Frontend, Room, Shards, Stripes};
+use crate::{Frontend, Room};
 use env::start_here;
 use map::OrderedMap;
 use metadata::{Course, MetadataError};
@@ -41,7 +41,7 @@ pub(crate) fn whole<T: Send + 'static>(
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Proposes a command once or, if `ctx.again` is set, only looks up its original reply.
     pub(crate) async fn outcome(&self, ctx: &Ctx, fs: FsId, action: Action) -> Result<Outcome, FsError> {
         self.outcome_with(ctx, fs, action, Vec::new()).await

@@ -3,11 +3,12 @@
 //! Until the removal command is acknowledged, operations on the filesystem wait: the server must not give a
 //! reply that a crash could undo.
 
+use crate::Frontend;
+use crate::View;
 use crate::inode::active::Held;
 use crate::metadata_read::read;
 use crate::peers::Upkeep;
 use crate::propose::whole;
-use crate::{Frontend, Shards, ShardsView, Stripes};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use namespace::clones::CloneView;
@@ -87,7 +88,7 @@ pub enum RemoveError {
 
 impl Removals {
     /// Loads the removals that the previous run left unfinished.
-    pub(crate) async fn recall(view: &impl ShardsView) -> Result<Removals, FsError> {
+    pub(crate) async fn recall(view: &View) -> Result<Removals, FsError> {
         let found = read(view, removal::removals).await?;
         let table: BTreeMap<FsId, RemovalProgress> =
             found.into_iter().map(|(fs, _)| (fs, RemovalProgress::Gone)).collect();
@@ -222,13 +223,14 @@ impl OrderedMap for HidingMap<'_> {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Removes a filesystem. On return, and permanently, its name is free and none of its content is
     /// reachable, even through files opened earlier. Its space is reclaimed in the background.
     ///
     /// # Errors
     /// [`RemoveError::Open`] if it has open files, unless `force`; [`RemoveError::Retained`] if it has
     /// retained objects, unless `retained`; [`FsError::NotFound`]; any error from the shards.
+    #[env::boxed]
     pub async fn remove_filesystem(&self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
         let this = self.clone();
         // Reach a decision even if the caller is cancelled.
@@ -310,6 +312,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn removals(&self) -> Result<Vec<FilesystemRemoval>, FsError> {
         let mut all = Vec::new();
         for (fs, record) in self.past(removal::removals).await? {

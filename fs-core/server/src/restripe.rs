@@ -1,6 +1,6 @@
 //! The metadata's side of re-encoding: a stripe gets a new place, and no extent changes.
 
-use crate::{Frontend, PlacedStripe, Shards, Stripes};
+use crate::{Frontend, PlacedStripe};
 use namespace::Action;
 use std::time::Duration;
 use types::{Cred, FsError, FsId, GroupId};
@@ -18,11 +18,12 @@ pub struct StripeTotals {
     pub stored: u64,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Sums over all live stripes on the drives.
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn stripe_totals(&self) -> Result<StripeTotals, FsError> {
         let total = self.total_usage().await?;
         let (count, data, stored) = (total.stripes, total.data.saturating_sub(total.saved), total.stored);
@@ -38,6 +39,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn live_group(&self, stripe: types::StripeId) -> Result<Option<GroupId>, FsError> {
         let known = self.past(|map| namespace::queries::accounts::find_stripe(map, stripe)).await?;
         Ok(known.filter(|known| known.live).map(|known| known.record.group))
@@ -48,6 +50,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// [`FsError::NotFound`] and [`FsError::Stale`]: the stripe is no longer live, and `new` can be freed. After any
     /// other error, both copies must stay.
+    #[env::boxed]
     pub async fn restripe(&self, fs: FsId, from: GroupId, new: PlacedStripe) -> Result<(), FsError> {
         let mut is_in_doubt = false;
         loop {

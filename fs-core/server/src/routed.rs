@@ -1,34 +1,34 @@
 //! The VFS interface over all owners, for code that runs inside one of them.
 
-use crate::{Coherent, Frontend, Shards, Stripes};
+use crate::Coherent;
 use rpc::route::{Route, route};
 use std::sync::Arc;
 use vfs::{Ctx, FsResult, Reply, Request};
 
 /// Runs each request at its owner. One that goes to another owner completes even if its caller is cancelled, so
 /// this is not for locks that wait. It grants no leases or delegations. Cheap to clone.
-pub struct Routed<S: Shards, D: Stripes> {
-    owner: Arc<Coherent<Frontend<S, D>>>,
+pub struct Routed {
+    owner: Arc<Coherent>,
     /// Other owners in this process.
-    beside: Vec<Arc<Coherent<Frontend<S, D>>>>,
+    beside: Vec<Arc<Coherent>>,
 }
 
-impl<S: Shards, D: Stripes> Clone for Routed<S, D> {
+impl Clone for Routed {
     fn clone(&self) -> Self {
         Routed { owner: self.owner.clone(), beside: self.beside.clone() }
     }
 }
 
-impl<S: Shards, D: Stripes> Routed<S, D> {
+impl Routed {
     /// `owner` is any of the owners.
     #[must_use]
-    pub fn new(owner: Arc<Coherent<Frontend<S, D>>>) -> Self {
+    pub fn new(owner: Arc<Coherent>) -> Self {
         Routed { owner, beside: Vec::new() }
     }
 
     /// Calls these owners directly, as a client does. They are in this process, which only simulations have.
     #[must_use]
-    pub fn beside(self, beside: Vec<Arc<Coherent<Frontend<S, D>>>>) -> Self {
+    pub fn beside(self, beside: Vec<Arc<Coherent>>) -> Self {
         Routed { beside, ..self }
     }
 

@@ -1,7 +1,7 @@
 //! Routes commands that change directory entries to the part of the directory that holds them, and splits a
 //! directory that has grown too large.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::{MapError, OrderedMap};
 use metadata::Locking;
 use namespace::queries::route::{Route, route};
@@ -13,7 +13,7 @@ use types::{Cred, FileId, FsError};
 /// waiting: a command never waits for parts that it does not need.
 type Changes = [Option<u64>; 2];
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Proposes, once, a command that changes directory entries. With `again`, only looks up its original
     /// reply.
     pub(crate) async fn routed(&self, mut command: Command, again: bool) -> Result<Outcome, FsError> {

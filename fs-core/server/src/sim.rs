@@ -10,17 +10,18 @@ use types::FsError;
 ///
 /// # Errors
 /// Those of [`Frontend::start`].
-pub async fn start_freeing_early<S: Shards, D: Stripes>(
-    shards: S,
-    stripes: D,
+pub async fn start_freeing_early(
+    shards: impl Shards,
+    stripes: impl Stripes,
     options: Options,
     clock: Arc<dyn Clock>,
     random: &dyn Random,
-) -> Result<Frontend<S, D>, FsError> {
+) -> Result<Frontend, FsError> {
+    let (shards, stripes) = (Box::new(shards), Box::new(stripes));
     Frontend::start_with(Parts { shards, stripes, options, clock }, random, true).await
 }
 
 /// Plants a bug that tests must find: the holds that this owner takes at others end before their command runs.
-pub fn end_holds_early<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) {
+pub fn end_holds_early(frontend: &Frontend) {
     frontend.0.holds.end_early();
 }

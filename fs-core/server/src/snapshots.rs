@@ -28,9 +28,9 @@ pub use restore::RestoreError;
 pub(crate) use directory::{check_clone, check_handle, without_changes, writable, writable_if};
 pub(crate) use sweep::run;
 
+use crate::Frontend;
 use crate::peers::Upkeep;
 use crate::removals::RemovalProgress;
-use crate::{Frontend, Shards, Stripes};
 use map::{MapError, OrderedMap};
 use namespace::queries::{Answer, QueryError};
 use namespace::snapshots::queries::{Catalog, catalog};
@@ -144,7 +144,7 @@ impl Snapshots {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Reads all catalogs at the start, and hides the filesystems whose restore was interrupted.
     pub(crate) async fn load_snapshots(&self) -> Result<(), FsError> {
         for fs in self.filesystems_with_stripes().await? {

@@ -23,7 +23,7 @@ pub use namespace::tier::records::Policy as TierPolicy;
 pub(crate) use report::TierShare;
 
 use crate::peers::Upkeep;
-use crate::{Frontend, Inner, Room, Shards, Space, Stripes};
+use crate::{Frontend, Inner, Room, Space};
 use namespace::Action;
 use namespace::tier::records::{Object, ObjectId};
 use namespace::tier::{TierAction, queries};
@@ -213,13 +213,13 @@ impl Tier {
 }
 
 /// Starts the tier's background work, which ends with the frontend.
-pub(crate) fn start<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(crate) fn start(weak: Weak<Inner>) {
     tokio::spawn(mover::run(weak.clone()));
     tokio::spawn(reclaim::run(weak.clone()));
     tokio::spawn(reclaim::scrub(weak));
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The object stores by name. The caller keeps them equal to the settings.
     #[must_use]
     pub fn object_stores(&self) -> &Stores {
@@ -239,6 +239,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::NotSupported`] below cluster version 3; [`FsError::NotFound`]; any error from the shards.
+    #[env::boxed]
     pub async fn set_tier_policy(&self, fs: FsId, policy: Option<TierPolicy>) -> Result<(), FsError> {
         self.require_version(namespace::VERSION_3)?;
         let _one = self.0.tier.changing.lock().await;

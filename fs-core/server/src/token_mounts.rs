@@ -38,7 +38,7 @@ use subtree::Subtrees;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use types::{FileId, FsError};
-use vfs::{Backend, ClientId, FsResult, Reply, Request};
+use vfs::{ClientId, FsResult, Reply, Request};
 
 /// How long all requests under a token wait after one of them named a forged inode number.
 const FORGERY_DELAY: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ pub trait MountTokens: Send + Sync + 'static {
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
-impl<V: Backend> ClusterHandler<V> {
+impl ClusterHandler {
     /// Serves the nodes of the cluster, and mounts that have one of `tokens`. Call on the runtime of the tenure.
     pub fn serve_with_tokens(self, port: &Port, tokens: Arc<dyn MountTokens>) -> ClusterService {
         let (inner, vfs, instance) = self.for_mounts();
@@ -123,9 +123,9 @@ impl Handler<ListNodes, NodeList> for NodeLister {
 }
 
 /// The handler in front of the ordinary RPC service.
-struct Gate<V> {
-    vfs: Arc<Coherent<V>>,
-    inner: ClusterHandler<V>,
+struct Gate {
+    vfs: Arc<Coherent>,
+    inner: ClusterHandler,
     tokens: Arc<dyn MountTokens>,
     instance: u64,
     /// Authenticated connections.
@@ -154,7 +154,7 @@ struct Session {
 }
 
 /// Ends the mounts of revoked tokens, including idle ones.
-async fn end_revoked<V: Backend>(gate: Weak<Gate<V>>, mut changes: watch::Receiver<u64>) {
+async fn end_revoked(gate: Weak<Gate>, mut changes: watch::Receiver<u64>) {
     while changes.changed().await.is_ok() {
         let Some(gate) = gate.upgrade() else { return };
         gate.mounts.lock().retain(|token, _| gate.tokens.grant(token).is_some());
@@ -165,7 +165,7 @@ async fn end_revoked<V: Backend>(gate: Weak<Gate<V>>, mut changes: watch::Receiv
     }
 }
 
-impl<V: Backend> Gate<V> {
+impl Gate {
     /// Returns `None` if the connection is to be closed without a reply.
     fn authenticate(&self, peer: &Peer, secret: &[u8; 32], claimed_client: ClientId) -> Option<Answer> {
         let token = fabric::fingerprint(secret);
@@ -322,7 +322,7 @@ impl<V: Backend> Gate<V> {
     }
 }
 
-impl<V: Backend> Handler<Call, Answer> for Gate<V> {
+impl Handler<Call, Answer> for Gate {
     async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
         self.serve(peer, call, payload).await.unwrap_or_else(|| {
             peer.disconnect();

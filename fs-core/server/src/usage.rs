@@ -1,8 +1,8 @@
 //! Space usage of files, summed over this owner's slots. All counters are read once; after that, only those of slots
 //! that changed.
 
+use crate::Frontend;
 use crate::metadata_read::read;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::accounts;
 use namespace::records::Account;
 use parking_lot::Mutex;
@@ -138,7 +138,7 @@ impl Drop for Unread<'_> {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Records an acknowledged commit that stores `bytes` inline in the metadata.
     pub(crate) fn kept(&self, bytes: u64) {
         self.0.ledger.unfolded_since.fetch_add(bytes, Ordering::AcqRel);

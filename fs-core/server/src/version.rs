@@ -1,9 +1,9 @@
 //! The cluster version, which decides whether the features of a newer format may be used.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use types::FsError;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The cluster version that all shards have. It never falls. Costs one atomic load.
     #[must_use]
     pub fn cluster_version(&self) -> u32 {

@@ -10,7 +10,7 @@ mod paths;
 
 pub(crate) use mirrors::WatchCall;
 
-use crate::{Frontend, Owners, Shards, Stripes};
+use crate::{Frontend, Owners};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -235,8 +235,8 @@ impl Watches {
     }
 }
 
-pub(crate) async fn use_watcher<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn use_watcher(
+    fe: &Frontend,
     ctx: &Ctx,
     request: UseWatcher,
 ) -> Result<Vec<WatchEvent>, FsError> {
@@ -251,7 +251,7 @@ pub(crate) async fn use_watcher<S: Shards, D: Stripes>(
     Ok(Vec::new())
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     async fn edit_watches(&self, cred: Cred, request: UseWatcher) -> Result<(), FsError> {
         let (watches, watcher) = (&self.0.watches, request.watcher);
         match request.op {

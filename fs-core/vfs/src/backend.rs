@@ -1,10 +1,13 @@
 //! What the coherence layer needs from the file system below it, beyond requests. No head uses this.
 
 use crate::{Batch, CacheGuard, CacheUse, ClientId, Ctx, FsResult, Lock, OpenElsewhere, Vfs, WriteDirect};
+use async_trait::async_trait;
+use std::any::Any;
 use types::FileId;
 
 /// A file system that keeps the opens, locks and leases of its inodes in this process.
-pub trait Backend: Vfs {
+#[async_trait]
+pub trait Backend: Vfs + Any {
     /// What the opens and locks of clients other than `client` do with a file.
     fn open_elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere;
 
@@ -15,7 +18,7 @@ pub trait Backend: Vfs {
     ///
     /// # Errors
     /// If the record cannot be written.
-    fn expect_back(&self, client: ClientId) -> impl Future<Output = FsResult<()>> + Send;
+    async fn expect_back(&self, client: ClientId) -> FsResult<()>;
 
     /// Whether `client` may still reclaim what it had before a restart; with `None`, whether any client may.
     fn may_claim(&self, client: Option<ClientId>) -> bool;
@@ -24,19 +27,14 @@ pub trait Backend: Vfs {
     fn reclaiming(&self) -> Vec<ClientId>;
 
     /// Waits until the grace period is over.
-    fn all_claimed(&self) -> impl Future<Output = ()> + Send;
+    async fn all_claimed(&self);
 
     /// Breaks the SMB oplocks and leases of `file` that conflict with what the client of `ctx` is about to do,
     /// and waits for their holders where that is needed. For a change, returns a guard.
     ///
     /// # Errors
     /// [`types::FsError::Delay`] for clients that retry by themselves.
-    fn break_caching(
-        &self,
-        ctx: &Ctx,
-        file: FileId,
-        used: CacheUse,
-    ) -> impl Future<Output = FsResult<Option<CacheGuard>>> + Send;
+    async fn break_caching(&self, ctx: &Ctx, file: FileId, used: CacheUse) -> FsResult<Option<CacheGuard>>;
 
     /// Whether an SMB client may have unsent writes to `file`, and `asker` is of another protocol.
     fn caches_writes(&self, asker: ClientId, file: FileId) -> bool;
@@ -45,23 +43,18 @@ pub trait Backend: Vfs {
     fn knows_grant(&self, client: ClientId, write: &WriteDirect) -> bool;
 
     /// Whether mounts can buffer changes of names: at all, or now in the tree below `root`.
-    fn accepts_batches(&self, root: Option<FileId>) -> impl Future<Output = bool> + Send;
+    async fn accepts_batches(&self, root: Option<FileId>) -> bool;
 
     /// Reserves inode numbers for the batches of the request's channel. Unless it `extends` a reservation, `root`
     /// must be an empty directory of the caller.
     ///
     /// # Errors
     /// [`types::FsError::NoSpace`] if the tree has all the numbers that it may have.
-    fn reserve_inodes(
-        &self,
-        ctx: &Ctx,
-        root: FileId,
-        extends: bool,
-    ) -> impl Future<Output = FsResult<Vec<FileId>>> + Send;
+    async fn reserve_inodes(&self, ctx: &Ctx, root: FileId, extends: bool) -> FsResult<Vec<FileId>>;
 
     /// Applies a batch durably. The caller has made sure that no other client uses the tree.
     ///
     /// # Errors
     /// That of the first change that fails. None has taken effect then.
-    fn apply_batch(&self, ctx: &Ctx, batch: Batch) -> impl Future<Output = FsResult<()>> + Send;
+    async fn apply_batch(&self, ctx: &Ctx, batch: Batch) -> FsResult<()>;
 }

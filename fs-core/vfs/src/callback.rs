@@ -1,6 +1,6 @@
 //! Callbacks from the file system to a head, which receives them through [`crate::Vfs::subscribe`].
 
-use crate::AskHolder;
+use crate::{AskHolder, BoxFuture};
 use std::time::Duration;
 use types::Leased;
 
@@ -26,3 +26,6 @@ pub enum HeadCallback {
     /// A recall of a delegation, a question about it, or the notice that it is revoked.
     Delegation(AskHolder),
 }
+
+/// Handles a head's callbacks. Its result is the head's answer.
+pub type CallbackHandler = Box<dyn Fn(HeadCallback) -> BoxFuture<'static, bool> + Send + Sync>;

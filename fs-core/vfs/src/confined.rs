@@ -7,6 +7,7 @@
 mod mentions;
 
 use crate::*;
+use async_trait::async_trait;
 use mentions::Mentions;
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -79,19 +80,19 @@ impl Tenancy {
 }
 
 /// The filesystems of one tenant, under the names that it knows.
-pub struct Confined<V> {
-    inner: Arc<V>,
+pub struct Confined {
+    inner: Arc<dyn Vfs>,
     tenancy: Arc<Tenancy>,
 }
 
-impl<V: Vfs> Confined<V> {
+impl Confined {
     /// The part of `inner` that belongs to `tenancy`.
-    pub fn new(inner: Arc<V>, tenancy: Arc<Tenancy>) -> Confined<V> {
+    pub fn new(inner: Arc<dyn Vfs>, tenancy: Arc<Tenancy>) -> Confined {
         Confined { inner, tenancy }
     }
 
     /// All filesystems, under their stored names. Only for the cluster's own administration.
-    pub fn unconfined(&self) -> &Arc<V> {
+    pub fn unconfined(&self) -> &Arc<dyn Vfs> {
         &self.inner
     }
 
@@ -150,31 +151,25 @@ fn data_bytes(request: &dyn Any) -> u64 {
     }
 }
 
-/// The files that the methods without a request name come from replies that this view has passed.
-impl<V: Vfs> Vfs for Confined<V> {
-    confined_operations!();
-
+// The files that these methods name come from replies that this view has passed.
+confined_operations! {
     fn tenant(&self) -> &'static str {
         self.tenancy.name
     }
 
-    fn settle(&self, file: FileId, open: OpenId) -> impl Future<Output = FsResult<()>> + Send {
-        self.inner.settle(file, open)
+    async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
+        self.inner.settle(file, open).await
     }
 
-    fn sync_directory(&self, dir: FileId) -> impl Future<Output = FsResult<()>> + Send {
-        self.inner.sync_directory(dir)
+    async fn sync_directory(&self, dir: FileId) -> FsResult<()> {
+        self.inner.sync_directory(dir).await
     }
 
     fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
         self.inner.take_loss(file, open)
     }
 
-    fn subscribe<F, R>(&self, subscription: Subscription, handler: F)
-    where
-        F: Fn(HeadCallback) -> R + Send + Sync + 'static,
-        R: Future<Output = bool> + Send + 'static,
-    {
+    fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         self.inner.subscribe(subscription, handler);
     }
 

@@ -29,7 +29,7 @@ pub mod tenant;
 
 pub use backend::Backend;
 pub use batch::{BATCH_CHANGES_MAX, Batch, NewInode, TreeChange};
-pub use callback::{HeadCallback, Subscription};
+pub use callback::{CallbackHandler, HeadCallback, Subscription};
 pub use ctx::{ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};
 pub use locks::{decided, in_way};
@@ -37,36 +37,35 @@ pub use ops::*;
 pub use owners::{OwnerId, OwnerMap};
 pub use path::find_directory;
 
-use std::future::Future;
+use async_trait::async_trait;
 use types::{DelegationId, FileId, FsError};
+
+/// A future behind a pointer. Its code is compiled once, in the crate that boxes it.
+pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A result as every operation gives it.
 pub type FsResult<T> = Result<T, FsError>;
 
 macro_rules! contract {
-    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+    ($d:tt $($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
         /// The file system as heads see it. No method has a default, so no layer can leave one out.
+        #[async_trait]
         pub trait Vfs: Send + Sync + 'static {
-            $($(#[$doc])* fn $method(&self, ctx: &Ctx, request: $request)
-                -> impl Future<Output = FsResult<$reply>> + Send;)*
+            $($(#[$doc])* async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply>;)*
 
             /// The tenant whose filesystem names [`Vfs::filesystem`] takes.
             fn tenant(&self) -> &'static str;
 
             /// Calls `handler` with each callback of this subscription from now on, and takes its result as the
             /// head's answer. A file system that grants nothing of that kind sends none.
-            fn subscribe<F, R>(&self, subscription: Subscription, handler: F)
-            where
-                F: Fn(HeadCallback) -> R + Send + Sync + 'static,
-                R: Future<Output = bool> + Send + 'static;
+            fn subscribe(&self, subscription: Subscription, handler: CallbackHandler);
 
             /// Delegates a file to the client of `ctx`. Conflicting requests then wait until the client has
             /// returned the delegation with [`Vfs::give_back`].
             ///
             /// # Errors
             /// [`NotDelegated`].
-            fn delegate(&self, ctx: &Ctx, request: Delegate)
-                -> impl Future<Output = Result<DelegationId, NotDelegated>> + Send;
+            async fn delegate(&self, ctx: &Ctx, request: Delegate) -> Result<DelegationId, NotDelegated>;
 
             /// Returns a delegation. Its client has no unsent writes.
             fn give_back(&self, id: DelegationId);
@@ -77,7 +76,7 @@ macro_rules! contract {
             /// # Errors
             /// Why a buffered write has failed. [`Vfs::take_loss`] reports it again, since programs ignore the
             /// result of a close.
-            fn settle(&self, file: FileId, open: OpenId) -> impl Future<Output = FsResult<()>> + Send;
+            async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()>;
 
             /// For fsync(2), after the commit.
             ///
@@ -89,22 +88,27 @@ macro_rules! contract {
             ///
             /// # Errors
             /// Why a buffered change of the directory is lost.
-            fn sync_directory(&self, dir: FileId) -> impl Future<Output = FsResult<()>> + Send;
+            async fn sync_directory(&self, dir: FileId) -> FsResult<()>;
         }
 
-        /// The operations of [`Confined`], so that none can be left out.
+        /// Implements the interface for [`Confined`]: all operations, so that none can be left out, and `$rest`.
         macro_rules! confined_operations {
-            () => {$(
-                async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
-                    self.admit(ctx, &mut request).await?;
-                    let reply = self.inner.$method(ctx, request).await?;
-                    let pause = self.observe(ctx, &reply)?;
-                    if let Some(pause) = pause {
-                        pause.await;
-                    }
-                    Ok(reply)
+            ($d($d rest:tt)*) => {
+                #[async_trait]
+                impl Vfs for Confined {
+                    $(async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
+                        self.admit(ctx, &mut request).await?;
+                        let reply = self.inner.$method(ctx, request).await?;
+                        let pause = self.observe(ctx, &reply)?;
+                        if let Some(pause) = pause {
+                            pause.await;
+                        }
+                        Ok(reply)
+                    })*
+
+                    $d($d rest)*
                 }
-            )*};
+            };
         }
 
         /// Any request, for what carries the contract elsewhere or records it.
@@ -122,10 +126,12 @@ macro_rules! contract {
             ///
             /// # Errors
             /// Those of the operation.
-            pub async fn run<V: Vfs>(self, vfs: &V, ctx: &Ctx) -> FsResult<Reply> {
-                // Each in a box: else every request would be as large as the largest, and be copied so by all who wait for it.
+            pub fn run<'a>(self, vfs: &'a dyn Vfs, ctx: &'a Ctx) -> BoxFuture<'a, FsResult<Reply>> {
                 match self {
-                    $(Request::$request(request) => Box::pin(vfs.$method(ctx, request)).await.map(Reply::$request),)*
+                    $(Request::$request(request) => {
+                        let reply = vfs.$method(ctx, request);
+                        Box::pin(async move { reply.await.map(Reply::$request) })
+                    })*
                 }
             }
 
@@ -170,6 +176,8 @@ macro_rules! contract {
 }
 
 contract! {
+    // A dollar sign for the macro that this one defines.
+    $
     /// Finds a filesystem by name.
     filesystem(Filesystem) -> FilesystemReply;
     /// Capacity and counts of a filesystem.

@@ -7,7 +7,7 @@ use types::{Cred, FileId, FileKind, FsError, Name};
 ///
 /// # Errors
 /// [`FsError::NotFound`], [`FsError::NotDirectory`], and [`FsError::Invalid`] for `.` and `..`.
-pub async fn find_directory<V: Vfs>(vfs: &V, path: &str) -> FsResult<FileId> {
+pub async fn find_directory(vfs: &dyn Vfs, path: &str) -> FsResult<FileId> {
     let ctx = Ctx::new(Cred::root());
     let (name, below) = path.split_once('/').unwrap_or((path, ""));
     let mut dir = vfs.filesystem(&ctx, Filesystem { name: name.to_owned() }).await?.root;

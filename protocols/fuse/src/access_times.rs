@@ -34,7 +34,7 @@ impl AccessTimes {
 }
 
 /// A failure does not fail the read.
-pub(crate) async fn note_read<V: Vfs>(vfs: &V, ctx: &Ctx, file: FileId) {
+pub(crate) async fn note_read(vfs: &dyn Vfs, ctx: &Ctx, file: FileId) {
     static WARNING: Once = Once::new();
     match vfs.note_read(ctx, NoteRead { file }).await {
         Ok(()) => {}

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use types::{SetAttr, SetTime, Time};
-use vfs::{OpenId, Vfs};
+use vfs::OpenId;
 
 // `fuse_setattr_in.valid`.
 const SET_MODE: u32 = 1 << 0;
@@ -29,7 +29,7 @@ const SET_KILL_SUIDGID: u32 = 1 << 11;
 const OPEN_KILL_SUIDGID: u32 = 1 << 0;
 const LK_FLOCK: u32 = 1 << 0;
 
-impl<V: Vfs> Handler for Head<V> {
+impl Handler for Head {
     fn handle(&self, request: &Request, args: Args<'_>, reply: Reply) {
         // The dropped reply has failed the request.
         if dispatch(self, request, args, reply).is_none() {
@@ -38,7 +38,7 @@ impl<V: Vfs> Handler for Head<V> {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Marks a request as a change of these inodes and entries.
     pub(crate) fn changing<const N: usize>(&self, keys: [Key; N], mut reply: Reply) -> Reply {
         reply.guard = Some(self.prefetch.change(keys));
@@ -50,7 +50,7 @@ fn entry_key((dir, name): (NodeId, &OsStr)) -> Key {
     Key::entry(dir, name.as_bytes())
 }
 
-fn dispatch<V: Vfs>(head: &Head<V>, request: &Request, mut args: Args<'_>, reply: Reply) -> Option<()> {
+fn dispatch(head: &Head, request: &Request, mut args: Args<'_>, reply: Reply) -> Option<()> {
     let node = request.node;
     // These change their inode, or an entry of it. Those that change more say so below.
     let reply = match request.opcode {

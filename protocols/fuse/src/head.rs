@@ -25,8 +25,8 @@ use vfs::{Ctx, FsResult, Vfs};
 pub(crate) const NOBODY: u32 = 65_534;
 
 /// One mounted session.
-pub(crate) struct Head<V> {
-    pub(crate) vfs: Arc<V>,
+pub(crate) struct Head {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) numbers: Numbers,
     pub(crate) options: MountOptions,
     pub(crate) callers: Callers,
@@ -44,15 +44,15 @@ pub(crate) struct Head<V> {
     pub(crate) desk: Desk,
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// With the orders to the kernel that come out of it.
     pub(crate) fn new(
-        vfs: Arc<V>,
+        vfs: Arc<dyn Vfs>,
         root: FileId,
         options: MountOptions,
         features: Features,
         runtime: Handle,
-    ) -> (Head<V>, Orders) {
+    ) -> (Head, Orders) {
         let (pages, orders) = Pages::new();
         let (numbers, trusted) = (Numbers { root, idmap: options.idmap }, Arc::<Trusted>::default());
         let head = Head {
@@ -106,7 +106,7 @@ impl<V: Vfs> Head<V> {
     }
 
     /// For a request whose permissions the server checks.
-    pub(crate) fn rights(&self, request: &Request) -> Rights<V> {
+    pub(crate) fn rights(&self, request: &Request) -> Rights {
         Rights { vfs: self.vfs.clone(), ctx: self.ctx(request), owners: self.owners.clone() }
     }
 
@@ -116,7 +116,7 @@ impl<V: Vfs> Head<V> {
         &self,
         caller: u32,
         reply: Reply,
-        work: impl FnOnce(Arc<V>) -> FsResult<F>,
+        work: impl FnOnce(Arc<dyn Vfs>) -> FsResult<F>,
         done: impl FnOnce(Reply, T) + Send + 'static,
     ) where
         T: Send + 'static,

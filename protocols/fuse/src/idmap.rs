@@ -59,7 +59,7 @@ impl KernelOwner {
 ///
 /// # Errors
 /// Those of the request that tell nothing.
-pub async fn acts_as_root<V: Vfs>(vfs: &V, client: vfs::ClientId, root: FileId) -> FsResult<bool> {
+pub async fn acts_as_root(vfs: &dyn Vfs, client: vfs::ClientId, root: FileId) -> FsResult<bool> {
     let name = crate::translate::xattr_name("trusted.plexus.idmap-probe".as_ref())?;
     let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
     match vfs.removexattr(&ctx, RemoveXattr { file: root, name }).await {
@@ -69,7 +69,7 @@ pub async fn acts_as_root<V: Vfs>(vfs: &V, client: vfs::ClientId, root: FileId) 
     }
 }
 
-impl<V: Vfs> Rights<V> {
+impl Rights {
     /// The owner to act as for `set`. `None` if the kernel's check did not depend on the owner.
     pub(crate) fn acting_owner(&self, file: FileId, set: &SetAttr) -> Option<u32> {
         let owner = self.owners.kernel_owner(file).filter(|_| set.size.is_none())?;

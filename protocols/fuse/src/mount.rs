@@ -44,17 +44,17 @@ pub enum FuseError {
 }
 
 /// A file system about to be mounted.
-pub struct Mount<V> {
-    vfs: Arc<V>,
+pub struct Mount {
+    vfs: Arc<dyn Vfs>,
     root: FileId,
     options: MountOptions,
     runtime: Handle,
 }
 
-impl<V: Vfs> Mount<V> {
+impl Mount {
     /// Prepares a mount of what is below `root`. Operations that wait run on `runtime`.
     #[must_use]
-    pub fn new(vfs: Arc<V>, root: FileId, options: MountOptions, runtime: Handle) -> Mount<V> {
+    pub fn new(vfs: Arc<dyn Vfs>, root: FileId, options: MountOptions, runtime: Handle) -> Mount {
         Mount { vfs, root, options, runtime }
     }
 
@@ -92,20 +92,23 @@ impl<V: Vfs> Mount<V> {
             let (attributes, names) = (device.clone(), device.clone());
             let of_attributes = Arc::new(move |file| attributes.invalidate_attributes(numbers.ino(file)));
             let of_name = Arc::new(move |dir, name: &OsStr| names.expire(numbers.ino(dir), name));
-            vfs.subscribe(Subscription::CacheLeases, move |callback| {
-                let (trusted, of_attributes, of_name) =
-                    (trusted.clone(), of_attributes.clone(), of_name.clone());
-                async move {
-                    let HeadCallback::Invalidate(what) = callback else { return false };
-                    match what {
-                        Leased::Attributes(file) => {
-                            trusted.end_attributes(file, |file| of_attributes(file)).await
+            vfs.subscribe(
+                Subscription::CacheLeases,
+                Box::new(move |callback| {
+                    let (trusted, of_attributes, of_name) =
+                        (trusted.clone(), of_attributes.clone(), of_name.clone());
+                    Box::pin(async move {
+                        let HeadCallback::Invalidate(what) = callback else { return false };
+                        match what {
+                            Leased::Attributes(file) => {
+                                trusted.end_attributes(file, |file| of_attributes(file)).await
+                            }
+                            Leased::Names(_) | Leased::Missing(..) => trusted.end_names(what, of_name).await,
                         }
-                        Leased::Names(_) | Leased::Missing(..) => trusted.end_names(what, of_name).await,
-                    }
-                    true
-                }
-            });
+                        true
+                    })
+                }),
+            );
         }
         thread::Builder::new()
             .name("fuse-pages".to_owned())
@@ -144,7 +147,7 @@ pub fn remount(path: &Path, options: &MountOptions) -> Result<(), FuseError> {
     kernel::remount(path, options).map_err(|source| FuseError::Mount { path: path.to_owned(), source })
 }
 
-async fn say_farewell<V: Vfs>(vfs: &V, client: ClientId) {
+async fn say_farewell(vfs: &dyn Vfs, client: ClientId) {
     let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
     if let Err(error) = vfs.end_client(&ctx, EndClient { client }).await {
         tracing::warn!(%error, "opens and locks of an ended mount stay until their lease ends");

@@ -104,9 +104,9 @@ impl Prefetch {
     }
 
     /// Lists, and remembers the entries.
-    pub(crate) async fn list<V: Vfs>(
+    pub(crate) async fn list(
         self: &Arc<Self>,
-        rights: &Rights<V>,
+        rights: &Rights,
         request: ReadDir,
     ) -> FsResult<(ReadDirReply, Arc<Fetch>)> {
         let (dir, after, cred) = (request.dir, request.after, rights.ctx.cred.clone());
@@ -159,7 +159,7 @@ impl Prefetch {
     }
 
     /// Attributes from a listing, or else from the server.
-    pub(crate) async fn getattr<V: Vfs>(&self, vfs: &V, ctx: &Ctx, file: FileId) -> FsResult<GetAttrReply> {
+    pub(crate) async fn getattr(&self, vfs: &dyn Vfs, ctx: &Ctx, file: FileId) -> FsResult<GetAttrReply> {
         let listed = self.state().index.by_file(file).and_then(|(dir, item)| self.leased(dir, item));
         match listed {
             Some(listed) => Ok(listed),
@@ -168,9 +168,9 @@ impl Prefetch {
     }
 
     /// An entry that this caller has listed. The kernel must have checked the right to search `dir`.
-    pub(crate) async fn lookup<V: Vfs>(
+    pub(crate) async fn lookup(
         self: &Arc<Self>,
-        rights: &Rights<V>,
+        rights: &Rights,
         dir: FileId,
         name: &Name,
     ) -> Option<LookupReply> {
@@ -191,13 +191,13 @@ impl Prefetch {
         find(&self.state().index)
     }
 
-    async fn list_chunk<V: Vfs>(self: &Arc<Self>, rights: &Rights<V>, dir: FileId, after: Cookie) {
+    async fn list_chunk(self: &Arc<Self>, rights: &Rights, dir: FileId, after: Cookie) {
         // After a failure, the entries are looked up one by one.
         let _ = self.list(rights, ReadDir { dir, after, limit: CHUNK as u32, attrs: true }).await;
     }
 
     /// The caller is about to read `file`, or asks for its label: sends the same request for the next files.
-    pub(crate) fn used<V: Vfs>(self: &Arc<Self>, rights: &Rights<V>, file: FileId, kind: Kind) {
+    pub(crate) fn used(self: &Arc<Self>, rights: &Rights, file: FileId, kind: Kind) {
         let (now, mut jobs, mut state) = (Instant::now(), Vec::new(), self.state());
         let State { index, ahead, used } = &mut *state;
         *used = used.map(|_| now);
@@ -231,9 +231,9 @@ impl Prefetch {
 
     /// What was fetched ahead, if the file has not changed since. It is kept unless `is_last` says that the caller
     /// needs no more of so many bytes.
-    pub(crate) async fn take<V: Vfs>(
+    pub(crate) async fn take(
         &self,
-        (vfs, ctx): (&V, &Ctx),
+        (vfs, ctx): (&dyn Vfs, &Ctx),
         (file, kind): (FileId, Kind),
         is_last: impl FnOnce(usize) -> bool,
     ) -> Option<Bytes> {
@@ -259,7 +259,7 @@ fn is_worth_reading(cred: &Cred, attr: &Attr) -> bool {
 
 impl Ahead {
     /// Sends the request, or waits for the task that has sent it.
-    async fn result<V: Vfs>(&self, vfs: &V, ctx: &Ctx, file: FileId, kind: Kind) -> Option<Bytes> {
+    async fn result(&self, vfs: &dyn Vfs, ctx: &Ctx, file: FileId, kind: Kind) -> Option<Bytes> {
         let size = self.version.1;
         let request = || async move {
             if kind == Kind::Label {

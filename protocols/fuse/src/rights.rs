@@ -37,14 +37,14 @@ enum Check<'a> {
 }
 
 /// The file system as one request's caller may use it.
-pub(crate) struct Rights<V> {
-    pub(crate) vfs: Arc<V>,
+pub(crate) struct Rights {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) ctx: Ctx,
     pub(crate) owners: Arc<Owners>,
 }
 
-impl<V> Clone for Rights<V> {
-    fn clone(&self) -> Rights<V> {
+impl Clone for Rights {
+    fn clone(&self) -> Rights {
         Rights { vfs: self.vfs.clone(), ctx: self.ctx.clone(), owners: self.owners.clone() }
     }
 }
@@ -64,7 +64,7 @@ macro_rules! repeat {
     };
 }
 
-impl<V: Vfs> Rights<V> {
+impl Rights {
     repeat! {
         find(request: Find) -> FindReply = [Check::Mode(request.dir)];
         lookup_parent(request: LookupParent) -> LookupReply = [Check::Mode(request.dir)];

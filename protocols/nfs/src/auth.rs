@@ -15,7 +15,6 @@ use siphasher::sip::SipHasher13;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use types::{Cred, FileId};
-use vfs::Vfs;
 use vfs::audit::{Origin, Protocol, Record};
 use xdr::rpc::AuthSys;
 
@@ -127,7 +126,7 @@ impl Caller {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Resolves a handle, if it is served to this caller.
     pub(crate) async fn enter(&self, caller: &Caller, handle: Handle) -> Result<Place, Status> {
         match handle {

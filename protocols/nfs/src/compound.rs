@@ -21,7 +21,6 @@ use nfs_wire::{
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use vfs::Vfs;
 use xdr::rpc::ReplyStatus;
 use xdr::{Decode, Decoder, Encode, Encoder};
 
@@ -38,8 +37,8 @@ const RPC_HEAD_BYTES: usize = 24;
 const NOT_DONE: Status = Status::BadSession;
 
 /// A request at work.
-pub(crate) struct Compound<'a, V> {
-    pub(crate) shared: &'a Arc<Shared<V>>,
+pub(crate) struct Compound<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
     pub(crate) caller: &'a Caller,
     pub(crate) minor: u32,
     pub(crate) current: Option<Place>,
@@ -64,8 +63,8 @@ pub(crate) struct Compound<'a, V> {
 }
 
 /// Runs the request whose arguments `d` holds and encodes its reply.
-pub(crate) async fn run<V: Vfs>(
-    shared: &Arc<Shared<V>>,
+pub(crate) async fn run(
+    shared: &Arc<Shared>,
     caller: Caller,
     mut d: Decoder,
 ) -> Result<Encoder, ReplyStatus> {
@@ -281,7 +280,7 @@ impl Results {
     }
 }
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     /// SEQUENCE (RFC 8881 section 18.46).
     fn sequence(
         &mut self,

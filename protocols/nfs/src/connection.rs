@@ -21,7 +21,6 @@ use tokio::net::tcp::OwnedReadHalf;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use vfs::Vfs;
 use xdr::record::FragmentHeader;
 
 /// Small requests are read from the connection with one call.
@@ -58,8 +57,8 @@ impl Drop for Alarm {
 }
 
 /// Serves the connection until the peer leaves, breaks the rules, or `shutdown` fires.
-pub(crate) async fn run<V: Vfs>(
-    shared: Arc<Shared<V>>,
+pub(crate) async fn run(
+    shared: Arc<Shared>,
     stream: TcpStream,
     peer: SocketAddr,
     service: Service,
@@ -93,8 +92,8 @@ pub(crate) async fn run<V: Vfs>(
     }
 }
 
-async fn read_requests<V: Vfs>(
-    shared: &Arc<Shared<V>>,
+async fn read_requests(
+    shared: &Arc<Shared>,
     mut reader: Reader,
     link: &Link,
     replies: Outlet,
@@ -200,7 +199,7 @@ async fn read_rest(reader: &mut Reader, begun: &[u8], bytes: usize) -> io::Resul
 }
 
 /// The reply to a record, ready to be sent; `None` when it is none to be answered.
-async fn answer<V: Vfs>(shared: &Arc<Shared<V>>, link: Link, record: Bytes) -> Option<Vec<Bytes>> {
+async fn answer(shared: &Arc<Shared>, link: Link, record: Bytes) -> Option<Vec<Bytes>> {
     let reply = dispatch::answer(shared, link, record).await?;
     let header = FragmentHeader::whole(reply.len())?;
     let mut pieces = vec![Bytes::copy_from_slice(&header)];

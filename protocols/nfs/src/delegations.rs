@@ -91,8 +91,8 @@ pub(crate) fn unasked(wish: Wish) -> OpenDelegation {
 }
 
 /// What a client that has opened `file` is delegated of it. `explain`: it has said what it wants, and is told why it does not get it.
-pub(crate) async fn offer<V: Vfs>(
-    c: &Compound<'_, V>,
+pub(crate) async fn offer(
+    c: &Compound<'_>,
     client: &Arc<Client>,
     (file, attr): (&FileRef, &Attr),
     wish: Wish,
@@ -137,8 +137,8 @@ fn given(stateid: Stateid, kind: Delegation) -> OpenDelegation {
 }
 
 /// Delegates `file`, if it still is as `attr` has it.
-pub(crate) async fn give<V: Vfs>(
-    c: &Compound<'_, V>,
+pub(crate) async fn give(
+    c: &Compound<'_>,
     client: &Arc<Client>,
     (file, attr): (&FileRef, &Attr),
     kind: Delegation,
@@ -171,7 +171,7 @@ pub(crate) async fn give<V: Vfs>(
 }
 
 /// The open behind a delegation that is in force, and the change attribute of what is delegated.
-async fn hold<V: Vfs>(vfs: &V, ctx: &Ctx, given: Delegate) -> FsResult<(Option<OpenId>, u64)> {
+async fn hold(vfs: &dyn Vfs, ctx: &Ctx, given: Delegate) -> FsResult<(Option<OpenId>, u64)> {
     let Delegate { file, kind, reclaim } = given;
     if kind == Delegation::Directory {
         return Ok((None, vfs.getattr(ctx, GetAttr { file }).await?.attr.change));
@@ -191,7 +191,7 @@ async fn hold<V: Vfs>(vfs: &V, ctx: &Ctx, given: Delegate) -> FsResult<(Option<O
 }
 
 /// Ends the open behind a delegation, if it has one.
-pub(crate) async fn close<V: Vfs>(shared: &Arc<Shared<V>>, client: &Client, open: Option<OpenId>) {
+pub(crate) async fn close(shared: &Arc<Shared>, client: &Client, open: Option<OpenId>) {
     let Some(open) = open else { return };
     let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
     if let Err(error) = shared.vfs.close(&ctx, Close { open }).await {
@@ -200,7 +200,7 @@ pub(crate) async fn close<V: Vfs>(shared: &Arc<Shared<V>>, client: &Client, open
 }
 
 /// Answers what is asked about a delegation.
-pub(crate) async fn answer<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) -> bool {
+pub(crate) async fn answer(shared: Arc<Shared>, question: AskHolder) -> bool {
     match question.what {
         HolderQuestion::GiveBack => {
             tokio::spawn(ask_back(shared, question));
@@ -219,7 +219,7 @@ pub(crate) async fn answer<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) 
 
 /// A client could not write through `stateid`. If that is of a delegation, it is asked back: as long as the client has it, it
 /// takes the size that it wanted to write for the true one.
-pub(crate) fn refused<V: Vfs>(c: &Compound<'_, V>, stateid: Stateid) {
+pub(crate) fn refused(c: &Compound<'_>, stateid: Stateid) {
     let (Ok(client), Ok(stateid)) = (c.client(), c.stateid(stateid)) else { return };
     let held = client.state().table.delegation_of(&stateid).map(|(file, held)| (file, held.id));
     let Ok((file, id)) = held else { return };
@@ -228,7 +228,7 @@ pub(crate) fn refused<V: Vfs>(c: &Compound<'_, V>, stateid: Stateid) {
 }
 
 /// Has the client asked until it has heard it, or there is nothing to give back any more.
-async fn ask_back<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) {
+async fn ask_back(shared: Arc<Shared>, question: AskHolder) {
     // After its lease it loses it to whoever wants it then, also unasked.
     let until = awake::now() + shared.config.lease;
     for pauses in 0.. {
@@ -263,7 +263,7 @@ async fn ask_back<V: Vfs>(shared: Arc<Shared<V>>, question: AskHolder) {
 }
 
 /// Whether a client that may have written has nothing that is not known here; `None` when it does not say.
-async fn is_unchanged<V: Vfs>(shared: &Arc<Shared<V>>, question: &AskHolder) -> Option<bool> {
+async fn is_unchanged(shared: &Arc<Shared>, question: &AskHolder) -> Option<bool> {
     let client = shared.clients.by_vfs_id(question.client)?;
     let (_, held) = client.state().table.delegation(question.id)?;
     let session = shared.clients.back_channel(&client)?;

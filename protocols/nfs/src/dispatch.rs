@@ -7,7 +7,6 @@ use crate::server::Shared;
 use crate::{compound, mount, nlm, rpcbind, v3};
 use bytes::Bytes;
 use std::sync::Arc;
-use vfs::Vfs;
 use vfs::audit::Protocol;
 use xdr::rpc::{AuthStat, Call, CallError, Credential, ReplyStatus};
 use xdr::{Decoder, Encoder, XdrError};
@@ -48,7 +47,7 @@ impl Request {
 }
 
 /// The reply to an RPC message; `None` if it is no call, or must get no reply.
-pub(crate) async fn answer<V: Vfs>(shared: &Arc<Shared<V>>, link: Link, message: Bytes) -> Option<Encoder> {
+pub(crate) async fn answer(shared: &Arc<Shared>, link: Link, message: Bytes) -> Option<Encoder> {
     let mut arguments = Decoder::new(message);
     let call = match Call::decode(&mut arguments) {
         Err(CallError::NotACall) => return None,
@@ -91,7 +90,7 @@ fn reply(xid: u32, results: Result<Encoder, ReplyStatus>) -> Encoder {
     reply
 }
 
-async fn dispatch<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Result<Encoder, ReplyStatus> {
+async fn dispatch(shared: &Arc<Shared>, request: Request) -> Result<Encoder, ReplyStatus> {
     let (program, version) = (request.program, request.version);
     // A datagram's source can be forged, so file handles and data travel only over TCP.
     let (is_stream, version3) = (!request.caller.is_datagram, shared.config.version3);
@@ -115,7 +114,7 @@ async fn dispatch<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Result<E
     }
 }
 
-async fn version_4<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Result<Encoder, ReplyStatus> {
+async fn version_4(shared: &Arc<Shared>, request: Request) -> Result<Encoder, ReplyStatus> {
     match request.procedure {
         nfs_wire::PROC_NULL => Ok(Encoder::new()),
         nfs_wire::PROC_COMPOUND if compound::needs_reply_cache(request.arguments.clone()) => {

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::{FileKind, Name};
-use vfs::{Lookup, Vfs};
+use vfs::Lookup;
 use xdr::Encoder;
 use xdr::rpc::{AUTH_SYS, AuthStat, ReplyStatus};
 
@@ -30,7 +30,7 @@ impl MountList {
     }
 }
 
-pub(crate) async fn run<V: Vfs>(shared: &Shared<V>, request: Request) -> Result<Encoder, ReplyStatus> {
+pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, ReplyStatus> {
     request.require_version(1, VERSION)?;
     let (caller, exports, mut e) = (&request.caller, shared.exports(), Encoder::new());
     match request.decode(Args::decode)? {
@@ -90,7 +90,7 @@ fn flavor(security: Security) -> u32 {
 }
 
 /// The directory at `path`: an export, or one below it that the caller may reach. Symbolic links are not followed.
-async fn find<V: Vfs>(shared: &Shared<V>, caller: &Caller, path: &[u8]) -> Result<FileRef, Status> {
+async fn find(shared: &Shared, caller: &Caller, path: &[u8]) -> Result<FileRef, Status> {
     let parts = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
     let parts: Vec<Name> =
         parts.map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>().map_err(name_status)?;

@@ -24,7 +24,6 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use vfs::Vfs;
 use xdr::rpc::ReplyStatus;
 use xdr::{Encode, Encoder};
 
@@ -63,7 +62,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) async fn run<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Result<Encoder, ReplyStatus> {
+pub(crate) async fn run(shared: &Arc<Shared>, request: Request) -> Result<Encoder, ReplyStatus> {
     request.require_version(VERSION, VERSION)?;
     let (args, caller) = (request.decode(Args::decode)?, &request.caller);
     let is_message =
@@ -89,7 +88,7 @@ pub(crate) async fn run<V: Vfs>(shared: &Arc<Shared<V>>, request: Request) -> Re
     }
 }
 
-async fn execute<V: Vfs>(shared: &Arc<Shared<V>>, caller: &Caller, args: &Args, is_message: bool) -> Encoder {
+async fn execute(shared: &Arc<Shared>, caller: &Caller, args: &Args, is_message: bool) -> Encoder {
     match args {
         Args::Null(()) => Encoder::new(),
         Args::Test(test) | Args::TestMsg(test) => {
@@ -146,7 +145,7 @@ fn results(cookie: &Netobj, outcome: Result<Stat, Status>) -> Encoder {
     encoded(&Res { cookie: cookie.clone(), stat })
 }
 
-fn send_results<V>(shared: &Arc<Shared<V>>, remote: Remote, procedure: u32, results: Encoder) {
+fn send_results(shared: &Arc<Shared>, remote: Remote, procedure: u32, results: Encoder) {
     let Ok(permit) = Arc::clone(&shared.nlm.results).try_acquire_owned() else { return };
     // The error of a session that is ending is no answer.
     if !shared.is_replying.load(std::sync::atomic::Ordering::Acquire) {

@@ -60,10 +60,9 @@ pub(crate) use access::access_to;
 
 use crate::compound::Compound;
 use nfs_wire::{Args, Reply, Status};
-use vfs::Vfs;
 
 /// Does one operation.
-pub(crate) async fn run<V: Vfs>(c: &mut Compound<'_, V>, args: Args) -> Result<Reply, Status> {
+pub(crate) async fn run(c: &mut Compound<'_>, args: Args) -> Result<Reply, Status> {
     Ok(match args {
         Args::Access(args) => Reply::Access(access::access(c, args).await?),
         Args::Close(args) => Reply::Close(close::close(c, args).await?),

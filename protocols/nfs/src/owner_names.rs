@@ -6,7 +6,6 @@
 use crate::compound::Compound;
 use kerberos::Kerberos;
 use nfs_wire::{Args, Attributes, Bitmap, CreateHow, Fattr, OpenArgs, OpenHow, Status, attr};
-use vfs::Vfs;
 use xdr::Opaque;
 
 const WITH_OWNERS: Bitmap = Bitmap::of(&[attr::OWNER, attr::OWNER_GROUP, attr::ACL, attr::DACL]);
@@ -64,7 +63,7 @@ fn attributes_to_set(args: &mut Args) -> Option<&mut Fattr> {
     }
 }
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     /// Replaces the names of this server's domain with ids. The operation refuses whatever else is wrong.
     pub(crate) async fn resolve_owners(&self, args: &mut Args) -> Result<(), Status> {
         let kerberos = &self.shared.config.kerberos;

@@ -115,6 +115,7 @@ impl Registration {
     ///
     /// # Errors
     /// When no rpcbind answers there.
+    #[env::boxed]
     pub async fn new(socket: &Path, nfs: SocketAddr) -> io::Result<Registration> {
         let mut stream = UnixStream::connect(socket).await?;
         let dump = exchange(&mut stream, &message([PROGRAM, 3, PROC_DUMP], Encoder::new())).await?;

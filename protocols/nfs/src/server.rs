@@ -45,18 +45,18 @@ const ENDING_MAX: usize = 256;
 const END_PAUSE: Duration = Duration::from_secs(1);
 
 /// An NFS server over a file system. Cloning shares it.
-pub struct Server<V> {
-    pub(crate) shared: Arc<Shared<V>>,
+pub struct Server {
+    pub(crate) shared: Arc<Shared>,
 }
 
-impl<V> Clone for Server<V> {
-    fn clone(&self) -> Server<V> {
+impl Clone for Server {
+    fn clone(&self) -> Server {
         Server { shared: Arc::clone(&self.shared) }
     }
 }
 
-pub(crate) struct Shared<V> {
-    pub(crate) vfs: Arc<V>,
+pub(crate) struct Shared {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) config: NfsConfig,
     pub(crate) clients: Clients,
     pub(crate) contexts: crate::gss::Contexts,
@@ -74,12 +74,13 @@ pub(crate) struct Shared<V> {
     groups: Option<Groups>,
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// A server that is not listening yet, and knows the clients of its former life.
     ///
     /// # Errors
     /// Those of the file system, and [`FsError::Io`] when what was kept of a client cannot be understood.
-    pub async fn open(vfs: Arc<V>, config: NfsConfig) -> Result<Server<V>, FsError> {
+    #[env::boxed]
+    pub async fn open(vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
         let exports = Arc::new(RwLock::new(config.exports.clone()));
         Server::open_with(vfs, config, exports).await
     }
@@ -88,15 +89,16 @@ impl<V: Vfs> Server<V> {
     ///
     /// # Errors
     /// As [`Server::open`].
-    pub async fn open_sibling(&self, vfs: Arc<V>, config: NfsConfig) -> Result<Server<V>, FsError> {
+    #[env::boxed]
+    pub async fn open_sibling(&self, vfs: Arc<dyn Vfs>, config: NfsConfig) -> Result<Server, FsError> {
         Server::open_with(vfs, config, Arc::clone(&self.shared.exports)).await
     }
 
     async fn open_with(
-        vfs: Arc<V>,
+        vfs: Arc<dyn Vfs>,
         config: NfsConfig,
         exports: Arc<RwLock<ExportTable>>,
-    ) -> Result<Server<V>, FsError> {
+    ) -> Result<Server, FsError> {
         let clients = Clients::new(Bounds {
             server: config.server(),
             instance: config.instance,
@@ -130,21 +132,25 @@ impl<V: Vfs> Server<V> {
         }
         let weak = Arc::downgrade(&shared);
         let subscription = Subscription::Delegations { recall_timeout: shared.config.lease };
-        shared.vfs.subscribe(subscription, move |callback| {
-            let shared = weak.upgrade();
-            async move {
-                match (shared, callback) {
-                    (Some(shared), HeadCallback::Delegation(question)) => {
-                        delegations::answer(shared, question).await
+        shared.vfs.subscribe(
+            subscription,
+            Box::new(move |callback| {
+                let shared = weak.upgrade();
+                Box::pin(async move {
+                    match (shared, callback) {
+                        (Some(shared), HeadCallback::Delegation(question)) => {
+                            delegations::answer(shared, question).await
+                        }
+                        _ => false,
                     }
-                    _ => false,
-                }
-            }
-        });
+                })
+            }),
+        );
         Ok(Server { shared })
     }
 
     /// Serves connections of `listener` until `shutdown`, then ends the running requests and returns.
+    #[env::boxed]
     pub async fn serve(&self, listener: TcpListener, shutdown: Shutdown) {
         self.serve_except(listener, shutdown, |_| false).await;
     }
@@ -155,7 +161,17 @@ impl<V: Vfs> Server<V> {
         &self,
         listener: TcpListener,
         shutdown: Shutdown,
-        is_foreign: impl Fn(IpAddr) -> bool,
+        is_foreign: impl Fn(IpAddr) -> bool + Sync,
+    ) {
+        self.accept(listener, shutdown, &is_foreign).await;
+    }
+
+    #[env::boxed]
+    async fn accept(
+        &self,
+        listener: TcpListener,
+        shutdown: Shutdown,
+        is_foreign: &(dyn Fn(IpAddr) -> bool + Sync),
     ) {
         let limits =
             Limits { connections: self.shared.config.connections, drain: DRAIN, ..Limits::default() };
@@ -188,6 +204,7 @@ impl<V: Vfs> Server<V> {
     }
 
     /// Ends all clients and deletes their records, for a server id that will not be used again.
+    #[env::boxed]
     pub async fn end_all_clients(&self) {
         let mut ended = Ended::new();
         self.shared.clients.end_all(&mut ended);
@@ -202,6 +219,7 @@ impl<V: Vfs> Server<V> {
     }
 
     /// Ends a client as if its lease had expired. Returns whether there was one.
+    #[env::boxed]
     pub async fn close_client(&self, id: vfs::ClientId) -> bool {
         let ended = self.shared.clients.expel(id);
         let was_known = !ended.is_empty();
@@ -216,7 +234,7 @@ impl<V: Vfs> Server<V> {
 }
 
 /// Gives up what the client had; says whether that could be done.
-async fn ends<V: Vfs>(vfs: &V, client: &Client) -> bool {
+async fn ends(vfs: &dyn Vfs, client: &Client) -> bool {
     let ctx = Ctx { client: client.vfs, ..Ctx::new(Cred::root()) };
     let ended = vfs.end_client(&ctx, EndClient { client: client.vfs }).await;
     if let Err(error) = &ended {
@@ -225,7 +243,7 @@ async fn ends<V: Vfs>(vfs: &V, client: &Client) -> bool {
     ended.is_ok()
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     pub(crate) fn exports(&self) -> ExportTable {
         self.exports.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -17,7 +17,7 @@ impl Default for Origins {
 
 impl Origins {
     /// Whether `fs` is `exported`, one of its snapshots, or the ID of its `.snapshots` directories.
-    pub(crate) async fn belongs<V: Vfs>(&self, vfs: &V, fs: FsId, exported: FsId) -> FsResult<bool> {
+    pub(crate) async fn belongs(&self, vfs: &dyn Vfs, fs: FsId, exported: FsId) -> FsResult<bool> {
         if fs == exported || fs.snapshot_number().is_none() {
             return Ok(fs == exported || fs.listed() == Some(exported));
         }

@@ -33,7 +33,7 @@ impl fmt::Debug for HandleKey {
 
 impl HandleKey {
     /// Reads the key of `dir`, and creates it on first use.
-    pub(crate) async fn of<V: Vfs>(vfs: &V, dir: FileId) -> FsResult<HandleKey> {
+    pub(crate) async fn of(vfs: &dyn Vfs, dir: FileId) -> FsResult<HandleKey> {
         let (ctx, name) = (Ctx::new(Cred::root()), Name::new(KEY_ATTRIBUTE).map_err(|_| FsError::Io)?);
         for _ in 0..2 {
             let values = vfs.getsystem(&ctx, GetSystem { file: dir }).await?.values;
@@ -83,7 +83,7 @@ impl Default for Subtrees {
 
 impl Subtrees {
     /// Fails with [`FsError::Stale`] if `file` is a directory that is not `root` or below it.
-    pub(crate) async fn check<V: Vfs>(&self, vfs: &V, root: FileId, file: FileId) -> FsResult<()> {
+    pub(crate) async fn check(&self, vfs: &dyn Vfs, root: FileId, file: FileId) -> FsResult<()> {
         let ctx = Ctx::new(Cred::root());
         let (mut checked, mut walked, mut at) = (Instant::now(), Vec::new(), file);
         while !at.is_version_of(root) {

@@ -33,12 +33,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const NOT_SYNC: Status = Status::NotSame;
 
 /// A procedure at work.
-struct Procedure<'a, V> {
-    shared: &'a Shared<V>,
+struct Procedure<'a> {
+    shared: &'a Shared,
     caller: &'a Caller,
 }
 
-pub(crate) async fn run<V: Vfs>(shared: &Shared<V>, request: Request) -> Result<Encoder, ReplyStatus> {
+pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, ReplyStatus> {
     let args = request.decode(Args::decode)?;
     let _timer = crate::metered::v3_timer(&args);
     let procedure = Procedure { shared, caller: &request.caller };
@@ -94,7 +94,7 @@ fn nfsstat3(status: Status) -> u32 {
     same.number()
 }
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     async fn run(&self, args: &Args) -> Result<Encoder, Status> {
         Ok(match args {
             Args::Null(()) => Encoder::new(),
@@ -122,8 +122,8 @@ impl<V: Vfs> Procedure<'_, V> {
         })
     }
 
-    fn vfs(&self) -> &V {
-        &self.shared.vfs
+    fn vfs(&self) -> &dyn Vfs {
+        &*self.shared.vfs
     }
 
     async fn enter(&self, handle: &[u8]) -> Result<FileRef, Status> {

@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinSet;
-use vfs::Vfs;
 
 /// The longest call: an NLM request with four objects of 1 KiB, and its credential.
 const DATAGRAM_BYTES_MAX: usize = 8192;
@@ -43,8 +42,9 @@ pub struct Version3Sockets {
     pub rpcbind: Rpcbind,
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// Serves `sockets`, tells the lock holders of the previous run to reclaim, and drops idle ones, until `shutdown`.
+    #[env::boxed]
     pub async fn serve_version3(&self, sockets: Version3Sockets, mut shutdown: Shutdown) {
         let shared = &self.shared;
         let nfs_port = sockets.datagrams.local_addr().map_or(0, |address| address.port());
@@ -80,7 +80,7 @@ impl<V: Vfs> Server<V> {
 }
 
 /// Never returns.
-async fn serve_datagrams<V: Vfs>(shared: &Arc<Shared<V>>, socket: UdpSocket, service: Service) {
+async fn serve_datagrams(shared: &Arc<Shared>, socket: UdpSocket, service: Service) {
     let (socket, line) = (Arc::new(socket), Line::new(WeakOutlet::default()));
     let (mut buffer, mut running) = (vec![0; DATAGRAM_BYTES_MAX], Detached(JoinSet::new()));
     loop {

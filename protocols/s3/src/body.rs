@@ -14,7 +14,7 @@ use s3s::{S3Error, S3Result, StdError, TrailingHeaders, s3_error};
 use std::time::Duration;
 use types::limits::{INLINE_FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{FileId, FsError};
-use vfs::{Durability, PutSource, Vfs, Write, WriteOffset};
+use vfs::{Durability, PutSource, Write, WriteOffset};
 
 /// Largest object of one request (AWS: 5 GiB).
 pub(crate) const PUT_BYTES_MAX: u64 = 5 << 30;
@@ -36,23 +36,23 @@ pub(crate) struct Expected {
 }
 
 /// What has come: durable, but nowhere to be seen.
-pub(crate) struct Received<V: Vfs> {
-    content: Content<V>,
+pub(crate) struct Received {
+    content: Content,
     pub(crate) size: u64,
     pub(crate) md5: [u8; 16],
     pub(crate) sums: Vec<Sum>,
 }
 
-enum Content<V: Vfs> {
+enum Content {
     /// Few enough for the command that names them, with the room that they take.
     Small {
         data: Bytes,
         _room: Option<Room>,
     },
-    Staged(Box<Held<V>>),
+    Staged(Box<Held>),
 }
 
-impl<V: Vfs> Received<V> {
+impl Received {
     /// For a put; the file lives as long as this.
     pub(crate) fn source(&self) -> PutSource {
         match &self.content {
@@ -62,7 +62,7 @@ impl<V: Vfs> Received<V> {
     }
 
     /// What is here as a whole.
-    pub(crate) fn small(content: &[u8], md5: [u8; 16], sums: Vec<Sum>) -> Received<V> {
+    pub(crate) fn small(content: &[u8], md5: [u8; 16], sums: Vec<Sum>) -> Received {
         let size = content.len() as u64;
         Received {
             content: Content::Small { data: Bytes::copy_from_slice(content), _room: None },
@@ -87,7 +87,7 @@ impl<V: Vfs> Received<V> {
     }
 
     /// What is already a file.
-    pub(crate) fn staged(held: Held<V>, size: u64, md5: [u8; 16], sums: Vec<Sum>) -> Received<V> {
+    pub(crate) fn staged(held: Held, size: u64, md5: [u8; 16], sums: Vec<Sum>) -> Received {
         Received { content: Content::Staged(Box::new(held)), size, md5, sums }
     }
 }
@@ -96,12 +96,12 @@ impl<V: Vfs> Received<V> {
 ///
 /// # Errors
 /// `BadDigest`, `InvalidDigest`, `IncompleteBody`, `RequestTimeout`, `EntityTooLarge` and those of the file system.
-pub(crate) async fn receive<V: Vfs>(
-    files: &Files<V>,
+pub(crate) async fn receive(
+    files: &Files,
     near: FileId,
     body: Option<StreamingBlob>,
     expected: Expected,
-) -> S3Result<Received<V>> {
+) -> S3Result<Received> {
     expected.claimed.check_form()?;
     let md5 = match expected.md5.as_deref().map(decode) {
         Some(Some(bytes)) if bytes.len() == 16 => Some(bytes),
@@ -202,14 +202,14 @@ fn of_body(error: &StdError) -> S3Error {
 }
 
 /// Where bytes go: into memory while they are few, then into a file that has no name.
-struct Intake<'a, V: Vfs> {
-    files: &'a Files<V>,
+struct Intake<'a> {
+    files: &'a Files,
     near: FileId,
     budget: Budget,
     /// For a large step in `waiting`.
     room: Option<Room>,
     waiting: BytesMut,
-    staged: Option<Held<V>>,
+    staged: Option<Held>,
     size: u64,
     hasher: Hasher,
     digest: Digest,
@@ -223,7 +223,7 @@ enum Digest {
     Away(Awaited),
 }
 
-impl<V: Vfs> Intake<'_, V> {
+impl Intake<'_> {
     async fn take(&mut self, mut data: Bytes) -> S3Result<()> {
         self.size += data.len() as u64;
         if self.size > PUT_BYTES_MAX {
@@ -299,7 +299,7 @@ impl<V: Vfs> Intake<'_, V> {
     }
 
     /// What has come as a whole, its size and its MD5.
-    async fn finish(mut self) -> S3Result<(Content<V>, u64, [u8; 16])> {
+    async fn finish(mut self) -> S3Result<(Content, u64, [u8; 16])> {
         let size = self.size;
         let rest = self.waiting.split().freeze();
         if self.staged.is_none() {
@@ -318,12 +318,7 @@ impl<V: Vfs> Intake<'_, V> {
 }
 
 /// Writes a step into a held file; durable with its commit.
-pub(crate) async fn write<V: Vfs>(
-    files: &Files<V>,
-    held: &Held<V>,
-    offset: u64,
-    data: Bytes,
-) -> S3Result<()> {
+pub(crate) async fn write(files: &Files, held: &Held, offset: u64, data: Bytes) -> S3Result<()> {
     let request = Write {
         file: held.file,
         open: Some(held.open),

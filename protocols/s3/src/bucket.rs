@@ -10,7 +10,7 @@ use crate::records::{self, BucketRecord, Versioning, decode, encode, of_bucket};
 use bytes::Bytes;
 use s3s::{S3Result, s3_error};
 use types::{Attr, Cred, FileId, FsError, Mode, Name};
-use vfs::{SystemValue, Vfs};
+use vfs::SystemValue;
 
 /// How often a change is tried again that others have come in the way of.
 pub(crate) const CHANGE_TRIES: usize = 64;
@@ -67,7 +67,7 @@ fn no_such_bucket() -> s3s::S3Error {
     s3_error!(NoSuchBucket, "The specified bucket does not exist")
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The directory that buckets are in, made when it is not there.
     pub(crate) async fn buckets(&self) -> S3Result<FileId> {
         let known = self.0.buckets.lock().last().copied();
@@ -246,7 +246,7 @@ impl<V: Vfs> Head<V> {
 
     /// The file system on behalf of whoever acts in a bucket: its owner for itself, and for everybody whom the bucket
     /// lets in.
-    pub(crate) fn acting(&self, bucket: &Bucket) -> S3Result<Files<V>> {
+    pub(crate) fn acting(&self, bucket: &Bucket) -> S3Result<Files> {
         let cred = match self.0.accounts.account(&bucket.record.owner) {
             Some(owner) => owner.cred.clone().ok_or_else(crate::error::access_denied)?,
             // A published directory may belong to any user, even the superuser.

@@ -13,7 +13,6 @@ use http::header::{
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use s3s::dto::CORSRule;
 use s3s::{Body, s3_error};
-use vfs::Vfs;
 
 /// What such a request says.
 pub(crate) struct Asked {
@@ -38,7 +37,7 @@ impl Asked {
         })
     }
 
-    async fn rules<V: Vfs>(&self, head: &Head<V>) -> Option<Vec<CORSRule>> {
+    async fn rules(&self, head: &Head) -> Option<Vec<CORSRule>> {
         let in_path = || self.path.trim_start_matches('/').split('/').next().unwrap_or_default();
         let name = bucket_in(&head.0.config.domains, &self.host).unwrap_or_else(in_path);
         rules(&head.bucket(name).await.ok()?)
@@ -85,12 +84,7 @@ fn add(response: &mut Response<Body>, rule: &CORSRule, origin: &str) {
 }
 
 /// Adds what a page may see of a response.
-pub(crate) async fn decorate<V: Vfs>(
-    head: &Head<V>,
-    asked: &Asked,
-    method: &Method,
-    response: &mut Response<Body>,
-) {
+pub(crate) async fn decorate(head: &Head, asked: &Asked, method: &Method, response: &mut Response<Body>) {
     let Some(rules) = asked.rules(head).await else { return };
     let method = asked.method.as_deref().unwrap_or(method.as_str());
     if let Some(rule) = rule_for(&rules, &asked.origin, method, &[]) {
@@ -99,11 +93,7 @@ pub(crate) async fn decorate<V: Vfs>(
 }
 
 /// Answers whether a request may be made.
-pub(crate) async fn preflight<V: Vfs, B>(
-    head: &Head<V>,
-    asked: &Asked,
-    request: &Request<B>,
-) -> Response<Body> {
+pub(crate) async fn preflight<B>(head: &Head, asked: &Asked, request: &Request<B>) -> Response<Body> {
     let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let method = text(ACCESS_CONTROL_REQUEST_METHOD);
     let refused =

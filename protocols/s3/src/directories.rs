@@ -8,10 +8,9 @@ use crate::records::{ObjectRecord, decode, encode, name, of_object};
 use crate::walk::{Found, Walk};
 use s3s::{S3ErrorCode, S3Result};
 use types::{Attr, FileId, FileKind, FsError, Name};
-use vfs::Vfs;
 
 /// The last directory of a path below `top`. Makes the missing ones, and marks them as made for keys.
-pub(crate) async fn make_dirs<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name]) -> S3Result<FileId> {
+pub(crate) async fn make_dirs(files: &Files, top: FileId, names: &[Name]) -> S3Result<FileId> {
     'again: for _ in 0..LOOKS {
         let mut dir = top;
         for part in names {
@@ -44,7 +43,7 @@ pub(crate) async fn make_dirs<V: Vfs>(files: &Files<V>, top: FileId, names: &[Na
 
 /// After a delete, removes the empty directories at the end of a path that were made for keys. A directory that another
 /// protocol has made stays, and is marked so that it does not turn up as a new key.
-pub(crate) async fn prune_made<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name]) -> S3Result<()> {
+pub(crate) async fn prune_made(files: &Files, top: FileId, names: &[Name]) -> S3Result<()> {
     let mut way = vec![top];
     for name in names {
         match files.find(way[way.len() - 1], name).await? {
@@ -75,7 +74,7 @@ fn is_key(found: &Found) -> bool {
 }
 
 /// Whether there is a key below a directory that the user may list.
-pub(crate) async fn holds_key<V: Vfs>(files: &Files<V>, dir: &Attr) -> S3Result<bool> {
+pub(crate) async fn holds_key(files: &Files, dir: &Attr) -> S3Result<bool> {
     if dir.size == 0 {
         return Ok(false);
     }
@@ -92,8 +91,8 @@ pub(crate) async fn holds_key<V: Vfs>(files: &Files<V>, dir: &Attr) -> S3Result<
 }
 
 /// Removes the directory `dir`, which is `name` in `parent`, if it is no key and holds only directories that are none.
-pub(crate) async fn remove_keyless<V: Vfs>(
-    files: &Files<V>,
+pub(crate) async fn remove_keyless(
+    files: &Files,
     parent: FileId,
     name: &Name,
     dir: FileId,
@@ -105,7 +104,7 @@ pub(crate) async fn remove_keyless<V: Vfs>(
 }
 
 /// Empties `top` if it holds only directories that are no keys.
-pub(crate) async fn remove_keyless_below<V: Vfs>(files: &Files<V>, top: FileId) -> S3Result<bool> {
+pub(crate) async fn remove_keyless_below(files: &Files, top: FileId) -> S3Result<bool> {
     let mut walk = Walk::new(files.clone(), top, Some(name(of_object::RECORD)), b"", 100);
     while let Some(found) = walk.next().await? {
         if !found.is_directory() || is_key(&found) {
@@ -132,7 +131,7 @@ pub(crate) async fn remove_keyless_below<V: Vfs>(files: &Files<V>, top: FileId) 
     }
 }
 
-async fn remove_if_empty<V: Vfs>(files: &Files<V>, parent: FileId, name: &Name) -> S3Result<bool> {
+async fn remove_if_empty(files: &Files, parent: FileId, name: &Name) -> S3Result<bool> {
     match files.rmdir(parent, name).await {
         Ok(()) | Err(FsError::NotFound | FsError::Stale) => Ok(true),
         Err(FsError::NotEmpty | FsError::ShareConflict) => Ok(false),

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use types::limits::IO_BYTES_MAX;
 use types::{FileId, FsError};
-use vfs::{FsResult, OpenId, Vfs};
+use vfs::{FsResult, OpenId};
 
 /// Steps that are read side by side.
 const READS: usize = 2;
@@ -25,8 +25,8 @@ const AHEAD: usize = 1;
 ///
 /// # Errors
 /// Those of the file system; `Stale` when it has gone.
-pub(crate) async fn send<V: Vfs>(
-    files: Files<V>,
+pub(crate) async fn send(
+    files: Files,
     file: FileId,
     offset: u64,
     length: u64,
@@ -55,8 +55,8 @@ pub(crate) async fn send<V: Vfs>(
 }
 
 /// Reads a part of a file to whoever listens, until it is all read, cannot be read, or nobody listens.
-async fn pass_on<V: Vfs>(
-    files: &Files<V>,
+async fn pass_on(
+    files: &Files,
     opened: (FileId, Option<OpenId>),
     part: std::ops::Range<u64>,
     budget: &Budget,
@@ -104,9 +104,9 @@ impl Step {
         Step { bytes: u32::try_from(left.min(most as u64)).unwrap_or(u32::MAX), room }
     }
 
-    async fn read<V: Vfs>(
+    async fn read(
         self,
-        files: &Files<V>,
+        files: &Files,
         opened: (FileId, Option<OpenId>),
         offset: u64,
     ) -> Result<Bytes, FsError> {

@@ -16,19 +16,19 @@ pub(crate) const FILE_MODE: Mode = Mode(0o644);
 pub(crate) const DIR_MODE: Mode = Mode(0o755);
 
 /// The file system on behalf of `ctx`.
-pub(crate) struct Files<V> {
-    pub(crate) vfs: Arc<V>,
+pub(crate) struct Files {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) ctx: Ctx,
 }
 
-impl<V> Clone for Files<V> {
-    fn clone(&self) -> Files<V> {
+impl Clone for Files {
+    fn clone(&self) -> Files {
         Files { vfs: self.vfs.clone(), ctx: self.ctx.clone() }
     }
 }
 
-impl<V: Vfs> Files<V> {
-    pub(crate) fn new(vfs: Arc<V>, cred: Cred) -> Files<V> {
+impl Files {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, cred: Cred) -> Files {
         Files { vfs, ctx: Ctx::new(cred) }
     }
 
@@ -122,7 +122,7 @@ impl<V: Vfs> Files<V> {
         self.vfs.put(&self.ctx, request).await.map(|reply| reply.attr)
     }
 
-    pub(crate) async fn read(&self, held: &Held<V>, offset: u64, length: u32) -> FsResult<ReadReply> {
+    pub(crate) async fn read(&self, held: &Held, offset: u64, length: u32) -> FsResult<ReadReply> {
         self.read_open(held.as_opened(), offset, length).await
     }
 
@@ -137,7 +137,7 @@ impl<V: Vfs> Files<V> {
     }
 
     /// Makes a staged file's writes durable. Fails with `SlowDown` if a fail-over has lost some.
-    pub(crate) async fn commit(&self, held: &Held<V>) -> S3Result<()> {
+    pub(crate) async fn commit(&self, held: &Held) -> S3Result<()> {
         let request = Commit { file: held.file, range: types::ByteRange { offset: 0, end: u64::MAX } };
         let reply = self.vfs.commit(&self.ctx, request).await.map_err(from_staged)?;
         match held.first_write.get() {
@@ -149,7 +149,7 @@ impl<V: Vfs> Files<V> {
     pub(crate) async fn clone_range(
         &self,
         ((from, from_open), from_offset): ((FileId, Option<OpenId>), u64),
-        (to, to_offset): (&Held<V>, u64),
+        (to, to_offset): (&Held, u64),
         length: u64,
     ) -> FsResult<()> {
         let request = CloneRange {
@@ -165,14 +165,14 @@ impl<V: Vfs> Files<V> {
     }
 
     /// A new file without a name, that goes when this is dropped unless it was put somewhere.
-    pub(crate) async fn stage(&self, near: FileId, mode: Mode) -> FsResult<Held<V>> {
+    pub(crate) async fn stage(&self, near: FileId, mode: Mode) -> FsResult<Held> {
         let (vfs, ctx) = (self.vfs.clone(), self.ctx.clone());
         let request = Stage { near, mode };
         self.hold(async move { vfs.stage(&ctx, request).await }).await
     }
 
     /// Opens a file for reading: it stays what it is however it is replaced meanwhile.
-    pub(crate) async fn open(&self, file: FileId) -> FsResult<Held<V>> {
+    pub(crate) async fn open(&self, file: FileId) -> FsResult<Held> {
         let (vfs, ctx) = (self.vfs.clone(), self.ctx.clone());
         let request = Open {
             target: OpenTarget::File(file),
@@ -190,7 +190,7 @@ impl<V: Vfs> Files<V> {
     async fn hold(
         &self,
         open: impl Future<Output = FsResult<vfs::OpenReply>> + Send + 'static,
-    ) -> FsResult<Held<V>> {
+    ) -> FsResult<Held> {
         let files = self.clone();
         let opened = tokio::spawn(async move {
             let reply = open.await?;
@@ -201,22 +201,22 @@ impl<V: Vfs> Files<V> {
 }
 
 /// An open file; dropping it closes it.
-pub(crate) struct Held<V: Vfs> {
+pub(crate) struct Held {
     pub(crate) file: FileId,
     pub(crate) open: OpenId,
     /// The verifier of the first unstable write.
     pub(crate) first_write: OnceLock<Verifier>,
-    files: Files<V>,
+    files: Files,
 }
 
-impl<V: Vfs> Held<V> {
+impl Held {
     /// For reading, as long as this is there.
     pub(crate) fn as_opened(&self) -> (FileId, Option<OpenId>) {
         (self.file, Some(self.open))
     }
 }
 
-impl<V: Vfs> Drop for Held<V> {
+impl Drop for Held {
     fn drop(&mut self) {
         // Outside a runtime the process ends, and every open with it.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };

@@ -7,12 +7,12 @@ use crate::head::Head;
 use crate::object::Object;
 use s3s::S3Result;
 use types::{Cred, FileId, FileKind, FsError, Guard, Name, Retention};
-use vfs::{Retain, SetGuard, Vfs};
+use vfs::{Retain, SetGuard};
 
 /// A guard is set for this much longer than is needed, so that objects with a growing time do not each set it anew.
 const AHEAD: i64 = 86_400;
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Retains a file from now on, after the way to it, whatever governance says; `false` when it is retained in another
     /// way than was seen.
     pub(crate) async fn retain(

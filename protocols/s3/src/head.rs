@@ -62,8 +62,8 @@ impl Default for S3Config {
     }
 }
 
-pub(crate) struct Inner<V: Vfs> {
-    pub(crate) vfs: Arc<V>,
+pub(crate) struct Inner {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) config: S3Config,
     pub(crate) accounts: Accounts,
     pub(crate) clock: Arc<dyn Clock>,
@@ -76,15 +76,15 @@ pub(crate) struct Inner<V: Vfs> {
     /// The way from the root to the directory that buckets are in, once it was found.
     pub(crate) buckets: Mutex<Vec<FileId>>,
     /// Parts of uploads on their way to one object.
-    pub(crate) joining: Joining<V>,
+    pub(crate) joining: Joining,
     pub(crate) locks: KeyLocks,
 }
 
 /// Serves one file system as S3. Cheap to clone.
-pub(crate) struct Head<V: Vfs>(pub(crate) Arc<Inner<V>>);
+pub(crate) struct Head(pub(crate) Arc<Inner>);
 
-impl<V: Vfs> Clone for Head<V> {
-    fn clone(&self) -> Head<V> {
+impl Clone for Head {
+    fn clone(&self) -> Head {
         Head(self.0.clone())
     }
 }
@@ -92,8 +92,8 @@ impl<V: Vfs> Clone for Head<V> {
 /// Who asks: nobody in particular without a key.
 pub(crate) type Caller = Option<Arc<Account>>;
 
-impl<V: Vfs> Head<V> {
-    pub(crate) fn files(&self, cred: Cred) -> Files<V> {
+impl Head {
+    pub(crate) fn files(&self, cred: Cred) -> Files {
         let mut files = Files::new(self.0.vfs.clone(), cred);
         files.ctx.origin = Some(crate::audit::current());
         if let Some(client) = self.0.config.cluster_client {

@@ -16,7 +16,6 @@ use s3s::dto::{
 };
 use s3s::{S3Result, s3_error};
 use types::Name;
-use vfs::Vfs;
 
 /// Bytes of user metadata, names and values (AWS: 2 KiB).
 const METADATA_BYTES_MAX: usize = 2 * 1024;
@@ -102,7 +101,7 @@ impl Grants {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The ACL that a request gives, if it gives one.
     pub(crate) fn acl_of(
         &self,
@@ -204,7 +203,7 @@ impl Given {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Who calls, the bucket, and the tags that the request gives, of a request that puts something under `key`: it may.
     pub(crate) async fn may_put(
         &self,

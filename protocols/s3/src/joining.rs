@@ -17,7 +17,6 @@ use std::time::Duration;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 use types::{Cred, FileId, FsError};
-use vfs::Vfs;
 
 /// The part with which joining begins: fewer are quickly joined when the upload is completed.
 const BEGIN: i32 = 100;
@@ -31,17 +30,17 @@ const PAGE: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Uploads that parts come to, by their directories.
-pub(crate) struct Joining<V: Vfs>(Mutex<HashMap<FileId, Arc<Joined<V>>>>);
+pub(crate) struct Joining(Mutex<HashMap<FileId, Arc<Joined>>>);
 
-impl<V: Vfs> Default for Joining<V> {
-    fn default() -> Joining<V> {
+impl Default for Joining {
+    fn default() -> Joining {
         Joining(Mutex::default())
     }
 }
 
 /// What is joined of an upload. Who holds it locked is alone with completing it.
-pub(crate) struct Joined<V: Vfs> {
-    pub(crate) whole: AsyncMutex<Option<Whole<V>>>,
+pub(crate) struct Joined {
+    pub(crate) whole: AsyncMutex<Option<Whole>>,
     /// Somebody is about to look for further parts.
     asked: AtomicBool,
     /// A task waits for another head to end the upload.
@@ -50,16 +49,16 @@ pub(crate) struct Joined<V: Vfs> {
 }
 
 /// A file without a name that shares the bytes of the first parts.
-pub(crate) struct Whole<V: Vfs> {
-    pub(crate) held: Held<V>,
+pub(crate) struct Whole {
+    pub(crate) held: Held,
     parts: usize,
     size: u64,
     /// Follows from which parts they are.
     mark: [u8; 16],
 }
 
-impl<V: Vfs> Joining<V> {
-    pub(crate) fn of(&self, upload: &Upload) -> Arc<Joined<V>> {
+impl Joining {
+    pub(crate) fn of(&self, upload: &Upload) -> Arc<Joined> {
         let mut all = self.0.lock();
         if all.len() >= UPLOADS_MAX {
             all.retain(|_, one| Arc::strong_count(one) > 1 || one.used.lock().elapsed() < IDLE);
@@ -79,7 +78,7 @@ impl<V: Vfs> Joining<V> {
     }
 
     /// The upload's entry, if it has one.
-    pub(crate) fn find(&self, dir: FileId) -> Option<Arc<Joined<V>>> {
+    pub(crate) fn find(&self, dir: FileId) -> Option<Arc<Joined>> {
         self.0.lock().get(&dir).cloned()
     }
 
@@ -93,8 +92,8 @@ impl<V: Vfs> Joining<V> {
     }
 }
 
-impl<V: Vfs> Whole<V> {
-    async fn new(files: &Files<V>, near: FileId) -> S3Result<Whole<V>> {
+impl Whole {
+    async fn new(files: &Files, near: FileId) -> S3Result<Whole> {
         let held = files.stage(near, FILE_MODE).await.map_err(from_fs)?;
         Ok(Whole { held, parts: 0, size: 0, mark: [0; 16] })
     }
@@ -106,7 +105,7 @@ impl<V: Vfs> Whole<V> {
     }
 
     /// Joins the next part.
-    async fn add(&mut self, root: &Files<V>, part: &Part) -> S3Result<()> {
+    async fn add(&mut self, root: &Files, part: &Part) -> S3Result<()> {
         let length = part.record.size;
         if length > 0 {
             let (from, to) = (((part.attr.file, None), 0), (&self.held, self.size));
@@ -128,7 +127,7 @@ fn after(mark: [u8; 16], part: &Part) -> [u8; 16] {
     digest.finish()
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// A part has come: whatever can be joined by now is, in the background.
     pub(crate) fn join_soon(&self, bucket: &Bucket, upload: Upload, part: i32) {
         let is_elsewhere = self.is_clustered() && part != BEGIN && self.0.joining.find(upload.dir).is_none();
@@ -154,7 +153,7 @@ impl<V: Vfs> Head<V> {
     }
 
     /// Drops the joined file, which pins the space of the parts, once the upload has lost them.
-    async fn watch(self, dir: FileId, joined: Weak<Joined<V>>) {
+    async fn watch(self, dir: FileId, joined: Weak<Joined>) {
         while joined.strong_count() > 0 {
             tokio::time::sleep(WATCH_INTERVAL).await;
             let entries = self.files(Cred::root()).kept(dir).await.map(|kept| kept.attr.size);
@@ -164,12 +163,7 @@ impl<V: Vfs> Head<V> {
         }
     }
 
-    async fn join_next(
-        &self,
-        bucket: &Bucket,
-        upload: &Upload,
-        whole: &mut Option<Whole<V>>,
-    ) -> S3Result<()> {
+    async fn join_next(&self, bucket: &Bucket, upload: &Upload, whole: &mut Option<Whole>) -> S3Result<()> {
         if self.upload(bucket, &upload.record.key, &upload.id).await.is_err() {
             // It has come to its end meanwhile.
             self.0.joining.forget(upload.dir);
@@ -210,9 +204,9 @@ impl<V: Vfs> Head<V> {
     pub(crate) async fn join_all(
         &self,
         bucket: &Bucket,
-        joined: Option<Whole<V>>,
+        joined: Option<Whole>,
         chosen: &[Part],
-    ) -> S3Result<Held<V>> {
+    ) -> S3Result<Held> {
         let root = self.files(Cred::root());
         let mut whole = match joined.filter(|joined| joined.begins(chosen)) {
             Some(joined) => joined,

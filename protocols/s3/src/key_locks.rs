@@ -21,7 +21,6 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 use types::{ByteRange, Cred, FileId, FsError, Mode, Retention, SetAttr, SetTime, Time};
 use vfs::{
     ClientId, FsResult, Lock, LockKind, LockOwner, LockSpace, Put, PutIf, PutSource, ReleaseOwner, SetAttrOf,
-    Vfs,
 };
 
 /// Stripes for keys; as many follow for uploads.
@@ -81,7 +80,7 @@ impl Position {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Locks a key. A file in a bucket without versions changes in one compare-and-set command, so other heads need
     /// not be excluded: such writes save two round trips, and do not wait for the grace period after a fail-over.
     pub(crate) async fn lock_key(&self, bucket: &Bucket, path: &ObjectPath) -> S3Result<KeyGuard> {

@@ -5,13 +5,13 @@ use crate::files::Files;
 use crate::head::Head;
 use s3s::S3Result;
 use types::{Cred, FileId, FileKind, FsError, InodeId, Name};
-use vfs::{List, Vfs};
+use vfs::List;
 
 /// Entries looked at together.
 const PAGE: u32 = 256;
 
 /// Removes what is kept of buckets that are not there any more.
-pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
+pub(crate) async fn sweep(head: &Head) -> S3Result<()> {
     let mut tops = std::collections::BTreeSet::from([head.filesystem_root().await?]);
     for location in head.0.config.published.all().into_values() {
         tops.extend(
@@ -26,7 +26,7 @@ pub(crate) async fn sweep<V: Vfs>(head: &Head<V>) -> S3Result<()> {
     Ok(())
 }
 
-async fn sweep_filesystem<V: Vfs>(head: &Head<V>, top: FileId) -> S3Result<()> {
+async fn sweep_filesystem(head: &Head, top: FileId) -> S3Result<()> {
     let root = head.files(Cred::root());
     let system = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
     let Ok(name) = Name::new("s3") else { return Ok(()) };
@@ -68,7 +68,7 @@ struct Frame {
 }
 
 /// Removes a directory with all that is in it, but for what is retained.
-async fn remove<V: Vfs>(root: &Files<V>, parent: FileId, name: Name, dir: FileId) -> S3Result<()> {
+async fn remove(root: &Files, parent: FileId, name: Name, dir: FileId) -> S3Result<()> {
     let mut way = vec![Frame { parent, name, dir, from: bytes::Bytes::new() }];
     while let Some(frame) = way.last_mut() {
         let past = !frame.from.is_empty();

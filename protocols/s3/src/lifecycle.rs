@@ -21,7 +21,6 @@ use s3s::{S3Error, S3ErrorCode, S3Result};
 use serve::Shutdown;
 use std::time::Duration;
 use types::Cred;
-use vfs::Vfs;
 
 /// How long a completed upload is remembered, for clients that repeat the request.
 const COMPLETED_UPLOAD_SECONDS: i64 = 86_400;
@@ -29,7 +28,7 @@ const COMPLETED_UPLOAD_SECONDS: i64 = 86_400;
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(60);
 
 /// Runs passes, and cleans up after removed buckets, until `shutdown`.
-pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
+pub(crate) async fn run(head: Head, mut shutdown: Shutdown) {
     let passes = async {
         let period = head.0.config.lifecycle_period;
         let mut delay = if head.is_clustered() { period.min(FIRST_PASS_DELAY) } else { period };
@@ -49,7 +48,7 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
     }
 }
 
-async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
+async fn all_buckets(head: &Head) -> S3Result<()> {
     for bucket in head.published_buckets().await?.into_iter().filter(|bucket| bucket.dir.fs.is_live()) {
         one_bucket(head, bucket).await;
     }
@@ -64,7 +63,7 @@ async fn all_buckets<V: Vfs>(head: &Head<V>) -> S3Result<()> {
     Ok(())
 }
 
-async fn one_bucket<V: Vfs>(head: &Head<V>, bucket: Bucket) {
+async fn one_bucket(head: &Head, bucket: Bucket) {
     let (name, rules) = (bucket.name.clone(), valid_rules(head, &bucket).await);
     let pass = Pass { head, bucket, rules, now: head.now().seconds };
     for result in [pass.current_versions().await, pass.noncurrent_versions().await, pass.uploads().await] {
@@ -75,7 +74,7 @@ async fn one_bucket<V: Vfs>(head: &Head<V>, bucket: Bucket) {
 }
 
 /// The enabled rules of a bucket. Earlier releases stored rules that are refused now; those are left out.
-async fn valid_rules<V: Vfs>(head: &Head<V>, bucket: &Bucket) -> Vec<Rule> {
+async fn valid_rules(head: &Head, bucket: &Bucket) -> Vec<Rule> {
     let warn = |id: &str, error: &S3Error| {
         let problem = format!("rule {id:?}: {}", error.message().unwrap_or(error.code().as_str()));
         bucket.warn(&problem, "invalid lifecycle rule deletes nothing; put a corrected configuration");
@@ -89,7 +88,7 @@ async fn valid_rules<V: Vfs>(head: &Head<V>, bucket: &Bucket) -> Vec<Rule> {
 
 /// When a directory on the way to a key may last have been moved there with old files in it. A move sets the ctime
 /// but not the mtime; the next change of the directory's entries sets both, and so hides it.
-async fn last_move<V: Vfs>(files: &Files<V>, bucket: &Bucket, path: &ObjectPath) -> S3Result<i64> {
+async fn last_move(files: &Files, bucket: &Bucket, path: &ObjectPath) -> S3Result<i64> {
     let (mut dir, mut latest) = (bucket.dir, i64::MIN);
     for name in &path.dirs {
         let Some(attr) = files.find(dir, name).await? else { break };
@@ -102,15 +101,15 @@ async fn last_move<V: Vfs>(files: &Files<V>, bucket: &Bucket, path: &ObjectPath)
 }
 
 /// One pass over one bucket.
-struct Pass<'a, V: Vfs> {
-    head: &'a Head<V>,
+struct Pass<'a> {
+    head: &'a Head,
     bucket: Bucket,
     rules: Vec<Rule>,
     /// Seconds since 1970.
     now: i64,
 }
 
-impl<V: Vfs> Pass<'_, V> {
+impl Pass<'_> {
     /// Whether `days` have passed since a time. As on AWS, the end is rounded up to midnight.
     fn is_due(&self, since: i64, days: Option<i64>) -> bool {
         let day = self.head.0.config.lifecycle_day;

@@ -12,7 +12,7 @@ use s3s::S3Result;
 use s3s::dto::{ETag, ETagCondition, Timestamp};
 use std::time::{Duration, UNIX_EPOCH};
 use types::{Attr, FileId, FileKind, FsError, Name, Retention, Time};
-use vfs::{GetSystemReply, SystemValue, Vfs};
+use vfs::{GetSystemReply, SystemValue};
 
 /// The type of content of which nobody has said one.
 pub(crate) const DEFAULT_TYPE: &str = "binary/octet-stream";
@@ -220,7 +220,7 @@ pub(crate) fn seconds(time: &Timestamp) -> i64 {
     time::OffsetDateTime::from(time.clone()).unix_timestamp()
 }
 
-impl<V: Vfs> Files<V> {
+impl Files {
     /// Where the path leads below `top`; `None` where a directory on the way is missing or is none.
     pub(crate) async fn place(&self, top: FileId, path: &ObjectPath) -> S3Result<Option<Place>> {
         let is_directory = path.file.is_none();

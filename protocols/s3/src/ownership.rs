@@ -13,18 +13,18 @@ use crate::head::Head;
 use crate::object::Object;
 use s3s::S3Result;
 use types::{AclChange, Attr, Cred, FileId, FileKind, Flags, FsError, Mode, SetAttr, right};
-use vfs::{FsResult, GetAttr, PutSource, SetAttrOf, Vfs};
+use vfs::{FsResult, GetAttr, PutSource, SetAttrOf};
 
 /// A file that is ready to get its name.
-pub(crate) struct Prepared<V: Vfs> {
+pub(crate) struct Prepared {
     pub(crate) source: PutSource,
     /// The file belongs to another user, so only the superuser can give it its name.
     pub(crate) needs_root: bool,
     /// Keeps a file alive that was staged here.
-    _staged: Option<Held<V>>,
+    _staged: Option<Held>,
 }
 
-async fn attributes<V: Vfs>(files: &Files<V>, file: FileId) -> FsResult<Attr> {
+async fn attributes(files: &Files, file: FileId) -> FsResult<Attr> {
     Ok(files.vfs.getattr(&files.ctx, GetAttr { file }).await?.attr)
 }
 
@@ -42,15 +42,15 @@ fn is_write_protected(user: &Cred, old: &Attr) -> bool {
         && access::rights(user, &object) & right::WRITE_DATA == 0
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Gives `source` its mode, owner and group for a name in `dir`. `None`: `dir` was removed meanwhile.
     pub(crate) async fn prepare_file(
         &self,
-        files: &Files<V>,
+        files: &Files,
         dir: FileId,
         source: &PutSource,
         replaced: Option<&Object>,
-    ) -> S3Result<Option<Prepared<V>>> {
+    ) -> S3Result<Option<Prepared>> {
         if replaced.is_none() && matches!(source, PutSource::Content { .. }) {
             return Ok(Some(Prepared { source: source.clone(), needs_root: false, _staged: None }));
         }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use s3s::dto::ETagCondition;
 use s3s::{S3Result, s3_error};
 use types::{Attr, FileId, FileKind, FsError, Guard, Name};
-use vfs::{Put, PutIf, PutSource, Vfs};
+use vfs::{Put, PutIf, PutSource};
 
 /// How often a change is tried again that others have come in the way of.
 const TRIES: usize = 64;
@@ -58,11 +58,11 @@ pub(crate) struct Done {
     pub(crate) version: Option<String>,
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Puts an object at a key.
     pub(crate) async fn put_at(
         &self,
-        files: &Files<V>,
+        files: &Files,
         bucket: &Bucket,
         path: &ObjectPath,
         source: PutSource,
@@ -153,7 +153,7 @@ impl<V: Vfs> Head<V> {
     /// A directory becomes an object.
     async fn put_directory(
         &self,
-        files: &Files<V>,
+        files: &Files,
         bucket: &Bucket,
         path: &ObjectPath,
         new: &New,
@@ -216,7 +216,7 @@ impl<V: Vfs> Head<V> {
     /// `false`, and removes nothing, if the key's object is another one by now.
     pub(crate) async fn remove_at(
         &self,
-        files: &Files<V>,
+        files: &Files,
         bucket: &Bucket,
         path: &ObjectPath,
         expected: Option<FileId>,
@@ -277,12 +277,7 @@ impl<V: Vfs> Head<V> {
     }
 
     /// Fails if a file or another key's directory is where an old version of `path` would have to come back to.
-    pub(crate) async fn check_free(
-        &self,
-        files: &Files<V>,
-        bucket: &Bucket,
-        path: &ObjectPath,
-    ) -> S3Result<()> {
+    pub(crate) async fn check_free(&self, files: &Files, bucket: &Bucket, path: &ObjectPath) -> S3Result<()> {
         let mut dir = bucket.dir;
         for name in &path.dirs {
             match files.find(dir, name).await? {

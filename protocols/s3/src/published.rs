@@ -13,7 +13,6 @@ use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{Cred, FileId, FileKind, FsError, Name};
-use vfs::Vfs;
 
 /// Where a bucket's directory is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +72,7 @@ impl From<s3s::S3Error> for PublishError {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The directories from the root of the filesystem to a location; `None` if it leads to no directory.
     pub(crate) async fn way_to(&self, location: &Location) -> S3Result<Option<Vec<FileId>>> {
         let files = self.files(Cred::root());

@@ -31,7 +31,6 @@ use s3s::{Body, S3Error, TrailingHeaders, s3_error};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use types::Time;
-use vfs::Vfs;
 
 /// The client's end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -105,15 +104,15 @@ impl Target {
 }
 
 /// Authenticates requests and runs them.
-pub(crate) struct Pipeline<V: Vfs> {
-    pub(crate) head: Head<V>,
+pub(crate) struct Pipeline {
+    pub(crate) head: Head,
     authenticator: Authenticator,
     operations: S3Service,
     documents: document::Memory,
 }
 
-impl<V: Vfs> Pipeline<V> {
-    pub(crate) fn new(head: Head<V>) -> Pipeline<V> {
+impl Pipeline {
+    pub(crate) fn new(head: Head) -> Pipeline {
         let mut builder = S3ServiceBuilder::new(head.clone());
         // `s3s` calls the access hook only if it has a source of secrets.
         builder.set_auth(Secrets(head.0.accounts.clone()));

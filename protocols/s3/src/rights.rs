@@ -8,11 +8,11 @@ use crate::object::Object;
 use crate::versions::dirs_of;
 use s3s::S3Result;
 use types::{AccessMask, Attr, FileId, FileKind, FsError};
-use vfs::{Access, Vfs};
+use vfs::Access;
 
 const STICKY: u32 = 0o1000;
 
-impl<V: Vfs> Files<V> {
+impl Files {
     fn owns(&self, attr: &Attr) -> bool {
         self.ctx.cred.uid == 0 || self.ctx.cred.uid == attr.uid
     }

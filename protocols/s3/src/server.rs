@@ -38,28 +38,28 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 const WAIT: Duration = Duration::from_secs(1);
 
 /// Serves a file system as S3.
-pub struct Server<V: Vfs> {
-    head: Head<V>,
-    pipeline: Arc<Pipeline<V>>,
-    tenants: Arc<Tenants<V>>,
+pub struct Server {
+    head: Head,
+    pipeline: Arc<Pipeline>,
+    tenants: Arc<Tenants>,
 }
 
-impl<V: Vfs> Clone for Server<V> {
-    fn clone(&self) -> Server<V> {
+impl Clone for Server {
+    fn clone(&self) -> Server {
         Server { head: self.head.clone(), pipeline: self.pipeline.clone(), tenants: self.tenants.clone() }
     }
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// On this file system, for these accounts.
     #[must_use]
     pub fn new(
-        vfs: Arc<V>,
+        vfs: Arc<dyn Vfs>,
         config: S3Config,
         accounts: Accounts,
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
-    ) -> Server<V> {
+    ) -> Server {
         let events = Events::new(config.webhooks.clone());
         let inner = Inner {
             vfs,
@@ -84,7 +84,7 @@ impl<V: Vfs> Server<V> {
     /// Joins the servers of the other tenants, of which `other` is one. From then on each of them passes a request to
     /// the server that has its access key.
     #[must_use]
-    pub fn joined_with(self, other: &Server<V>) -> Server<V> {
+    pub fn joined_with(self, other: &Server) -> Server {
         other.tenants.add(&self.pipeline);
         Server { tenants: other.tenants.clone(), ..self }
     }
@@ -96,12 +96,14 @@ impl<V: Vfs> Server<V> {
 
     /// Applies lifecycle rules and cleans up after removed buckets, until `shutdown`. One head of a cluster runs this;
     /// it can be started again, and may overlap with its run on another head.
+    #[env::boxed]
     pub async fn keep_house(self, shutdown: Shutdown) {
         crate::lifecycle::run(self.head, shutdown).await;
     }
 
     /// Delivers the events that any head has queued, until `shutdown`. One head of a cluster runs this; it can be
     /// started again, and an overlap with its run on another head only delivers events twice.
+    #[env::boxed]
     pub async fn send_events(self, shutdown: Shutdown) {
         events::run(self.head, shutdown).await;
     }
@@ -110,6 +112,7 @@ impl<V: Vfs> Server<V> {
     ///
     /// # Errors
     /// Those of the file system.
+    #[env::boxed]
     pub async fn buckets(&self) -> Result<Vec<crate::BucketSummary>, crate::PublishError> {
         Ok(self.head.summaries().await?)
     }
@@ -120,6 +123,7 @@ impl<V: Vfs> Server<V> {
     ///
     /// # Errors
     /// The name or the directory is taken, or the owner is unknown.
+    #[env::boxed]
     pub async fn prepare_bucket(
         &self,
         name: &str,
@@ -136,11 +140,13 @@ impl<V: Vfs> Server<V> {
     }
 
     /// Serves HTTP until `shutdown`; requests under way come to their end.
+    #[env::boxed]
     pub async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
         self.listen(listener, None, shutdown).await;
     }
 
     /// Serves HTTPS until `shutdown`, as [`Self::serve`].
+    #[env::boxed]
     pub async fn serve_tls(self, listener: TcpListener, certificates: Certificates, shutdown: Shutdown) {
         self.listen(listener, Some(certificates), shutdown).await;
     }
@@ -229,7 +235,7 @@ impl<V: Vfs> Server<V> {
     }
 
     /// The server of the tenant that has the request's access key; this one for any other request.
-    fn for_request(&self, request: &Request<Incoming>) -> Server<V> {
+    fn for_request(&self, request: &Request<Incoming>) -> Server {
         match self.tenants.of(request) {
             Some(pipeline) => Server { head: pipeline.head.clone(), pipeline, tenants: self.tenants.clone() },
             None => self.clone(),

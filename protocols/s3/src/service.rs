@@ -5,7 +5,6 @@ use crate::head::Head;
 use crate::ops::*;
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
-use vfs::Vfs;
 
 macro_rules! serve {
     ($($method:ident($input:ident) -> $output:ident = $module:ident::$function:ident;)*) => {
@@ -13,7 +12,7 @@ macro_rules! serve {
         enum Number { $($method,)* }
 
         #[async_trait::async_trait]
-        impl<V: Vfs> S3 for Head<V> {
+        impl S3 for Head {
             $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 let _timer = telemetry::S3.time(Number::$method as usize, &stringify!($method));
                 let is_cluster_change = self.is_clustered() && !request.method.is_safe();

@@ -6,19 +6,19 @@ use crate::object::Object;
 use s3s::{S3Result, s3_error};
 use types::limits::IO_BYTES_MAX;
 use types::{FileId, FsError};
-use vfs::{GetAttr, Vfs};
+use vfs::GetAttr;
 
 /// A file without a name, near a directory, with a range of an object.
 ///
 /// # Errors
 /// `ServiceUnavailable` when the object is not any more what is known of it; and those of the file system.
-pub(crate) async fn share<V: Vfs>(
-    from: &Files<V>,
-    to: &Files<V>,
+pub(crate) async fn share(
+    from: &Files,
+    to: &Files,
     near: FileId,
     object: &Object,
     (offset, length): (u64, u64),
-) -> S3Result<Held<V>> {
+) -> S3Result<Held> {
     // Both are held open: nobody's rights are asked again.
     let source = from.open(object.attr.file).await.map_err(from_fs)?;
     let target = to.stage(near, FILE_MODE).await.map_err(from_fs)?;
@@ -49,11 +49,7 @@ pub(crate) async fn share<V: Vfs>(
 }
 
 /// Has somebody see all bytes of a held file, in order.
-pub(crate) async fn read<V: Vfs>(
-    files: &Files<V>,
-    held: &Held<V>,
-    mut see: impl FnMut(&[u8]),
-) -> S3Result<()> {
+pub(crate) async fn read(files: &Files, held: &Held, mut see: impl FnMut(&[u8])) -> S3Result<()> {
     let mut offset = 0;
     loop {
         let read = files.read(held, offset, IO_BYTES_MAX as u32).await.map_err(from_staged)?;

@@ -10,7 +10,7 @@ use crate::published::Location;
 use crate::records::{BucketRecord, Ownership, Versioning};
 use s3s::S3Result;
 use types::{Cred, FileId, FsError, Name};
-use vfs::{GetAttr, Lookup, Vfs};
+use vfs::{GetAttr, Lookup};
 
 /// The snapshot that a bucket shows.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,7 +21,7 @@ pub struct InSnapshot {
     pub owner: String,
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The root of a snapshot of the filesystem whose root is `live`.
     pub(crate) async fn root_of_snapshot(&self, live: FileId, name: &str) -> S3Result<Option<FileId>> {
         let Ok(name) = Name::new(name.to_owned()) else { return Ok(None) };

@@ -19,7 +19,7 @@ use s3s::xml::Deserializer;
 use s3s::{S3Error, S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 use types::{Cred, Name};
-use vfs::{StatFs, Vfs};
+use vfs::StatFs;
 
 const ALGORITHM: &str = "x-amz-server-side-encryption";
 const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
@@ -174,7 +174,7 @@ pub(crate) fn configuration(bucket: &Bucket) -> Option<ServerSideEncryptionConfi
     s3s::xml::Deserialize::deserialize(&mut Deserializer::new(bucket.value(of_bucket::ENCRYPTION)?)).ok()
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The name of the key server of the bucket's filesystem, which must be encrypted.
     pub(crate) async fn key_server_of(&self, bucket: &Bucket) -> S3Result<String> {
         let root = self.files(Cred::root());

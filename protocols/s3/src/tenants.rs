@@ -7,28 +7,27 @@ use crate::request::Pipeline;
 use http::{Request, header};
 use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
-use vfs::Vfs;
 
 /// The S3 servers of all tenants of this process.
-pub(crate) struct Tenants<V: Vfs>(RwLock<Vec<Weak<Pipeline<V>>>>);
+pub(crate) struct Tenants(RwLock<Vec<Weak<Pipeline>>>);
 
-impl<V: Vfs> Default for Tenants<V> {
-    fn default() -> Tenants<V> {
+impl Default for Tenants {
+    fn default() -> Tenants {
         Tenants(RwLock::default())
     }
 }
 
-impl<V: Vfs> Tenants<V> {
-    pub(crate) fn add(&self, pipeline: &Arc<Pipeline<V>>) {
+impl Tenants {
+    pub(crate) fn add(&self, pipeline: &Arc<Pipeline>) {
         self.0.write().push(Arc::downgrade(pipeline));
     }
 
-    pub(crate) fn remove(&self, pipeline: &Arc<Pipeline<V>>) {
+    pub(crate) fn remove(&self, pipeline: &Arc<Pipeline>) {
         self.0.write().retain(|other| other.as_ptr() != Arc::as_ptr(pipeline));
     }
 
     /// The server that has the request's access key, if there are several servers.
-    pub(crate) fn of<B>(&self, request: &Request<B>) -> Option<Arc<Pipeline<V>>> {
+    pub(crate) fn of<B>(&self, request: &Request<B>) -> Option<Arc<Pipeline>> {
         let all = self.0.read();
         let key = (all.len() > 1).then(|| access_key(request))??;
         all.iter().filter_map(Weak::upgrade).find(|pipeline| pipeline.head.0.accounts.key(key).is_some())

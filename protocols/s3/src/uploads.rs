@@ -7,7 +7,7 @@ use crate::records::{DoneRecord, PartRecord, UploadRecord, decode, encode, name,
 use s3s::{S3Result, s3_error};
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{Attr, Cred, FileId, FsError, Name};
-use vfs::{List, Vfs};
+use vfs::List;
 
 /// Largest number of a part.
 pub(crate) const PARTS_MAX: i32 = 10_000;
@@ -44,7 +44,7 @@ pub(crate) fn part_name(number: i32) -> S3Result<Name> {
     Name::new(format!("{number:05}")).map_err(|_| s3_error!(InternalError))
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The upload of this id, when it is of this key.
     ///
     /// # Errors

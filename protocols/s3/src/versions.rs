@@ -13,7 +13,7 @@ use bytes::Bytes;
 use s3s::{S3Result, s3_error};
 use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
 use types::{Cred, FileId, FsError, Mode, Name};
-use vfs::{List, Vfs};
+use vfs::List;
 
 /// Between the last part of a key and the version.
 pub(crate) const MARK: u8 = 1;
@@ -110,7 +110,7 @@ pub(crate) fn version_of<'a>(order: &'a str, record: Option<&'a ObjectRecord>) -
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// A new version id, which sorts before (is newer than) `current` whatever the clock says. In a cluster, where the
     /// clocks of heads differ, it also sorts before the key's noncurrent versions and delete markers.
     pub(crate) async fn new_version(
@@ -337,7 +337,7 @@ pub(crate) fn dirs_of(path: &ObjectPath) -> &[Name] {
 }
 
 /// Removes the directories of a way below `top` from its end on, as long as they are empty.
-pub(crate) async fn prune<V: Vfs>(files: &Files<V>, top: FileId, names: &[Name]) -> S3Result<()> {
+pub(crate) async fn prune(files: &Files, top: FileId, names: &[Name]) -> S3Result<()> {
     let mut way = vec![top];
     for name in names {
         match way.last() {

@@ -6,7 +6,7 @@ use s3s::S3Result;
 use std::collections::VecDeque;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{FileId, FileKind, FsError, Name};
-use vfs::{List, ListEntry, Vfs};
+use vfs::{List, ListEntry};
 
 /// Entries of a directory that are looked at together first. Each time after it is twice as many: where a page of keys is in
 /// many directories, few of those are needed, and each is in another shard.
@@ -29,8 +29,8 @@ impl Found {
 }
 
 /// A walk. Directories come before what is in them.
-pub(crate) struct Walk<V> {
-    files: Files<V>,
+pub(crate) struct Walk {
+    files: Files,
     top: FileId,
     value: Option<Name>,
     page: u32,
@@ -71,16 +71,10 @@ impl Frame {
     }
 }
 
-impl<V: Vfs> Walk<V> {
+impl Walk {
     /// Of all below `top`, from the first path on that is not less than `bound`. They are taken `page` at a time, or so few
     /// that no more entries of a directory should be looked at together.
-    pub(crate) fn new(
-        files: Files<V>,
-        top: FileId,
-        value: Option<Name>,
-        bound: &[u8],
-        page: usize,
-    ) -> Walk<V> {
+    pub(crate) fn new(files: Files, top: FileId, value: Option<Name>, bound: &[u8], page: usize) -> Walk {
         let page = u32::try_from(page.clamp(1, READDIR_ENTRIES_MAX)).unwrap_or(1);
         let frames = vec![Frame::new(top, Vec::new(), bound)];
         Walk { files, top, value, page, left: page, frames, next: None }
@@ -139,7 +133,7 @@ impl<V: Vfs> Walk<V> {
     }
 }
 
-async fn fill<V: Vfs>(files: &Files<V>, value: Option<&Name>, most: u32, frame: &mut Frame) -> S3Result<()> {
+async fn fill(files: &Files, value: Option<&Name>, most: u32, frame: &mut Frame) -> S3Result<()> {
     let request = List {
         dir: frame.dir,
         from: frame.from.clone().into(),
@@ -190,7 +184,7 @@ mod tests {
     use types::{Cred, Mode, Retention};
     use vfs::{Put, PutIf, PutSource};
 
-    async fn tree(keys: &[&str]) -> (Files<Model>, FileId) {
+    async fn tree(keys: &[&str]) -> (Files, FileId) {
         let vfs = Arc::new(Model::new());
         let top = vfs.root();
         let files = Files::new(vfs, Cred::root());
@@ -218,7 +212,7 @@ mod tests {
         (files, top)
     }
 
-    async fn all(files: &Files<Model>, top: FileId, bound: &str, page: usize) -> Vec<String> {
+    async fn all(files: &Files, top: FileId, bound: &str, page: usize) -> Vec<String> {
         let mut walk = Walk::new(files.clone(), top, None, bound.as_bytes(), page);
         let mut found = Vec::new();
         while let Some(next) = walk.next().await.unwrap() {

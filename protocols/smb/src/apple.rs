@@ -12,7 +12,7 @@ use smb_wire::flags::access;
 use smb_wire::reply::CreateContext;
 use std::sync::atomic::{AtomicBool, Ordering};
 use types::{Attr, Cred, FileKind};
-use vfs::{NamedStream, Read, Vfs};
+use vfs::{NamedStream, Read};
 
 /// What a client has negotiated on a tree.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Negotiated {
 
 /// Answers an AAPL context. Every flush reaches the drives, but only a Time Machine share says so: that is how macOS
 /// decides whether it may keep backups there.
-pub(crate) fn negotiate<V>(call: &Call<'_, V>, query: Query) -> CreateContext {
+pub(crate) fn negotiate(call: &Call<'_>, query: Query) -> CreateContext {
     call.tree.apple.is_client.store(true, Ordering::Relaxed);
     call.tree.apple.lists_attributes.fetch_or(query.wants_attributes(), Ordering::Relaxed);
     let full_sync = call.tree.disk.as_ref().is_some_and(|disk| disk.share.options.time_machine);
@@ -31,11 +31,7 @@ pub(crate) fn negotiate<V>(call: &Call<'_, V>, query: Query) -> CreateContext {
 }
 
 /// The attributes of an entry for a listing.
-pub(crate) async fn attributes<V: Vfs>(
-    call: &Call<'_, V>,
-    attr: &Attr,
-    maximal_access: u32,
-) -> SmbResult<Attributes> {
+pub(crate) async fn attributes(call: &Call<'_>, attr: &Attr, maximal_access: u32) -> SmbResult<Attributes> {
     let mut attributes = Attributes { maximal_access, ..Attributes::default() };
     for NamedStream { name, attr: data } in stream::list(call, attr.file, None).await? {
         if name.as_bytes().eq_ignore_ascii_case(b"AFP_Resource") {

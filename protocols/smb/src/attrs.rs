@@ -9,12 +9,12 @@ use smb_wire::file_info::FileInfo;
 use smb_wire::flags::{access, attribute};
 use types::limits::BLOCK_BYTES;
 use types::{Attr, FileId, FileKind, Name};
-use vfs::{GetAttr, Vfs};
+use vfs::GetAttr;
 
 /// The rights on a read-only share.
 pub(crate) const READ_ONLY_ACCESS: u32 = access::FILE_READ | access::FILE_EXECUTE;
 
-pub(crate) async fn getattr<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResult<Attr> {
+pub(crate) async fn getattr(call: &Call<'_>, file: FileId) -> SmbResult<Attr> {
     Ok(call.vfs.getattr(call.ctx, GetAttr { file }).await.map_err(status)?.attr)
 }
 
@@ -40,11 +40,7 @@ pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
 }
 
 /// The most that the user can open an inode with; `parent` is `None` for the root of the share.
-pub(crate) async fn maximal_access<V: Vfs>(
-    call: &Call<'_, V>,
-    attr: &Attr,
-    parent: Option<FileId>,
-) -> SmbResult<u32> {
+pub(crate) async fn maximal_access(call: &Call<'_>, attr: &Attr, parent: Option<FileId>) -> SmbResult<u32> {
     let (cred, object) = (&call.ctx.cred, Object::from(attr));
     // Whoever can look a name up sees its attributes.
     let mut rights = ::access::rights(cred, &object) | access::READ_ATTRIBUTES | access::SYNCHRONIZE;

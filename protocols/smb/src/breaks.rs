@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use types::Cred;
-use vfs::{BREAK_TIMEOUT_MS, BreakCursor, CacheBreak, CacheKey, Caching, HandleOp, PollBreaks, Vfs};
+use vfs::{BREAK_TIMEOUT_MS, BreakCursor, CacheBreak, CacheKey, Caching, HandleOp, PollBreaks};
 
 /// The owner answers a poll within 2 s, and ends the opens of a node that has been away for 10 s. Before that can
 /// happen, clients must have stopped caching.
@@ -23,7 +23,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs as long as the server does.
-pub(crate) async fn relay<V: Vfs>(server: Arc<Server<V>>) {
+pub(crate) async fn relay(server: Arc<Server>) {
     let (ctx, mut after, mut tasks) = (server.ctx(Cred::root()), BreakCursor::default(), JoinSet::new());
     let revoke_all = |tasks: &mut JoinSet<()>| {
         for lease in server.leases.all() {
@@ -59,7 +59,7 @@ pub(crate) async fn relay<V: Vfs>(server: Arc<Server<V>>) {
 }
 
 /// Breaks a lease to nothing on the server's own account, and reports that to the core.
-async fn revoke<V: Vfs>(server: Arc<Server<V>>, lease: Arc<Lease>) {
+async fn revoke(server: Arc<Server>, lease: Arc<Lease>) {
     loop {
         let changed = lease.changed.notified();
         let state = lease.state();
@@ -75,7 +75,7 @@ async fn revoke<V: Vfs>(server: Arc<Server<V>>, lease: Arc<Lease>) {
 }
 
 /// Tells the core what the client has kept.
-pub(crate) async fn lower<V: Vfs>(server: &Server<V>, lease: &Lease, kept: Caching) {
+pub(crate) async fn lower(server: &Server, lease: &Lease, kept: Caching) {
     // Any open will do that is not closed meanwhile.
     for open in lease.opens() {
         if open.apply(&*server.vfs, HandleOp::Acknowledge(kept)).await.is_ok() {
@@ -86,7 +86,7 @@ pub(crate) async fn lower<V: Vfs>(server: &Server<V>, lease: &Lease, kept: Cachi
 
 /// Sends a break, and again on another connection if one is lost before the acknowledgement. `None` is a break to
 /// nothing from what the client has.
-async fn deliver<V: Vfs>(server: &Server<V>, lease: &Lease, sent: Option<CacheBreak>) {
+async fn deliver(server: &Server, lease: &Lease, sent: Option<CacheBreak>) {
     let mut order = Some(lease.order.write().await);
     let (sent, breaking) = {
         let mut view = lease.view.lock();
@@ -139,8 +139,8 @@ async fn deliver<V: Vfs>(server: &Server<V>, lease: &Lease, sent: Option<CacheBr
 }
 
 /// Sends the notification on the oldest connection that can take it, and returns that.
-async fn notify<V: Vfs>(
-    server: &Server<V>,
+async fn notify(
+    server: &Server,
     lease: &Lease,
     opens: &[Arc<Open>],
     sent: CacheBreak,

@@ -15,9 +15,9 @@ use tokio::sync::{Notify, OwnedRwLockReadGuard, watch};
 use vfs::Ctx;
 
 /// A request on a tree.
-pub(crate) struct Call<'a, V> {
-    pub(crate) server: &'a Server<V>,
-    pub(crate) vfs: &'a V,
+pub(crate) struct Call<'a> {
+    pub(crate) server: &'a Server,
+    pub(crate) vfs: &'a dyn vfs::Vfs,
     pub(crate) connection: &'a Connection,
     pub(crate) tree: &'a Tree,
     /// The user, as [`Server::ctx`] makes it.

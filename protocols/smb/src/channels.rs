@@ -9,14 +9,13 @@ use smb_wire::negotiate::{Dialect, SigningAlgorithm};
 use smb_wire::request::HandleId;
 use smb_wire::{SmbResult, Status, continuity};
 use std::sync::{Arc, Weak};
-use vfs::Vfs;
 
 /// Per session, as on Windows.
 const CHANNELS_MAX: usize = 32;
 /// Clients use the speed only to choose between interfaces, and there is one.
 const NOMINAL_BITS_PER_SECOND: u64 = 1_000_000_000;
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// The live connections, oldest first.
     pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
         self.connections.lock().values().filter(|connection| !connection.is_closed()).cloned().collect()
@@ -46,7 +45,7 @@ impl<V: Vfs> Server<V> {
 }
 
 /// Checks that a connection with `suite` may become a channel of `session`.
-pub(crate) fn check_binding<V: Vfs>(server: &Server<V>, session: &Session, suite: Suite) -> SmbResult<()> {
+pub(crate) fn check_binding(server: &Server, session: &Session, suite: Suite) -> SmbResult<()> {
     let (own, gmac) = (session.suite, SigningAlgorithm::AesGmac);
     if own.signing == gmac && suite.signing != gmac {
         Err(Status::REQUEST_OUT_OF_SEQUENCE)
@@ -65,7 +64,7 @@ pub(crate) fn check_binding<V: Vfs>(server: &Server<V>, session: &Session, suite
 
 /// FSCTL_QUERY_NETWORK_INTERFACE_INFO. Names only the address that the client has reached: another one may belong
 /// to another server of this node, or move to another node.
-pub(crate) fn interfaces<V>(call: &Call<'_, V>, id: HandleId, output_max: usize) -> SmbResult<Vec<u8>> {
+pub(crate) fn interfaces(call: &Call<'_>, id: HandleId, output_max: usize) -> SmbResult<Vec<u8>> {
     let local = call.connection.local.filter(|_| call.connection.dialect() >= Dialect::Smb300);
     let output =
         continuity::network_interface(local.ok_or(Status::NOT_SUPPORTED)?.ip(), NOMINAL_BITS_PER_SECOND);

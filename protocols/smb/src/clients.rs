@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use types::FileId;
-use vfs::Vfs;
 
 /// A session, or the durable opens that an ended session has left.
 #[derive(Clone, Debug)]
@@ -30,7 +29,7 @@ fn describe(open: &Open) -> Option<(FileId, u64)> {
     Some((open.file, open.continuity.origin()?.handle.id))
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// All clients.
     #[must_use]
     pub fn clients(&self) -> Vec<SmbClient> {
@@ -54,6 +53,7 @@ impl<V: Vfs> Server<V> {
     }
 
     /// Ends a session and closes its opens, durable ones too. Returns whether there was such a client.
+    #[env::boxed]
     pub async fn close_client(&self, id: u64) -> bool {
         let session = self.session(id);
         if let Some(session) = &session {

@@ -17,7 +17,6 @@ use smb_wire::{Header, Request, SmbResult, Status, reply};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedRwLockReadGuard;
-use vfs::Vfs;
 
 /// A request that takes longer gets an interim reply, so that the client does not time out.
 const INTERIM_AFTER: Duration = Duration::from_secs(5);
@@ -53,7 +52,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Compound {
-    pub(crate) async fn run<V: Vfs>(self, server: &Server<V>, connection: &Connection) {
+    pub(crate) async fn run(self, server: &Server, connection: &Connection) {
         let mut replies = Vec::new();
         let mut before: Option<Inherited> = None;
         for member in &self.members {
@@ -221,7 +220,7 @@ impl Compound {
 }
 
 /// The session of another connection that a SESSION_SETUP names, if the request is signed with that session's key.
-fn to_bind<V: Vfs>(server: &Server<V>, head: &Header, member: &Member) -> Option<Arc<Session>> {
+fn to_bind(server: &Server, head: &Header, member: &Member) -> Option<Arc<Session>> {
     let is_candidate = head.command == command::SESSION_SETUP && head.has(header::SIGNED);
     let session = is_candidate.then(|| server.session(head.session_id))?;
     session.filter(|session| session.keys.verify(head, &member.message))

@@ -31,7 +31,6 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use vfs::Vfs;
 
 /// The requests in progress on a connection, in credits. Interim replies grant credits before a request has
 /// ended, so the window alone does not bound them. Blocked locks take at most the part above one window.
@@ -134,12 +133,7 @@ impl Connection {
     }
 }
 
-pub(crate) async fn serve<V: Vfs>(
-    server: Arc<Server<V>>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    mut shutdown: Shutdown,
-) {
+pub(crate) async fn serve(server: Arc<Server>, stream: TcpStream, peer: SocketAddr, mut shutdown: Shutdown) {
     if let Err(error) = transport::keep_alive(&stream) {
         tracing::debug!(%peer, %error, "no TCP keep-alive");
     }
@@ -195,7 +189,7 @@ pub(crate) async fn serve<V: Vfs>(
 }
 
 /// Ends what an idle client holds through a revoked user or share, and a connection that stays without a session.
-async fn supervise<V: Vfs>(server: &Server<V>, connection: &Connection) {
+async fn supervise(server: &Server, connection: &Connection) {
     let mut closed = connection.closed.clone();
     let mut logged_on_at = Instant::now();
     while timeout(SUPERVISION_INTERVAL, closed.fired()).await.is_err() {
@@ -211,8 +205,8 @@ async fn supervise<V: Vfs>(server: &Server<V>, connection: &Connection) {
     }
 }
 
-async fn read_requests<V: Vfs>(
-    server: &Arc<Server<V>>,
+async fn read_requests(
+    server: &Arc<Server>,
     connection: &Arc<Connection>,
     reader: OwnedReadHalf,
     tasks: &mut JoinSet<()>,
@@ -254,7 +248,7 @@ fn is_setup(head: &Header) -> bool {
 }
 
 /// Answers the SMB1 NEGOTIATE that clients may open with. It is no part of the pre-authentication hash.
-async fn answer_smb1<V: Vfs>(server: &Server<V>, connection: &Connection, frame: &[u8]) -> io::Result<()> {
+async fn answer_smb1(server: &Server, connection: &Connection, frame: &[u8]) -> io::Result<()> {
     let is_newer = smb1_offers_smb2(frame);
     if !(is_newer || smb1_offers_202(frame)) || !connection.credits.lock().consume(0, 1) {
         return Err(io::Error::other("the client speaks only SMB1, which is not supported"));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use vfs::{Caching, Vfs};
+use vfs::Caching;
 
 /// How long an open waits for its client: if that names no time, and at most.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,14 +90,14 @@ impl Durables {
     }
 }
 
-pub(crate) async fn close<V: Vfs>(server: &Server<V>, open: &Open) {
+pub(crate) async fn close(server: &Server, open: &Open) {
     if let Err(status) = open.close(server).await {
         tracing::warn!(file = %open.file, ?status, "closing the file of a departed SMB client failed");
     }
 }
 
 /// Closes those of `opens` that wait for their client only on the strength of their lease.
-pub(crate) async fn close_disconnected<V: Vfs>(server: &Server<V>, opens: &[Arc<Open>]) {
+pub(crate) async fn close_disconnected(server: &Server, opens: &[Arc<Open>]) {
     for open in opens {
         if open.continuity.survival() == Some(Survival::Durable) && server.durables.claim(open) {
             close(server, open).await;
@@ -106,7 +106,7 @@ pub(crate) async fn close_disconnected<V: Vfs>(server: &Server<V>, opens: &[Arc<
 }
 
 /// Closes the opens whose clients have not come back in time. Runs as long as the server does.
-pub(crate) async fn expire<V: Vfs>(server: Arc<Server<V>>) {
+pub(crate) async fn expire(server: Arc<Server>) {
     loop {
         let waiting = server.durables.waiting();
         if waiting.is_empty() {
@@ -123,7 +123,7 @@ pub(crate) async fn expire<V: Vfs>(server: Arc<Server<V>>) {
 }
 
 /// The server stops. Persistent handles are left to the next one.
-pub(crate) async fn stop<V: Vfs>(server: &Server<V>) {
+pub(crate) async fn stop(server: &Server) {
     for open in server.durables.waiting() {
         if !matches!(open.continuity.survival(), Some(Survival::Persistent(_))) {
             close(server, &open).await;

@@ -11,7 +11,6 @@ use smb_wire::flags::attribute;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use types::{Attr, FileId};
-use vfs::Vfs;
 
 #[derive(Default)]
 pub(crate) struct Extra {
@@ -37,12 +36,12 @@ impl Open {
     }
 
     /// The current attributes. A stream has those of its file, with its own size.
-    pub(crate) async fn current_info<V: Vfs>(&self, call: &Call<'_, V>) -> SmbResult<FileInfo> {
+    pub(crate) async fn current_info(&self, call: &Call<'_>) -> SmbResult<FileInfo> {
         self.info_with(call, &getattr(call, self.shown()).await?).await
     }
 
     /// As [`Open::current_info`], if `own` has just been read.
-    pub(crate) async fn info_with<V: Vfs>(&self, call: &Call<'_, V>, own: &Attr) -> SmbResult<FileInfo> {
+    pub(crate) async fn info_with(&self, call: &Call<'_>, own: &Attr) -> SmbResult<FileInfo> {
         let own = self.info(own);
         let Some(base) = &self.extra.base else { return Ok(own) };
         let file = base.info(&getattr(call, base.file).await?);
@@ -62,7 +61,7 @@ impl Open {
     }
 }
 
-impl<V> Call<'_, V> {
+impl Call<'_> {
     /// Whether the dialect is 3.1.1.
     pub(crate) fn is_311(&self) -> bool {
         self.connection

@@ -64,7 +64,7 @@ impl Open {
     }
 
     /// Runs a request on the handle in the core.
-    pub(crate) async fn apply<V: Vfs>(&self, vfs: &V, op: HandleOp) -> FsResult<HandleState> {
+    pub(crate) async fn apply(&self, vfs: &dyn Vfs, op: HandleOp) -> FsResult<HandleState> {
         let state = vfs.use_handle(&self.ctx, UseHandle { file: self.file, open: self.core, op }).await?;
         self.follow(&state);
         Ok(state)
@@ -91,7 +91,7 @@ impl Open {
     }
 
     /// Makes the file's data durable; fails if writes through this open were lost.
-    pub(crate) async fn flush<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+    pub(crate) async fn flush(&self, vfs: &dyn Vfs) -> SmbResult<()> {
         let written = self.state.lock().verifier;
         let commit = Commit { file: self.file, range: ByteRange::new(0, u64::MAX) };
         let committed = vfs.commit(&self.ctx, commit).await.map_err(status)?.verifier;
@@ -104,7 +104,7 @@ impl Open {
 
     /// Changes attributes. On Windows the right to write a file includes setting its times, which POSIX leaves
     /// to the owner; so a user that may write sets times as the owner.
-    pub(crate) async fn set_attributes<V: Vfs>(&self, vfs: &V, user: &Ctx, set: SetAttr) -> FsResult<()> {
+    pub(crate) async fn set_attributes(&self, vfs: &dyn Vfs, user: &Ctx, set: SetAttr) -> FsResult<()> {
         let only_times = set
             == SetAttr {
                 atime: set.atime,
@@ -128,7 +128,7 @@ impl Open {
     }
 
     /// Restores a pinned modification time after a change of the content.
-    pub(crate) async fn restore_mtime<V: Vfs>(&self, vfs: &V) -> SmbResult<()> {
+    pub(crate) async fn restore_mtime(&self, vfs: &dyn Vfs) -> SmbResult<()> {
         let Some(mtime) = self.state.lock().pinned_mtime else { return Ok(()) };
         let set = SetAttr { mtime: Some(SetTime::At(mtime)), ..SetAttr::default() };
         self.set_attributes(vfs, &self.ctx, set).await.map_err(status)
@@ -142,7 +142,7 @@ impl Open {
 
     /// Releases locks and share modes, carries out a pending delete, and flushes what was written. The open is
     /// closed even if an error is returned.
-    pub(crate) async fn close<V: Vfs>(&self, server: &Server<V>) -> SmbResult<()> {
+    pub(crate) async fn close(&self, server: &Server) -> SmbResult<()> {
         let vfs = &*server.vfs;
         self.mark_closed();
         if !server.durables.end(self) {
@@ -166,7 +166,7 @@ impl Open {
     }
 
     /// Ends the handle in the core. The last handle of a delete-pending name removes the name.
-    async fn release<V: Vfs>(&self, server: &Server<V>) -> FsResult<()> {
+    async fn release(&self, server: &Server) -> FsResult<()> {
         let vfs = &*server.vfs;
         let locks = self.locks.lock().await;
         let closed = self.apply(vfs, HandleOp::Close).await?;
@@ -202,7 +202,7 @@ impl Open {
     }
 
     /// Ends the handle in the core without deleting anything.
-    pub(crate) async fn forget<V: Vfs>(&self, vfs: &V) {
+    pub(crate) async fn forget(&self, vfs: &dyn Vfs) {
         if let Err(error) = self.apply(vfs, HandleOp::Forget).await {
             tracing::debug!(file = %self.file, %error, "the handle was already lost");
         }
@@ -215,7 +215,7 @@ pub(crate) fn check_range(offset: u64, length: u64) -> SmbResult<()> {
 }
 
 /// Fails for a read-only file and for a directory with entries.
-pub(crate) async fn check_deletable<V: Vfs>(call: &Call<'_, V>, attr: &Attr) -> SmbResult<()> {
+pub(crate) async fn check_deletable(call: &Call<'_>, attr: &Attr) -> SmbResult<()> {
     if crate::attrs::is_read_only(attr) {
         return Err(Status::CANNOT_DELETE);
     }

@@ -42,15 +42,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use vfs::Vfs;
 
 /// While the core is busy or in its grace period, a request is retried this often and for this long.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Where a request arrived.
-pub(crate) struct Scope<'a, V> {
-    pub(crate) server: &'a Server<V>,
+pub(crate) struct Scope<'a> {
+    pub(crate) server: &'a Server,
     pub(crate) connection: &'a Connection,
     pub(crate) session: Option<&'a Arc<Session>>,
     pub(crate) member: &'a Member,
@@ -58,7 +57,7 @@ pub(crate) struct Scope<'a, V> {
     pub(crate) is_encrypted: bool,
 }
 
-pub(crate) async fn run<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: Request) -> SmbResult<Reply> {
+pub(crate) async fn run(scope: &Scope<'_>, head: &Header, request: Request) -> SmbResult<Reply> {
     let _timer = crate::metered::timer(head.command);
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
@@ -70,7 +69,7 @@ pub(crate) async fn run<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: Re
     }
 }
 
-async fn on_connection<V: Vfs>(scope: &Scope<'_, V>, head: &Header, request: &Request) -> SmbResult<Reply> {
+async fn on_connection(scope: &Scope<'_>, head: &Header, request: &Request) -> SmbResult<Reply> {
     let Scope { server, connection, member, weight, .. } = *scope;
     match request {
         Request::Negotiate(request) => return negotiate::negotiate(scope, request),
@@ -159,7 +158,7 @@ fn releases(request: &Request) -> bool {
     )
 }
 
-async fn on_handle<V: Vfs>(call: &Call<'_, V>, id: HandleId, request: &HandleRequest) -> SmbResult<Reply> {
+async fn on_handle(call: &Call<'_>, id: HandleId, request: &HandleRequest) -> SmbResult<Reply> {
     let open = &match call.tree.handle(id)? {
         Handle::File(open) => open,
         Handle::Pipe(pipe) => return pipe::run(call, id, &pipe, request).await,

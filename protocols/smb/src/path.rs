@@ -9,7 +9,7 @@ use crate::names;
 use crate::status::status;
 use smb_wire::{SmbResult, Status};
 use types::{Attr, Cred, FileId, FileKind, FsError, Name};
-use vfs::{Ctx, EntryPath, LookupFolded, LookupParent, Vfs};
+use vfs::{Ctx, EntryPath, LookupFolded, LookupParent};
 
 /// The path of an entry as clients spell it.
 pub(crate) fn spelled(entry: &EntryPath) -> String {
@@ -17,10 +17,7 @@ pub(crate) fn spelled(entry: &EntryPath) -> String {
 }
 
 /// The entry as it is stored, whose name may differ in case, and its inode.
-pub(crate) async fn find<V: Vfs>(
-    call: &Call<'_, V>,
-    entry: &EntryPath,
-) -> SmbResult<Option<(EntryPath, Attr)>> {
+pub(crate) async fn find(call: &Call<'_>, entry: &EntryPath) -> SmbResult<Option<(EntryPath, Attr)>> {
     let lookup = |name| call.vfs.lookup_folded(call.ctx, LookupFolded { dir: entry.dir, name });
     let mut found = lookup(entry.name.clone()).await;
     if let (Err(FsError::NotFound), Some(plain)) = (&found, names::with_plain_end(&entry.name)) {
@@ -39,7 +36,7 @@ pub(crate) async fn find<V: Vfs>(
 }
 
 /// Whether a directory of a snapshot was in the share then. It may have been moved in since.
-async fn was_in_share<V: Vfs>(call: &Call<'_, V>, mut dir: FileId) -> SmbResult<bool> {
+async fn was_in_share(call: &Call<'_>, mut dir: FileId) -> SmbResult<bool> {
     let (root, ctx) = (call.tree.disk()?.root, Ctx::new(Cred::root()));
     while !dir.is_version_of(root) {
         let parent = call.vfs.lookup_parent(&ctx, LookupParent { dir }).await.map_err(status)?.attr.file;
@@ -53,16 +50,12 @@ async fn was_in_share<V: Vfs>(call: &Call<'_, V>, mut dir: FileId) -> SmbResult<
 
 /// Walks to the directory of the last component, which need not exist. `None` is the root of the share. The
 /// entry's prefix is empty or ends in a backslash.
-pub(crate) async fn resolve<V: Vfs>(call: &Call<'_, V>, path: &str) -> SmbResult<Option<EntryPath>> {
+pub(crate) async fn resolve(call: &Call<'_>, path: &str) -> SmbResult<Option<EntryPath>> {
     resolve_from(call, call.tree.disk()?.root, path).await
 }
 
 /// Like [`resolve`], from the share's root in a snapshot or the live one.
-pub(crate) async fn resolve_from<V: Vfs>(
-    call: &Call<'_, V>,
-    root: FileId,
-    path: &str,
-) -> SmbResult<Option<EntryPath>> {
+pub(crate) async fn resolve_from(call: &Call<'_>, root: FileId, path: &str) -> SmbResult<Option<EntryPath>> {
     let mut entry: Option<EntryPath> = None;
     for name in components(path)? {
         entry = Some(match entry {

@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, watch};
 use types::{Cred, FileId, FsError, FsId, Mode, Name, Retention, SetAttr};
 use vfs::{
     CacheKey, CacheRequest, Ctx, Filesystem, FsResult, HandleOp, HandleTarget, List, Lookup, Mkdir,
-    OpenHandle, Put, PutIf, PutSource, Read, System, Unlink, Vfs,
+    OpenHandle, Put, PutIf, PutSource, Read, System, Unlink,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,13 +39,13 @@ impl Default for Restoration {
 }
 
 /// Whether the request's share is continuously available to its client.
-pub(crate) fn is_available<V>(call: &Call<'_, V>) -> bool {
+pub(crate) fn is_available(call: &Call<'_>) -> bool {
     call.connection.dialect() >= Dialect::Smb300
         && call.tree.disk.as_ref().is_some_and(|disk| disk.share.options.continuously_available)
 }
 
 /// Waits until the handles of the former server can be reconnected.
-pub(crate) async fn restored<V>(call: &Call<'_, V>) -> SmbResult<()> {
+pub(crate) async fn restored(call: &Call<'_>) -> SmbResult<()> {
     let mut restored = call.server.restoration.0.subscribe();
     while is_available(call) && !*restored.borrow_and_update() {
         call.waiter.wait(async { drop(restored.changed().await) }, Duration::from_secs(1)).await?;
@@ -58,7 +58,7 @@ fn name(text: String) -> FsResult<Name> {
 }
 
 /// The directory of this server's records in a filesystem; made if `make` is set.
-async fn find_directory<V: Vfs>(server: &Server<V>, fs: FsId, make: bool) -> FsResult<FileId> {
+async fn find_directory(server: &Server, fs: FsId, make: bool) -> FsResult<FileId> {
     let (vfs, ctx) = (&*server.vfs, server.ctx(Cred::root()));
     let dir = vfs.system(&ctx, System { fs }).await?.dir;
     let name = name(format!("smb-handles-{:032x}", u128::from_be_bytes(server.config.guid)))?;
@@ -75,12 +75,12 @@ async fn find_directory<V: Vfs>(server: &Server<V>, fs: FsId, make: bool) -> FsR
     }
 }
 
-pub(crate) async fn directory<V: Vfs>(server: &Server<V>, fs: FsId) -> SmbResult<FileId> {
+pub(crate) async fn directory(server: &Server, fs: FsId) -> SmbResult<FileId> {
     find_directory(server, fs, true).await.map_err(status)
 }
 
 /// Makes the state of a persistent handle durable. Does nothing for other opens.
-pub(crate) async fn record<V: Vfs>(server: &Server<V>, open: &Open) -> SmbResult<()> {
+pub(crate) async fn record(server: &Server, open: &Open) -> SmbResult<()> {
     let survival = open.continuity.state.lock().survival;
     let (Some((Survival::Persistent(dir), timeout)), Some(origin)) = (survival, open.continuity.origin())
     else {
@@ -127,7 +127,7 @@ fn record_name(id: u64) -> FsResult<Name> {
 }
 
 /// Removes the record of a handle that was closed.
-pub(crate) async fn erase<V: Vfs>(server: &Server<V>, open: &Open) {
+pub(crate) async fn erase(server: &Server, open: &Open) {
     if let (Some(Survival::Persistent(dir)), Some(origin)) =
         (open.continuity.survival(), open.continuity.origin())
         && let Ok(name) = record_name(origin.id)
@@ -137,7 +137,7 @@ pub(crate) async fn erase<V: Vfs>(server: &Server<V>, open: &Open) {
     }
 }
 
-async fn remove<V: Vfs>(server: &Server<V>, dir: FileId, name: Name) {
+async fn remove(server: &Server, dir: FileId, name: Name) {
     match server.vfs.unlink(&server.ctx(Cred::root()), Unlink { dir, name }).await {
         Ok(_) | Err(FsError::NotFound | FsError::Stale) => {}
         Err(error) => {
@@ -147,7 +147,7 @@ async fn remove<V: Vfs>(server: &Server<V>, dir: FileId, name: Name) {
 }
 
 /// Opens the handles that the former server has recorded.
-pub(crate) async fn restore<V: Vfs>(server: Arc<Server<V>>) {
+pub(crate) async fn restore(server: Arc<Server>) {
     let shares = server.config.shares.list().into_iter().filter(|share| share.options.continuously_available);
     for filesystem in shares.map(|share| share.filesystem).collect::<BTreeSet<_>>() {
         loop {
@@ -165,7 +165,7 @@ pub(crate) async fn restore<V: Vfs>(server: Arc<Server<V>>) {
     server.restoration.0.send_replace(true);
 }
 
-async fn restore_filesystem<V: Vfs>(server: &Server<V>, filesystem: &str) -> FsResult<()> {
+async fn restore_filesystem(server: &Server, filesystem: &str) -> FsResult<()> {
     let (vfs, ctx) = (&*server.vfs, server.ctx(Cred::root()));
     let fs = vfs.filesystem(&ctx, Filesystem { name: filesystem.to_owned() }).await?.root.fs;
     let (dir, mut from) = (find_directory(server, fs, false).await?, Bytes::new());
@@ -213,7 +213,7 @@ async fn restore_filesystem<V: Vfs>(server: &Server<V>, filesystem: &str) -> FsR
 }
 
 /// Opens a recorded handle. Its lease allows nothing, because the file may have changed unnoticed.
-async fn resume<V: Vfs>(server: &Server<V>, (dir, id): (FileId, u64), record: Record) -> FsResult<()> {
+async fn resume(server: &Server, (dir, id): (FileId, u64), record: Record) -> FsResult<()> {
     let Record { file, name, handle, locks, client_guid, create_guid, .. } = record;
     let ctx: Ctx = server.ctx(record.cred);
     let key = record.lease.map(|(key, _)| CacheKey::Lease { client: client_guid, key });

@@ -13,7 +13,7 @@ use smb_wire::security::{self, Descriptor, control, part};
 use smb_wire::{SmbResult, Status, reply};
 use std::sync::Arc;
 use types::{Ace, Acl, AclChange, Cred, FileKind, Flags, FsError, Mode, SetAttr, Sid, Who, right};
-use vfs::{SetAttrOf, Vfs};
+use vfs::SetAttrOf;
 
 /// Flags of [`Acl::control`] with their values in a descriptor.
 const CONTROL: [(u8, u16); 3] = [
@@ -23,11 +23,7 @@ const CONTROL: [(u8, u16); 3] = [
 ];
 
 /// The mapper that knows the directory's users and groups in an inode's descriptor and in a new one.
-async fn resolve<V: Vfs>(
-    call: &Call<'_, V>,
-    old: Option<&Object<'_>>,
-    new: Option<&Descriptor>,
-) -> SmbResult<Mapper> {
+async fn resolve(call: &Call<'_>, old: Option<&Object<'_>>, new: Option<&Descriptor>) -> SmbResult<Mapper> {
     let mut mapper = call.server.mapper.clone();
     if let Some(old) = old {
         let named = old.acl.iter().flat_map(|acl| &acl.entries).map(|ace| ace.who.clone());
@@ -170,11 +166,7 @@ fn change(
 }
 
 /// The attributes that the descriptor of a create context gives to a new inode.
-pub(crate) async fn first_attributes<V: Vfs>(
-    call: &Call<'_, V>,
-    bytes: &[u8],
-    kind: FileKind,
-) -> SmbResult<SetAttr> {
+pub(crate) async fn first_attributes(call: &Call<'_>, bytes: &[u8], kind: FileKind) -> SmbResult<SetAttr> {
     let (new, cred) = (Descriptor::decode(bytes)?, &call.ctx.cred);
     if new.has_sacl {
         return Err(Status::PRIVILEGE_NOT_HELD);
@@ -190,7 +182,7 @@ pub(crate) async fn first_attributes<V: Vfs>(
     Ok(SetAttr { acl, ..set })
 }
 
-pub(crate) async fn query<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &QueryInfo) -> SmbResult<Reply> {
+pub(crate) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<Reply> {
     if request.additional & (part::SACL | part::BACKUP) != 0 {
         open.require(SYSTEM_SECURITY)?;
     }
@@ -206,7 +198,7 @@ pub(crate) async fn query<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Que
     Ok(Reply::ok(reply::query(&bytes)))
 }
 
-pub(crate) async fn set<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
+pub(crate) async fn set(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
     let (new, parts) = (Descriptor::decode(&request.input)?, request.additional);
     for (some, right) in [
         (part::OWNER | part::GROUP, right::WRITE_OWNER),

@@ -24,8 +24,8 @@ const RELEASE_SIGNALS: u64 = 61;
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An SMB server.
-pub struct Server<V> {
-    pub(crate) vfs: Arc<V>,
+pub struct Server {
+    pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) config: SmbConfig,
     pub(crate) mapper: identity::Mapper,
     pub(crate) clock: Arc<dyn Clock>,
@@ -43,9 +43,14 @@ pub struct Server<V> {
     next_id: AtomicU64,
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// A server of `vfs`.
-    pub fn new(vfs: Arc<V>, config: SmbConfig, clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> Server<V> {
+    pub fn new(
+        vfs: Arc<dyn Vfs>,
+        config: SmbConfig,
+        clock: Arc<dyn Clock>,
+        random: Arc<dyn Random>,
+    ) -> Server {
         // Ids that clients keep from before a restart must not name another client's session.
         let next_id = AtomicU64::new((random.next() >> 16) + 1);
         let released = (0..RELEASE_SIGNALS).map(|_| Arc::default()).collect();
@@ -69,11 +74,13 @@ impl<V: Vfs> Server<V> {
     }
 
     /// Serves until `shutdown` fires, then closes all opens.
+    #[env::boxed]
     pub async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
         Arc::new(self).serve_shared(listener, shutdown).await;
     }
 
     /// As [`Server::serve`], for a server whose clients the caller wants to list.
+    #[env::boxed]
     pub async fn serve_shared(self: Arc<Self>, listener: TcpListener, shutdown: Shutdown) {
         self.serve_except(listener, shutdown, |_| false).await;
     }
@@ -84,7 +91,17 @@ impl<V: Vfs> Server<V> {
         self: Arc<Self>,
         listener: TcpListener,
         shutdown: Shutdown,
-        is_foreign: impl Fn(std::net::IpAddr) -> bool,
+        is_foreign: impl Fn(std::net::IpAddr) -> bool + Sync,
+    ) {
+        self.accept(listener, shutdown, &is_foreign).await;
+    }
+
+    #[env::boxed]
+    async fn accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        shutdown: Shutdown,
+        is_foreign: &(dyn Fn(std::net::IpAddr) -> bool + Sync),
     ) {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
         let server = self;

@@ -12,7 +12,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use types::Cred;
-use vfs::Vfs;
 
 /// A logon between two SESSION_SETUP requests.
 pub(crate) struct PendingLogon {
@@ -91,7 +90,7 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) async fn end_tree<V: Vfs>(&self, server: &Server<V>, id: u32) {
+    pub(crate) async fn end_tree(&self, server: &Server, id: u32) {
         let tree = self.trees.lock().as_mut().and_then(|trees| trees.remove(&id));
         if let Some(tree) = tree {
             tree.close(server).await;
@@ -99,7 +98,7 @@ impl Session {
     }
 
     /// Ends the session if its user was revoked, and else the trees whose share was.
-    pub(crate) async fn end_revoked<V: Vfs>(&self, server: &Server<V>) {
+    pub(crate) async fn end_revoked(&self, server: &Server) {
         if self.cred(&server.config).await == Err(Status::USER_SESSION_DELETED) {
             return self.end(server).await;
         }
@@ -112,7 +111,7 @@ impl Session {
     }
 
     /// Ends the session. Its durable opens wait for their client; the others are closed.
-    pub(crate) async fn disconnect<V: Vfs>(&self, server: &Server<V>) {
+    pub(crate) async fn disconnect(&self, server: &Server) {
         let trees = self.trees.lock().clone().unwrap_or_default();
         for tree in trees.values() {
             tree.release(|open| server.durables.preserve(open));
@@ -121,7 +120,7 @@ impl Session {
     }
 
     /// Closes all trees and their opens.
-    pub(crate) async fn end<V: Vfs>(&self, server: &Server<V>) {
+    pub(crate) async fn end(&self, server: &Server) {
         server.sessions.lock().remove(&self.id);
         let trees = self.trees.lock().take();
         for tree in trees.unwrap_or_default().values() {

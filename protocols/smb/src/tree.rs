@@ -10,7 +10,6 @@ use smb_wire::{SmbResult, Status};
 use std::collections::HashMap;
 use std::sync::Arc;
 use types::FileId;
-use vfs::Vfs;
 
 /// A share of files, as it was at TREE_CONNECT.
 pub(crate) struct Disk {
@@ -85,7 +84,7 @@ impl Tree {
         }
     }
 
-    pub(crate) async fn close<V: Vfs>(&self, server: &Server<V>) {
+    pub(crate) async fn close(&self, server: &Server) {
         let handles = self.handles.lock().take().unwrap_or_default();
         let opens: Vec<Arc<Open>> = handles
             .into_values()

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use types::{Cred, FileId, FsError};
-use vfs::{EntryChange, FsResult, UseWatcher, Vfs, WatchChange, WatchEvent, WatchOp};
+use vfs::{EntryChange, FsResult, UseWatcher, WatchChange, WatchEvent, WatchOp};
 
 /// Per server.
 const WATCHES_MAX: usize = 16_384;
@@ -132,7 +132,7 @@ impl Default for Watches {
     }
 }
 
-impl<V: Vfs> Server<V> {
+impl Server {
     /// A watch that records nothing until [`Server::start_watch`], and ends when it is dropped.
     pub(crate) fn new_watch(&self, subject: Subject) -> Arc<Watch> {
         let (id, ended) = (self.next_id(), self.watches.ended.clone());

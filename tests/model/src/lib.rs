@@ -180,6 +180,7 @@ impl Model {
 }
 
 /// The model has no leases or grants, and no sessions of a cluster that a grace period would wait for.
+#[async_trait::async_trait]
 impl Backend for Model {
     async fn accepts_batches(&self, _: Option<FileId>) -> bool {
         false
@@ -231,12 +232,13 @@ impl Backend for Model {
     }
 }
 
+#[async_trait::async_trait]
 impl Vfs for Model {
     fn tenant(&self) -> &'static str {
         tenant::DEFAULT
     }
 
-    fn subscribe<F, R>(&self, _: Subscription, _: F) {}
+    fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
 
     async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {
         Err(NotDelegated::NotSupported)

@@ -37,7 +37,7 @@ impl Usage {
     ///
     /// # Errors
     /// Those of `vfs`.
-    pub async fn of<V: Vfs>(vfs: &V, root: FileId) -> FsResult<Usage> {
+    pub async fn of(vfs: &dyn Vfs, root: FileId) -> FsResult<Usage> {
         let (ctx, mut usage, mut counted) = (Ctx::new(Cred::root()), Usage::default(), BTreeSet::new());
         let mut left = vec![(root, Vec::new(), Vec::new())];
         while let Some((file, path, mut above)) = left.pop() {

@@ -453,6 +453,7 @@ impl MemoryStripes {
     }
 }
 
+#[async_trait::async_trait]
 impl Stripes for MemoryStripes {
     fn stripe_bytes_max(&self) -> usize {
         self.bytes_max

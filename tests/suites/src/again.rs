@@ -19,7 +19,7 @@ fn make(dir: FileId, text: &str) -> Mkdir {
 ///
 /// # Panics
 /// When something is not as the contract has it.
-pub async fn run<V: Vfs>(vfs: &V, root: FileId) {
+pub async fn run(vfs: &dyn Vfs, root: FileId) {
     let desk = Desk::below(vfs, root, "again").await;
     let dir = desk.dir;
     let high = 7 << 32;

@@ -2,9 +2,9 @@
 
 use crate::desk::{Desk, must, name, refused};
 use types::FsError;
-use vfs::{RemoveIf, Vfs};
+use vfs::RemoveIf;
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     let remove =
         |text, file| desk.vfs.remove_if(&desk.ctx, RemoveIf { dir: desk.dir, name: name(text), file });
     let (old, new) = (desk.file("a").await, desk.file("b").await);

@@ -3,9 +3,9 @@
 use crate::desk::{Desk, must, refused};
 use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{ByteRange, FileId, FsError};
-use vfs::{Allocate, AllocateHow, CloneRange, Commit, FsResult, Seek, SeekWhat, Vfs, WriteOffset};
+use vfs::{Allocate, AllocateHow, CloneRange, Commit, FsResult, Seek, SeekWhat, WriteOffset};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     writes(&desk.sub("writes").await).await;
     ends(&desk.sub("ends").await).await;
     allocation(&desk.sub("allocation").await).await;
@@ -13,7 +13,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     clones(&desk.sub("clones").await).await;
 }
 
-async fn writes<V: Vfs>(desk: &Desk<'_, V>) {
+async fn writes(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     assert_eq!(must("read of nothing", desk.read(file, 0, 10).await).len(), 0);
     for (offset, data) in [(0, &b"hello"[..]), (3, b"LOW"), (10_000, b"far"), (4095, b"xy"), (10_001, b"A")] {
@@ -43,7 +43,7 @@ async fn writes<V: Vfs>(desk: &Desk<'_, V>) {
     refused("read of a symlink", desk.read(link, 0, 1).await, FsError::IsSymlink);
 }
 
-async fn ends<V: Vfs>(desk: &Desk<'_, V>) {
+async fn ends(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     must("write", desk.write(file, 0, &[7; 9000]).await);
     must("cut", desk.truncate(file, 4097).await);
@@ -63,18 +63,12 @@ async fn ends<V: Vfs>(desk: &Desk<'_, V>) {
     refused("size of a directory", desk.truncate(dir.dir, 0).await, FsError::IsDirectory);
 }
 
-async fn allocate<V: Vfs>(
-    desk: &Desk<'_, V>,
-    file: FileId,
-    how: AllocateHow,
-    at: u64,
-    length: u64,
-) -> FsResult<()> {
+async fn allocate(desk: &Desk<'_>, file: FileId, how: AllocateHow, at: u64, length: u64) -> FsResult<()> {
     let range = ByteRange::new(at, length);
     desk.vfs.allocate(&desk.ctx, Allocate { file, open: None, range, how }).await
 }
 
-async fn allocation<V: Vfs>(desk: &Desk<'_, V>) {
+async fn allocation(desk: &Desk<'_>) {
     for (how, extends, zeroes) in [
         (AllocateHow::Reserve, true, false),
         (AllocateHow::ReserveKeepSize, false, false),
@@ -100,11 +94,11 @@ async fn allocation<V: Vfs>(desk: &Desk<'_, V>) {
     }
 }
 
-async fn seek<V: Vfs>(desk: &Desk<'_, V>, file: FileId, what: SeekWhat, offset: u64) -> FsResult<u64> {
+async fn seek(desk: &Desk<'_>, file: FileId, what: SeekWhat, offset: u64) -> FsResult<u64> {
     desk.vfs.seek(&desk.ctx, Seek { file, offset, what }).await.map(|reply| reply.offset)
 }
 
-async fn holes<V: Vfs>(desk: &Desk<'_, V>) {
+async fn holes(desk: &Desk<'_>) {
     const MIB: u64 = 1 << 20;
     let file = desk.file("f").await;
     refused("in nothing", seek(desk, file, SeekWhat::Data, 0).await, FsError::NothingThere);
@@ -126,7 +120,7 @@ async fn holes<V: Vfs>(desk: &Desk<'_, V>) {
     assert_eq!(must("the end is a hole", seek(desk, full, SeekWhat::Hole, 1).await), 4);
 }
 
-async fn clones<V: Vfs>(desk: &Desk<'_, V>) {
+async fn clones(desk: &Desk<'_>) {
     let (from, to) = (desk.file("from").await, desk.file("to").await);
     must("write", desk.write(from, 0, &[3; 8192]).await);
     must("write", desk.write(from, 8192, b"tail").await);

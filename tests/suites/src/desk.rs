@@ -6,9 +6,9 @@ use types::{Attr, Cookie, Cred, FileId, FsError, Mode, NameError, SetAttr};
 use vfs::*;
 
 /// A directory to work in, on behalf of somebody.
-pub struct Desk<'a, V> {
+pub struct Desk<'a> {
     /// The file system.
-    pub vfs: &'a V,
+    pub vfs: &'a dyn Vfs,
     /// On whose behalf.
     pub ctx: Ctx,
     /// The directory.
@@ -47,18 +47,18 @@ pub(crate) const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 pub(crate) const BOTH: OpenAccess = OpenAccess { read: true, write: true };
 pub(crate) const NOTHING: OpenAccess = OpenAccess { read: false, write: false };
 
-impl<'a, V: Vfs> Desk<'a, V> {
-    pub(crate) async fn below(vfs: &'a V, root: FileId, topic: &str) -> Desk<'a, V> {
+impl<'a> Desk<'a> {
+    pub(crate) async fn below(vfs: &'a dyn Vfs, root: FileId, topic: &str) -> Desk<'a> {
         let desk = Desk { vfs, ctx: Ctx::new(Cred::root()), dir: root };
         let dir = must(topic, desk.mkdir(topic, 0o777).await).file;
         Desk { dir, ..desk }
     }
 
-    pub(crate) fn by(&self, cred: Cred) -> Desk<'a, V> {
+    pub(crate) fn by(&self, cred: Cred) -> Desk<'a> {
         Desk { vfs: self.vfs, ctx: Ctx { cred, ..self.ctx.clone() }, dir: self.dir }
     }
 
-    pub(crate) fn at(&self, dir: FileId) -> Desk<'a, V> {
+    pub(crate) fn at(&self, dir: FileId) -> Desk<'a> {
         Desk { vfs: self.vfs, ctx: self.ctx.clone(), dir }
     }
 
@@ -67,7 +67,7 @@ impl<'a, V: Vfs> Desk<'a, V> {
         self.vfs.mkdir(&self.ctx, request).await.map(|reply| reply.attr)
     }
 
-    pub(crate) async fn sub(&self, text: &str) -> Desk<'a, V> {
+    pub(crate) async fn sub(&self, text: &str) -> Desk<'a> {
         self.at(must(text, self.mkdir(text, 0o777).await).file)
     }
 

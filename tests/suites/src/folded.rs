@@ -2,14 +2,14 @@
 
 use crate::desk::{Desk, must, name, refused};
 use types::{Cred, FileId, FsError};
-use vfs::{FsResult, LookupFolded, Vfs};
+use vfs::{FsResult, LookupFolded};
 
-async fn find<V: Vfs>(desk: &Desk<'_, V>, text: &str) -> FsResult<(String, FileId)> {
+async fn find(desk: &Desk<'_>, text: &str) -> FsResult<(String, FileId)> {
     let found = desk.vfs.lookup_folded(&desk.ctx, LookupFolded { dir: desk.dir, name: name(text) }).await?;
     Ok((found.name.to_string(), found.attr.file))
 }
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     refused("empty directory", find(desk, "readme").await, FsError::NotFound);
     let mixed = desk.file("ReadMe").await;
     for text in ["ReadMe", "readme", "README"] {

@@ -24,12 +24,12 @@ pub struct Before {
     orphan: FileId,
 }
 
-fn of<'a, V: Vfs>(vfs: &'a V, client: ClientId, dir: FileId) -> Desk<'a, V> {
+fn of<'a>(vfs: &'a dyn Vfs, client: ClientId, dir: FileId) -> Desk<'a> {
     Desk { vfs, ctx: Ctx { client, ..Ctx::new(Cred::root()) }, dir }
 }
 
-async fn open<V: Vfs>(
-    desk: &Desk<'_, V>,
+async fn open(
+    desk: &Desk<'_>,
     file: FileId,
     access: OpenAccess,
     deny: OpenAccess,
@@ -40,18 +40,18 @@ async fn open<V: Vfs>(
     desk.vfs.open(&desk.ctx, request).await.map(|reply| reply.open)
 }
 
-async fn lock<V: Vfs>(desk: &Desk<'_, V>, file: FileId, reclaim: bool) -> FsResult<()> {
+async fn lock(desk: &Desk<'_>, file: FileId, reclaim: bool) -> FsResult<()> {
     let (owner, kind) = (LockOwner { client: desk.ctx.client, owner: 1 }, LockKind::Exclusive);
     let (open, space, range, wait) = (None, LockSpace::Range, LOCKED, false);
     desk.vfs.lock(&desk.ctx, Lock { file, open, owner, space, range, kind, wait, reclaim }).await
 }
 
-async fn read<V: Vfs>(desk: &Desk<'_, V>, file: FileId) -> FsResult<Bytes> {
+async fn read(desk: &Desk<'_>, file: FileId) -> FsResult<Bytes> {
     desk.vfs.read(&desk.ctx, Read { file, open: None, offset: 0, length: 10 }).await.map(|reply| reply.data)
 }
 
 /// Sees a file go that nobody has claimed: soon after the time of grace, not at its very end.
-async fn gone<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn gone(desk: &Desk<'_>, file: FileId) {
     for _ in 0..LOOKS {
         match read(desk, file).await {
             Err(FsError::Stale) => return,
@@ -62,7 +62,7 @@ async fn gone<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
     panic!("nobody had it open, and it is still there");
 }
 
-async fn kept<V: Vfs>(vfs: &V) -> Vec<(ClientId, Bytes)> {
+async fn kept(vfs: &dyn Vfs) -> Vec<(ClientId, Bytes)> {
     let (mut found, mut after) = (Vec::new(), None);
     loop {
         let request = KeptClients { head: Head::Nfs, after };
@@ -79,7 +79,7 @@ async fn kept<V: Vfs>(vfs: &V) -> Vec<(ClientId, Bytes)> {
 ///
 /// # Panics
 /// When something is not as the contract has it.
-pub async fn before<V: Vfs>(vfs: &V, root: FileId) -> Before {
+pub async fn before(vfs: &dyn Vfs, root: FileId) -> Before {
     let nobody = Desk::below(vfs, root, "grace").await;
     let dir = nobody.dir;
     let (holder, denier, known) = (of(vfs, HOLDER, dir), of(vfs, DENIER, dir), of(vfs, KNOWN, dir));
@@ -103,7 +103,7 @@ pub async fn before<V: Vfs>(vfs: &V, root: FileId) -> Before {
 ///
 /// # Panics
 /// When something is not as the contract has it.
-pub async fn after<V: Vfs>(vfs: &V, Before { dir, file, orphan }: Before) {
+pub async fn after(vfs: &dyn Vfs, Before { dir, file, orphan }: Before) {
     let (holder, denier, stranger) = (of(vfs, HOLDER, dir), of(vfs, DENIER, dir), of(vfs, STRANGER, dir));
     let data = |text: &'static str| Bytes::from_static(text.as_bytes());
     assert_eq!(kept(vfs).await, [(HOLDER, data("holder")), (KNOWN, data("known"))]);

@@ -35,7 +35,7 @@ use vfs::Vfs;
 ///
 /// # Panics
 /// At the first thing that is not as POSIX or the contract has it.
-pub async fn run_for_heads<V: Vfs>(vfs: &V, root: FileId) {
+pub async fn run_for_heads(vfs: &dyn Vfs, root: FileId) {
     run(vfs, root).await;
     conditional_removal::run(&Desk::below(vfs, root, "conditional removal").await).await;
     puts::run(&Desk::below(vfs, root, "puts").await).await;
@@ -46,7 +46,7 @@ pub async fn run_for_heads<V: Vfs>(vfs: &V, root: FileId) {
 ///
 /// # Panics
 /// At the first thing that is not as POSIX or the contract has it.
-pub async fn run<V: Vfs>(vfs: &V, root: FileId) {
+pub async fn run(vfs: &dyn Vfs, root: FileId) {
     names::run(&Desk::below(vfs, root, "names").await).await;
     folded::run(&Desk::below(vfs, root, "folded").await).await;
     renames::run(&Desk::below(vfs, root, "renames").await).await;

@@ -3,15 +3,15 @@
 use crate::desk::{Desk, must};
 use std::collections::BTreeMap;
 use types::{Cookie, FileKind};
-use vfs::{ReadDir, RenameHow, Vfs};
+use vfs::{ReadDir, RenameHow};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     whole(&desk.sub("whole").await).await;
     changing(&desk.sub("changing").await).await;
     replacing(&desk.sub("replacing").await).await;
 }
 
-async fn whole<V: Vfs>(desk: &Desk<'_, V>) {
+async fn whole(desk: &Desk<'_>) {
     assert!(desk.list(10).await.is_empty());
     desk.file("file").await;
     must("mkdir", desk.mkdir("dir", 0o777).await);
@@ -35,7 +35,7 @@ async fn whole<V: Vfs>(desk: &Desk<'_, V>) {
 }
 
 /// Entries that stay are given exactly once, whatever comes and goes between the calls.
-async fn changing<V: Vfs>(desk: &Desk<'_, V>) {
+async fn changing(desk: &Desk<'_>) {
     for number in 0..300 {
         desk.file(&format!("stays{number}")).await;
         desk.file(&format!("goes{number}")).await;
@@ -67,7 +67,7 @@ async fn changing<V: Vfs>(desk: &Desk<'_, V>) {
 }
 
 /// A name that is replaced or exchanged keeps its place.
-async fn replacing<V: Vfs>(desk: &Desk<'_, V>) {
+async fn replacing(desk: &Desk<'_>) {
     for text in ["a", "b", "c"] {
         desk.file(text).await;
     }

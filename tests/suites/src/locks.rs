@@ -4,23 +4,23 @@ use crate::desk::{Desk, must, refused};
 use std::future::Future;
 use std::pin::pin;
 use types::{ByteRange, FileId, FsError};
-use vfs::{ClientId, EndClient, FsResult, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock, Vfs};
+use vfs::{ClientId, EndClient, FsResult, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock};
 
 /// One owner's view of the locks of a file.
-struct Hand<'a, 'b, V> {
-    desk: &'a Desk<'b, V>,
+struct Hand<'a, 'b> {
+    desk: &'a Desk<'b>,
     file: FileId,
     owner: LockOwner,
     space: LockSpace,
 }
 
-impl<'a, 'b, V: Vfs> Hand<'a, 'b, V> {
-    fn new(desk: &'a Desk<'b, V>, file: FileId, owner: u64) -> Hand<'a, 'b, V> {
+impl<'a, 'b> Hand<'a, 'b> {
+    fn new(desk: &'a Desk<'b>, file: FileId, owner: u64) -> Hand<'a, 'b> {
         let owner = LockOwner { client: ClientId(u128::from(owner)), owner };
         Hand { desk, file, owner, space: LockSpace::Range }
     }
 
-    fn flock(self) -> Hand<'a, 'b, V> {
+    fn flock(self) -> Hand<'a, 'b> {
         Hand { space: LockSpace::Flock, ..self }
     }
 
@@ -53,7 +53,7 @@ impl<'a, 'b, V: Vfs> Hand<'a, 'b, V> {
     }
 }
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     ranges(desk, desk.file("ranges").await).await;
     families(desk, desk.file("families").await).await;
     waiting(desk, desk.file("waiting").await).await;
@@ -61,7 +61,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     ends(desk, desk.file("ends").await).await;
 }
 
-async fn ranges<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn ranges(desk: &Desk<'_>, file: FileId) {
     let (a, b) = (Hand::new(desk, file, 1), Hand::new(desk, file, 2));
     must("shared", a.shared(0, 100).await);
     must("shared together", b.shared(50, 150).await);
@@ -85,7 +85,7 @@ async fn ranges<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
     assert_eq!(b.test(0, u64::MAX).await, None);
 }
 
-async fn families<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn families(desk: &Desk<'_>, file: FileId) {
     let (a, b) = (Hand::new(desk, file, 1), Hand::new(desk, file, 2).flock());
     must("range", a.exclusive(0, u64::MAX).await);
     must("flock", b.exclusive(0, u64::MAX).await);
@@ -99,7 +99,7 @@ async fn families<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
 
 /// Lets others go on until `future` has reached the locks and waits there, also in another process:
 /// many later requests have been answered by then.
-async fn waits<V: Vfs, T>(desk: &Desk<'_, V>, future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
+async fn waits<T>(desk: &Desk<'_>, future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
     let others = async {
         for _ in 0..50 {
             desk.here().await;
@@ -113,7 +113,7 @@ async fn waits<V: Vfs, T>(desk: &Desk<'_, V>, future: &mut (impl Future<Output =
     }
 }
 
-async fn waiting<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn waiting(desk: &Desk<'_>, file: FileId) {
     let (a, b) = (Hand::new(desk, file, 1), Hand::new(desk, file, 2));
     must("first", a.exclusive(0, 10).await);
     {
@@ -132,7 +132,7 @@ async fn waiting<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
     assert_eq!(b.test(0, 100).await, None, "who gave up waiting gets nothing");
 }
 
-async fn deadlock<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn deadlock(desk: &Desk<'_>, file: FileId) {
     let [a, b, c] = [1, 2, 3].map(|owner| Hand::new(desk, file, owner));
     must("a", a.exclusive(0, 1).await);
     must("b", b.exclusive(1, 2).await);
@@ -149,7 +149,7 @@ async fn deadlock<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
     a.unlock(0, 9).await;
 }
 
-async fn ends<V: Vfs>(desk: &Desk<'_, V>, file: FileId) {
+async fn ends(desk: &Desk<'_>, file: FileId) {
     let (a, b) = (Hand::new(desk, file, 1), Hand::new(desk, file, 2));
     must("a", a.exclusive(0, 10).await);
     must("a", Hand::new(desk, file, 1).flock().exclusive(0, u64::MAX).await);

@@ -3,16 +3,16 @@
 use crate::desk::{Desk, must, name, refused};
 use types::limits::SYMLINK_BYTES_MAX;
 use types::{Device, FileKind, FsError};
-use vfs::{Find, FindReply, LookupParent, NodeKind, ReadLink, Vfs};
+use vfs::{Find, FindReply, LookupParent, NodeKind, ReadLink};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     directories(&desk.sub("directories").await).await;
     files(&desk.sub("files").await).await;
     symlinks(&desk.sub("symlinks").await).await;
     nodes(&desk.sub("nodes").await).await;
 }
 
-async fn directories<V: Vfs>(desk: &Desk<'_, V>) {
+async fn directories(desk: &Desk<'_>) {
     assert_eq!(desk.here().await.links, 2);
     let a = must("mkdir", desk.mkdir("a", 0o750).await);
     assert_eq!((a.kind, a.mode.0, a.links, a.size), (FileKind::Directory, 0o750, 2, 0));
@@ -37,7 +37,7 @@ async fn directories<V: Vfs>(desk: &Desk<'_, V>) {
     refused("mkdir in a removed directory", desk.at(a.file).mkdir("b", 0o777).await, FsError::Stale);
 }
 
-async fn files<V: Vfs>(desk: &Desk<'_, V>) {
+async fn files(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     assert_eq!((desk.attr(file).await.links, desk.attr(file).await.size), (1, 0));
     refused("lookup in a file", desk.at(file).lookup("x").await, FsError::NotDirectory);
@@ -63,7 +63,7 @@ async fn files<V: Vfs>(desk: &Desk<'_, V>) {
     assert_eq!(must("lookup", desk.lookup(&long).await).file, file);
 }
 
-async fn symlinks<V: Vfs>(desk: &Desk<'_, V>) {
+async fn symlinks(desk: &Desk<'_>) {
     let link = must("symlink", desk.symlink("s", b"some/where").await);
     assert_eq!((link.kind, link.mode.0, link.size), (FileKind::Symlink, 0o777, 10));
     let target = must("readlink", desk.vfs.readlink(&desk.ctx, ReadLink { file: link.file }).await).target;
@@ -82,7 +82,7 @@ async fn symlinks<V: Vfs>(desk: &Desk<'_, V>) {
     must("unlink of a symlink", desk.unlink("s").await);
 }
 
-async fn nodes<V: Vfs>(desk: &Desk<'_, V>) {
+async fn nodes(desk: &Desk<'_>) {
     let device = Device { major: 259, minor: 70_000 };
     for (text, kind, expected) in [
         ("fifo", NodeKind::Fifo, FileKind::Fifo),

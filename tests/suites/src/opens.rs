@@ -2,9 +2,9 @@
 
 use crate::desk::{BOTH, Desk, NOTHING, READ, WRITE, must, refused};
 use types::{Cred, FsError, SetAttr};
-use vfs::{Close, CreateHow, GetAttr, OpenTarget, Reopen, SetAttrOf, Vfs, WriteOffset};
+use vfs::{Close, CreateHow, GetAttr, OpenTarget, Reopen, SetAttrOf, WriteOffset};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     creating(&desk.sub("creating").await).await;
     kinds(&desk.sub("kinds").await).await;
     orphans(&desk.sub("orphans").await).await;
@@ -12,7 +12,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     denying(&desk.sub("denying").await).await;
 }
 
-async fn creating<V: Vfs>(desk: &Desk<'_, V>) {
+async fn creating(desk: &Desk<'_>) {
     refused("without create", desk.open("f", READ, None).await, FsError::NotFound);
     let first = must("guarded", desk.open("f", BOTH, Some(CreateHow::Guarded)).await);
     assert!(first.created);
@@ -59,7 +59,7 @@ async fn creating<V: Vfs>(desk: &Desk<'_, V>) {
     user.close(made.open).await;
 }
 
-async fn kinds<V: Vfs>(desk: &Desk<'_, V>) {
+async fn kinds(desk: &Desk<'_>) {
     must("mkdir", desk.mkdir("d", 0o777).await);
     must("symlink", desk.symlink("s", b"f").await);
     refused("a directory", desk.open("d", READ, None).await, FsError::IsDirectory);
@@ -68,7 +68,7 @@ async fn kinds<V: Vfs>(desk: &Desk<'_, V>) {
     refused("create over", desk.open("s", READ, Some(CreateHow::Guarded)).await, FsError::Exists);
 }
 
-async fn orphans<V: Vfs>(desk: &Desk<'_, V>) {
+async fn orphans(desk: &Desk<'_>) {
     let open = must("create", desk.open("f", BOTH, Some(CreateHow::Guarded)).await);
     let file = open.attr.file;
     must("unlink", desk.unlink("f").await);
@@ -91,7 +91,7 @@ async fn orphans<V: Vfs>(desk: &Desk<'_, V>) {
     desk.close(replaced.open).await;
 }
 
-async fn allowing<V: Vfs>(desk: &Desk<'_, V>) {
+async fn allowing(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     let reader = must("read", desk.open("f", READ, None).await).open;
     let writer = must("write", desk.open("f", WRITE, None).await).open;
@@ -114,7 +114,7 @@ async fn allowing<V: Vfs>(desk: &Desk<'_, V>) {
     desk.close(writer).await;
 }
 
-async fn denying<V: Vfs>(desk: &Desk<'_, V>) {
+async fn denying(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     let target = OpenTarget::File(file);
     let held = must("open", desk.open_with(target.clone(), READ, WRITE, None).await).open;

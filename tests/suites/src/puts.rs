@@ -5,14 +5,14 @@ use bytes::Bytes;
 use types::{ByteRange, Cred, FileId, FileKind, FsError, Mode, Retention, SetAttr};
 use vfs::*;
 
-async fn stage<V: Vfs>(desk: &Desk<'_, V>, data: &[u8]) -> OpenReply {
+async fn stage(desk: &Desk<'_>, data: &[u8]) -> OpenReply {
     let request = Stage { near: desk.dir, mode: Mode(0o640) };
     let staged = must("stage", desk.vfs.stage(&desk.ctx, request).await);
     write(desk, staged.attr.file, Some(staged.open), data).await;
     staged
 }
 
-async fn write<V: Vfs>(desk: &Desk<'_, V>, file: FileId, open: Option<OpenId>, data: &[u8]) {
+async fn write(desk: &Desk<'_>, file: FileId, open: Option<OpenId>, data: &[u8]) {
     let write = Write {
         file,
         open,
@@ -23,12 +23,12 @@ async fn write<V: Vfs>(desk: &Desk<'_, V>, file: FileId, open: Option<OpenId>, d
     must("write", desk.vfs.write(&desk.ctx, write).await);
 }
 
-async fn content<V: Vfs>(desk: &Desk<'_, V>, file: FileId, open: Option<OpenId>) -> Bytes {
+async fn content(desk: &Desk<'_>, file: FileId, open: Option<OpenId>) -> Bytes {
     let read = Read { file, open, offset: 0, length: 1 << 20 };
     must("read", desk.vfs.read(&desk.ctx, read).await).data
 }
 
-async fn put<V: Vfs>(desk: &Desk<'_, V>, text: &str, source: PutSource, only: PutIf) -> FsResult<FileId> {
+async fn put(desk: &Desk<'_>, text: &str, source: PutSource, only: PutIf) -> FsResult<FileId> {
     let values = vec![(name("tag"), Bytes::from_static(b"value"))];
     let request = Put {
         dir: desk.dir,
@@ -42,12 +42,12 @@ async fn put<V: Vfs>(desk: &Desk<'_, V>, text: &str, source: PutSource, only: Pu
     desk.vfs.put(&desk.ctx, request).await.map(|reply| reply.attr.file)
 }
 
-async fn values<V: Vfs>(desk: &Desk<'_, V>, file: FileId) -> Vec<(String, Bytes, bool)> {
+async fn values(desk: &Desk<'_>, file: FileId) -> Vec<(String, Bytes, bool)> {
     let reply = must("getsystem", desk.vfs.getsystem(&desk.ctx, GetSystem { file }).await);
     reply.values.into_iter().map(|(name, value)| (name.to_string(), value.value, value.fresh)).collect()
 }
 
-async fn close<V: Vfs>(desk: &Desk<'_, V>, open: OpenId) {
+async fn close(desk: &Desk<'_>, open: OpenId) {
     must("close", desk.vfs.close(&desk.ctx, Close { open }).await);
 }
 
@@ -55,7 +55,7 @@ fn small(data: &'static [u8]) -> PutSource {
     PutSource::Content { data: Bytes::from_static(data), mode: Mode(0o644) }
 }
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     a_staged_file_has_no_name_until_it_is_put(desk).await;
     content_comes_in_one_step(desk).await;
     conditions_are_of_the_moment(desk).await;
@@ -65,7 +65,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     the_system_directory_has_no_name(desk).await;
 }
 
-async fn a_staged_file_has_no_name_until_it_is_put<V: Vfs>(desk: &Desk<'_, V>) {
+async fn a_staged_file_has_no_name_until_it_is_put(desk: &Desk<'_>) {
     let staged = stage(desk, &[7; 10_000]).await;
     let file = staged.attr.file;
     assert_eq!((staged.attr.links, staged.attr.mode), (0, Mode(0o640)));
@@ -105,7 +105,7 @@ async fn a_staged_file_has_no_name_until_it_is_put<V: Vfs>(desk: &Desk<'_, V>) {
     refused("no right", stranger.vfs.stage(&stranger.ctx, near).await, FsError::AccessDenied);
 }
 
-async fn content_comes_in_one_step<V: Vfs>(desk: &Desk<'_, V>) {
+async fn content_comes_in_one_step(desk: &Desk<'_>) {
     for length in [4096, 4097, 16 * 1024, 16 * 1024 + 1, 300_000, 1 << 20] {
         let data: Bytes = (0..length).map(|i| (i / 7 % 251) as u8).collect();
         let source = PutSource::Content { data: data.clone(), mode: Mode(0o604) };
@@ -122,7 +122,7 @@ async fn content_comes_in_one_step<V: Vfs>(desk: &Desk<'_, V>) {
     refused("more than one step", put(desk, "long", source, PutIf::Any).await, FsError::Invalid);
 }
 
-async fn conditions_are_of_the_moment<V: Vfs>(desk: &Desk<'_, V>) {
+async fn conditions_are_of_the_moment(desk: &Desk<'_>) {
     let file = must("absent", put(desk, "c", small(b"1"), PutIf::Absent).await);
     refused("absent", put(desk, "c", small(b"2"), PutIf::Absent).await, FsError::Exists);
     let is = PutIf::Is { file, content: desk.attr(file).await.content };
@@ -135,7 +135,7 @@ async fn conditions_are_of_the_moment<V: Vfs>(desk: &Desk<'_, V>) {
     refused("nothing there", put(desk, "none", small(b"3"), is).await, FsError::Busy);
 }
 
-async fn a_replaced_file_can_be_kept<V: Vfs>(desk: &Desk<'_, V>) {
+async fn a_replaced_file_can_be_kept(desk: &Desk<'_>) {
     let kept = desk.sub("kept").await;
     let old = must("put", put(desk, "k", small(b"old"), PutIf::Any).await);
     let request = Put {
@@ -155,7 +155,7 @@ async fn a_replaced_file_can_be_kept<V: Vfs>(desk: &Desk<'_, V>) {
     assert_eq!(must("unchanged", desk.lookup("k").await).file, new);
 }
 
-async fn system_attributes_are_apart<V: Vfs>(desk: &Desk<'_, V>) {
+async fn system_attributes_are_apart(desk: &Desk<'_>) {
     let file = must("put", put(desk, "s", small(b"1"), PutIf::Any).await);
     let tag = |fresh| ("tag".to_owned(), Bytes::from_static(b"value"), fresh);
     assert_eq!(values(desk, file).await, [tag(true)]);
@@ -200,7 +200,7 @@ async fn system_attributes_are_apart<V: Vfs>(desk: &Desk<'_, V>) {
     refused("no right", stranger.vfs.setsystem(&stranger.ctx, set(None, None)).await, FsError::AccessDenied);
 }
 
-async fn listings_are_in_the_order_of_paths<V: Vfs>(desk: &Desk<'_, V>) {
+async fn listings_are_in_the_order_of_paths(desk: &Desk<'_>) {
     for text in ["a!", "a0", "b", "\u{e4}"] {
         must(text, put(desk, text, small(b"x"), PutIf::Any).await);
     }
@@ -248,7 +248,7 @@ async fn listings_are_in_the_order_of_paths<V: Vfs>(desk: &Desk<'_, V>) {
     refused("no right", stranger.vfs.list(&stranger.ctx, from("", false)).await, FsError::AccessDenied);
 }
 
-async fn the_system_directory_has_no_name<V: Vfs>(desk: &Desk<'_, V>) {
+async fn the_system_directory_has_no_name(desk: &Desk<'_>) {
     let system = System { fs: desk.dir.fs };
     let dir = must("system", desk.vfs.system(&desk.ctx, system.clone()).await).dir;
     assert_eq!(must("again", desk.vfs.system(&desk.ctx, system).await).dir, dir);

@@ -2,9 +2,9 @@
 
 use crate::desk::{Desk, must, refused};
 use types::{FsError, Name};
-use vfs::{LookupParent, RenameHow, Vfs};
+use vfs::{LookupParent, RenameHow};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     matrix(&desk.sub("matrix").await).await;
     loops(&desk.sub("loops").await).await;
     same(&desk.sub("same").await).await;
@@ -14,7 +14,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
 /// What a name may stand for.
 const KINDS: [&str; 5] = ["none", "file", "link", "empty", "full"];
 
-async fn make<V: Vfs>(desk: &Desk<'_, V>, what: &str, text: &str) {
+async fn make(desk: &Desk<'_>, what: &str, text: &str) {
     match what {
         "file" => {
             desk.file(text).await;
@@ -46,7 +46,7 @@ fn expected(from: &str, to: &str, how: RenameHow) -> Result<(), FsError> {
     }
 }
 
-async fn matrix<V: Vfs>(desk: &Desk<'_, V>) {
+async fn matrix(desk: &Desk<'_>) {
     let mut number = 0;
     for how in [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange] {
         for from in KINDS {
@@ -91,7 +91,7 @@ async fn matrix<V: Vfs>(desk: &Desk<'_, V>) {
     }
 }
 
-async fn loops<V: Vfs>(desk: &Desk<'_, V>) {
+async fn loops(desk: &Desk<'_>) {
     let a = desk.sub("a").await;
     let b = a.sub("b").await;
     let c = b.sub("c").await;
@@ -110,7 +110,7 @@ async fn loops<V: Vfs>(desk: &Desk<'_, V>) {
     refused("still no loop", desk.rename_to("c", b.dir, "c", RenameHow::Replace).await, FsError::Invalid);
 }
 
-async fn same<V: Vfs>(desk: &Desk<'_, V>) {
+async fn same(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     must("link", desk.link(file, "g").await);
     must("onto itself", desk.rename("f", "f").await);
@@ -132,7 +132,7 @@ async fn same<V: Vfs>(desk: &Desk<'_, V>) {
     assert!(Name::new(&b"g"[..]).is_ok());
 }
 
-async fn parents<V: Vfs>(desk: &Desk<'_, V>) {
+async fn parents(desk: &Desk<'_>) {
     let (a, b) = (desk.sub("a").await, desk.sub("b").await);
     let moved = a.sub("moved").await;
     must("move", a.rename_to("moved", b.dir, "moved", RenameHow::Replace).await);

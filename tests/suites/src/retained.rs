@@ -12,7 +12,7 @@ const COMPLIANCE: Retention = Retention { compliance: true, ..GOVERNANCE };
 const HOLD: Retention = Retention { until: 0, compliance: false, hold: true };
 const NONE: Retention = Retention { hold: false, ..HOLD };
 
-async fn put<V: Vfs>(desk: &Desk<'_, V>, text: &str, retention: Retention) -> FsResult<FileId> {
+async fn put(desk: &Desk<'_>, text: &str, retention: Retention) -> FsResult<FileId> {
     let source = PutSource::Content { data: Bytes::from_static(b"as it is"), mode: Mode(0o644) };
     let request = Put {
         dir: desk.dir,
@@ -26,27 +26,17 @@ async fn put<V: Vfs>(desk: &Desk<'_, V>, text: &str, retention: Retention) -> Fs
     desk.vfs.put(&desk.ctx, request).await.map(|reply| reply.attr.file)
 }
 
-async fn retain<V: Vfs>(
-    desk: &Desk<'_, V>,
-    file: FileId,
-    retention: Retention,
-    bypass: bool,
-) -> FsResult<()> {
+async fn retain(desk: &Desk<'_>, file: FileId, retention: Retention, bypass: bool) -> FsResult<()> {
     desk.vfs.retain(&desk.ctx, Retain { file, retention, bypass, seen: None }).await.map(drop)
 }
 
-async fn write<V: Vfs>(desk: &Desk<'_, V>, file: FileId, open: Option<OpenId>) -> FsResult<()> {
+async fn write(desk: &Desk<'_>, file: FileId, open: Option<OpenId>) -> FsResult<()> {
     let (offset, data) = (WriteOffset::At(0), Bytes::from_static(b"other"));
     let durability = Durability::Unstable;
     desk.vfs.write(&desk.ctx, Write { file, open, offset, data, durability }).await.map(drop)
 }
 
-async fn open<V: Vfs>(
-    desk: &Desk<'_, V>,
-    file: FileId,
-    access: OpenAccess,
-    truncate: bool,
-) -> FsResult<OpenId> {
+async fn open(desk: &Desk<'_>, file: FileId, access: OpenAccess, truncate: bool) -> FsResult<OpenId> {
     let request = Open {
         target: OpenTarget::File(file),
         access,
@@ -59,21 +49,21 @@ async fn open<V: Vfs>(
     desk.vfs.open(&desk.ctx, request).await.map(|reply| reply.open)
 }
 
-async fn rename<V: Vfs>(desk: &Desk<'_, V>, from: &str, to: &str, how: RenameHow) -> FsResult<()> {
+async fn rename(desk: &Desk<'_>, from: &str, to: &str, how: RenameHow) -> FsResult<()> {
     let (from_dir, to_dir) = (desk.dir, desk.dir);
     let request = Rename { from_dir, from_name: name(from), to_dir, to_name: name(to), how };
     desk.vfs.rename(&desk.ctx, request).await.map(drop)
 }
 
-async fn unlink<V: Vfs>(desk: &Desk<'_, V>, text: &str) -> FsResult<()> {
+async fn unlink(desk: &Desk<'_>, text: &str) -> FsResult<()> {
     desk.vfs.unlink(&desk.ctx, Unlink { dir: desk.dir, name: name(text) }).await.map(drop)
 }
 
-async fn set<V: Vfs>(desk: &Desk<'_, V>, file: FileId, set: SetAttr) -> FsResult<()> {
+async fn set(desk: &Desk<'_>, file: FileId, set: SetAttr) -> FsResult<()> {
     desk.vfs.setattr(&desk.ctx, SetAttrOf { file, open: None, set, if_ctime: None }).await.map(drop)
 }
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     for (text, retention) in [("governance", GOVERNANCE), ("compliance", COMPLIANCE), ("hold", HOLD)] {
         nobody_changes_it(&desk.sub(text).await, retention).await;
     }
@@ -83,7 +73,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     the_way_to_it_stays(desk).await;
 }
 
-async fn nobody_changes_it<V: Vfs>(desk: &Desk<'_, V>, retention: Retention) {
+async fn nobody_changes_it(desk: &Desk<'_>, retention: Retention) {
     let refuse = |what: &str, result| refused(what, result, FsError::NotPermitted);
     let file = must("put", put(desk, "locked", retention).await);
     let other = must("another", put(desk, "other", NONE).await);
@@ -121,7 +111,7 @@ async fn nobody_changes_it<V: Vfs>(desk: &Desk<'_, V>, retention: Retention) {
     refused("a stranger", retain(&stranger, file, NONE, true).await, FsError::NotPermitted);
 }
 
-async fn it_grows_and_ends<V: Vfs>(desk: &Desk<'_, V>) {
+async fn it_grows_and_ends(desk: &Desk<'_>) {
     let file = must("put", put(desk, "grows", GOVERNANCE).await);
     let longer = Retention { until: LATER + 1, ..GOVERNANCE };
     must("longer", retain(desk, file, longer, false).await);
@@ -148,7 +138,7 @@ async fn it_grows_and_ends<V: Vfs>(desk: &Desk<'_, V>) {
     refused("no file", retain(desk, dir, HOLD, false).await, FsError::Invalid);
 }
 
-async fn what_is_open_stays_as_it_is<V: Vfs>(desk: &Desk<'_, V>) {
+async fn what_is_open_stays_as_it_is(desk: &Desk<'_>) {
     let file = must("put", put(desk, "open", NONE).await);
     let writer = must("open", open(desk, file, BOTH, false).await);
     must("write", write(desk, file, Some(writer)).await);
@@ -159,7 +149,7 @@ async fn what_is_open_stays_as_it_is<V: Vfs>(desk: &Desk<'_, V>) {
     must("close", desk.vfs.close(&desk.ctx, Close { open: writer }).await);
 }
 
-async fn heads_move_versions<V: Vfs>(desk: &Desk<'_, V>) {
+async fn heads_move_versions(desk: &Desk<'_>) {
     let old = must("put", put(desk, "version", COMPLIANCE).await);
     let source = PutSource::Content { data: Bytes::new(), mode: Mode(0o644) };
     let kept = desk.sub("versions").await;
@@ -180,7 +170,7 @@ async fn heads_move_versions<V: Vfs>(desk: &Desk<'_, V>) {
     refused("onto another", rename(&kept, "2", "3", RenameHow::Restore).await, FsError::Exists);
 }
 
-async fn the_way_to_it_stays<V: Vfs>(desk: &Desk<'_, V>) {
+async fn the_way_to_it_stays(desk: &Desk<'_>) {
     let guard = async |dir, guard| {
         let request = SetGuard { dir, guard };
         desk.vfs.set_guard(&desk.ctx, request).await.map(drop)

@@ -3,9 +3,9 @@
 use crate::desk::{BOTH, Desk, READ, WRITE, must, refused};
 use std::sync::Arc;
 use types::{AccessMask, Cred, FsError};
-use vfs::{Access, CreateHow, Vfs};
+use vfs::{Access, CreateHow};
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     classes(&desk.sub("classes").await).await;
     directories(&desk.sub("directories").await).await;
     sticky(&desk.sub("sticky").await).await;
@@ -13,7 +13,7 @@ pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
     changes(&desk.sub("changes").await).await;
 }
 
-async fn classes<V: Vfs>(desk: &Desk<'_, V>) {
+async fn classes(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     must("chown", desk.chown(file, Some(1000), Some(100)).await);
     let owner = Cred::user(1000, 1);
@@ -51,7 +51,7 @@ async fn classes<V: Vfs>(desk: &Desk<'_, V>) {
     }
 }
 
-async fn directories<V: Vfs>(desk: &Desk<'_, V>) {
+async fn directories(desk: &Desk<'_>) {
     let dir = desk.sub("d").await;
     dir.file("f").await;
     let user = dir.by(Cred::user(1000, 1000));
@@ -80,7 +80,7 @@ async fn directories<V: Vfs>(desk: &Desk<'_, V>) {
     must("unlink of another's file", user.unlink("f").await);
 }
 
-async fn sticky<V: Vfs>(desk: &Desk<'_, V>) {
+async fn sticky(desk: &Desk<'_>) {
     let dir = desk.sub("d").await;
     must("chmod", desk.chmod(dir.dir, 0o1777).await);
     let (one, two) = (dir.by(Cred::user(1, 1)), dir.by(Cred::user(2, 2)));
@@ -98,7 +98,7 @@ async fn sticky<V: Vfs>(desk: &Desk<'_, V>) {
     must("the owner of the directory", two.rmdir("dir-of-one").await);
 }
 
-async fn setgid<V: Vfs>(desk: &Desk<'_, V>) {
+async fn setgid(desk: &Desk<'_>) {
     let dir = desk.sub("d").await;
     must("chown", desk.chown(dir.dir, None, Some(77)).await);
     must("chmod", desk.chmod(dir.dir, 0o2777).await);
@@ -113,7 +113,7 @@ async fn setgid<V: Vfs>(desk: &Desk<'_, V>) {
     assert_eq!(must("mkdir", plain.mkdir("plain", 0o755).await).gid, 5);
 }
 
-async fn changes<V: Vfs>(desk: &Desk<'_, V>) {
+async fn changes(desk: &Desk<'_>) {
     let owner = desk.by(Cred { uid: 1000, gid: 1000, groups: Arc::from([50]) });
     let other = desk.by(Cred::user(1001, 1001));
     let file = owner.file("f").await;

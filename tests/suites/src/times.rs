@@ -2,22 +2,22 @@
 
 use crate::desk::{Desk, must, refused};
 use types::{Attr, Cred, FileId, FsError, SetAttr, SetTime, Time};
-use vfs::{SetAttrOf, Vfs};
+use vfs::SetAttrOf;
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     moves(&desk.sub("moves").await).await;
     set(&desk.sub("set").await).await;
     guard(&desk.sub("guard").await).await;
 }
 
 /// What must have moved since the last look.
-struct Watch<'a, 'b, V> {
-    desk: &'a Desk<'b, V>,
+struct Watch<'a, 'b> {
+    desk: &'a Desk<'b>,
     file: FileId,
     last: Attr,
 }
 
-impl<V: Vfs> Watch<'_, '_, V> {
+impl Watch<'_, '_> {
     async fn expect(&mut self, what: &str, content: bool, anything: bool) {
         let now = self.desk.attr(self.file).await;
         let (old, new) = (&self.last, &now);
@@ -30,7 +30,7 @@ impl<V: Vfs> Watch<'_, '_, V> {
     }
 }
 
-async fn moves<V: Vfs>(desk: &Desk<'_, V>) {
+async fn moves(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     let mut of_file = Watch { desk, file, last: desk.attr(file).await };
     let mut of_dir = Watch { desk, file: desk.dir, last: desk.here().await };
@@ -66,7 +66,7 @@ async fn moves<V: Vfs>(desk: &Desk<'_, V>) {
     of_dir.expect("a failing mkdir", false, false).await;
 }
 
-async fn set<V: Vfs>(desk: &Desk<'_, V>) {
+async fn set(desk: &Desk<'_>) {
     let file = desk.by(Cred::user(1000, 1000)).file("f").await;
     let at = |seconds, nanoseconds| Some(SetTime::At(Time { seconds, nanoseconds }));
     let times = SetAttr { atime: at(-5, 7), mtime: at(1 << 33, 999_999_999), ..SetAttr::default() };
@@ -85,7 +85,7 @@ async fn set<V: Vfs>(desk: &Desk<'_, V>) {
     refused("nanoseconds over a second", owner.set(file, wrong).await, FsError::Invalid);
 }
 
-async fn guard<V: Vfs>(desk: &Desk<'_, V>) {
+async fn guard(desk: &Desk<'_>) {
     let file = desk.file("f").await;
     let ctime = desk.attr(file).await.ctime;
     let set = SetAttr { size: Some(9), ..SetAttr::default() };

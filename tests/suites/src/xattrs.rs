@@ -4,19 +4,13 @@ use crate::desk::{Desk, must, name, refused};
 use bytes::Bytes;
 use types::limits::XATTR_VALUE_BYTES_MAX;
 use types::{Cred, FileId, FsError};
-use vfs::{FsResult, GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow, Vfs};
+use vfs::{FsResult, GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
-async fn get<V: Vfs>(desk: &Desk<'_, V>, file: FileId, text: &str) -> FsResult<Bytes> {
+async fn get(desk: &Desk<'_>, file: FileId, text: &str) -> FsResult<Bytes> {
     desk.vfs.getxattr(&desk.ctx, GetXattr { file, name: name(text) }).await.map(|reply| reply.value)
 }
 
-async fn set<V: Vfs>(
-    desk: &Desk<'_, V>,
-    file: FileId,
-    text: &str,
-    value: &[u8],
-    how: SetXattrHow,
-) -> FsResult<()> {
+async fn set(desk: &Desk<'_>, file: FileId, text: &str, value: &[u8], how: SetXattrHow) -> FsResult<()> {
     let value = Bytes::copy_from_slice(value);
     let before = desk.attr(file).await.change;
     let reply = desk.vfs.setxattr(&desk.ctx, SetXattr { file, name: name(text), value, how }).await?;
@@ -25,16 +19,16 @@ async fn set<V: Vfs>(
     Ok(())
 }
 
-async fn list<V: Vfs>(desk: &Desk<'_, V>, file: FileId) -> Vec<String> {
+async fn list(desk: &Desk<'_>, file: FileId) -> Vec<String> {
     let reply = must("listxattr", desk.vfs.listxattr(&desk.ctx, ListXattr { file }).await);
     reply.names.iter().map(ToString::to_string).collect()
 }
 
-async fn remove<V: Vfs>(desk: &Desk<'_, V>, file: FileId, text: &str) -> FsResult<()> {
+async fn remove(desk: &Desk<'_>, file: FileId, text: &str) -> FsResult<()> {
     desk.vfs.removexattr(&desk.ctx, RemoveXattr { file, name: name(text) }).await.map(drop)
 }
 
-pub(crate) async fn run<V: Vfs>(desk: &Desk<'_, V>) {
+pub(crate) async fn run(desk: &Desk<'_>) {
     use SetXattrHow::{Create, Either, Replace};
     let file = desk.file("f").await;
     refused("none yet", get(desk, file, "user.a").await, FsError::NoAttribute);

@@ -10,7 +10,7 @@ use vfs::{
 
 /// `path` begins with the name of the filesystem.
 pub(crate) async fn file_locks(
-    files: &impl Vfs,
+    files: &dyn Vfs,
     directory: &ClientDirectory,
     path: &str,
 ) -> Result<FileLocks, ControlError> {
@@ -60,7 +60,7 @@ pub(crate) async fn file_locks(
     Ok(FileLocks { holders, waiting: held.waiting, delete_pending: held.is_delete_pending })
 }
 
-async fn resolve(files: &impl Vfs, ctx: &Ctx, path: &str) -> FsResult<FileId> {
+async fn resolve(files: &dyn Vfs, ctx: &Ctx, path: &str) -> FsResult<FileId> {
     let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();
     let (filesystem, names) = names.split_first().ok_or(FsError::Invalid)?;
     let mut file = files.filesystem(ctx, Filesystem { name: (*filesystem).to_owned() }).await?.root;

@@ -3,12 +3,12 @@
 use super::{Listed, Source};
 use admin::ClientReport;
 use fabric::Who;
-use server::{Coherent, Frontend, MountClient, Shards, Stripes};
+use server::{Coherent, Frontend, MountClient};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use types::FileId;
-use vfs::{ClientId, Vfs};
+use vfs::ClientId;
 
 type Closing<'a> = Pin<Box<dyn Future<Output = bool> + Send + 'a>>;
 
@@ -29,7 +29,7 @@ fn number(protocol: &str, id: &str) -> Option<u128> {
     u128::from_str_radix(id.strip_prefix(protocol)?.strip_prefix('-')?, 16).ok()
 }
 
-impl<V: Vfs> Source for nfs::Server<V> {
+impl Source for nfs::Server {
     fn list(&self, _: Option<FileId>) -> Vec<Listed> {
         let listed = |nfs::NfsClient { id, address, age, opens }| Listed {
             report: ClientReport {
@@ -50,7 +50,7 @@ impl<V: Vfs> Source for nfs::Server<V> {
     }
 }
 
-impl<V: Vfs> Source for smb::Server<V> {
+impl Source for smb::Server {
     fn list(&self, file: Option<FileId>) -> Vec<Listed> {
         let listed = |smb::SmbClient { id, address, user, age, opens }| {
             let (address, user) = (address.map(|it| it.to_string()), Some(user));
@@ -76,12 +76,9 @@ impl<V: Vfs> Source for smb::Server<V> {
 }
 
 /// The mounts of a single node or of a cluster's owner.
-pub(crate) struct Mounts<S: Shards, D: Stripes>(
-    pub(crate) Arc<Frontend<S, D>>,
-    pub(crate) Arc<Coherent<Frontend<S, D>>>,
-);
+pub(crate) struct Mounts(pub(crate) Arc<Frontend>, pub(crate) Arc<Coherent>);
 
-impl<S: Shards, D: Stripes> Source for Mounts<S, D> {
+impl Source for Mounts {
     fn list(&self, _: Option<FileId>) -> Vec<Listed> {
         let listed = |MountClient { id, who, age }| {
             let (address, user) = match who {

@@ -6,7 +6,6 @@ use crate::heads::Heads;
 use admin::{
     Control, ControlCall, ControlError, DeleteFilesystem, ErrorKind, NodeReport, NodeState, Removal, Status,
 };
-use client::VfsClient;
 use control::topology::{NodeRecord, Topology};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ impl NodeAdmin {
     }
 
     /// Waits for the protocol servers, which start with the first owner.
-    async fn heads(&self) -> Result<Arc<Heads<VfsClient>>, ControlError> {
+    async fn heads(&self) -> Result<Arc<Heads>, ControlError> {
         let node = &self.context.node;
         if node.topology().layout.is_some() {
             let mut heads = self.context.heads.subscribe();

@@ -118,7 +118,7 @@ impl MountTokenStore {
     /// Creates a token. Its directory must exist in `files`.
     pub(super) async fn create(
         &self,
-        files: &impl Vfs,
+        files: &dyn Vfs,
         random: &dyn Random,
         request: CreateMountToken,
     ) -> Result<MountTokenReport, ControlError> {

@@ -51,12 +51,12 @@ impl FilePath {
     }
 
     /// The file itself, also if it is a symbolic link.
-    pub(super) async fn find<V: Vfs>(&self, vfs: &V) -> Result<Attr, ControlError> {
+    pub(super) async fn find(&self, vfs: &dyn Vfs) -> Result<Attr, ControlError> {
         self.walk(vfs, &self.names).await
     }
 
     /// The directory and the name in it.
-    pub(super) async fn parent<V: Vfs>(&self, vfs: &V) -> Result<(Attr, Name), ControlError> {
+    pub(super) async fn parent(&self, vfs: &dyn Vfs) -> Result<(Attr, Name), ControlError> {
         let Some((name, above)) = self.names.split_last() else {
             return Err(invalid(format!("{} is the root of a filesystem", self.filesystem)));
         };
@@ -66,12 +66,7 @@ impl FilePath {
         }
     }
 
-    pub(super) async fn lookup<V: Vfs>(
-        &self,
-        vfs: &V,
-        dir: &Attr,
-        name: &Name,
-    ) -> Result<Attr, ControlError> {
+    pub(super) async fn lookup(&self, vfs: &dyn Vfs, dir: &Attr, name: &Name) -> Result<Attr, ControlError> {
         if dir.kind != FileKind::Directory {
             return Err(self.error(FsError::NotDirectory));
         }
@@ -79,7 +74,7 @@ impl FilePath {
         found.map(|reply| reply.attr).map_err(|error| self.error(error))
     }
 
-    async fn walk<V: Vfs>(&self, vfs: &V, names: &[Name]) -> Result<Attr, ControlError> {
+    async fn walk(&self, vfs: &dyn Vfs, names: &[Name]) -> Result<Attr, ControlError> {
         let filesystem = vfs.filesystem(&root(), Filesystem { name: self.filesystem.clone() }).await;
         let file = filesystem.map_err(|error| self.error(error))?.root;
         let mut attr = vfs.getattr(&root(), GetAttr { file }).await.map_err(|error| self.error(error))?.attr;

@@ -19,25 +19,25 @@ const FILE_MODE: Mode = Mode(0o644);
 const PERMISSION_BITS: u16 = 0o777;
 
 /// Dropping it closes the file.
-struct OpenFile<V: Vfs> {
-    vfs: Arc<V>,
+struct OpenFile {
+    vfs: Arc<dyn Vfs>,
     open: OpenId,
     attr: Attr,
 }
 
-impl<V: Vfs> OpenFile<V> {
+impl OpenFile {
     /// Opens in a task of its own, so that the file is closed if the client disconnects meanwhile.
     async fn new(
-        vfs: Arc<V>,
+        vfs: Arc<dyn Vfs>,
         open: impl Future<Output = FsResult<OpenReply>> + Send + 'static,
-    ) -> FsResult<OpenFile<V>> {
+    ) -> FsResult<OpenFile> {
         let opened =
             async move { open.await.map(|OpenReply { open, attr, .. }| OpenFile { vfs, open, attr }) };
         tokio::spawn(opened).await.unwrap_or(Err(FsError::Io))
     }
 }
 
-impl<V: Vfs> Drop for OpenFile<V> {
+impl Drop for OpenFile {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (vfs, open) = (self.vfs.clone(), self.open);
@@ -65,15 +65,15 @@ fn permissions_like(model: &Attr, staged: &Attr) -> SetAttr {
 }
 
 /// A file that is being read. It stays readable if it is deleted or replaced.
-pub(crate) struct FileDownload<V: Vfs> {
+pub(crate) struct FileDownload {
     path: FilePath,
-    file: OpenFile<V>,
+    file: OpenFile,
     entry: FileEntry,
     offset: u64,
 }
 
-impl<V: Vfs> FileDownload<V> {
-    pub(super) async fn open(vfs: Arc<V>, path: FilePath) -> Result<FileDownload<V>, ControlError> {
+impl FileDownload {
+    pub(super) async fn open(vfs: Arc<dyn Vfs>, path: FilePath) -> Result<FileDownload, ControlError> {
         let attr = path.find(&*vfs).await?;
         require_regular(&path, &attr)?;
         let request = Open {
@@ -91,7 +91,7 @@ impl<V: Vfs> FileDownload<V> {
     }
 }
 
-impl<V: Vfs> FileReader for FileDownload<V> {
+impl FileReader for FileDownload {
     fn entry(&self) -> &FileEntry {
         &self.entry
     }
@@ -113,21 +113,25 @@ impl<V: Vfs> FileReader for FileDownload<V> {
 }
 
 /// A staged file and the name that it will get.
-pub(crate) struct FileUpload<V: Vfs> {
+pub(crate) struct FileUpload {
     path: FilePath,
     target: (types::FileId, Name),
     only: PutIf,
     set: SetAttr,
-    file: OpenFile<V>,
+    file: OpenFile,
     buffer: BytesMut,
     offset: u64,
     /// Of the first unstable write. Another verifier at the commit means that a fail-over has lost data.
     verifier: Option<Verifier>,
 }
 
-impl<V: Vfs> FileUpload<V> {
+impl FileUpload {
     /// A replacement keeps the owner, group, permission bits and ACL of the old file.
-    pub(super) async fn begin(vfs: Arc<V>, path: FilePath, replace: bool) -> Result<Self, ControlError> {
+    pub(super) async fn begin(
+        vfs: Arc<dyn Vfs>,
+        path: FilePath,
+        replace: bool,
+    ) -> Result<Self, ControlError> {
         let (dir, name) = path.parent(&*vfs).await?;
         let old = match path.lookup(&*vfs, &dir, &name).await {
             Ok(_) if !replace => return Err(path.error(FsError::Exists)),
@@ -149,7 +153,7 @@ impl<V: Vfs> FileUpload<V> {
     }
 
     /// Makes this a copy of `source`, sharing its data where that is possible.
-    pub(super) async fn copy(mut self, mut source: FileDownload<V>) -> Result<FileEntry, ControlError> {
+    pub(super) async fn copy(mut self, mut source: FileDownload) -> Result<FileEntry, ControlError> {
         let from = &source.file.attr;
         self.set =
             SetAttr { mtime: Some(SetTime::At(from.mtime)), ..permissions_like(from, &self.file.attr) };
@@ -200,7 +204,7 @@ impl<V: Vfs> FileUpload<V> {
     }
 }
 
-impl<V: Vfs> FileWriter for FileUpload<V> {
+impl FileWriter for FileUpload {
     async fn write(&mut self, data: Bytes) -> Result<(), ControlError> {
         self.buffer.extend_from_slice(&data);
         while self.buffer.len() >= IO_BYTES_MAX {

@@ -22,8 +22,8 @@ const RESET_PAUSES: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
 /// The running servers of one address.
-pub(crate) struct AddressServers<V> {
-    nfs: nfs::Server<Confined<V>>,
+pub(crate) struct AddressServers {
+    nfs: nfs::Server,
     stop: serve::Trigger,
     listeners: JoinSet<()>,
     smb: SmbService,
@@ -58,7 +58,7 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-impl<V: Vfs> Heads<V> {
+impl Heads {
     /// Whether any protocol would be served at `ip`.
     pub(crate) fn serves_at(&self, ip: IpAddr) -> bool {
         self.is_frontend
@@ -82,8 +82,8 @@ impl<V: Vfs> Heads<V> {
         &self,
         config: &Config,
         identity: &ServerIdentity,
-        files: Arc<V>,
-    ) -> Result<nfs::Server<Confined<V>>, FsError> {
+        files: Arc<dyn Vfs>,
+    ) -> Result<nfs::Server, FsError> {
         let nfs = nfs_config(config, nfs::ExportTable::default(), identity);
         let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
         self.nfs_server
@@ -95,7 +95,7 @@ impl<V: Vfs> Heads<V> {
     }
 
     /// Resets the connections that NFS clients have to the former holder of `ip`, so that they reconnect at once.
-    pub(crate) async fn reset_former_connections(&self, ip: IpAddr, nfs: &nfs::Server<Confined<V>>) {
+    pub(crate) async fn reset_former_connections(&self, ip: IpAddr, nfs: &nfs::Server) {
         let Some(local) = address_at(ip, Some(self.nfs)) else { return };
         for pause in RESET_PAUSES {
             tokio::time::sleep(pause).await;
@@ -114,8 +114,8 @@ impl<V: Vfs> Heads<V> {
         config: &Config,
         identity: &ServerIdentity,
         ip: IpAddr,
-        nfs: nfs::Server<Confined<V>>,
-    ) -> Result<AddressServers<V>, String> {
+        nfs: nfs::Server,
+    ) -> Result<AddressServers, String> {
         let [for_nfs, for_s3, for_s3_tls, for_smb] =
             [Some(self.nfs), self.s3, self.s3_tls, self.smb].map(|own| {
                 let bind =
@@ -164,7 +164,7 @@ impl<V: Vfs> Heads<V> {
     }
 }
 
-impl<V: Vfs> AddressServers<V> {
+impl AddressServers {
     /// Stops, and ends the NFS clients, for an address that will not be served again.
     pub(crate) async fn remove(self) {
         let nfs = self.nfs.clone();

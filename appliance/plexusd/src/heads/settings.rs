@@ -87,7 +87,7 @@ impl Settings {
     }
 }
 
-impl<V: Vfs> Heads<V> {
+impl Heads {
     /// Puts the changes of other nodes in force.
     pub(crate) fn refresh_settings(&self) {
         self.audits.refresh();
@@ -141,7 +141,7 @@ impl<V: Vfs> Heads<V> {
 }
 
 /// The operations that every node answers with its own protocol servers.
-impl<V: Vfs> admin::Control for Heads<V> {
+impl admin::Control for Heads {
     async fn exports(&self) -> Result<admin::Exports, ControlError> {
         Ok(admin::Exports { exports: self.exports.list().await })
     }

@@ -27,13 +27,13 @@ const SERVER_ID_BIT: u32 = 1 << 31;
 const ALERT: &str = "tenant_not_served";
 
 /// One tenant's servers, and what they were started with.
-pub(crate) struct Served<V: Vfs> {
-    pub(crate) heads: Arc<Heads<V>>,
+pub(crate) struct Served {
+    pub(crate) heads: Arc<Heads>,
     pub(crate) config: Config,
     identity: ServerIdentity,
 }
 
-impl<V: Vfs> Served<V> {
+impl Served {
     /// The identity of its servers at one address.
     pub(crate) fn identity(&self, server_id: u32) -> ServerIdentity {
         ServerIdentity { node: Some(server_id), ..self.identity.clone() }
@@ -44,11 +44,11 @@ impl<V: Vfs> Served<V> {
     }
 }
 
-struct Running<V: Vfs> {
+struct Running {
     id: u64,
-    served: Arc<Served<V>>,
+    served: Arc<Served>,
     tasks: HeadTasks,
-    addresses: Vec<(Address, AddressServers<V>)>,
+    addresses: Vec<(Address, AddressServers)>,
 }
 
 #[derive(Default)]
@@ -59,18 +59,18 @@ struct Progress {
 }
 
 /// The servers of all tenants.
-pub(crate) struct TenantHeads<V: Vfs> {
+pub(crate) struct TenantHeads {
     tenants: Arc<Tenants>,
-    default: Arc<Served<V>>,
+    default: Arc<Served>,
     /// All but `default`.
-    served: watch::Sender<Vec<Arc<Served<V>>>>,
+    served: watch::Sender<Vec<Arc<Served>>>,
     /// Locked while servers are started or stopped.
-    running: Mutex<(Vec<Running<V>>, Progress)>,
+    running: Mutex<(Vec<Running>, Progress)>,
 }
 
-impl<V: Vfs> TenantHeads<V> {
+impl TenantHeads {
     /// Starts the other tenants beside the tenant `default`, whose servers are `heads`.
-    pub(crate) async fn start(config: &Config, identity: &ServerIdentity, heads: Arc<Heads<V>>) -> Arc<Self> {
+    pub(crate) async fn start(config: &Config, identity: &ServerIdentity, heads: Arc<Heads>) -> Arc<Self> {
         let default = Arc::new(Served { heads, config: config.clone(), identity: identity.clone() });
         let (tenants, served) = (identity.tenants.clone(), watch::Sender::new(Vec::new()));
         let all = Arc::new(TenantHeads { tenants, default, served, running: Mutex::default() });
@@ -89,7 +89,7 @@ impl<V: Vfs> TenantHeads<V> {
     }
 
     /// The servers of a tenant, if they have started.
-    pub(crate) fn started(&self, tenant: &str) -> Option<Arc<Served<V>>> {
+    pub(crate) fn started(&self, tenant: &str) -> Option<Arc<Served>> {
         if tenant == vfs::tenant::DEFAULT {
             return Some(self.default.clone());
         }
@@ -98,7 +98,7 @@ impl<V: Vfs> TenantHeads<V> {
     }
 
     /// The servers of a tenant, which another node may just have created.
-    pub(crate) async fn get(self: &Arc<Self>, tenant: &str) -> Result<Arc<Served<V>>, ControlError> {
+    pub(crate) async fn get(self: &Arc<Self>, tenant: &str) -> Result<Arc<Served>, ControlError> {
         if self.started(tenant).is_none() {
             self.clone().settle().await?;
         }
@@ -116,7 +116,7 @@ impl<V: Vfs> TenantHeads<V> {
     /// Runs [`Heads::run_s3_jobs`] for every tenant until `stopped`.
     pub(crate) async fn run_s3_jobs(self: Arc<Self>, mut stopped: Shutdown) {
         let (mut changes, mut tasks) = (self.served.subscribe(), JoinSet::new());
-        let mut jobs: Vec<(Arc<Served<V>>, serve::Trigger)> = Vec::new();
+        let mut jobs: Vec<(Arc<Served>, serve::Trigger)> = Vec::new();
         loop {
             let mut all = changes.borrow_and_update().clone();
             all.push(self.default.clone());
@@ -170,7 +170,7 @@ impl<V: Vfs> TenantHeads<V> {
                 servers.remove().await;
             }
         }
-        let is_gone = |one: &mut Running<V>| !all.iter().any(|tenant| one.served.is_of(&tenant.tenancy));
+        let is_gone = |one: &mut Running| !all.iter().any(|tenant| one.served.is_of(&tenant.tenancy));
         for gone in running.extract_if(.., is_gone).collect::<Vec<_>>() {
             self.served.send_modify(|served| served.retain(|other| !Arc::ptr_eq(other, &gone.served)));
             gone.served.heads.leave();
@@ -207,7 +207,7 @@ impl<V: Vfs> TenantHeads<V> {
     }
 
     /// Starts what is missing of one tenant.
-    async fn serve(&self, tenant: &Tenant, running: &mut Vec<Running<V>>) -> Result<(), String> {
+    async fn serve(&self, tenant: &Tenant, running: &mut Vec<Running>) -> Result<(), String> {
         let at = match running.iter().position(|one| one.served.is_of(&tenant.tenancy)) {
             Some(at) => at,
             None => {
@@ -232,7 +232,7 @@ impl<V: Vfs> TenantHeads<V> {
     }
 
     /// Loads a tenant's settings, and starts its servers without listeners.
-    async fn open(&self, tenant: &Tenant) -> Result<Running<V>, String> {
+    async fn open(&self, tenant: &Tenant) -> Result<Running, String> {
         let (Served { heads, config, identity }, id) = (&*self.default, tenant.row.id);
         let data = storage::create_directory(&config.data, id);
         let data = data.map_err(|error| format!("cannot create its directory: {error}"))?;
@@ -257,7 +257,7 @@ impl<V: Vfs> TenantHeads<V> {
         Ok(Running { id, served: Arc::new(Served { heads, config, identity }), tasks, addresses: Vec::new() })
     }
 
-    async fn listen(&self, served: &Served<V>, address: Address) -> Result<AddressServers<V>, String> {
+    async fn listen(&self, served: &Served, address: Address) -> Result<AddressServers, String> {
         if let Some(why) = self.obstacle(address.ip) {
             return Err(why);
         }
@@ -273,7 +273,7 @@ impl<V: Vfs> TenantHeads<V> {
     }
 }
 
-impl<V: Vfs> Servers for TenantHeads<V> {
+impl Servers for TenantHeads {
     fn settle(self: Arc<Self>) -> Pending<()> {
         let settling = tokio::spawn(async move { self.reconcile().await });
         Box::pin(async move {

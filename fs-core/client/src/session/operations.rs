@@ -18,17 +18,25 @@ macro_rules! answer_locally {
     };
 }
 
-/// Defines the operations that are simply forwarded, some after flushing a file's buffered writes.
-macro_rules! carry {
-    ($($how:ident $method:ident($request:ident) -> $reply:ty $([after $file:ident])? $(, unless $local:ident)?;)*) => {
-        $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
-            $(answer_locally!(self.shared.$local(ctx, &request));)?
-            $(self.shared.deliver(request.$file).await;)?
-            match self.shared.$how(ctx, request.into()).await? {
-                (Reply::$request(reply), _) => Ok(reply),
-                _ => Err(FsError::Io),
-            }
-        })*
+/// Implements the VFS interface: the operations that are simply forwarded, some after flushing a file's buffered
+/// writes, and then the rest.
+macro_rules! operations {
+    (forwarded {
+        $($how:ident $method:ident($request:ident) -> $reply:ty $([after $file:ident])? $(, unless $local:ident)?;)*
+     }
+     $($rest:tt)*) => {
+        #[async_trait::async_trait]
+        impl Vfs for VfsClient {
+            $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+                $(answer_locally!(self.shared.$local(ctx, &request));)?
+                $(self.shared.deliver(request.$file).await;)?
+                match self.shared.$how(ctx, request.into()).await? {
+                    (Reply::$request(reply), _) => Ok(reply),
+                    _ => Err(FsError::Io),
+                }
+            })*
+            $($rest)*
+        }
     };
 }
 
@@ -64,8 +72,8 @@ impl VfsClient {
     }
 }
 
-impl Vfs for VfsClient {
-    carry! {
+operations! {
+    forwarded {
         ask statfs(StatFs) -> StatFsReply;
         ask lookup_parent(LookupParent) -> LookupReply;
         ask access(Access) -> AccessReply;
@@ -393,11 +401,7 @@ impl Vfs for VfsClient {
         tenant::DEFAULT
     }
 
-    fn subscribe<F, R>(&self, subscription: Subscription, handler: F)
-    where
-        F: Fn(HeadCallback) -> R + Send + Sync + 'static,
-        R: Future<Output = bool> + Send + 'static,
-    {
+    fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         if subscription == Subscription::CacheLeases {
             self.listen(move |what| handler(HeadCallback::Invalidate(what)).map(drop));
         }

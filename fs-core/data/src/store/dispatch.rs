@@ -108,6 +108,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// As there.
+    #[env::boxed]
     pub async fn repair(&self, place: &StripePlace) -> Result<RepairReport, DataError> {
         let cells = place.cells(&self.0.store.inner.view().map)?;
         let filling: Vec<u8> = (0u8..)
@@ -132,6 +133,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// As there.
+    #[env::boxed]
     pub async fn reencode(&self, purpose: Purpose, old: &StripePlace) -> Result<StripePlace, DataError> {
         let (group, drive) = {
             let map = &self.0.store.inner.view().map;

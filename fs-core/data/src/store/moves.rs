@@ -110,6 +110,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// `NoSpace`, `Lost`, `Fenced`; `Unavailable` also if the map changes meanwhile.
+    #[env::boxed]
     pub async fn copy_cells(
         &self,
         epoch: u64,

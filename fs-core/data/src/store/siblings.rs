@@ -99,6 +99,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[env::boxed]
     pub async fn await_siblings(&self) -> Result<(), DataError> {
         self.inner.ask_siblings(Step::Reach { epoch: self.epoch() }).await.map(drop)
     }
@@ -107,6 +108,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Unavailable`; the move must be abandoned then.
+    #[env::boxed]
     pub async fn serve_sibling(&self, SiblingCall(step): SiblingCall) -> Result<Vec<StripePlace>, DataError> {
         let inner = &self.inner;
         let check = |is_current: bool| {
@@ -152,6 +154,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Unavailable` if its row has changed since; `BadPlace`.
+    #[env::boxed]
     pub async fn admit(&self, place: &StripePlace, epoch: u64) -> Result<(), DataError> {
         let mut change = self.inner.begin_change().await;
         change.touches(&[*place]);

@@ -54,6 +54,7 @@ impl StripeStore {
     }
 
     /// Whether a drive can still read one of its chunks from the device.
+    #[env::boxed]
     pub async fn answers_reads(&self, id: DriveId) -> bool {
         let Ok(drive) = self.inner.drive(id) else { return false };
         let Ok(listed) = drive.list(ChunkKey::FIRST, 1).await else { return false };

@@ -70,6 +70,7 @@ impl Listing {
 
 impl StripeStore {
     /// Waits until no request uses a map that was replaced before the call.
+    #[env::boxed]
     pub async fn outlive_former_maps(&self) {
         let former = self.inner.former_views.lock().clone();
         while former.iter().any(|view| view.strong_count() > 0) {
@@ -119,6 +120,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// `Unavailable` if a drive in service does not answer.
+    #[env::boxed]
     pub async fn has_chunks(&self, table: Table) -> Result<bool, DataError> {
         let view = self.inner.view();
         for info in view.map.drives.iter().filter(|drive| drive.state.is_in_service()) {

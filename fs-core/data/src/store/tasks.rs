@@ -52,6 +52,7 @@ impl StripeStore {
     ///
     /// # Errors
     /// Those of reading and writing stripes.
+    #[env::boxed]
     pub async fn perform(&self, task: Task) -> Result<Outcome, DataError> {
         match task {
             Task::Repair(place) => self.repair(&place).await.map(Outcome::Repaired),

@@ -38,6 +38,7 @@ impl DirectClient {
     ///
     /// # Errors
     /// [`DirectError`].
+    #[env::boxed]
     pub async fn read(&self, layout: &Layout) -> Result<Bytes, DirectError> {
         if layout.length as usize > IO_BYTES_MAX {
             return Err(DirectError::Malformed);

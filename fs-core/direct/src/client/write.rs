@@ -13,6 +13,7 @@ impl DirectClient {
     ///
     /// # Errors
     /// [`DirectError`]. The owner frees what was written.
+    #[env::boxed]
     pub async fn write(
         &self,
         stripes: &[StripeGrant],

@@ -38,6 +38,7 @@ impl ChunkStore {
     ///
     /// # Errors
     /// `Invalid` for a file under 8 MiB, `Failed` with the device's words.
+    #[env::boxed]
     pub async fn format(
         file: &SharedBlockFile,
         drive: DriveId,
@@ -66,6 +67,7 @@ impl ChunkStore {
     ///
     /// # Errors
     /// `Invalid` when the file is no store of this release, `Failed` with the device's words.
+    #[env::boxed]
     pub async fn open(file: SharedBlockFile, random: &dyn Random) -> Result<ChunkStore, DriveError> {
         let layout = superblock(&file).await?;
         let recovered = replay(&file, &layout, random.next()).await?;

@@ -19,6 +19,7 @@ impl Tenure {
     ///
     /// # Errors
     /// Those of [`crate::Shard::view`].
+    #[env::boxed]
     pub async fn replica_view(&self, shard: ShardId, index: u64) -> Result<View, MetadataError> {
         let missing = || MetadataError::Config(format!("there is no shard {}", shard.0));
         let group = self.voter.groups.iter().find(|group| group.shard.id() == shard).ok_or_else(missing)?;

@@ -246,6 +246,7 @@ impl Tenure {
     /// # Errors
     /// [`MetadataError::Config`] for no voters or voter 0. [`MetadataError::Stopped`] if the tenure has ended,
     /// or if a new voter or the majority of `voters` does not answer for ten seconds.
+    #[env::boxed]
     pub async fn set_voters(&self, voters: &[u64]) -> Result<(), MetadataError> {
         self.unless_ended(membership::set_voters(self, voters)).await
     }
@@ -315,6 +316,7 @@ impl LeaderShard {
     ///
     /// # Errors
     /// Those of [`Shard::raise_cluster_version`].
+    #[env::boxed]
     pub async fn raise_cluster_version(&self, version: u32) -> Result<(), MetadataError> {
         self.request(version::raise(version), false).await.map(drop)
     }

@@ -3,7 +3,7 @@
 //!
 //! The fail-over simulation in `tests/sim` includes this file and `network.rs`.
 
-use crate::network::{Endpoint, Network};
+use super::network::{Endpoint, Network};
 use drive::log::sim::SimLog;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::DriveMap;

@@ -152,6 +152,7 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
 
 /// Grows the smaller drives that `cluster` was created with to `bytes`, before they are opened. A drive that cannot
 /// grow is logged and keeps its size. Without `is_upgraded`, older releases must be able to open the drives.
+#[env::boxed]
 pub async fn grow_drives(
     data_dir: &Path,
     cluster: &[u8; 16],

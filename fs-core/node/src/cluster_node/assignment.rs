@@ -54,6 +54,7 @@ impl ClusterNode {
     }
 
     /// Sets that. The owners follow in the background.
+    #[env::boxed]
     pub async fn set_owner_count(&self, count: OwnerCount) -> Result<(), NodeError> {
         if count != OwnerCount::ONE && self.cluster_version() < namespace::VERSION_4 {
             let why = "several owners need the new format; run `plexus upgrade finish` first";

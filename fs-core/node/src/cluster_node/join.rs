@@ -78,6 +78,7 @@ impl Enrolment {
 }
 
 /// Makes a cluster of `nodes` nodes, with the applicant as the first and `documents` as its first documents.
+#[env::boxed]
 pub async fn create(
     applicant: &Applicant,
     (nodes, scheme): (u16, Option<Scheme>),
@@ -93,6 +94,7 @@ pub async fn create(
 
 /// The first state of a single node that keeps its data, as node 1 of the cluster that [`Topology::adopt`] has made.
 /// `epoch` is that of its last run.
+#[env::boxed]
 pub async fn adopt(
     topology: &Topology,
     epoch: u32,
@@ -127,6 +129,7 @@ async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enr
 }
 
 /// Redeems `token` at the first of its nodes that answers.
+#[env::boxed]
 pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, NodeError> {
     bind(applicant.address).await?;
     let mut failures = Vec::new();
@@ -168,6 +171,7 @@ impl ClusterNode {
     }
 
     /// Makes a token that admits one node, and returns it with its expiry.
+    #[env::boxed]
     pub async fn issue_join_token(&self) -> Result<(JoinToken, i64), NodeError> {
         let (mut secret, now) = ([0; 32], self.clock().now().seconds);
         self.settings.random.fill(&mut secret);
@@ -183,6 +187,7 @@ impl ClusterNode {
     }
 
     /// Removes a node that is down from a cluster that is still forming, so that another can take its place.
+    #[env::boxed]
     pub async fn remove_while_forming(&self, id: u32) -> Result<(), NodeError> {
         let observed = Observed { up: self.reports().into_keys().collect(), ..Observed::default() };
         self.update_topology(|now| now.remove_node(id, &observed)).await

@@ -63,6 +63,7 @@ pub struct Ownership {
 impl Ownership {
     /// Starts this node's part of a tenure, and connects to the other owners. A node that is silent for
     /// `replace_after` is replaced.
+    #[env::boxed]
     pub async fn begin(
         node: Arc<ClusterNode>,
         tenure: Tenure,
@@ -187,6 +188,7 @@ impl Ownership {
     }
 
     /// Replaces a document that only owners write. It fails once the tenure has ended.
+    #[env::boxed]
     pub async fn write_document(&self, name: &str, content: Bytes) -> Result<(), DocumentError> {
         loop {
             let version = self.node.get(name).map_or(0, |document| document.version);
@@ -205,6 +207,7 @@ impl Ownership {
     }
 
     /// Records that the drives of `node` had all their chunks in this run. One task calls this.
+    #[env::boxed]
     pub async fn record_checked_run(&self, node: u32, run: u64) -> Result<(), DocumentError> {
         let mut checked = self.checked_runs();
         checked.insert(node, run);

@@ -140,6 +140,7 @@ impl ClusterNode {
     }
 
     /// Asks the nodes that are up for detailed reports.
+    #[env::boxed]
     pub async fn detailed_reports(&self) -> BTreeMap<u32, Arc<NodeReport>> {
         let ask = |id: u32| async move {
             let report = match id == self.id {
@@ -164,6 +165,7 @@ impl ClusterNode {
     }
 
     /// Exchanges documents with all nodes that are up, in both directions.
+    #[env::boxed]
     pub async fn exchange_documents(&self) {
         let snapshot = self.snapshot.read().clone();
         let others = self.reports().into_keys().filter(|id| *id != self.id);

@@ -8,6 +8,7 @@ use types::DriveId;
 
 impl ClusterNode {
     /// Creates a drive in the directory `path` of this node. If the drive there is draining, it stays.
+    #[env::boxed]
     pub async fn add_drive(&self, path: &Path, size: Option<u64>) -> Result<DriveId, NodeError> {
         if !self.roles.drive {
             return Err(NodeError::Refused("this node's cluster.roles do not include \"drive\"".to_owned()));

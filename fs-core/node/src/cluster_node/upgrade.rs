@@ -48,6 +48,7 @@ impl ClusterNode {
     }
 
     /// The release of every member; `None` for one that is down or too old to say.
+    #[env::boxed]
     pub async fn releases(&self) -> BTreeMap<u32, Option<Release>> {
         let ask = |id: u32| async move {
             let address = self.address_of(id).filter(|_| self.is_up(id))?;
@@ -61,6 +62,7 @@ impl ClusterNode {
     }
 
     /// Checks that the cluster has the newest version, or that every member is up and implements it.
+    #[env::boxed]
     pub async fn check_releases(&self) -> Result<(), NodeError> {
         if self.cluster_version() >= NEWEST_VERSION {
             return Ok(());
@@ -85,6 +87,7 @@ impl ClusterNode {
 
 impl Ownership {
     /// Switches the cluster to the newest version, if every member is up and implements it.
+    #[env::boxed]
     pub async fn finish_upgrade(&self) -> Result<(), NodeError> {
         let node = self.node();
         if node.cluster_version() < NEWEST_VERSION {

@@ -40,6 +40,7 @@ impl DriveSet {
 impl DriveManager {
     /// Weighs the drives by their size, and takes the next steps towards the metadata replicas that the protection
     /// asks for, on drives that stay.
+    #[env::boxed]
     pub async fn settle_replicas(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         while self.shards.cluster_version() >= namespace::VERSION_2 && self.settle_once().await? {}
@@ -166,6 +167,7 @@ impl DriveManager {
 
     /// Prepares [`DriveManager::voter_replica`] for a cluster: its log gets every entry, and an empty control shard
     /// joins the others. The drives must be closed next.
+    #[env::boxed]
     pub async fn hand_over(&self) -> Result<(DriveId, Adopted), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();

@@ -22,6 +22,7 @@ impl DriveManager {
     }
 
     /// Makes older releases refuse the data directory, then raises the shards to the newest cluster version.
+    #[env::boxed]
     pub async fn finish_upgrade(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         control::data_directory::mark_upgraded(&self.settings.data_dir)?;
@@ -32,6 +33,7 @@ impl DriveManager {
     }
 
     /// Creates a drive in the directory `path`, and returns its number. If the drive there is draining, it stays.
+    #[env::boxed]
     pub async fn add(&self, path: &Path, size: Option<u64>) -> Result<u32, DriveChangeError> {
         let _guard = self.changing.lock().await;
         let mut next = DriveSet::clone(&self.current());
@@ -71,6 +73,7 @@ impl DriveManager {
     }
 
     /// Begins to empty a drive, if the others can hold `stored` bytes. One that has failed is removed at once.
+    #[env::boxed]
     pub async fn drain(&self, number: u32, stored: u64) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let mut next = DriveSet::clone(&self.current());
@@ -85,6 +88,7 @@ impl DriveManager {
     }
 
     /// Gives new stripes `scheme`, and has the others re-encoded. They take `stored` bytes then.
+    #[env::boxed]
     pub async fn set_protection(&self, scheme: Scheme, stored: u64) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let mut next = DriveSet::clone(&self.current());
@@ -97,6 +101,7 @@ impl DriveManager {
 
     /// Removes and erases the draining drives that hold nothing any more. No request may still use a map in which
     /// they had cells.
+    #[env::boxed]
     pub async fn finish_drains(&self) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();

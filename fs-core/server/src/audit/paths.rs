@@ -4,7 +4,7 @@
 //! search of the parent. If a directory's name is not found, the path begins with `//` and its inode number.
 
 use super::events::Subject;
-use crate::{Frontend, Shards, Stripes, ops};
+use crate::{Frontend, ops};
 use map::OrderedMap;
 use namespace::queries::system;
 use types::limits::READDIR_ENTRIES_MAX;
@@ -16,7 +16,7 @@ const PAGES_MAX: usize = 16;
 /// A longer path begins with the inode number of a directory on the way.
 const PATH_BYTES_MAX: usize = 4096;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The path from the root. One in the directory of the protocol servers' own files begins with `system:`.
     pub(super) async fn path_of(&self, subject: &Subject) -> Option<Vec<u8>> {
         let (mut at, mut path) = match subject {

@@ -4,7 +4,7 @@ use super::{Hold, Outcome, Ticket};
 use crate::ops::foreign::{self, Found, NewHandle};
 use crate::owners::encode;
 use crate::watch::WatchCall;
-use crate::{Frontend, OwnerCall, Shards, Stripes, Topic};
+use crate::{Frontend, OwnerCall, Topic};
 use bytes::Bytes;
 use namespace::Removed;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ impl OwnerCall for FileCall {
     type Reply = Bytes;
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Answers the other owners' calls about files from now on.
     pub(crate) fn answer_file_calls(&self) {
         if self.owners().is_alone() {

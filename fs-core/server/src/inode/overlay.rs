@@ -1,9 +1,9 @@
 //! The current state of a file: the metadata store's record with dirty data overlaid.
 
+use crate::Frontend;
 use crate::inode::active::{Node, State};
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::Dirty;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode::{attr_of, inode};
 use namespace::records::Inode;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use types::{Attr, FileId, FsError, Time};
 /// Read attempts before the caller gets [`FsError::Delay`].
 const LOOKS_MAX: usize = 1000;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The inode as it is in the metadata store.
     pub(crate) async fn seen_inode(&self, file: FileId) -> Result<Inode, Stop> {
         self.look(|map| inode(map, file)).await

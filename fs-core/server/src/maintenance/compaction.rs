@@ -8,7 +8,7 @@ use super::destage::moves_of_one;
 use super::pace::{Activity, Pace};
 use crate::peers::Upkeep;
 use crate::writeback::reservation::CounterGuard;
-use crate::{Frontend, Inner, PlacedStripe, Purpose, Room, Shards, StripeError, Stripes, Usage};
+use crate::{Frontend, Inner, PlacedStripe, Purpose, Room, StripeError, Usage};
 use bytes::BytesMut;
 use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
@@ -42,11 +42,7 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Maximum doublings of the retry delay for a slot whose compaction failed.
 const BACK_OFF_MAX: u32 = 6;
 
-pub(super) async fn run<S: Shards, D: Stripes>(
-    weak: Weak<Inner<S, D>>,
-    users: Arc<Activity>,
-    period: Duration,
-) {
+pub(super) async fn run(weak: Weak<Inner>, users: Arc<Activity>, period: Duration) {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut looked, mut pace) = (HashMap::new(), Pace::beside(users, made));
@@ -104,11 +100,12 @@ fn dead(account: &Account) -> u64 {
     account.data.saturating_sub(account.live.min(in_files.saturating_add(account.held)))
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Compacts every slot now. Compaction also runs in the background where it is worthwhile.
     ///
     /// # Errors
     /// Any error from reading the metadata, or from reading or writing stripes. Earlier progress is kept.
+    #[env::boxed]
     pub async fn clean(&self) -> Result<(), FsError> {
         self.exchange_news(false).await?;
         self.on_all_owners(Upkeep::Compact).await.map(drop)

@@ -5,7 +5,7 @@
 
 use super::pace::{Activity, Pace};
 use crate::peers::Upkeep;
-use crate::{Frontend, Inner, Purpose, Room, Shards, StripeError, Stripes};
+use crate::{Frontend, Inner, Purpose, Room, StripeError};
 use bytes::{Bytes, BytesMut};
 use namespace::Move;
 use namespace::queries::accounts;
@@ -39,7 +39,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The longest pause after a stripe.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, users: Arc<Activity>) {
+pub(super) async fn run(weak: Weak<Inner>, users: Arc<Activity>) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut looked, mut pace) =
@@ -66,12 +66,13 @@ enum Folded {
     Narrow(usize),
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Destages data unchanged for `age`, in every slot that has enough of it for a stripe. Destaging also
     /// runs in the background.
     ///
     /// # Errors
     /// Any error from reading the metadata or writing stripes. Earlier progress is kept.
+    #[env::boxed]
     pub async fn fold(&self, age: Duration) -> Result<(), FsError> {
         self.exchange_news(false).await?;
         self.on_all_owners(Upkeep::Destage(age)).await.map(drop)

@@ -7,7 +7,7 @@ use super::destage::moves_of_one;
 use super::pace::Pace;
 use crate::peers::Upkeep;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, Inner, Purpose, Shards, StripeError, Stripes};
+use crate::{Frontend, Inner, Purpose, StripeError};
 use bytes::BytesMut;
 use namespace::Move;
 use namespace::encoding;
@@ -27,7 +27,7 @@ const PARTS_MAX: usize = 4096;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, more: Arc<Notify>) {
+pub(super) async fn run(weak: Weak<Inner>, more: Arc<Notify>) {
     let mut pause = PAUSE_MIN;
     loop {
         more.notified().await;
@@ -45,7 +45,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, more: Ar
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The bytes of a converting filesystem that were in unencrypted stripes when it was last examined.
     #[must_use]
     pub fn unconverted(&self, fs: FsId) -> Option<u64> {

@@ -7,7 +7,7 @@
 
 use crate::metadata_read::read;
 use crate::propose::unexpected;
-use crate::{Frontend, Inner, Shards, ShardsView, Stripes};
+use crate::{Frontend, Inner};
 use bytes::Bytes;
 use namespace::queries::accounts;
 use namespace::queries::removal::{self, Left};
@@ -29,7 +29,7 @@ const LOOK: usize = 64;
 /// The progress of a removal: once only garbage is left anywhere, the slots that hold it.
 type Waiting = Option<Vec<Slot>>;
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let mut under_way: BTreeMap<FsId, Waiting> = BTreeMap::new();
     loop {
         let Some(inner) = weak.upgrade() else { return };
@@ -58,7 +58,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Deletes whatever can be deleted now. Returns whether nothing is left.
     async fn give_back(&self, fs: FsId, waiting: &mut Waiting) -> Result<bool, FsError> {
         match waiting {

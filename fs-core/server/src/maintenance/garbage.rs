@@ -4,7 +4,7 @@
 //! larger the backlog, the more a scan takes.
 
 use crate::metadata_read::read;
-use crate::{Frontend, Inner, PlacedStripe, Shards, Stripes};
+use crate::{Frontend, Inner, PlacedStripe};
 use namespace::Action;
 use namespace::queries::pending::{self, StripeAt};
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ struct Looks {
     rest: u32,
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut looks = Looks::default();
@@ -83,7 +83,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     async fn free_garbage(&self, looks: &mut Looks) -> Result<(), FsError> {
         let mut freed: BTreeMap<(FsId, Slot), Vec<StripeId>> = BTreeMap::new();
         let (mut failed, mut why, mut has_tiered) = (0u64, None, false);

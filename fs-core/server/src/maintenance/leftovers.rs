@@ -2,9 +2,10 @@
 //! at the end of the grace period.
 
 use super::Work;
+use crate::Frontend;
+use crate::View;
 use crate::metadata_read::read;
 use crate::parts::{ListFrom, ListedStripe};
-use crate::{Frontend, Shards, ShardsView, Stripes};
 use namespace::queries::{accounts, inode, pending};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ const PAGE: usize = 4096;
 const PATIENCE: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_secs(1);
 
-pub(super) async fn take_over<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) -> Result<(), FsError> {
+pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
     let born = frontend.view_of_all().await?;
     for fs in read(&born, inode::filesystems).await? {
         for file in frontend.read_owned(&born, |map| pending::intents(map, fs.id)).await? {
@@ -30,7 +31,7 @@ pub(super) async fn take_over<S: Shards, D: Stripes>(frontend: &Frontend<S, D>) 
 
 /// Frees this owner's stripes that are on the drives but were never committed. `born` is a view from before it
 /// granted or lent any ID: a stripe that was granted by then and has no record now can no longer be committed.
-async fn uncommitted<S: Shards, D: Stripes>(frontend: Frontend<S, D>, born: S::View) {
+async fn uncommitted(frontend: Frontend, born: View) {
     let weak = std::sync::Arc::downgrade(&frontend.0);
     drop(frontend);
     let (mut from, begun) = (None, Instant::now());
@@ -63,9 +64,9 @@ async fn uncommitted<S: Shards, D: Stripes>(frontend: Frontend<S, D>, born: S::V
 }
 
 /// Processes one page of the drives' listing. Returns the position to resume from.
-async fn free_uncommitted<S: Shards, D: Stripes>(
-    frontend: &Frontend<S, D>,
-    born: &S::View,
+async fn free_uncommitted(
+    frontend: &Frontend,
+    born: &View,
     from: Option<ListFrom>,
 ) -> Result<Option<ListFrom>, String> {
     // Another owner may be finishing a transaction of the previous tenure.

@@ -5,7 +5,7 @@
 //! (`Action::Bury`): it refuses to commit such a stripe, and the writer, if there is one, writes another.
 
 use crate::propose::unexpected;
-use crate::{Frontend, PlacedStripe, Shards, Stripes};
+use crate::{Frontend, PlacedStripe};
 use namespace::{Action, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
@@ -13,7 +13,7 @@ use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
 /// Stripes per command.
 const STRIPES: usize = 256;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Frees those stripes in `unknown` that no filesystem has a record of, and those in `elsewhere`, which
     /// their writer ended up writing to another group.
     pub(super) async fn free_orphans(

@@ -2,7 +2,7 @@
 
 use super::OnDrives;
 use super::scrub::{ScrubReport, Scrubbed};
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -60,11 +60,12 @@ pub struct Background {
     pub scrubbed: ScrubReport,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Space usage of files, including every change acknowledged before the call.
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn taken(&self) -> Result<Taken, FsError> {
         let total = self.total_usage().await?;
         Ok(Taken {

@@ -6,7 +6,7 @@
 
 use crate::metadata_read::read;
 use crate::peers::Upkeep;
-use crate::{Frontend, Inner, PlacedStripe, Shards, StripeError, Stripes};
+use crate::{Frontend, Inner, PlacedStripe, StripeError};
 use namespace::Action;
 use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
@@ -73,7 +73,7 @@ impl Scrubbed {
     }
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, period: Duration) {
+pub(super) async fn run(weak: Weak<Inner>, period: Duration) {
     if period.is_zero() {
         return;
     }
@@ -91,11 +91,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, period: 
 /// Scrubs all slots that have not been scrubbed for `age`, taking about that long. Returns false if the
 /// frontend is gone. The other half of the period is slack for times when scrubbing does not run. After a
 /// crash, at most `note` worth of scrubbing is repeated.
-async fn pass<S: Shards, D: Stripes>(
-    weak: &Weak<Inner<S, D>>,
-    age: Duration,
-    note: Duration,
-) -> Result<bool, FsError> {
+async fn pass(weak: &Weak<Inner>, age: Duration, note: Duration) -> Result<bool, FsError> {
     let Some(inner) = weak.upgrade() else { return Ok(false) };
     let (due, rate) = Frontend(inner).scrub_due(age).await?;
     for (slot, at) in due {
@@ -154,11 +150,12 @@ impl Reading {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Scrubs everything now. Scrubbing also runs slowly in the background.
     ///
     /// # Errors
     /// Any error from reading or updating the metadata.
+    #[env::boxed]
     pub async fn scrub(&self) -> Result<(), FsError> {
         self.exchange_news(false).await?;
         self.on_all_owners(Upkeep::Scrub).await.map(drop)

@@ -5,10 +5,11 @@
 //! cause false findings. The drives are compared stripe by stripe, and suspect stripes are checked again
 //! later.
 
+use crate::View;
 use crate::metadata_read::read;
 use crate::parts::{ListFrom, ListedStripe};
 use crate::peers::{Answer, Upkeep, unexpected};
-use crate::{Frontend, Inner, PlacedStripe, Shards, ShardsView, Stripes};
+use crate::{Frontend, Inner, PlacedStripe};
 use map::OrderedMap;
 use namespace::queries::accounts::{self, Recount};
 use serde::{Deserialize, Serialize};
@@ -59,7 +60,7 @@ impl OnDrives {
     }
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let mut wait = FIRST;
     loop {
         tokio::time::sleep(wait).await;
@@ -90,7 +91,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
 
 /// Compares the drives as soon as all respond, if that is before `end`. Returns `None` if the frontend is
 /// gone.
-async fn compare_late<S: Shards, D: Stripes>(weak: &Weak<Inner<S, D>>, end: Instant) -> Option<()> {
+async fn compare_late(weak: &Weak<Inner>, end: Instant) -> Option<()> {
     while Instant::now() < end {
         tokio::time::sleep(AWAY).await;
         match compare(weak, PAUSE).await {
@@ -104,11 +105,12 @@ async fn compare_late<S: Shards, D: Stripes>(weak: &Weak<Inner<S, D>>, end: Inst
     Some(())
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Runs a full usage audit now. The audit also runs slowly in the background.
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn check_accounts(&self) -> Result<Check, FsError> {
         let mut sum = Check { differences: 0, drives: Some(OnDrives::default()) };
         for answer in self.on_all_owners(Upkeep::AuditUsage).await? {
@@ -125,7 +127,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// Recounts up to [`STEP`] records of the current slot, or up to as many slots.
-    async fn recount_step(&self, at: &mut Counting<S::View>) -> Result<Option<u64>, FsError> {
+    async fn recount_step(&self, at: &mut Counting) -> Result<Option<u64>, FsError> {
         let mut left = STEP;
         loop {
             let Some((view, recount)) = &mut at.now else {
@@ -162,7 +164,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
         }
     }
 
-    async fn classify(&self, view: &S::View, listed: &ListedStripe) -> Result<OnDrives, FsError> {
+    async fn classify(&self, view: &View, listed: &ListedStripe) -> Result<OnDrives, FsError> {
         let known = read(view, |map| accounts::find_stripe(map, listed.place.stripe)).await?;
         let known =
             known.filter(|known| PlacedStripe::of(listed.place.stripe, &known.record) == listed.place);
@@ -179,8 +181,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 }
 
 /// Progress of the recount over slots.
-struct Counting<V> {
-    now: Option<(V, Recount)>,
+struct Counting {
+    now: Option<(View, Recount)>,
     /// When the view was taken.
     since: Instant,
     next: Option<Slot>,
@@ -188,10 +190,7 @@ struct Counting<V> {
 }
 
 /// One pass over everything; `None` when the frontend is gone.
-async fn pass<S: Shards, D: Stripes>(
-    weak: &Weak<Inner<S, D>>,
-    pause: Duration,
-) -> Result<Option<Check>, FsError> {
+async fn pass(weak: &Weak<Inner>, pause: Duration) -> Result<Option<Check>, FsError> {
     let mut counting = Counting { now: None, since: Instant::now(), next: Some(Slot(0)), differences: 0 };
     let differences = loop {
         let Some(inner) = weak.upgrade() else { return Ok(None) };
@@ -215,10 +214,7 @@ async fn pass<S: Shards, D: Stripes>(
 }
 
 /// Compares the drives' listing of this owner's stripes with the metadata store.
-async fn compare<S: Shards, D: Stripes>(
-    weak: &Weak<Inner<S, D>>,
-    pause: Duration,
-) -> Result<Option<OnDrives>, String> {
+async fn compare(weak: &Weak<Inner>, pause: Duration) -> Result<Option<OnDrives>, String> {
     let (mut sum, mut doubts, mut from) = (OnDrives::default(), Vec::new(), None);
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(None) };
@@ -263,8 +259,8 @@ struct Orphans {
 }
 
 /// Rechecks a suspect stripe and returns what is still wrong. Adds it to `orphans` if it may be freed.
-async fn look_again<S: Shards, D: Stripes>(
-    this: &Frontend<S, D>,
+async fn look_again(
+    this: &Frontend,
     place: &PlacedStripe,
     orphans: &mut Orphans,
 ) -> Result<OnDrives, String> {

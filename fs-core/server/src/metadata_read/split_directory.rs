@@ -6,7 +6,7 @@
 //! locks when it reads the parts' counts and times, and pages of listings.
 
 use super::Stop;
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use metadata::Locking;
@@ -17,7 +17,7 @@ use std::cell::Cell;
 /// Failed attempts after which a split directory's base and parts are each accepted as they were when read.
 pub(super) const EXACT_READ_TRIES: usize = 4;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(super) async fn look_patiently<T>(
         &self,
         far: bool,

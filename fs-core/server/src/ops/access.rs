@@ -1,15 +1,11 @@
 //! Checking access rights.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::queries::inode;
 use types::FsError;
 use vfs::{Access, AccessReply, Ctx};
 
-pub(crate) async fn access<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Access,
-) -> Result<AccessReply, FsError> {
+pub(crate) async fn access(fe: &Frontend, ctx: &Ctx, request: Access) -> Result<AccessReply, FsError> {
     let request = crate::snapshots::without_changes(request);
     fe.steady(|| async {
         let inode = fe.seen_inode(request.file).await?;

@@ -2,9 +2,9 @@
 
 use super::may_use::may_use;
 use super::use_handle::check_locks;
+use crate::Frontend;
 use crate::propose::{TRIES, unexpected};
 use crate::writeback::reservation::CounterGuard;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::reserved::held;
 use namespace::{Action, Failure, Reply, Space};
 use types::limits::FILE_BYTES_MAX;
@@ -14,11 +14,7 @@ use vfs::{Allocate, AllocateHow, Ctx, OpenAccess};
 /// Extents scanned in one step.
 const EXTENTS: usize = 1024;
 
-pub(crate) async fn allocate<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Allocate,
-) -> Result<(), FsError> {
+pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Result<(), FsError> {
     let Allocate { file, open, range, how } = request;
     crate::snapshots::writable(file.fs)?;
     may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
@@ -51,8 +47,8 @@ pub(crate) async fn allocate<S: Shards, D: Stripes>(
 }
 
 /// Takes a temporary reservation for the space that is about to be preallocated.
-async fn set_aside<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn set_aside(
+    fe: &Frontend,
     file: FileId,
     range: ByteRange,
     space: Space,
@@ -83,8 +79,8 @@ async fn set_aside<S: Shards, D: Stripes>(
     fe.reserve_after_garbage(|| fe.room_to_reserve(more)).await.map(Some)
 }
 
-async fn reserve<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn reserve(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     (range, space, extend): (ByteRange, Space, bool),

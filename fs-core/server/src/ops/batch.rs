@@ -3,7 +3,7 @@
 use crate::inode::active::State;
 use crate::maintenance::Work;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes, audit, metrics};
+use crate::{Frontend, audit, metrics};
 use bytes::{Bytes, BytesMut};
 use namespace::{Action, BatchStep, Changed, Extent, Failure, NewStripe, NodeSpec, Reply};
 use std::collections::HashSet;
@@ -19,7 +19,7 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 const AGE_SECONDS_MAX: i64 = 600;
 const LEAD_SECONDS_MAX: i64 = 5;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens.
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
         root.fs.is_live()
@@ -29,8 +29,8 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 }
 
-pub(crate) async fn reserve_inodes<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn reserve_inodes(
+    fe: &Frontend,
     ctx: &Ctx,
     root: FileId,
     extends: bool,
@@ -49,11 +49,7 @@ pub(crate) async fn reserve_inodes<S: Shards, D: Stripes>(
     }
 }
 
-pub(crate) async fn apply_batch<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    batch: Batch,
-) -> FsResult<()> {
+pub(crate) async fn apply_batch(fe: &Frontend, ctx: &Ctx, batch: Batch) -> FsResult<()> {
     check(&batch)?;
     let root = batch.root;
     // A batch that is sent again must not write its data again, or fail for lack of space.
@@ -102,7 +98,7 @@ fn check(Batch { root, changes, data }: &Batch) -> FsResult<()> {
     }
 }
 
-async fn apply<S: Shards, D: Stripes>(fe: &Frontend<S, D>, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
+async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     let root = batch.root;
     crate::snapshots::writable(root.fs)?;
     let inline_max = if fe.is_encrypted(root.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
@@ -215,7 +211,7 @@ fn refers_to(extents: &[Extent], new: &NewStripe) -> bool {
 }
 
 /// Audits the changes of a tree that was delegated before auditing began.
-async fn record<S: Shards, D: Stripes>(fe: &Frontend<S, D>, ctx: &Ctx, batch: Batch, result: FsResult<()>) {
+async fn record(fe: &Frontend, ctx: &Ctx, batch: Batch, result: FsResult<()>) {
     let ctx = Ctx { restores: false, ..ctx.clone() };
     let Some(log) = audit::log_for(&ctx) else { return };
     for (_, change) in batch.changes {

@@ -1,9 +1,9 @@
 //! Breaking SMB oplocks and leases, waiting for their holders, and handing the breaks to the heads.
 
 use super::directory_leases::{ListedChange, is_leased};
+use crate::Frontend;
 use crate::inode::opens::Role;
 use crate::recall::delegations::BRIEF_WAIT;
-use crate::{Frontend, Shards, Stripes};
 use env::awake;
 use locking::{CacheConflict, Locks, OpenKey};
 use std::future::Future;
@@ -28,8 +28,8 @@ impl From<Option<u64>> for Attempt<()> {
     }
 }
 
-pub(crate) async fn poll_breaks<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn poll_breaks(
+    fe: &Frontend,
     ctx: &Ctx,
     request: PollBreaks,
 ) -> Result<PollBreaksReply, FsError> {
@@ -42,10 +42,7 @@ pub(crate) async fn poll_breaks<S: Shards, D: Stripes>(
     Ok(next())
 }
 
-pub(super) fn subscribe<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    head: ClientId,
-) -> std::sync::Arc<tokio::sync::Notify> {
+pub(super) fn subscribe(fe: &Frontend, head: ClientId) -> std::sync::Arc<tokio::sync::Notify> {
     fe.0.locks.breaks(|breaks| breaks.subscribe(head, u64::from_be_bytes(fe.0.verifier.0)))
 }
 
@@ -53,8 +50,8 @@ pub(super) fn subscribe<S: Shards, D: Stripes>(
 ///
 /// # Errors
 /// Also [`FsError::Delay`] for clients that retry by themselves.
-pub(super) async fn after_breaks<S: Shards, D: Stripes, T, F>(
-    fe: &Frontend<S, D>,
+pub(super) async fn after_breaks<T, F>(
+    fe: &Frontend,
     ctx: &Ctx,
     attempt: impl Fn(bool) -> F,
 ) -> Result<T, FsError>
@@ -79,8 +76,8 @@ where
 }
 
 /// Breaks the leases of `file` that are in the way of `conflict`, and waits if that conflict does.
-pub(super) async fn clear<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn clear(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     conflict: CacheConflict,
@@ -93,17 +90,17 @@ pub(super) async fn clear<S: Shards, D: Stripes>(
 }
 
 /// A change in progress.
-struct Changing<S: Shards, D: Stripes>(Frontend<S, D>, FileId);
+struct Changing(Frontend, FileId);
 
-impl<S: Shards, D: Stripes> Drop for Changing<S, D> {
+impl Drop for Changing {
     fn drop(&mut self) {
         self.0.0.locks.edit(self.1, Locks::end_change);
     }
 }
 
 /// [`vfs::Backend::break_caching`].
-pub(crate) async fn break_caching<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn break_caching(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     used: CacheUse,
@@ -176,15 +173,11 @@ pub(crate) async fn break_caching<S: Shards, D: Stripes>(
 }
 
 /// [`vfs::Backend::caches_writes`].
-pub(crate) fn caches_writes<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    asker: ClientId,
-    file: FileId,
-) -> bool {
+pub(crate) fn caches_writes(fe: &Frontend, asker: ClientId, file: FileId) -> bool {
     fe.0.locks.read(file, Locks::caches_writes) && !fe.0.locks.breaks(|breaks| breaks.is_head(asker))
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Breaks all leases in a filesystem, and waits for their holders.
     pub(crate) async fn break_leases_in(&self, ctx: &Ctx, fs: types::FsId) -> Result<(), FsError> {
         after_breaks(self, ctx, |_| std::future::ready(Ok(Attempt::from(self.0.locks.break_filesystem(fs)))))

@@ -2,19 +2,15 @@
 
 use super::may_use::may_use;
 use super::use_handle::check_locks;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::propose::{TRIES, unexpected};
-use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Failure, Reply};
 use types::limits::FILE_BYTES_MAX;
 use types::{ByteRange, FsError};
 use vfs::{CloneRange, Ctx, OpenAccess};
 
-pub(crate) async fn clone_range<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: CloneRange,
-) -> Result<(), FsError> {
+pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -> Result<(), FsError> {
     let CloneRange { from, from_open, from_offset, to, to_open, to_offset, length } = request;
     crate::snapshots::check_clone(from.fs, to.fs)?;
     if from.fs != to.fs {

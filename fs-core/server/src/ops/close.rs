@@ -1,23 +1,16 @@
 //! Closing files.
 
+use crate::Frontend;
 use crate::inode::opens::Role;
-use crate::{Frontend, Shards, Stripes};
 use types::{FileId, FsError};
 use vfs::{Close, Ctx, OpenId};
 
-pub(crate) async fn close<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: Close,
-) -> Result<(), FsError> {
+pub(crate) async fn close(fe: &Frontend, _: &Ctx, request: Close) -> Result<(), FsError> {
     close_open(fe, request.open).await
 }
 
 /// Closes an open. An orphan is deleted on its last close.
-pub(crate) async fn close_open<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    open: OpenId,
-) -> Result<(), FsError> {
+pub(crate) async fn close_open(fe: &Frontend, open: OpenId) -> Result<(), FsError> {
     let opened = fe.0.opens.remove(open)?;
     fe.0.locks.close(opened.file, open);
     if opened.role != Role::MetadataHandle {
@@ -27,7 +20,7 @@ pub(crate) async fn close_open<S: Shards, D: Stripes>(
 }
 
 /// One open fewer holds the inode.
-pub(super) async fn release_inode<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId) {
+pub(super) async fn release_inode(fe: &Frontend, file: FileId) {
     let node = fe.0.nodes.get(file);
     let gone = {
         let mut state = node.state.lock();

@@ -1,14 +1,10 @@
 //! Making unstable writes durable.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use types::{FileKind, FsError};
 use vfs::{Commit, CommitReply, Ctx};
 
-pub(crate) async fn commit<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: Commit,
-) -> Result<CommitReply, FsError> {
+pub(crate) async fn commit(fe: &Frontend, _: &Ctx, request: Commit) -> Result<CommitReply, FsError> {
     if let Some(node) = fe.0.nodes.find(request.file) {
         fe.flush(&node).await?;
     }

@@ -1,7 +1,7 @@
 //! Creating directories, symbolic links and nodes.
 
+use crate::Frontend;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Create, Exists, NodeSpec, Reply};
 use types::{FileId, FsError, Mode};
 use vfs::{CreateReply, Ctx, DirChange, Mkdir, Mknod, NodeKind, Symlink};
@@ -10,11 +10,7 @@ use vfs::{CreateReply, Ctx, DirChange, Mkdir, Mknod, NodeKind, Symlink};
 /// stripes more often; more slots let a shard hand over more of its load.
 const SLOTS_OF_SHARD: usize = 16;
 
-pub(crate) async fn mkdir<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Mkdir,
-) -> Result<CreateReply, FsError> {
+pub(crate) async fn mkdir(fe: &Frontend, ctx: &Ctx, request: Mkdir) -> Result<CreateReply, FsError> {
     let Mkdir { dir, name, mode, set } = request;
     // A cluster has at most 4,096 shards.
     let slots = (fe.0.shards.count() * SLOTS_OF_SHARD).next_power_of_two() as u32;
@@ -23,11 +19,7 @@ pub(crate) async fn mkdir<S: Shards, D: Stripes>(
         .await
 }
 
-pub(crate) async fn symlink<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Symlink,
-) -> Result<CreateReply, FsError> {
+pub(crate) async fn symlink(fe: &Frontend, ctx: &Ctx, request: Symlink) -> Result<CreateReply, FsError> {
     let Symlink { dir, name, target, set } = request;
     let node = NodeSpec::Symlink(target);
     make(
@@ -39,11 +31,7 @@ pub(crate) async fn symlink<S: Shards, D: Stripes>(
     .await
 }
 
-pub(crate) async fn mknod<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Mknod,
-) -> Result<CreateReply, FsError> {
+pub(crate) async fn mknod(fe: &Frontend, ctx: &Ctx, request: Mknod) -> Result<CreateReply, FsError> {
     let Mknod { dir, name, kind, mode, set } = request;
     let node = match kind {
         NodeKind::File => NodeSpec::File,
@@ -56,12 +44,7 @@ pub(crate) async fn mknod<S: Shards, D: Stripes>(
         .await
 }
 
-async fn make<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    dir: FileId,
-    create: Create,
-) -> Result<CreateReply, FsError> {
+async fn make(fe: &Frontend, ctx: &Ctx, dir: FileId, create: Create) -> Result<CreateReply, FsError> {
     match fe.propose(ctx, dir.fs, || Ok(Action::Create(create.clone()))).await? {
         Reply::Created { attr, dir, .. } => Ok(CreateReply { attr, dir: change(dir) }),
         reply => Err(unexpected(&reply)),

@@ -3,15 +3,15 @@
 //! A listing has the attributes of its entries, so a change of an inode breaks the leases of its directories. That
 //! happens after the change: a lease that is granted meanwhile is broken too, and a later one sees the change.
 
+use crate::Frontend;
 use crate::inode::opens::Role;
-use crate::{Frontend, Shards, Stripes};
 use locking::{CacheConflict, Caching, OpenKey};
 use types::{FileId, FileKind};
 use vfs::{CacheKey, OpenId};
 
 /// A change of an inode's attributes. Dropping it breaks the leases of the directories that show them.
-pub(super) struct ListedChange<S: Shards, D: Stripes> {
-    pub(super) fe: Frontend<S, D>,
+pub(super) struct ListedChange {
+    pub(super) fe: Frontend,
     pub(super) file: FileId,
     /// The directory in which the changing handle has its name.
     pub(super) named_in: Option<FileId>,
@@ -21,9 +21,9 @@ pub(super) struct ListedChange<S: Shards, D: Stripes> {
     pub(super) own: Option<CacheKey>,
 }
 
-impl<S: Shards, D: Stripes> ListedChange<S, D> {
+impl ListedChange {
     /// The writes of a handle, which show in its directory when it can write no more. `None` for any other open.
-    pub(super) fn of_writer(fe: &Frontend<S, D>, open: OpenId) -> Option<ListedChange<S, D>> {
+    pub(super) fn of_writer(fe: &Frontend, open: OpenId) -> Option<ListedChange> {
         let opened = fe.0.opens.find(open).ok().filter(|it| it.role == Role::Handle && it.access.write)?;
         let file = opened.file;
         let spared = fe.0.locks.read(file, |locks| locks.cache_request(OpenKey(open.0))?.parent);
@@ -32,7 +32,7 @@ impl<S: Shards, D: Stripes> ListedChange<S, D> {
     }
 }
 
-impl<S: Shards, D: Stripes> Drop for ListedChange<S, D> {
+impl Drop for ListedChange {
     fn drop(&mut self) {
         if self.fe.0.locks.breaks(|breaks| breaks.directories.is_empty()) {
             return;
@@ -56,11 +56,7 @@ impl<S: Shards, D: Stripes> Drop for ListedChange<S, D> {
 }
 
 /// The leased directories that may list `file`. An inode records one parent at most, so that can be all of them.
-async fn leased_parents<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    named_in: Option<FileId>,
-) -> Vec<FileId> {
+async fn leased_parents(fe: &Frontend, file: FileId, named_in: Option<FileId>) -> Vec<FileId> {
     let parent = match fe.inode(file).await {
         // Removing the last name has changed the directory's entries.
         Err(types::FsError::Stale) => return Vec::new(),
@@ -78,7 +74,7 @@ async fn leased_parents<S: Shards, D: Stripes>(
 }
 
 /// What can be granted of `wanted`. An owner does not see the changes of other owners' inodes in its directories.
-pub(super) fn grantable<S: Shards, D: Stripes>(fe: &Frontend<S, D>, wanted: Caching) -> Caching {
+pub(super) fn grantable(fe: &Frontend, wanted: Caching) -> Caching {
     match wanted.of_directory() {
         Some(wanted) if fe.owners().is_alone() => wanted,
         Some(_) => Caching::NONE,
@@ -86,6 +82,6 @@ pub(super) fn grantable<S: Shards, D: Stripes>(fe: &Frontend<S, D>, wanted: Cach
     }
 }
 
-pub(super) fn is_leased<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId) -> bool {
+pub(super) fn is_leased(fe: &Frontend, file: FileId) -> bool {
     fe.0.locks.breaks(|breaks| breaks.directories.contains(&file))
 }

@@ -2,16 +2,12 @@
 
 use super::close::close_open;
 use super::directory_leases::ListedChange;
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::Channels;
 use types::FsError;
 use vfs::{Ctx, EndClient};
 
-pub(crate) async fn end_client<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: EndClient,
-) -> Result<(), FsError> {
+pub(crate) async fn end_client(fe: &Frontend, _: &Ctx, request: EndClient) -> Result<(), FsError> {
     // Before another client can take its state: after a crash it must not reclaim that state.
     let ended = fe.end_remembered(request.client).await?;
     let mut closed = Ok(());

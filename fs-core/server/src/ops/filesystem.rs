@@ -1,12 +1,12 @@
 //! Finding a filesystem by its name.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::queries::inode;
 use types::{FileId, FsError};
 use vfs::{Ctx, Filesystem, FilesystemReply};
 
-pub(crate) async fn filesystem<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn filesystem(
+    fe: &Frontend,
     _: &Ctx,
     request: Filesystem,
 ) -> Result<FilesystemReply, FsError> {

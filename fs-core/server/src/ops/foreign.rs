@@ -9,9 +9,9 @@ use super::may_use::may_use;
 use super::name_handle::TARGET_DIRECTORY;
 use super::remove::Victim;
 use super::use_handle::check_locks;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::holds::{Outcome, Ticket};
-use crate::{Frontend, Shards, Stripes};
 use futures_util::future::try_join_all;
 use locking::{CacheConflict, Locks, OpenKey};
 use namespace::Removed;
@@ -20,8 +20,8 @@ use types::{ByteRange, FileId, Name};
 use vfs::{Ctx, FsResult, OpenAccess, OpenId};
 
 /// Holds an inode while another owner changes one of its entries.
-pub(crate) async fn keep_inode<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn keep_inode(
+    fe: &Frontend,
     ticket: Ticket,
     file: FileId,
     (dir, name): (FileId, Name),
@@ -39,13 +39,13 @@ pub(crate) async fn keep_inode<S: Shards, D: Stripes>(
 }
 
 /// An inode has lost a link to a command whose reply was cached.
-pub(crate) async fn removed<S: Shards, D: Stripes>(fe: &Frontend<S, D>, removed: &Removed) {
+pub(crate) async fn removed(fe: &Frontend, removed: &Removed) {
     Victim::default().gone(fe, removed).await;
 }
 
 /// Prepares a file for being cloned from.
-pub(crate) async fn clone_source<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn clone_source(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     open: Option<OpenId>,
@@ -54,12 +54,7 @@ pub(crate) async fn clone_source<S: Shards, D: Stripes>(
     fe.flush_at_owner(file).await
 }
 
-pub(crate) fn check_read<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    open: OpenId,
-    range: ByteRange,
-) -> FsResult<()> {
+pub(crate) fn check_read(fe: &Frontend, file: FileId, open: OpenId, range: ByteRange) -> FsResult<()> {
     check_locks(fe, file, Some(open), range, false)
 }
 
@@ -82,10 +77,7 @@ impl HandleFacts {
     }
 }
 
-pub(super) async fn handle_facts<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-) -> FsResult<HandleFacts> {
+pub(super) async fn handle_facts(fe: &Frontend, file: FileId) -> FsResult<HandleFacts> {
     match fe.0.holds.foreign(file) {
         Some(owner) => fe.0.holds.ask(owner, FileCall::Handles(file)).await,
         None => Ok(fe.0.locks.read(file, HandleFacts::of)),
@@ -93,18 +85,15 @@ pub(super) async fn handle_facts<S: Shards, D: Stripes>(
 }
 
 /// Whether any owner has a handle that was opened by a path through `dir`.
-pub(super) async fn has_handles_below<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    dir: FileId,
-) -> FsResult<bool> {
+pub(super) async fn has_handles_below(fe: &Frontend, dir: FileId) -> FsResult<bool> {
     Ok(fe.0.locks.has_handles_below(dir)
         || fe.0.holds.ask_others::<bool>(FileCall::HasHandlesBelow(dir)).await?.contains(&true))
 }
 
 /// Has clients close the handles that they only cache, at all owners: those of `files` except `spared`, and those
 /// `below` a directory.
-pub(super) async fn close_cached<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn close_cached(
+    fe: &Frontend,
     ctx: &Ctx,
     files: &[FileId],
     below: Option<FileId>,
@@ -121,8 +110,8 @@ pub(super) async fn close_cached<S: Shards, D: Stripes>(
 }
 
 /// Like [`close_cached`], for this owner's inodes.
-pub(crate) async fn close_cached_here<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn close_cached_here(
+    fe: &Frontend,
     ctx: &Ctx,
     files: &[FileId],
     below: Option<FileId>,

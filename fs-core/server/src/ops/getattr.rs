@@ -1,13 +1,9 @@
 //! Reading attributes.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use types::FsError;
 use vfs::{Ctx, GetAttr, GetAttrReply};
 
-pub(crate) async fn getattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: GetAttr,
-) -> Result<GetAttrReply, FsError> {
+pub(crate) async fn getattr(fe: &Frontend, _: &Ctx, request: GetAttr) -> Result<GetAttrReply, FsError> {
     Ok(GetAttrReply::untrusted(fe.attr(request.file).await?))
 }

@@ -1,12 +1,12 @@
 //! Lists the opens and locks of an inode.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use locking::{CacheKey, Conflict, Locks, Space};
 use types::FsError;
 use vfs::{ClientId, Ctx, HeldLock, HeldOpen, ListHolders, ListHoldersReply};
 
-pub(crate) async fn list_holders<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn list_holders(
+    fe: &Frontend,
     _: &Ctx,
     request: ListHolders,
 ) -> Result<ListHoldersReply, FsError> {
@@ -37,7 +37,7 @@ fn holders(locks: &Locks) -> ListHoldersReply {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The number of a client's opens.
     #[must_use]
     pub fn open_count(&self, client: ClientId) -> usize {

@@ -1,6 +1,6 @@
 //! Client records that heads store, the end of a client's reclaims, and expiry of its cached replies.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::Channels;
@@ -22,19 +22,15 @@ fn number(head: Head) -> u8 {
     }
 }
 
-pub(crate) async fn keep_client<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: KeepClient,
-) -> Result<(), FsError> {
+pub(crate) async fn keep_client(fe: &Frontend, _: &Ctx, request: KeepClient) -> Result<(), FsError> {
     if request.client == ClientId(0) || request.data.len() > CLIENT_RECORD_BYTES_MAX {
         return Err(FsError::Invalid);
     }
     fe.keep_client(request.client, Kept { head: number(request.head), data: request.data }).await
 }
 
-pub(crate) async fn kept_clients<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn kept_clients(
+    fe: &Frontend,
     _: &Ctx,
     request: KeptClients,
 ) -> Result<KeptClientsReply, FsError> {
@@ -56,27 +52,15 @@ pub(crate) async fn kept_clients<S: Shards, D: Stripes>(
     Ok(KeptClientsReply { clients, end })
 }
 
-pub(crate) async fn adopt_clients<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: AdoptClients,
-) -> Result<(), FsError> {
+pub(crate) async fn adopt_clients(fe: &Frontend, _: &Ctx, request: AdoptClients) -> Result<(), FsError> {
     fe.adopt(request.clients).await
 }
 
-pub(crate) async fn reclaimed<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: Reclaimed,
-) -> Result<(), FsError> {
+pub(crate) async fn reclaimed(fe: &Frontend, _: &Ctx, request: Reclaimed) -> Result<(), FsError> {
     fe.end_claims(request.client).await
 }
 
-pub(crate) async fn forget_requests<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: ForgetRequests,
-) -> Result<(), FsError> {
+pub(crate) async fn forget_requests(fe: &Frontend, _: &Ctx, request: ForgetRequests) -> Result<(), FsError> {
     let (first, last) = request.channels.into_inner();
     if first > last {
         return Ok(());

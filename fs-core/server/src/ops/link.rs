@@ -2,18 +2,14 @@
 
 use super::create::change;
 use super::refusal::Checked;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Reply};
 use types::FsError;
 use vfs::{Ctx, Link, LinkReply};
 
-pub(crate) async fn link<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Link,
-) -> Result<LinkReply, FsError> {
+pub(crate) async fn link(fe: &Frontend, ctx: &Ctx, request: Link) -> Result<LinkReply, FsError> {
     if let Some(owner) = fe.0.holds.foreign(request.file) {
         return Box::pin(fe.0.holds.ask(owner, FileCall::Link(ctx.clone(), request))).await;
     }

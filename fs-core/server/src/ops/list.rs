@@ -1,6 +1,6 @@
 //! Listing a directory in the order of names.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
@@ -13,11 +13,7 @@ use vfs::{Ctx, List, ListEntry, ListReply};
 /// How often a name may be replaced while it is listed.
 const LOOKS_MAX: u32 = 100;
 
-pub(crate) async fn list<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: List,
-) -> Result<ListReply, FsError> {
+pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<ListReply, FsError> {
     let limit = (request.limit as usize).clamp(1, READDIR_ENTRIES_MAX);
     let near = |holder, ino| fe.share_shard(holder, ino);
     let (mut from, mut past) = (request.from.to_vec(), request.past);
@@ -54,7 +50,7 @@ pub(crate) async fn list<S: Shards, D: Stripes>(
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(super) fn share_shard(&self, one: InodeId, other: InodeId) -> bool {
         self.0.shards.shard_of(one.slot()) == self.0.shards.shard_of(other.slot())
     }

@@ -1,16 +1,12 @@
 //! Finding entries and parents.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use types::{FileId, FsError};
 use vfs::{Ctx, Find, FindReply, Lookup, LookupParent, LookupReply};
 
-pub(crate) async fn lookup<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Lookup,
-) -> Result<LookupReply, FsError> {
+pub(crate) async fn lookup(fe: &Frontend, ctx: &Ctx, request: Lookup) -> Result<LookupReply, FsError> {
     if let Some((_, attr)) = fe.lookup_snapshots(ctx, request.dir, &request.name, false).await? {
         return Ok(LookupReply::untrusted(attr));
     }
@@ -23,16 +19,12 @@ pub(crate) async fn lookup<S: Shards, D: Stripes>(
     .await
 }
 
-pub(crate) async fn find<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    Find { dir, name }: Find,
-) -> Result<FindReply, FsError> {
+pub(crate) async fn find(fe: &Frontend, ctx: &Ctx, Find { dir, name }: Find) -> Result<FindReply, FsError> {
     FindReply::of(lookup(fe, ctx, Lookup { dir, name }).await)
 }
 
-pub(crate) async fn lookup_parent<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn lookup_parent(
+    fe: &Frontend,
     ctx: &Ctx,
     request: LookupParent,
 ) -> Result<LookupReply, FsError> {

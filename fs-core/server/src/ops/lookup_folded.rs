@@ -1,13 +1,13 @@
 //! Finding an entry, ignoring case.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use types::{FileId, FsError};
 use vfs::{Ctx, LookupFolded, LookupFoldedReply};
 
-pub(crate) async fn lookup_folded<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn lookup_folded(
+    fe: &Frontend,
     ctx: &Ctx,
     request: LookupFolded,
 ) -> Result<LookupFoldedReply, FsError> {

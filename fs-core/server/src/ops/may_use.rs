@@ -1,7 +1,7 @@
 //! Permission checks for access to a file's data.
 
+use crate::Frontend;
 use crate::metadata_read::answer;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode;
 use namespace::records::Inode;
 use types::{AccessMask, FileId, FileKind, FsError};
@@ -19,8 +19,8 @@ pub(crate) fn must_be_file(kind: FileKind) -> Result<(), FsError> {
 
 /// Checks that the caller may access the file's data in this way: through its open, or else by its
 /// permissions if no open denies the access.
-pub(crate) async fn may_use<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn may_use(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     open: Option<OpenId>,
@@ -35,20 +35,15 @@ pub(crate) async fn may_use<S: Shards, D: Stripes>(
     may_use_inode(fe, ctx, (file, &fe.inode(file).await?), open, access)
 }
 
-fn allows<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    open: OpenId,
-    file: FileId,
-    access: OpenAccess,
-) -> bool {
+fn allows(fe: &Frontend, open: OpenId, file: FileId, access: OpenAccess) -> bool {
     fe.0.opens
         .of(open, file)
         .is_ok_and(|opened| (opened.access.read || !access.read) && (opened.access.write || !access.write))
 }
 
 /// Like [`may_use`], for an inode that has already been read.
-pub(crate) fn may_use_inode<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) fn may_use_inode(
+    fe: &Frontend,
     ctx: &Ctx,
     (file, inode): (FileId, &Inode),
     open: Option<OpenId>,

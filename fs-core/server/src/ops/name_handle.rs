@@ -3,9 +3,9 @@
 use super::foreign::{close_cached, handle_facts, has_handles_below};
 use super::refusal::Checked;
 use super::rename::{Mover, move_entry};
+use crate::Frontend;
 use crate::holds::HeldNames;
 use crate::holds::files::FileCall;
-use crate::{Frontend, Shards, Stripes};
 use locking::OpenKey;
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -18,8 +18,8 @@ pub(super) const TARGET_DIRECTORY: HandleMode = HandleMode {
     deny: Rights { delete: true, ..Rights::NONE },
 };
 
-pub(crate) async fn name_handle<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn name_handle(
+    fe: &Frontend,
     ctx: &Ctx,
     request: NameHandle,
 ) -> Result<HandleState, FsError> {
@@ -51,11 +51,7 @@ pub(crate) async fn name_handle<S: Shards, D: Stripes>(
 
 /// Has other clients close the handles that they only cache and that a rename concerns: those of the inode, those
 /// below it, and those of the file that it replaces.
-async fn close_cached_handles<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: &NameHandle,
-) -> Result<(), FsError> {
+async fn close_cached_handles(fe: &Frontend, ctx: &Ctx, request: &NameHandle) -> Result<(), FsError> {
     let NameHandle { file, open, to, replace, .. } = request;
     let is_directory = fe.inode(*file).await?.kind == FileKind::Directory;
     let replaced = if *replace { find_folded(fe, ctx, to.dir, &to.name).await.ok().flatten() } else { None };
@@ -66,11 +62,7 @@ async fn close_cached_handles<S: Shards, D: Stripes>(
 }
 
 /// The rules of MS-FSA 2.1.5.15 that involve other handles or case.
-async fn check<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: &NameHandle,
-) -> Result<(), FsError> {
+async fn check(fe: &Frontend, ctx: &Ctx, request: &NameHandle) -> Result<(), FsError> {
     let NameHandle { file, open, from, to, replace, despite_opens } = request;
     let (locks, target) = (&fe.0.locks, handle_facts(fe, to.dir).await?);
     if target.is_delete_pending {
@@ -110,10 +102,10 @@ async fn check<S: Shards, D: Stripes>(
 }
 
 /// Keeps other requests on handles away from these names, in any case.
-pub(super) fn lock_names<'a, 'b, S: Shards, D: Stripes, N: IntoIterator<Item = (FileId, &'b Name)>>(
-    fe: &'a Frontend<S, D>,
+pub(super) fn lock_names<'a, 'b, N: IntoIterator<Item = (FileId, &'b Name)>>(
+    fe: &'a Frontend,
     names: N,
-) -> impl Future<Output = Result<HeldNames<'a>, FsError>> + use<'a, S, D, N> {
+) -> impl Future<Output = Result<HeldNames<'a>, FsError>> + use<'a, N> {
     let key = |(dir, name): (FileId, &Name)| {
         // The same at all owners, whatever their release.
         let mut hasher = SipHasher13::new();
@@ -123,8 +115,8 @@ pub(super) fn lock_names<'a, 'b, S: Shards, D: Stripes, N: IntoIterator<Item = (
     fe.0.holds.lock_names(&fe.0.folded_names, names.into_iter().map(key).collect(), FileCall::FoldedNames)
 }
 
-pub(super) async fn find_folded<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn find_folded(
+    fe: &Frontend,
     ctx: &Ctx,
     dir: FileId,
     name: &Name,
@@ -135,8 +127,8 @@ pub(super) async fn find_folded<S: Shards, D: Stripes>(
     }
 }
 
-pub(super) async fn leads_to<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn leads_to(
+    fe: &Frontend,
     ctx: &Ctx,
     (dir, name): (FileId, &Name),
     file: FileId,

@@ -8,7 +8,7 @@ use crate::inode::locks::share;
 use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
 use crate::propose::{TRIES, unexpected};
-use crate::{Frontend, Room, Shards, Stripes};
+use crate::{Frontend, Room};
 use locking::{Holds, ShareAccess};
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
@@ -19,11 +19,7 @@ use std::time::Duration;
 use types::{AccessMask, Cred, FileId, FileKind, FsError};
 use vfs::{CreateHow, Ctx, DirChange, Open, OpenAccess, OpenReply, OpenTarget, Reopen};
 
-pub(crate) async fn open<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Open,
-) -> Result<OpenReply, FsError> {
+pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<OpenReply, FsError> {
     if matches!(request.target, OpenTarget::File(_)) && request.create.is_some() {
         return Err(FsError::Invalid);
     }
@@ -56,12 +52,7 @@ pub(crate) async fn open<S: Shards, D: Stripes>(
 }
 
 /// Waits out reclaims that could conflict, which none can with a file that `is_new`, and records the client.
-async fn admit<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: &Open,
-    is_new: bool,
-) -> Result<(), FsError> {
+async fn admit(fe: &Frontend, ctx: &Ctx, request: &Open, is_new: bool) -> Result<(), FsError> {
     if ctx.again {
         return Ok(());
     }
@@ -73,8 +64,8 @@ async fn admit<S: Shards, D: Stripes>(
 }
 
 /// Opens a file of this owner that the owner of its directory has found or created.
-pub(crate) async fn open_forwarded<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn open_forwarded(
+    fe: &Frontend,
     ctx: &Ctx,
     request: &Open,
     found: Found,
@@ -83,8 +74,8 @@ pub(crate) async fn open_forwarded<S: Shards, D: Stripes>(
     open_found(fe, ctx, request, found, &mut None).await
 }
 
-async fn open_found<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn open_found(
+    fe: &Frontend,
     ctx: &Ctx,
     request: &Open,
     found: Found,
@@ -151,11 +142,7 @@ pub(crate) struct Found {
     created: bool,
 }
 
-async fn find<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: &Open,
-) -> Result<Found, FsError> {
+async fn find(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<Found, FsError> {
     if ctx.again && request.create.is_none() && !request.truncate {
         return Err(FsError::NotDone);
     }
@@ -223,11 +210,7 @@ fn may_open(cred: &Cred, inode: &Inode, request: &Open, cuts: bool) -> Result<()
     answer(inode::require(cred, inode, needs))
 }
 
-pub(crate) async fn reopen<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Reopen,
-) -> Result<(), FsError> {
+pub(crate) async fn reopen(fe: &Frontend, ctx: &Ctx, request: Reopen) -> Result<(), FsError> {
     let opened = fe.0.opens.find(request.open)?;
     crate::snapshots::writable_if(opened.file.fs, request.access.write)?;
     let OpenAccess { read, write } = request.access;

@@ -5,10 +5,10 @@ use super::close::{close_open, release_inode};
 use super::may_use::rights;
 use super::name_handle::{find_folded, leads_to, lock_names};
 use super::refusal::Checked;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
-use crate::{Frontend, Shards, Stripes};
 use locking::{Client, Holds, Locks, OpenKey};
 use namespace::queries::inode;
 use namespace::records::Inode;
@@ -19,8 +19,8 @@ use vfs::{
     NodeKind, OpenAccess, OpenHandle, OpenHandleReply, OpenId, OpenName, Rights,
 };
 
-pub(crate) async fn open_handle<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn open_handle(
+    fe: &Frontend,
     ctx: &Ctx,
     request: OpenHandle,
 ) -> Result<OpenHandleReply, FsError> {
@@ -62,11 +62,7 @@ pub(crate) async fn open_handle<S: Shards, D: Stripes>(
 }
 
 /// Describes a handle that has been registered, or closes it.
-async fn reply<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    open: OpenId,
-) -> Result<OpenHandleReply, FsError> {
+async fn reply(fe: &Frontend, file: FileId, open: OpenId) -> Result<OpenHandleReply, FsError> {
     // Either the filesystem's removal has seen this open, or this check sees the removal.
     let attr = match fe.0.removals.present(file.fs).await {
         Ok(()) => fe.attr(file).await,
@@ -86,8 +82,8 @@ async fn reply<S: Shards, D: Stripes>(
     }
 }
 
-async fn existing<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn existing(
+    fe: &Frontend,
     ctx: &Ctx,
     (handle, cache): (Handle, CacheRequest),
     file: FileId,
@@ -120,8 +116,8 @@ async fn existing<S: Shards, D: Stripes>(
     register(fe, ctx, Grant { file, role, handle, cache, name, origin: Origin::Existing })
 }
 
-async fn create<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn create(
+    fe: &Frontend,
     ctx: &Ctx,
     (handle, cache): (Handle, CacheRequest),
     entry: EntryPath,
@@ -163,8 +159,8 @@ pub(crate) struct NewHandle {
 }
 
 /// Runs at the owner of the new inode, which may not be that of its directory.
-pub(crate) async fn open_new_handle<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn open_new_handle(
+    fe: &Frontend,
     ctx: &Ctx,
     new: NewHandle,
 ) -> Result<OpenHandleReply, FsError> {
@@ -185,8 +181,8 @@ pub(crate) async fn open_new_handle<S: Shards, D: Stripes>(
     reply(fe, file, open).await
 }
 
-async fn reclaim<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn reclaim(
+    fe: &Frontend,
     ctx: &Ctx,
     (handle, cache): (Handle, CacheRequest),
     file: FileId,
@@ -209,8 +205,8 @@ async fn reclaim<S: Shards, D: Stripes>(
     Ok(open)
 }
 
-async fn resume<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn resume(
+    fe: &Frontend,
     ctx: &Ctx,
     (handle, cache): (Handle, CacheRequest),
     file: FileId,
@@ -251,12 +247,7 @@ fn role(kind: FileKind, mode: HandleMode) -> Role {
 }
 
 /// Waits out reclaims that could conflict, and records the client.
-async fn admit<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    role: Role,
-    mode: HandleMode,
-) -> Result<(), FsError> {
+async fn admit(fe: &Frontend, ctx: &Ctx, role: Role, mode: HandleMode) -> Result<(), FsError> {
     // A metadata handle conflicts only with handles, and all requests wait for the heads to reclaim those.
     if role == Role::MetadataHandle {
         return fe.note_holds(ctx.client, Holds::open(Rights::NONE.data())).await;
@@ -298,11 +289,7 @@ enum Origin<'a> {
 
 /// Decides on delete-pending, breaks, share modes and the lease, and enters the handle in all tables. Needs the
 /// inode's gate.
-fn register<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    grant: Grant<'_>,
-) -> Result<Attempt<OpenId>, FsError> {
+fn register(fe: &Frontend, ctx: &Ctx, grant: Grant<'_>) -> Result<Attempt<OpenId>, FsError> {
     let Grant { file, role, handle, mut cache, mut name, origin } = grant;
     let (client, new, rights) = (Client(ctx.client.0), fe.0.opens.next(), handle.mode.access);
     let now = fe.0.locks.breaks(|breaks| breaks.now());

@@ -3,10 +3,10 @@
 use super::close::close_open;
 use super::remove::Victim;
 use super::stage;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::inode::active::Held;
 use crate::propose::{TRIES, unexpected};
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use namespace::queries::inode::attr_of;
 use namespace::queries::{directory, route};
@@ -15,11 +15,7 @@ use types::limits::{INLINE_FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{FileId, FsError, Mode};
 use vfs::{Ctx, Durability, OpenReply, OwnerId, Put, PutIf, PutReply, PutSource, Stage, Write, WriteOffset};
 
-pub(crate) async fn put<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Put,
-) -> Result<PutReply, FsError> {
+pub(crate) async fn put(fe: &Frontend, ctx: &Ctx, request: Put) -> Result<PutReply, FsError> {
     crate::snapshots::writable(request.dir.fs)?;
     if request.keep.as_ref().is_some_and(|(keep, _)| keep.fs != request.dir.fs) {
         return Err(FsError::CrossFilesystem);
@@ -35,12 +31,7 @@ pub(crate) async fn put<S: Shards, D: Stripes>(
     }
 }
 
-async fn put_staged<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Put,
-    file: FileId,
-) -> Result<PutReply, FsError> {
+async fn put_staged(fe: &Frontend, ctx: &Ctx, request: Put, file: FileId) -> Result<PutReply, FsError> {
     if file.fs != request.dir.fs {
         return Err(FsError::CrossFilesystem);
     }
@@ -56,8 +47,8 @@ async fn put_staged<S: Shards, D: Stripes>(
 }
 
 /// Makes content that is too large to inline durable, and then puts it in one command.
-async fn put_content<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn put_content(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Put,
     data: Bytes,
@@ -77,8 +68,8 @@ async fn put_content<S: Shards, D: Stripes>(
     }
 }
 
-async fn forward<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn forward(
+    fe: &Frontend,
     owner: OwnerId,
     ctx: &Ctx,
     request: Put,
@@ -89,8 +80,8 @@ async fn forward<S: Shards, D: Stripes>(
 }
 
 /// Continues another owner's put whose data belong to this one.
-pub(crate) async fn put_forwarded<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn put_forwarded(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Put,
     near: Option<FileId>,
@@ -105,8 +96,8 @@ pub(crate) async fn put_forwarded<S: Shards, D: Stripes>(
 }
 
 /// Writes the content to stripes of the slot of `near`, which this owner has.
-async fn put_near<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn put_near(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Put,
     near: FileId,
@@ -126,8 +117,8 @@ async fn put_near<S: Shards, D: Stripes>(
 }
 
 /// Like [`put_content`], for when free space is too fragmented for one command to carry all the extents.
-async fn put_in_steps<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn put_in_steps(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Put,
     data: Bytes,
@@ -147,8 +138,8 @@ async fn put_in_steps<S: Shards, D: Stripes>(
     put
 }
 
-async fn put_source<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn put_source(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Put,
     source: namespace::PutSource,

@@ -6,7 +6,7 @@ use crate::inode::active::State;
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::position;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, Shards, StripeError, Stripes};
+use crate::{Frontend, StripeError};
 use bytes::{Bytes, BytesMut};
 use env::aligned::joined;
 use map::OrderedMap;
@@ -22,11 +22,7 @@ const RUNS_MAX: usize = 1024;
 /// Attempts to locate and read a part whose stripe may have been freed.
 const TRIES: usize = 4;
 
-pub(crate) async fn read<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Read,
-) -> Result<ReadReply, FsError> {
+pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<ReadReply, FsError> {
     let file = request.file;
     fe.0.users.reads.fetch_add(1, Ordering::Relaxed);
     may_use(fe, ctx, file, request.open, OpenAccess { read: true, write: false }).await?;
@@ -63,11 +59,7 @@ pub(super) struct Looked {
     pub(super) over: Vec<(u64, Bytes)>,
 }
 
-pub(super) async fn look<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    range: ByteRange,
-) -> Result<Looked, Stop> {
+pub(super) async fn look(fe: &Frontend, file: FileId, range: ByteRange) -> Result<Looked, Stop> {
     let look = |map: &dyn OrderedMap, waiting: u64| {
         let inode = inode::inode(map, file)?;
         let size = inode.size.max(waiting);
@@ -85,11 +77,7 @@ pub(super) async fn look<S: Shards, D: Stripes>(
     fe.look_with(&node, State::turn, |map, state| look(map, state.end()), lay_over).await
 }
 
-async fn read_part<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    range: ByteRange,
-) -> Result<Part, FsError> {
+async fn read_part(fe: &Frontend, file: FileId, range: ByteRange) -> Result<Part, FsError> {
     let mut failed: Option<(StripeError, Vec<Located>)> = None;
     for _ in 0..TRIES {
         let looked = fe.unlocked(|| look(fe, file, range)).await?;
@@ -112,8 +100,8 @@ async fn read_part<S: Shards, D: Stripes>(
     Err(failed.map_or(FsError::Io, |(error, _)| data_error(error)))
 }
 
-async fn assemble<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn assemble(
+    fe: &Frontend,
     fs: FsId,
     range: ByteRange,
     located: &[Located],
@@ -155,11 +143,7 @@ fn covers(over: &[(u64, Bytes)], range: ByteRange) -> bool {
 }
 
 /// The bytes of a run; `None` for zeros.
-async fn fetch<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    fs: FsId,
-    run: &Located,
-) -> Result<Option<Bytes>, StripeError> {
+async fn fetch(fe: &Frontend, fs: FsId, run: &Located) -> Result<Option<Bytes>, StripeError> {
     match &run.place {
         Place::Unwritten => Ok(None),
         Place::Inline(data) => Ok(Some(data.clone())),

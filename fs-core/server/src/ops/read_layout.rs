@@ -3,7 +3,7 @@
 use super::may_use::may_use;
 use super::read::{Looked, look, read};
 use super::use_handle::check_locks;
-use crate::{DataPlane, Frontend, PlacedStripe, Shards, Stripes};
+use crate::{DataPlane, Frontend, PlacedStripe};
 use direct::{READ_BYTES_MIN, metrics};
 use namespace::queries::content::{Located, Place};
 use std::sync::atomic::Ordering;
@@ -14,8 +14,8 @@ use vfs::{Ctx, Layout, LayoutRun, OpenAccess, Read, ReadLayout, ReadLayoutReply}
 /// A range in more pieces is read by the owner, whose cache may have them.
 const RUNS_MAX: usize = 8;
 
-pub(crate) async fn read_layout<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn read_layout(
+    fe: &Frontend,
     ctx: &Ctx,
     request: ReadLayout,
 ) -> Result<ReadLayoutReply, FsError> {
@@ -34,8 +34,8 @@ pub(crate) async fn read_layout<S: Shards, D: Stripes>(
 }
 
 /// `None` unless all data of the range are in plain stripes on the drives.
-async fn layout<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn layout(
+    fe: &Frontend,
     plane: &DataPlane,
     file: FileId,
     asked: ByteRange,
@@ -69,11 +69,7 @@ async fn layout<S: Shards, D: Stripes>(
 
 /// Whether the file has every byte of the stripe that `run` is in. A grant opens a whole stripe, because
 /// reconstruction needs the same blocks of all chunks.
-async fn has_whole_stripe<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-    run: &Located,
-) -> Result<bool, FsError> {
+async fn has_whole_stripe(fe: &Frontend, file: FileId, run: &Located) -> Result<bool, FsError> {
     let Place::Stripe { stripe, record, at } = &run.place else { return Ok(false) };
     let Some(origin) = run.range.offset.checked_sub(u64::from(*at)) else { return Ok(false) };
     let whole = ByteRange::new(origin, record.length.into());

@@ -1,6 +1,6 @@
 //! Listing a directory.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::directory::{self, Listed};
 use namespace::queries::inode::attr_of;
@@ -9,11 +9,7 @@ use types::limits::READDIR_ENTRIES_MAX;
 use types::{Attr, FileId, FsError, Name};
 use vfs::{Ctx, DirEntry, ReadDir, ReadDirReply};
 
-pub(crate) async fn readdir<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: ReadDir,
-) -> Result<ReadDirReply, FsError> {
+pub(crate) async fn readdir(fe: &Frontend, ctx: &Ctx, request: ReadDir) -> Result<ReadDirReply, FsError> {
     if request.dir.fs.listed().is_some() {
         return Box::pin(fe.readdir_snapshots(ctx, request)).await;
     }
@@ -42,8 +38,8 @@ pub(crate) async fn readdir<S: Shards, D: Stripes>(
 
 /// Adds the attributes of entries whose inodes are in another shard than the directory. A name that has been
 /// removed since is left out; one that has been replaced gives the new file.
-async fn with_attributes<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn with_attributes(
+    fe: &Frontend,
     dir: FileId,
     listed: Vec<Listed>,
     attrs: bool,
@@ -67,11 +63,7 @@ async fn with_attributes<S: Shards, D: Stripes>(
 }
 
 /// The attributes of the file that `name` resolves to now, for a caller that may list the directory.
-async fn named_now<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    dir: FileId,
-    name: &Name,
-) -> Result<Option<Attr>, FsError> {
+async fn named_now(fe: &Frontend, dir: FileId, name: &Name) -> Result<Option<Attr>, FsError> {
     let look = || async {
         let found = fe.look_far(|map| directory::named(map, dir, name)).await?;
         Ok(found.map(|(ino, inode)| fe.laid_over(attr_of(FileId { fs: dir.fs, ino }, &inode))))
@@ -79,6 +71,6 @@ async fn named_now<S: Shards, D: Stripes>(
     fe.steady(look).await
 }
 
-async fn far_attributes<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId) -> Result<Attr, FsError> {
+async fn far_attributes(fe: &Frontend, file: FileId) -> Result<Attr, FsError> {
     fe.steady(|| async { Ok(fe.laid_over(attr_of(file, &fe.seen_inode(file).await?))) }).await
 }

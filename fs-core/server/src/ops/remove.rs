@@ -2,13 +2,13 @@
 
 use super::create::change;
 use super::refusal::Checked;
+use crate::Frontend;
 use crate::holds::Outcome;
 use crate::holds::files::{FileCall, ForeignInode};
 use crate::inode::active::Held;
 use crate::maintenance::Work;
 use crate::propose::{TRIES, unexpected};
 use crate::writeback::flush::NO_INODE;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
 use namespace::{Action, Failure, Removed, Reply};
@@ -16,27 +16,15 @@ use std::sync::atomic::Ordering;
 use types::{Attr, FileId, FileKind, FsError, Name};
 use vfs::{Ctx, RemoveIf, RemoveReply, Rmdir, Unlink};
 
-pub(crate) async fn unlink<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Unlink,
-) -> Result<RemoveReply, FsError> {
+pub(crate) async fn unlink(fe: &Frontend, ctx: &Ctx, request: Unlink) -> Result<RemoveReply, FsError> {
     remove(fe, ctx, request.dir, request.name, Expected::NonDirectory).await
 }
 
-pub(crate) async fn rmdir<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Rmdir,
-) -> Result<RemoveReply, FsError> {
+pub(crate) async fn rmdir(fe: &Frontend, ctx: &Ctx, request: Rmdir) -> Result<RemoveReply, FsError> {
     remove(fe, ctx, request.dir, request.name, Expected::Directory).await
 }
 
-pub(crate) async fn remove_if<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: RemoveIf,
-) -> Result<RemoveReply, FsError> {
+pub(crate) async fn remove_if(fe: &Frontend, ctx: &Ctx, request: RemoveIf) -> Result<RemoveReply, FsError> {
     if super::stream::is_stream(fe, (request.dir, &request.name), request.file).await? {
         return Box::pin(super::stream::remove(fe, ctx, &request)).await;
     }
@@ -51,8 +39,8 @@ enum Expected {
     Inode(FileId),
 }
 
-async fn remove<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn remove(
+    fe: &Frontend,
     ctx: &Ctx,
     dir: FileId,
     name: Name,
@@ -113,8 +101,8 @@ pub(crate) struct Victim {
 }
 
 impl Victim {
-    pub(crate) async fn hold<S: Shards, D: Stripes>(
-        fe: &Frontend<S, D>,
+    pub(crate) async fn hold(
+        fe: &Frontend,
         (dir, name): (FileId, &Name),
         seen: Option<&Attr>,
     ) -> Result<Victim, FsError> {
@@ -130,7 +118,7 @@ impl Victim {
     }
 
     /// Holds a regular file of this owner.
-    pub(super) async fn own<S: Shards, D: Stripes>(fe: &Frontend<S, D>, file: FileId) -> Victim {
+    pub(super) async fn own(fe: &Frontend, file: FileId) -> Victim {
         let node = fe.0.nodes.get(file);
         let guard = node.gate.clone().write_owned().await;
         Victim { own: Some((guard, node)), ..Victim::default() }
@@ -142,7 +130,7 @@ impl Victim {
     }
 
     /// The command gave the inode another name instead.
-    pub(super) async fn moved<S: Shards, D: Stripes>(self, fe: &Frontend<S, D>, file: FileId) {
+    pub(super) async fn moved(self, fe: &Frontend, file: FileId) {
         match self.foreign {
             Some(foreign) => foreign.end(Outcome::Changed).await,
             None => fe.note_some_change(file),
@@ -150,14 +138,14 @@ impl Victim {
     }
 
     /// Whether the inode must be kept as an orphan: a client has it open or may reclaim it.
-    pub(crate) fn keeps<S: Shards, D: Stripes>(&self, fe: &Frontend<S, D>) -> bool {
+    pub(crate) fn keeps(&self, fe: &Frontend) -> bool {
         let open = |node: &Held| node.state.lock().opens > 0;
         self.is_foreign_file
             || self.own.as_ref().is_some_and(|(_, node)| open(node) || fe.0.clients.keep_orphans())
     }
 
     /// The command took effect.
-    pub(crate) async fn gone<S: Shards, D: Stripes>(self, fe: &Frontend<S, D>, removed: &Removed) {
+    pub(crate) async fn gone(self, fe: &Frontend, removed: &Removed) {
         if let Some(owner) = fe.0.holds.foreign(removed.file) {
             match self.foreign.filter(|held| held.file == removed.file) {
                 Some(held) => held.end(Outcome::Removed(removed.clone())).await,

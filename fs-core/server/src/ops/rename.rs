@@ -3,21 +3,17 @@
 use super::create::change;
 use super::refusal::Checked;
 use super::remove::{Victim, gone_directory};
+use crate::Frontend;
 use crate::holds::Outcome;
 use crate::holds::files::ForeignInode;
 use crate::propose::{TRIES, unexpected};
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
 use namespace::{Action, Exists, Failure, Reply};
 use types::{FileId, FsError};
 use vfs::{Ctx, Rename, RenameHow, RenameReply};
 
-pub(crate) async fn rename<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Rename,
-) -> Result<RenameReply, FsError> {
+pub(crate) async fn rename(fe: &Frontend, ctx: &Ctx, request: Rename) -> Result<RenameReply, FsError> {
     move_entry(fe, ctx, request, Mover::Other).await
 }
 
@@ -30,8 +26,8 @@ pub(super) enum Mover {
     Other,
 }
 
-pub(super) async fn move_entry<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn move_entry(
+    fe: &Frontend,
     ctx: &Ctx,
     request: Rename,
     mover: Mover,

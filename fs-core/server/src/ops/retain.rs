@@ -1,15 +1,11 @@
 //! Retention: protecting files from change.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::Action;
 use types::FsError;
 use vfs::{Ctx, GetAttrReply, Retain, SetGuard};
 
-pub(crate) async fn retain<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Retain,
-) -> Result<GetAttrReply, FsError> {
+pub(crate) async fn retain(fe: &Frontend, ctx: &Ctx, request: Retain) -> Result<GetAttrReply, FsError> {
     let Retain { file, retention, bypass, seen } = request;
     let node = fe.0.nodes.get(file);
     // Earlier writes are flushed, and no more are accepted until the retention is set.
@@ -19,11 +15,7 @@ pub(crate) async fn retain<S: Shards, D: Stripes>(
     fe.propose_change(ctx, file, Action::Retain { ino: file.ino, retention, bypass, seen }).await
 }
 
-pub(crate) async fn set_guard<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: SetGuard,
-) -> Result<GetAttrReply, FsError> {
+pub(crate) async fn set_guard(fe: &Frontend, ctx: &Ctx, request: SetGuard) -> Result<GetAttrReply, FsError> {
     let SetGuard { dir, guard } = request;
     fe.propose_change(ctx, dir, Action::Guard { ino: dir.ino, guard }).await
 }

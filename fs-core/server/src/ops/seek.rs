@@ -1,7 +1,7 @@
 //! Finding data and holes.
 
 use super::may_use::must_be_file;
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::queries::content::{Place, locate};
 use namespace::queries::inode;
 use types::{ByteRange, FileKind, FsError};
@@ -10,11 +10,7 @@ use vfs::{Ctx, Seek, SeekReply, SeekWhat};
 /// Runs scanned in one step.
 const RUNS_MAX: usize = 256;
 
-pub(crate) async fn seek<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: Seek,
-) -> Result<SeekReply, FsError> {
+pub(crate) async fn seek(fe: &Frontend, _: &Ctx, request: Seek) -> Result<SeekReply, FsError> {
     if let Some(node) = fe.0.nodes.find(request.file) {
         fe.flush(&node).await?;
     }

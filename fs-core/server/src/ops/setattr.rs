@@ -1,21 +1,17 @@
 //! Changing attributes.
 
 use super::may_use::may_use;
+use crate::Frontend;
 use crate::inode::active::Held;
 use crate::inode::overlay::lay_over;
 use crate::maintenance::Work;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Reply};
 use types::{Attr, FileId, Flags, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
-pub(crate) async fn setattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: SetAttrOf,
-) -> Result<GetAttrReply, FsError> {
+pub(crate) async fn setattr(fe: &Frontend, ctx: &Ctx, request: SetAttrOf) -> Result<GetAttrReply, FsError> {
     let SetAttrOf { file, open, set, if_ctime } = request;
     if ctx.again {
         return first_answer(fe, ctx, file, set).await;
@@ -34,12 +30,7 @@ pub(crate) async fn setattr<S: Shards, D: Stripes>(
 }
 
 /// Returns the cached reply to the first attempt, without applying the change again.
-async fn first_answer<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    file: FileId,
-    set: SetAttr,
-) -> Result<GetAttrReply, FsError> {
+async fn first_answer(fe: &Frontend, ctx: &Ctx, file: FileId, set: SetAttr) -> Result<GetAttrReply, FsError> {
     let action = Action::SetAttr { ino: file.ino, set, may_write: true, if_ctime: None };
     match fe.propose(&Ctx { again: true, ..ctx.clone() }, file.fs, || Ok(action.clone())).await? {
         Reply::Attr { attr, .. } => Ok(GetAttrReply::untrusted(attr)),
@@ -48,19 +39,14 @@ async fn first_answer<S: Shards, D: Stripes>(
 }
 
 /// Truncates or extends a file during an open whose permissions have been checked.
-pub(crate) async fn resize<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    node: &Held,
-    size: u64,
-) -> Result<(), FsError> {
+pub(crate) async fn resize(fe: &Frontend, ctx: &Ctx, node: &Held, size: u64) -> Result<(), FsError> {
     let ctx = Ctx { request: ctx.request.map(RequestId::second), ..ctx.clone() };
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     change(fe, &ctx, node, set, true, None).await.map(drop)
 }
 
-async fn change<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn change(
+    fe: &Frontend,
     ctx: &Ctx,
     node: &Held,
     set: SetAttr,
@@ -139,12 +125,7 @@ async fn change<S: Shards, D: Stripes>(
 /// Whether a file with dirty data already has the attributes in `set`, as when tar changes the owner to the
 /// file's creator. If so, ctime advances in memory and is written back with the data, as for a write, so the
 /// request does not wait for the disk. The caller holds `flushing`.
-async fn has_already<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    node: &Held,
-    set: &SetAttr,
-) -> Result<bool, FsError> {
+async fn has_already(fe: &Frontend, ctx: &Ctx, node: &Held, set: &SetAttr) -> Result<bool, FsError> {
     if !set.is_of_rights() || node.state.lock().dirty.bytes() == 0 {
         return Ok(false);
     }

@@ -1,8 +1,8 @@
 //! Creating and opening a file that has no name yet.
 
+use crate::Frontend;
 use crate::inode::opens::{Opened, Role};
 use crate::propose::{TRIES, unexpected};
-use crate::{Frontend, Shards, Stripes};
 use namespace::{Action, Reply};
 use std::time::Duration;
 use types::{FsError, FsId};
@@ -11,31 +11,18 @@ use vfs::{Ctx, OpenAccess, OpenReply, Stage, Tmpfile};
 const READ_WRITE: OpenAccess = OpenAccess { read: true, write: true };
 const NOTHING: OpenAccess = OpenAccess { read: false, write: false };
 
-pub(crate) async fn stage<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Stage,
-) -> Result<OpenReply, FsError> {
+pub(crate) async fn stage(fe: &Frontend, ctx: &Ctx, request: Stage) -> Result<OpenReply, FsError> {
     let Stage { near, mode } = request;
     open_unnamed(fe, ctx, near.fs, Action::Stage { near: near.ino, mode }).await
 }
 
-pub(crate) async fn tmpfile<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Tmpfile,
-) -> Result<OpenReply, FsError> {
+pub(crate) async fn tmpfile(fe: &Frontend, ctx: &Ctx, request: Tmpfile) -> Result<OpenReply, FsError> {
     let Tmpfile { dir, mode, mode_before_umask, uid } = request;
     let (modes, uid) = ((mode, mode_before_umask), uid.unwrap_or(ctx.cred.uid));
     open_unnamed(fe, ctx, dir.fs, Action::CreateUnnamed { near: dir.ino, modes, uid }).await
 }
 
-async fn open_unnamed<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    fs: FsId,
-    action: Action,
-) -> Result<OpenReply, FsError> {
+async fn open_unnamed(fe: &Frontend, ctx: &Ctx, fs: FsId, action: Action) -> Result<OpenReply, FsError> {
     // There is no name to recognise a retry by, so a retry creates another file.
     let ctx = Ctx { request: None, ..ctx.clone() };
     for _ in 0..TRIES {

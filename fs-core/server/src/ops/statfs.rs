@@ -1,6 +1,6 @@
 //! Capacity and counts.
 
-use crate::{Frontend, Room, Shards, Stripes};
+use crate::{Frontend, Room};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,11 +27,7 @@ pub(crate) struct Counted {
 const KEPT_MIN: Duration = Duration::from_millis(100);
 const KEPT_TIMES: u32 = 100;
 
-pub(crate) async fn statfs<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: StatFs,
-) -> Result<StatFsReply, FsError> {
+pub(crate) async fn statfs(fe: &Frontend, ctx: &Ctx, request: StatFs) -> Result<StatFsReply, FsError> {
     let fs = fe.0.snapshots.live_of(request.fs)?;
     let Space { total, free, available } = fe.space_with_tier(fs);
     let files = fe.usage_of(fs).await?.inodes;
@@ -55,7 +51,7 @@ pub struct Space {
     pub available: u64,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The space that `statfs` reports.
     #[must_use]
     pub fn space(&self) -> Space {
@@ -71,6 +67,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Stale`] when there is no such filesystem; any error from reading the metadata.
+    #[env::boxed]
     pub async fn usage_of(&self, fs: FsId) -> Result<FilesystemUsage, FsError> {
         if !self.0.removals.has_files(fs) {
             return Err(FsError::Stale);

@@ -2,8 +2,8 @@
 
 use super::create::change;
 use super::remove::Victim;
+use crate::Frontend;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use locking::{Locks, OpenKey};
 use namespace::queries::inode::attr_of;
 use namespace::queries::stream;
@@ -11,8 +11,8 @@ use namespace::{Action, Reply};
 use types::{FileId, FsError, Name};
 use vfs::{CreateStream, Ctx, HandleState, ListStreams, NameHandle, NamedStream, RemoveIf, RemoveReply};
 
-pub(crate) async fn create_stream<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn create_stream(
+    fe: &Frontend,
     ctx: &Ctx,
     request: CreateStream,
 ) -> Result<NamedStream, FsError> {
@@ -26,8 +26,8 @@ pub(crate) async fn create_stream<S: Shards, D: Stripes>(
     }
 }
 
-pub(crate) async fn list_streams<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn list_streams(
+    fe: &Frontend,
     _: &Ctx,
     request: ListStreams,
 ) -> Result<Vec<NamedStream>, FsError> {
@@ -41,8 +41,8 @@ pub(crate) async fn list_streams<S: Shards, D: Stripes>(
 }
 
 /// Whether `hidden` holds the stream `name` of `file`.
-pub(super) async fn is_stream<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn is_stream(
+    fe: &Frontend,
     (file, name): (FileId, &Name),
     hidden: FileId,
 ) -> Result<bool, FsError> {
@@ -53,11 +53,7 @@ pub(super) async fn is_stream<S: Shards, D: Stripes>(
 }
 
 /// Removes a stream. Its data stay for as long as it is open.
-pub(super) async fn remove<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: &RemoveIf,
-) -> Result<RemoveReply, FsError> {
+pub(super) async fn remove(fe: &Frontend, ctx: &Ctx, request: &RemoveIf) -> Result<RemoveReply, FsError> {
     let RemoveIf { dir: file, name, file: hidden } = request;
     let victim = Victim::hold(fe, (*file, name), Some(&fe.attr(*hidden).await?)).await?;
     let keep = victim.keeps(fe);
@@ -73,8 +69,8 @@ pub(super) async fn remove<S: Shards, D: Stripes>(
 }
 
 /// Renames the stream `from` within its file. As on Windows, it replaces only a stream that is empty and not open.
-pub(super) async fn rename<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) async fn rename(
+    fe: &Frontend,
     ctx: &Ctx,
     request: &NameHandle,
     (file, from): (FileId, &Name),
@@ -103,10 +99,7 @@ pub(super) async fn rename<S: Shards, D: Stripes>(
 }
 
 /// Whether any stream of `file` is open.
-pub(super) async fn has_open_streams<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    file: FileId,
-) -> Result<bool, FsError> {
+pub(super) async fn has_open_streams(fe: &Frontend, file: FileId) -> Result<bool, FsError> {
     let streams = fe.unlocked(|| fe.look(|map| stream::list(map, file, None))).await?;
     Ok(streams.iter().any(|(_, hidden, _)| fe.0.locks.read(*hidden, Locks::has_handles)))
 }

@@ -1,19 +1,15 @@
 //! Storage for heads: the system directory and system attributes.
 
 use super::list::seen_value;
+use crate::Frontend;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::inode::attr_of;
 use namespace::queries::system as queries;
 use namespace::{Action, Reply};
 use types::{Cred, FsError};
 use vfs::{Ctx, GetAttrReply, GetSystem, GetSystemReply, SetSystem, System, SystemReply};
 
-pub(crate) async fn system<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: System,
-) -> Result<SystemReply, FsError> {
+pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<SystemReply, FsError> {
     let look = || fe.look_far(|map| queries::directory(map, request.fs));
     if let Some(dir) = fe.unlocked(look).await? {
         return Ok(SystemReply { dir });
@@ -24,11 +20,7 @@ pub(crate) async fn system<S: Shards, D: Stripes>(
     }
 }
 
-pub(crate) async fn getsystem<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: GetSystem,
-) -> Result<GetSystemReply, FsError> {
+pub(crate) async fn getsystem(fe: &Frontend, _: &Ctx, request: GetSystem) -> Result<GetSystemReply, FsError> {
     let look = || async {
         let (inode, values) = fe.look(|map| queries::all(map, request.file)).await?;
         let attr = fe.laid_over(attr_of(request.file, &inode));
@@ -39,11 +31,7 @@ pub(crate) async fn getsystem<S: Shards, D: Stripes>(
     fe.steady(look).await
 }
 
-pub(crate) async fn setsystem<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: SetSystem,
-) -> Result<GetAttrReply, FsError> {
+pub(crate) async fn setsystem(fe: &Frontend, ctx: &Ctx, request: SetSystem) -> Result<GetAttrReply, FsError> {
     let SetSystem { file, name, value, if_content, if_value } = request;
     if let Some(node) = fe.0.nodes.find(file) {
         // The content that the attribute describes must be in the metadata store.

@@ -3,17 +3,13 @@
 use super::caching::clear;
 use super::close::{close_open, release_inode};
 use super::directory_leases::ListedChange;
+use crate::Frontend;
 use crate::inode::opens::Role;
-use crate::{Frontend, Shards, Stripes};
 use locking::{CacheConflict, Holds, OpenKey};
 use types::{ByteRange, FileId, FsError};
 use vfs::{CheckName, Ctx, HandleOp, HandleState, OpenAccess, OpenId, UseHandle};
 
-pub(crate) async fn use_handle<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: UseHandle,
-) -> Result<HandleState, FsError> {
+pub(crate) async fn use_handle(fe: &Frontend, ctx: &Ctx, request: UseHandle) -> Result<HandleState, FsError> {
     let UseHandle { file, open, op } = request;
     let opened = fe.0.opens.of(open, file)?;
     let (closes, locks) = (op.closes(), matches!(op, HandleOp::Lock(_)));
@@ -58,17 +54,13 @@ pub(crate) async fn use_handle<S: Shards, D: Stripes>(
     Ok(state)
 }
 
-pub(crate) async fn check_name<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    _: &Ctx,
-    request: CheckName,
-) -> Result<(), FsError> {
+pub(crate) async fn check_name(fe: &Frontend, _: &Ctx, request: CheckName) -> Result<(), FsError> {
     fe.0.locks.read(request.file, |locks| locks.check_name(request.dir, &request.name))
 }
 
 /// Fails if `open` is a handle and a byte-range lock forbids the read or write.
-pub(super) fn check_locks<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(super) fn check_locks(
+    fe: &Frontend,
     file: FileId,
     open: Option<OpenId>,
     range: ByteRange,

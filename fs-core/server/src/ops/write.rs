@@ -2,13 +2,13 @@
 
 use super::may_use::{may_use, may_use_inode};
 use super::use_handle::check_locks;
+use crate::Frontend;
 use crate::inode::active::{Held, State};
 use crate::maintenance::Work;
 use crate::metadata_read::{Stop, answer};
 use crate::propose::TRIES;
 use crate::quotas::{Growth, Patience, Refusal, growth};
 use crate::writeback::reservation::{CounterGuard, GarbageWait};
-use crate::{Frontend, Shards, Stripes};
 use map::OrderedMap;
 use namespace::queries::Answer;
 use namespace::queries::reserved::held;
@@ -20,11 +20,7 @@ use types::limits::{FILE_BYTES_MAX, IO_BYTES_MAX};
 use types::{ByteRange, FileId, FsError, RequestId};
 use vfs::{Ctx, Durability, OpenAccess, Write, WriteOffset, WriteReply};
 
-pub(crate) async fn write<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: Write,
-) -> Result<WriteReply, FsError> {
+pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<WriteReply, FsError> {
     let file = request.file;
     crate::snapshots::writable(file.fs)?;
     if request.data.len() > IO_BYTES_MAX {
@@ -65,11 +61,7 @@ fn append_of(ctx: &Ctx, request: &Write) -> Option<RequestId> {
 }
 
 /// How far an earlier attempt of an append got.
-async fn known<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    node: &Held,
-    append: Option<RequestId>,
-) -> Result<Option<Appended>, FsError> {
+async fn known(fe: &Frontend, node: &Held, append: Option<RequestId>) -> Result<Option<Appended>, FsError> {
     if append.is_none() {
         return Ok(None);
     }
@@ -93,11 +85,7 @@ fn known_now(
 
 /// Replies to an append that an earlier attempt completed. Flushes first, so that the client does not treat
 /// it as newer than the writes made since.
-async fn done_before<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    node: &Held,
-    offset: u64,
-) -> Result<WriteReply, FsError> {
+async fn done_before(fe: &Frontend, node: &Held, offset: u64) -> Result<WriteReply, FsError> {
     fe.flush(node).await?;
     Ok(WriteReply { offset, durability: Durability::File, verifier: fe.0.verifier })
 }
@@ -110,11 +98,7 @@ const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 type Room<'a> = (CounterGuard<'a>, CounterGuard<'a>);
 
 /// Reserves memory for the write, and drive space for its later write-back, waiting if necessary.
-async fn make_room<'a, S: Shards, D: Stripes>(
-    fe: &'a Frontend<S, D>,
-    node: &Held,
-    request: &Write,
-) -> Result<Room<'a>, FsError> {
+async fn make_room<'a>(fe: &'a Frontend, node: &Held, request: &Write) -> Result<Room<'a>, FsError> {
     let bytes = request.data.len() as u64;
     let counter = &fe.0.dirty_bytes;
     let max = fe.0.options.dirty_bytes_max;
@@ -170,7 +154,7 @@ async fn make_room<'a, S: Shards, D: Stripes>(
 }
 
 /// Whether the whole range to be written is preallocated and still unwritten.
-async fn is_reserved<S: Shards, D: Stripes>(fe: &Frontend<S, D>, request: &Write) -> bool {
+async fn is_reserved(fe: &Frontend, request: &Write) -> bool {
     let WriteOffset::At(offset) = request.offset else { return false };
     let range = ByteRange::new(offset, request.data.len() as u64);
     let look = || fe.look(|map| held(map, request.file, range, EXTENTS));
@@ -190,12 +174,7 @@ enum Taken {
 }
 
 /// Buffers the bytes in memory.
-async fn take<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    node: &Held,
-    request: &Write,
-) -> Result<Taken, FsError> {
+async fn take(fe: &Frontend, ctx: &Ctx, node: &Held, request: &Write) -> Result<Taken, FsError> {
     let mut patience = Patience::default();
     loop {
         let pass = node.gate.read().await;
@@ -209,12 +188,7 @@ async fn take<S: Shards, D: Stripes>(
     }
 }
 
-async fn take_now<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    node: &Held,
-    request: &Write,
-) -> Result<Taken, Stop> {
+async fn take_now(fe: &Frontend, ctx: &Ctx, node: &Held, request: &Write) -> Result<Taken, Stop> {
     let append = append_of(ctx, request);
     if let Some(append) = &append {
         fe.settled(append).await?;
@@ -257,8 +231,8 @@ fn offset_of(request: &Write, appended: Option<Appended>, at_end: u64) -> u64 {
     }
 }
 
-fn take_seen<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+fn take_seen(
+    fe: &Frontend,
     ctx: &Ctx,
     request: &Write,
     seen: Seen,
@@ -307,11 +281,7 @@ fn take_seen<S: Shards, D: Stripes>(
 }
 
 /// Clears the setuid and setgid bits and capabilities that a write by this caller removes from a program.
-async fn drop_privileges<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    file: FileId,
-) -> Result<(), FsError> {
+async fn drop_privileges(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<(), FsError> {
     let action = Action::Commit {
         ino: file.ino,
         stripes: Vec::new(),
@@ -327,11 +297,7 @@ async fn drop_privileges<S: Shards, D: Stripes>(
     Ok(())
 }
 
-async fn settle<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    node: &Held,
-    asked: Durability,
-) -> Result<Durability, FsError> {
+async fn settle(fe: &Frontend, node: &Held, asked: Durability) -> Result<Durability, FsError> {
     if asked != Durability::Unstable {
         fe.flush(node).await?;
         return Ok(Durability::File);

@@ -8,7 +8,7 @@ use crate::inode::active::{Held, State};
 use crate::metadata_read::{Stop, answer};
 use crate::quotas::growth;
 use crate::writeback::grants::{WriteGrant, WriteScope};
-use crate::{DataPlane, Frontend, Shards, Stripes};
+use crate::{DataPlane, Frontend};
 use direct::{WRITE_BYTES_MAX, WRITE_BYTES_MIN, metrics};
 use map::OrderedMap;
 use namespace::STRIPES_PER_COMMAND;
@@ -25,8 +25,8 @@ const MARGIN_BYTES: u64 = 64 << 20;
 
 const REFUSED: FsError = FsError::NotSupported;
 
-pub(crate) async fn grant_write<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn grant_write(
+    fe: &Frontend,
     ctx: &Ctx,
     GrantWrite { file, open, range }: GrantWrite,
 ) -> Result<GrantWriteReply, FsError> {
@@ -59,8 +59,8 @@ pub(crate) async fn grant_write<S: Shards, D: Stripes>(
     Ok(GrantWriteReply { id, stripes: grants })
 }
 
-pub(crate) async fn write_direct<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn write_direct(
+    fe: &Frontend,
     ctx: &Ctx,
     request: WriteDirect,
 ) -> Result<WriteReply, FsError> {
@@ -88,8 +88,8 @@ pub(crate) async fn write_direct<S: Shards, D: Stripes>(
 }
 
 /// Takes the grant once its command is to be proposed. Until then a failure leaves it to expire.
-async fn commit<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn commit(
+    fe: &Frontend,
     ctx: &Ctx,
     plane: &DataPlane,
     request: &WriteDirect,
@@ -111,8 +111,8 @@ async fn commit<S: Shards, D: Stripes>(
 }
 
 /// Makes the checks of a write. Returns a state that holds the quota for the range and `margin` bytes after it.
-async fn admit<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn admit(
+    fe: &Frontend,
     ctx: &Ctx,
     node: &Held,
     open: Option<OpenId>,

@@ -1,7 +1,7 @@
 //! Extended attributes.
 
+use crate::Frontend;
 use crate::propose::unexpected;
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use namespace::queries::xattr;
 use namespace::{Action, Reply};
@@ -11,17 +11,13 @@ use vfs::{
     SetXattrReply,
 };
 
-pub(crate) async fn getxattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: GetXattr,
-) -> Result<GetXattrReply, FsError> {
+pub(crate) async fn getxattr(fe: &Frontend, ctx: &Ctx, request: GetXattr) -> Result<GetXattrReply, FsError> {
     let look = || fe.look(|map| xattr::get(map, &ctx.cred, request.file, &request.name));
     Ok(GetXattrReply { value: fe.unlocked(look).await? })
 }
 
-pub(crate) async fn listxattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn listxattr(
+    fe: &Frontend,
     ctx: &Ctx,
     request: ListXattr,
 ) -> Result<ListXattrReply, FsError> {
@@ -29,11 +25,7 @@ pub(crate) async fn listxattr<S: Shards, D: Stripes>(
     Ok(ListXattrReply { names: fe.unlocked(look).await? })
 }
 
-pub(crate) async fn setxattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
-    ctx: &Ctx,
-    request: SetXattr,
-) -> Result<SetXattrReply, FsError> {
+pub(crate) async fn setxattr(fe: &Frontend, ctx: &Ctx, request: SetXattr) -> Result<SetXattrReply, FsError> {
     let must_exist = match request.how {
         SetXattrHow::Either => None,
         SetXattrHow::Create => Some(false),
@@ -42,16 +34,16 @@ pub(crate) async fn setxattr<S: Shards, D: Stripes>(
     change(fe, ctx, request.file, request.name, Some(request.value), must_exist).await
 }
 
-pub(crate) async fn removexattr<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+pub(crate) async fn removexattr(
+    fe: &Frontend,
     ctx: &Ctx,
     request: RemoveXattr,
 ) -> Result<SetXattrReply, FsError> {
     change(fe, ctx, request.file, request.name, None, None).await
 }
 
-async fn change<S: Shards, D: Stripes>(
-    fe: &Frontend<S, D>,
+async fn change(
+    fe: &Frontend,
     ctx: &Ctx,
     file: FileId,
     name: XattrName,

@@ -4,8 +4,8 @@
 //! which stripes of its slots must not be freed or moved yet.
 
 use super::{Peers, Upkeep};
+use crate::Frontend;
 use crate::propose::whole;
-use crate::{Frontend, Shards, Stripes};
 use std::sync::Arc;
 use types::{FileId, FsError, StripeId};
 
@@ -21,7 +21,7 @@ impl Drop for Loan {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Gets an ID from the owner of `file`.
     pub(crate) async fn borrow_stripe(&self, file: FileId) -> Result<Loan, FsError> {
         let (owners, peers) = (self.owners().clone(), self.0.peers.clone());

@@ -7,7 +7,7 @@ use super::{Report, Upkeep};
 use crate::propose::whole;
 use crate::quotas::QuotaNews;
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ pub(crate) struct News {
     keys: Option<Vec<Vec<u8>>>,
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, peers: Arc<Peers>) {
+pub(super) async fn run(weak: Weak<Inner>, peers: Arc<Peers>) {
     while let Some(inner) = weak.upgrade() {
         let this = Frontend(inner);
         if let Err(error) = this.send_counted_news(true).await {
@@ -82,7 +82,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, peers: A
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Has the owners of these slots read their usage counters again.
     pub(crate) fn note_changed_slots(&self, slots: &[Slot]) {
         let is_own = |slot: &Slot| self.owners().owns_slot(*slot);

@@ -1,7 +1,8 @@
 //! Reads that see only this owner's slots, so that a search for work finds nothing that is another's.
 
+use crate::Frontend;
+use crate::View;
 use crate::metadata_read::read;
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use namespace::queries::Answer;
@@ -51,11 +52,11 @@ impl OrderedMap for Owned<'_> {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Like [`read`], but scans find only the keys of this owner's slots.
     pub(crate) async fn read_owned<T>(
         &self,
-        view: &S::View,
+        view: &View,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, FsError> {
         if self.owners().is_alone() {

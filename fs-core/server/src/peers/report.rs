@@ -2,7 +2,7 @@
 
 use super::{Answer, Upkeep, unexpected};
 use crate::tier::TierShare;
-use crate::{Background, Frontend, ReadCacheUse, Shards, Stripes};
+use crate::{Background, Frontend, ReadCacheUse};
 use namespace::queries::accounts;
 use namespace::records::Account;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) struct Report {
     pub(crate) tier: TierShare,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(super) fn own_report(&self) -> Report {
         // Reservations first: what leaves them is counted elsewhere before.
         let promised = self.0.promised.load(Ordering::SeqCst);

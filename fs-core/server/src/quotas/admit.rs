@@ -3,10 +3,10 @@
 use super::Reservation;
 use super::books::{Key, Need, Refusal};
 use super::sharing::{Claim, QuotaCall};
+use crate::Frontend;
 use crate::inode::active::State;
 use crate::maintenance::Work;
 use crate::peers::Upkeep;
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use map::{MapError, OrderedMap};
 use namespace::arrival::ArrivalAction;
@@ -95,7 +95,7 @@ fn may_grow(action: &Action) -> bool {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Reserves the growth of a write with the file's dirty data.
     pub(crate) fn admit_write(
         &self,

@@ -1,7 +1,7 @@
 //! Fills the books from the metadata store, and keeps them up to date from the notes in replies.
 
 use super::{Quotas, TENANT_QUOTAS};
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use futures_util::future::try_join_all;
 use map::OrderedMap;
 use namespace::queries::{Answer, accounts};
@@ -59,7 +59,7 @@ impl Quotas {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Loads the quotas and usage of all metered filesystems, at startup.
     pub(crate) async fn load_quotas(&self) -> Result<(), FsError> {
         self.0.quotas.books.lock().sharing.others = self.owners().others().count() as u64;

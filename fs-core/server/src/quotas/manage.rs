@@ -2,9 +2,9 @@
 
 use super::QuotaCall;
 use super::books::ceilings;
+use crate::Frontend;
 use crate::peers::Upkeep;
 use crate::propose::whole;
-use crate::{Frontend, Shards, Stripes};
 use namespace::Action;
 use namespace::queries::directory;
 use namespace::quotas::QuotaAction;
@@ -48,7 +48,7 @@ pub struct QuotaList {
 /// The names of the subdirectories of the directories that one listing has searched.
 type Subdirectories = HashMap<InodeId, HashMap<InodeId, Name>>;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(super) async fn change_quotas(
         &self,
         fs: FsId,
@@ -107,6 +107,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// [`FsError::NotSupported`] below cluster version 3, [`FsError::QuotaExceeded`] if there are too many,
     /// [`FsError::Stale`] if the filesystem or directory is gone, [`FsError::Invalid`] for a tenant or the root.
+    #[env::boxed]
     pub async fn set_quota(&self, fs: FsId, target: Target, limits: Limits) -> Result<(), FsError> {
         self.check_new_quota(fs, target)?;
         let this = self.clone();
@@ -131,6 +132,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// As [`Self::set_quota`].
+    #[env::boxed]
     pub async fn set_tenant_quota(&self, name: &str, limits: Limits) -> Result<(), FsError> {
         let (this, target, name) = (self.clone(), Target::tenant(name), name.to_owned());
         self.check_new_quota(TENANT_QUOTAS, target)?;
@@ -149,6 +151,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::NotFound`]; any error from the shards.
+    #[env::boxed]
     pub async fn remove_quota(&self, fs: FsId, target: Target) -> Result<(), FsError> {
         if !self.0.quotas.has_book(fs) {
             return Err(FsError::NotFound);
@@ -160,6 +163,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the paths of directories.
+    #[env::boxed]
     pub async fn quotas(&self, fs: FsId, only: Option<Target>) -> Result<QuotaList, FsError> {
         let mut list = QuotaList::default();
         if self.0.quotas.has_book(fs) {

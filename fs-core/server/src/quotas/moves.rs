@@ -5,8 +5,8 @@
 //! [`FsError::CrossFilesystem`], on which `mv` and Explorer copy the files.
 
 use super::Reservation;
+use crate::Frontend;
 use crate::peers::Upkeep;
-use crate::{Frontend, Shards, Stripes};
 use namespace::queries::{directory, stream};
 use namespace::quotas::records::{Amount, Target};
 use namespace::records::Inode;
@@ -39,7 +39,7 @@ enum Tree {
     Linked,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(crate) fn has_directory_quotas(&self, fs: types::FsId) -> bool {
         let quotas = &self.0.quotas;
         quotas.apply_to(fs) && quotas.books.lock().get(fs).is_some_and(|book| book.has_projects())

@@ -6,8 +6,8 @@
 
 use super::books::Key;
 use super::{Quotas, TENANT_QUOTAS};
+use crate::Frontend;
 use crate::peers::Upkeep;
-use crate::{Frontend, Shards, Stripes};
 use namespace::quotas::Note;
 use namespace::quotas::records::{Amount, Owner, Target, Usage};
 use serde::{Deserialize, Serialize};
@@ -168,7 +168,7 @@ impl Quotas {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(crate) async fn enter_quota_news(&self, from: OwnerId, QuotaNews { changes, reserved }: QuotaNews) {
         let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
         let Changes { usage, quotas: changed, relabels, mut lost } = changes;

@@ -1,12 +1,12 @@
 //! Bounds the space of a tenant's snapshots, which its quota does not count.
 
 use super::TENANT_QUOTAS;
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::quotas::records::Target;
 use types::{FsError, FsId};
 use vfs::tenant;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Refuses a further snapshot while those of the filesystem's tenant alone hold more than its hard limit.
     /// Otherwise writing, taking a snapshot and deleting in turn would fill the cluster.
     pub(crate) async fn check_snapshot_space(&self, fs: FsId) -> Result<(), FsError> {

@@ -2,7 +2,7 @@
 
 use super::TENANT_QUOTAS;
 use crate::maintenance::{CONCURRENT_FILES, ended};
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use namespace::Reply;
 use namespace::quotas::{QuotaAction, queries};
 use std::sync::Weak;
@@ -23,7 +23,7 @@ const REVIEW: Duration = Duration::from_secs(10);
 /// Directories of one slot in one round.
 const DIRECTORIES: usize = 64;
 
-pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(crate) async fn run(weak: Weak<Inner>) {
     let (mut reload, mut review) = (Instant::now(), Instant::now());
     // The filesystems whose slots are being counted, in a task each: a large one takes hours.
     let mut counts: Vec<(FsId, tokio::task::JoinHandle<()>)> = Vec::new();
@@ -60,7 +60,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
 }
 
 /// Counts a filesystem. It holds the frontend only for one step at a time, so that the frontend can end.
-async fn count<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, fs: FsId) {
+async fn count(weak: Weak<Inner>, fs: FsId) {
     let frontend = || weak.upgrade().map(Frontend).ok_or(FsError::Stale);
     let counted = async {
         let slots = frontend()?.slots_in_use().await?;
@@ -79,7 +79,7 @@ async fn count<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, fs: FsId) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Drops the books of removed filesystems, and meters the new ones of tenants that have a quota.
     async fn review_filesystems(&self) -> Result<(), FsError> {
         let mut gone = self.0.quotas.books.lock().filesystems();

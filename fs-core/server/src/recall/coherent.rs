@@ -15,6 +15,7 @@ mod snapshots;
 mod subscribers;
 mod trees;
 
+use crate::Frontend;
 use crate::holds::{HeldNames, Hold, Holds, Outcome};
 use crate::notify::Listeners;
 use crate::recall::contention::ContentionTracker;
@@ -31,6 +32,7 @@ use rpc::callback::Callback;
 use rpc::callback::EXTENDED_LEASE_TTL;
 use rpc::callback::{Invalidation, LEASE_TTL};
 use rpc::effects::Overwrite;
+use std::any::Any;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
@@ -50,9 +52,11 @@ const ALL: ByteRange = ByteRange { offset: 0, end: u64::MAX };
 /// An ID that no client has.
 const NOBODY: ClientId = ClientId(u128::MAX);
 
-/// Implements the VFS interface over `V`, with leases for clients that listen for callbacks.
-pub struct Coherent<V> {
-    inner: Arc<V>,
+/// Implements the VFS interface over a backend, with leases for clients that listen for callbacks.
+pub struct Coherent {
+    inner: Arc<dyn Backend>,
+    /// `inner`, unless that is the reference model, which has no snapshots and no other owners.
+    frontend: Option<Arc<Frontend>>,
     begun: Instant,
     former: Option<LeaseMarker>,
     returning: Option<Arc<MountRegistry>>,
@@ -97,8 +101,8 @@ impl Recall {
 }
 
 /// A change in progress.
-struct Changing<'a, V> {
-    coherent: &'a Coherent<V>,
+struct Changing<'a> {
+    coherent: &'a Coherent,
     change: Option<Change>,
     /// The change has started and its outcome is unknown.
     is_in_doubt: bool,
@@ -111,14 +115,14 @@ struct Changing<'a, V> {
     uncached: Vec<CacheGuard>,
 }
 
-impl<'a, V> Changing<'a, V> {
+impl<'a> Changing<'a> {
     fn with(mut self, names: HeldNames<'a>) -> Self {
         self.names = names;
         self
     }
 }
 
-impl<V> Drop for Changing<'_, V> {
+impl Drop for Changing<'_> {
     fn drop(&mut self) {
         if self.is_in_doubt {
             self.foreign.drain(..).for_each(|hold| drop(hold.end(Outcome::Unknown)));
@@ -137,7 +141,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Makes the data written to these files durable.
-async fn sync<V: Backend>(vfs: Arc<V>, files: Vec<FileId>) {
+async fn sync(vfs: Arc<dyn Backend>, files: Vec<FileId>) {
     for file in files {
         match vfs.commit(&Ctx::new(Cred::root()), Commit { file, range: ALL }).await {
             // A file that has been removed since needs no commit.
@@ -149,11 +153,11 @@ async fn sync<V: Backend>(vfs: Arc<V>, files: Vec<FileId>) {
     }
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Wraps `inner`, which served no client before `begun`. Mounts may hold leases from the daemon's
     /// previous run for a while after that.
     #[must_use]
-    pub fn new(inner: Arc<V>, begun: std::time::Instant) -> Coherent<V> {
+    pub fn new(inner: Arc<dyn Backend>, begun: std::time::Instant) -> Coherent {
         let leases = Arc::new(Mutex::new(Leases::new(millis(TERM), millis(EXTENDED_LEASE_TTL))));
         let (listeners, mounted) = (Arc::<Listeners>::default(), Mutex::default());
         let (shared, contested, filling) =
@@ -169,6 +173,7 @@ impl<V: Backend> Coherent<V> {
         });
         let delegating = DelegationTable::new(begun, may_claim, syncs, listeners.clone(), closed.clone());
         Coherent {
+            frontend: (inner.clone() as Arc<dyn Any + Send + Sync>).downcast().ok(),
             inner,
             begun,
             former,
@@ -194,19 +199,23 @@ impl<V: Backend> Coherent<V> {
     /// Wraps `files` for one tenure of a cluster's owner. Uses no local file: it assumes that the previous
     /// owner granted cache leases, and `mounts` lists that owner's sessions.
     #[must_use]
-    pub fn for_cluster(files: Arc<V>, mounts: MountRegistry) -> Coherent<V> {
+    pub fn for_cluster(files: Arc<dyn Backend>, mounts: MountRegistry) -> Coherent {
         Coherent::new(files, tokio::time::Instant::now().into_std()).awaiting(mounts)
+    }
+
+    fn frontend(&self) -> FsResult<&Frontend> {
+        self.frontend.as_deref().ok_or(FsError::NotSupported)
     }
 
     /// Adds the marker that records whether the previous run granted leases, and whether this one does.
     #[must_use]
-    pub fn after(self, former: LeaseMarker) -> Coherent<V> {
+    pub fn after(self, former: LeaseMarker) -> Coherent {
         Coherent { former: Some(former), ..self }
     }
 
     /// Adds the registry of the previous run's mounts, whose recovery all other clients wait for.
     #[must_use]
-    pub fn awaiting(self, returning: MountRegistry) -> Coherent<V> {
+    pub fn awaiting(self, returning: MountRegistry) -> Coherent {
         let returning = Some(Arc::new(returning));
         Coherent { delegating: self.delegating.awaiting(returning.clone()), returning, ..self }
     }
@@ -215,12 +224,13 @@ impl<V: Backend> Coherent<V> {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn with_delegations(self, file: DelegationFile) -> io::Result<Coherent<V>> {
+    pub fn with_delegations(self, file: DelegationFile) -> io::Result<Coherent> {
         Ok(Coherent { delegating: self.delegating.after(file)?, ..self })
     }
 
     /// Drops the previous run's state once its leases have expired and no client can reclaim any more. Call
     /// once.
+    #[env::boxed]
     pub async fn outlive(&self) {
         tokio::time::sleep_until(self.begun + LEASE_TTL).await;
         self.clear(|| self.listeners.is_empty()).await;
@@ -260,6 +270,7 @@ impl<V: Backend> Coherent<V> {
     }
 
     /// Stops granting leases, and returns once all have been returned or have expired.
+    #[env::boxed]
     pub async fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.distrust(|_| true).await;
@@ -267,6 +278,7 @@ impl<V: Backend> Coherent<V> {
     }
 
     /// Call after all heads have stopped.
+    #[env::boxed]
     pub async fn end(&self) {
         if let Err(error) = self.delegating.close().await {
             tracing::warn!(%error, "cannot remove the delegation file: the next run will recover from it");
@@ -445,11 +457,13 @@ impl<V: Backend> Coherent<V> {
 
     /// Recalls all delegations in a filesystem, so that only files that are really open count as open. A
     /// holder that does not respond soon keeps its delegation.
+    #[env::boxed]
     pub async fn take_back(&self, fs: FsId) {
         self.delegating.take_back(NOBODY, fs).await;
     }
 
     /// The filesystem has been removed: waits until all leases in it have ended.
+    #[env::boxed]
     pub async fn gone(&self, fs: FsId) {
         self.distrust(|file| file.fs == fs).await;
     }
@@ -472,7 +486,7 @@ impl<V: Backend> Coherent<V> {
 
     /// Begins a change, and waits until no client but `client` holds a lease on any of `of`. `dirs` are the
     /// directories of the entries among them, if any.
-    async fn change(&self, client: ClientId, of: Vec<Leased>, dirs: &[FileId]) -> Changing<'_, V> {
+    async fn change(&self, client: ClientId, of: Vec<Leased>, dirs: &[FileId]) -> Changing<'_> {
         let former = self.begun + LEASE_TTL;
         let trusted = self.former.as_ref().is_none_or(LeaseMarker::is_trusted);
         let may_be_trusted = trusted && !of.is_empty() && Instant::now() < former;

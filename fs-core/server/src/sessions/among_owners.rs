@@ -10,7 +10,7 @@ use crate::sessions::mounts::MountRegistry;
 use rpc::wire::HeadClient;
 use serde::{Deserialize, Serialize};
 use types::{Cred, FsError};
-use vfs::{Backend, ClientId, Ctx, EndClient, FsResult, OwnerId, Reclaimed, Vfs};
+use vfs::{ClientId, Ctx, EndClient, FsResult, OwnerId, Reclaimed, Vfs};
 
 /// A message about sessions.
 #[derive(Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub(super) fn root(client: ClientId) -> Ctx {
     Ctx { client, ..Ctx::new(Cred::root()) }
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// The owners of the tenure, if there are several.
     pub(crate) fn several_owners(&self) -> Option<&Owners> {
         self.registry().map(MountRegistry::owners).filter(|owners| !owners.is_alone())

@@ -4,8 +4,9 @@
 mod adoption;
 pub(crate) mod among_owners;
 
+use crate::Frontend;
+use crate::View;
 use crate::metadata_read::read;
-use crate::{Frontend, Shards, ShardsView, Stripes};
 use adoption::Adoption;
 use among_owners::ClientCall;
 use env::awake;
@@ -59,7 +60,7 @@ struct Table {
 
 impl Clients {
     /// Loads the records that the previous run left.
-    pub(crate) async fn recall(view: &impl ShardsView) -> Result<Clients, FsError> {
+    pub(crate) async fn recall(view: &View) -> Result<Clients, FsError> {
         let all = |map: &dyn OrderedMap| {
             let mut holds = HashMap::new();
             client::clients(map, None, &mut |id, client| {
@@ -188,7 +189,7 @@ impl Clients {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Records that a client is about to acquire `gets`. Durable on return.
     pub(crate) async fn note_holds(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         if client == ClientId(0) || client.is_local_smb() {

@@ -13,7 +13,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use vfs::Backend;
 
 /// Interval between checks for a lease that has lapsed.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -42,9 +41,9 @@ impl LeaseGate {
 }
 
 /// Answers the calls of mounts and heads for one tenure.
-pub struct ClusterHandler<V> {
-    mounts: Arc<Service<V>>,
-    heads: Arc<Heads<V>>,
+pub struct ClusterHandler {
+    mounts: Arc<Service>,
+    heads: Arc<Heads>,
     lease: Arc<LeaseGate>,
     /// The connections whose sessions serve a floating address.
     holdings: Mutex<HashMap<u64, Holding>>,
@@ -65,13 +64,13 @@ impl Drop for ClusterService {
     }
 }
 
-impl<V: Backend> ClusterHandler<V> {
+impl ClusterHandler {
     /// Serves `vfs` to the nodes of the cluster. Call on the runtime of the tenure.
     ///
     /// A call starts, and its answer is released, only while `has_lease` is true. A deposed owner therefore
     /// gives neither a stale answer nor an error: its clients resend to the next owner.
     #[must_use]
-    pub fn new(vfs: Arc<Coherent<V>>, options: ServeOptions, has_lease: HasLease) -> ClusterHandler<V> {
+    pub fn new(vfs: Arc<Coherent>, options: ServeOptions, has_lease: HasLease) -> ClusterHandler {
         let lease = Arc::new(LeaseGate { has_lease, has_ended: AtomicBool::new(false) });
         let mounts = Service::new(vfs.clone(), options.clone());
         let heads = Heads::new(vfs, options, mounts.clone(), lease.clone());
@@ -104,7 +103,7 @@ impl<V: Backend> ClusterHandler<V> {
         self,
         port: &Port,
         access: Access,
-        wrap: impl FnOnce(ClusterHandler<V>) -> H,
+        wrap: impl FnOnce(ClusterHandler) -> H,
     ) -> ClusterService {
         self.heads.serve_owners();
         tokio::spawn(self.heads.clone().recover());
@@ -115,7 +114,7 @@ impl<V: Backend> ClusterHandler<V> {
 
     /// A handler of the same mounts for connections that hold no floating address, with the files that it serves
     /// and the owner's instance.
-    pub(crate) fn for_mounts(&self) -> (ClusterHandler<V>, Arc<Coherent<V>>, u64) {
+    pub(crate) fn for_mounts(&self) -> (ClusterHandler, Arc<Coherent>, u64) {
         let (mounts, heads, lease) = (self.mounts.clone(), self.heads.clone(), self.lease.clone());
         let (vfs, instance) = (mounts.vfs.clone(), mounts.options.instance);
         let handler = ClusterHandler {
@@ -170,7 +169,7 @@ impl<V: Backend> ClusterHandler<V> {
     }
 }
 
-impl<V: Backend> Handler<Call, Answer> for ClusterHandler<V> {
+impl Handler<Call, Answer> for ClusterHandler {
     async fn handle(&self, peer: &Peer, call: Call, payload: Bytes) -> (Answer, Bytes) {
         self.lease.held().await;
         if self.is_fenced(peer, &call) {

@@ -3,7 +3,7 @@
 use crate::metadata_read::read;
 use crate::sessions::clients::Clients;
 use crate::sessions::clients::among_owners::{self, ClientCall};
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use env::awake;
 use namespace::queries::{inode, pending};
 use std::sync::atomic::Ordering;
@@ -21,11 +21,7 @@ const CONCURRENT_FILES: usize = 32;
 
 /// Ends the grace period after `limit`, extended to at most twice `limit` while clients keep reclaiming. Then
 /// deletes the unclaimed orphans. With several owners, the first ends it for all.
-pub(crate) async fn run<S: Shards, D: Stripes>(
-    weak: Weak<Inner<S, D>>,
-    clients: Arc<Clients>,
-    limit: Duration,
-) {
+pub(crate) async fn run(weak: Weak<Inner>, clients: Arc<Clients>, limit: Duration) {
     among_owners::serve(&weak);
     let is_first = weak.upgrade().is_some_and(|inner| inner.options.owners.is_first());
     if !is_first {
@@ -50,11 +46,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(
 }
 
 /// Waits, with a timeout, until all clients have finished reclaiming. Returns whether they have.
-async fn ends_by_itself<S: Shards, D: Stripes>(
-    weak: &Weak<Inner<S, D>>,
-    clients: &Clients,
-    limit: Duration,
-) -> bool {
+async fn ends_by_itself(weak: &Weak<Inner>, clients: &Clients, limit: Duration) -> bool {
     // No client can reclaim before all owners have started, which is when they answer.
     if let Some(inner) = weak.upgrade() {
         Frontend(inner).claiming_elsewhere().await;
@@ -77,7 +69,7 @@ async fn ends_by_itself<S: Shards, D: Stripes>(
     true
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Deletes the orphan inodes that are not open, once no client can reclaim them.
     pub(crate) async fn drop_unclaimed(&self) -> Result<(), FsError> {
         if self.0.clients.keep_orphans() {

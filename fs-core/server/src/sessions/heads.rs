@@ -20,13 +20,13 @@ use rpc::wire::{Answer, CallSlot, HeadClient};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::Mutex as AsyncMutex;
-use vfs::{Backend, ClientId};
+use vfs::ClientId;
 
 /// The head sessions of one tenure.
-pub(super) struct Heads<V> {
-    vfs: Arc<Coherent<V>>,
+pub(super) struct Heads {
+    vfs: Arc<Coherent>,
     options: ServeOptions,
-    mounts: Arc<Service<V>>,
+    mounts: Arc<Service>,
     lease: Arc<LeaseGate>,
     table: Mutex<Table>,
 }
@@ -73,13 +73,13 @@ impl Table {
     }
 }
 
-impl<V: Backend> Heads<V> {
+impl Heads {
     pub(super) fn new(
-        vfs: Arc<Coherent<V>>,
+        vfs: Arc<Coherent>,
         options: ServeOptions,
-        mounts: Arc<Service<V>>,
+        mounts: Arc<Service>,
         lease: Arc<LeaseGate>,
-    ) -> Arc<Heads<V>> {
+    ) -> Arc<Heads> {
         Arc::new(Heads { vfs, options, mounts, lease, table: Mutex::default() })
     }
 

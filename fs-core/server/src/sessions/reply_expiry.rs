@@ -9,7 +9,7 @@
 
 use crate::metadata_read::read;
 use crate::sessions::clients::among_owners::ClientCall;
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use namespace::queries::{accounts, pending};
 use namespace::{Action, Channels, Reply};
 use parking_lot::Mutex;
@@ -155,7 +155,7 @@ impl ReplyExpiry {
 }
 
 /// Deletes the replies of queued ranges for as long as the frontend exists.
-pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, forgetting: Arc<ReplyExpiry>) {
+pub(crate) async fn run(weak: Weak<Inner>, forgetting: Arc<ReplyExpiry>) {
     let Some(owners) = weak.upgrade().map(|inner| inner.options.owners.clone()) else { return };
     if !owners.is_first() {
         return;
@@ -184,7 +184,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, forgetti
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Waits until the replies to this client's requests from before it ended have been deleted.
     pub(crate) async fn settled(&self, request: &RequestId) -> Result<(), FsError> {
         self.0.forgetting.settled(request.client, request.channel).await

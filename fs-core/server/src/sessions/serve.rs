@@ -23,8 +23,8 @@ use tokio::net::UnixListener;
 use tokio::sync::RwLock;
 use types::{Attr, DelegationId, FileId, FileKind, FsError, FsId, InodeId, Leased, Name};
 use vfs::{
-    Backend, ClientId, Ctx, DirEntry, Find, FindReply, FsResult, GetAttr, GetAttrReply, Lookup, LookupReply,
-    Open, OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
+    BoxFuture, ClientId, Ctx, DirEntry, Find, FindReply, FsResult, GetAttr, GetAttrReply, Lookup,
+    LookupReply, Open, OpenReply, OpenTarget, ReadDir, ReadDirReply, Reply, Request, Vfs, Write,
 };
 
 /// How long requests that need a disconnected client's buffered writes wait for it. A live client reconnects
@@ -44,19 +44,22 @@ pub struct ServeOptions {
 }
 
 /// Serves `vfs` to processes of this user and of the superuser until `shutdown`.
-pub async fn serve_unix<V: Backend>(
-    vfs: Arc<Coherent<V>>,
+pub async fn serve_unix(
+    vfs: Arc<Coherent>,
     listener: UnixListener,
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let service = Service::new(vfs, options);
-    fabric::serve_unix(listener, wire::SERVICE, service, wire::limits(), shutdown).await;
+    listen(Service::new(vfs, options), listener, Box::pin(shutdown)).await;
+}
+
+fn listen(service: Arc<Service>, listener: UnixListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ()> {
+    Box::pin(fabric::serve_unix(listener, wire::SERVICE, service, wire::limits(), shutdown))
 }
 
 /// Shared with the tasks that end clients.
-pub(super) struct Service<V> {
-    pub(super) vfs: Arc<Coherent<V>>,
+pub(super) struct Service {
+    pub(super) vfs: Arc<Coherent>,
     pub(super) options: ServeOptions,
     clients: Arc<Mutex<Clients>>,
     /// Held at the first of several owners while a mount is ended, so that it does not restore its state at an
@@ -76,8 +79,8 @@ struct Clients {
     processes: HashMap<ClientId, Process>,
 }
 
-impl<V: Backend> Service<V> {
-    pub(super) fn new(vfs: Arc<Coherent<V>>, options: ServeOptions) -> Arc<Service<V>> {
+impl Service {
+    pub(super) fn new(vfs: Arc<Coherent>, options: ServeOptions) -> Arc<Service> {
         Arc::new(Service { vfs, options, clients: Arc::default(), ending: Arc::default() })
     }
 
@@ -280,7 +283,7 @@ impl Asked {
     }
 }
 
-impl<V: Backend> Handler<Call, Answer> for Service<V> {
+impl Handler<Call, Answer> for Service {
     async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
         if !matches!(ask, Call::PollCallbacks { .. }) {
             crate::metrics::MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! What the `archive` crate needs beyond the VFS interface: its record, and a snapshot's inodes in order.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use bytes::Bytes;
 use namespace::Action;
 use namespace::snapshots::archive::{self, Archive};
@@ -12,11 +12,12 @@ pub struct SnapshotHold {
     _held: Arc<FsId>,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The revision and the content of a filesystem's archive record.
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn archive_record(&self, fs: FsId) -> Result<(u64, Bytes), FsError> {
         let Archive { revision, value } =
             self.unlocked(|| self.look_behind(|map| archive::archive(map, fs))).await?;
@@ -27,6 +28,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Busy`] if it does not, [`FsError::NotSupported`] before cluster version 3, and those of the shard.
+    #[env::boxed]
     pub async fn set_archive_record(&self, fs: FsId, seen: u64, value: Bytes) -> Result<(), FsError> {
         let action = Action::SetArchive { revision: seen.saturating_add(1), value };
         self.propose_as(Cred::root(), fs, action).await.map(drop)
@@ -50,6 +52,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn snapshot_slots(&self) -> Result<Vec<Slot>, FsError> {
         if !self.0.shards.settled().await {
             return Err(FsError::Delay);
@@ -62,6 +65,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Stale`] if the snapshot has been deleted; any error from reading the metadata.
+    #[env::boxed]
     pub async fn snapshot_inodes(
         &self,
         from: FileId,

@@ -5,7 +5,7 @@
 use crate::metadata_read::read;
 use crate::peers::Upkeep;
 use crate::propose::unexpected;
-use crate::{FilesystemUsage, Frontend, Shards, ShardsView, Stripes};
+use crate::{FilesystemUsage, Frontend};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::clones::records::{Base, Usage};
@@ -30,13 +30,14 @@ pub struct CloneOrigin {
     pub snapshot: Option<String>,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Creates the filesystem `name` with the files of a snapshot.
     ///
     /// # Errors
     /// [`FsError::NotFound`] without that snapshot, [`FsError::Exists`], [`FsError::TooManyLinks`] if clones are
     /// nested too deeply, [`FsError::QuotaExceeded`] if the origin has too many, [`FsError::NotSupported`] before
     /// cluster version 3, [`FsError::NotPermitted`] while it is being encrypted, and any error of the shards.
+    #[env::boxed]
     pub async fn clone_filesystem(&self, origin: FsId, snapshot: &str, name: &str) -> Result<FsId, FsError> {
         let action =
             CloneAction::Create { number: self.snapshot(origin, snapshot)?.0, name: name.to_owned() };
@@ -54,6 +55,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn origin_of(&self, fs: FsId) -> Result<Option<CloneOrigin>, FsError> {
         let look = |map: &dyn OrderedMap| {
             let Some(&base) = queries::bases(map, fs, Slot(0))?.first() else { return Ok(None) };
@@ -74,6 +76,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn filesystems_with_stripes(&self) -> Result<Vec<FsId>, FsError> {
         Ok(self.past(inode::filesystems).await?.into_iter().map(|record| record.id).collect())
     }

@@ -5,8 +5,9 @@
 //! it. A modified file with one name is searched for in its primary parent. An inode does not record other names,
 //! so these are searched for slot by slot, first in its own.
 
+use crate::Frontend;
+use crate::View;
 use crate::metadata_read::read;
-use crate::{Frontend, Shards, ShardsView, Stripes};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::clones::CloneView;
@@ -54,10 +55,10 @@ struct Touched {
     attributes: bool,
 }
 
-struct Diff<'a, S: Shards, D: Stripes> {
-    frontend: &'a Frontend<S, D>,
+struct Diff<'a> {
+    frontend: &'a Frontend,
     /// One view for all reads, in which no sweep renumbers copies.
-    view: S::View,
+    view: View,
     live: FsId,
     old: FsId,
     new: FsId,
@@ -72,12 +73,13 @@ struct Diff<'a, S: Shards, D: Stripes> {
     changes: BTreeSet<PathChange>,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The paths that differ between the snapshot `from` and the later snapshot `to`, or the live files, in order.
     ///
     /// # Errors
     /// [`FsError::NotFound`]; [`FsError::Invalid`] if `to` is older; [`FsError::FileTooLarge`] beyond a million
     /// changes; [`FsError::Busy`] during a restore.
+    #[env::boxed]
     pub async fn diff_snapshots(
         &self,
         fs: FsId,
@@ -129,7 +131,7 @@ fn compared(inode: &Inode) -> Attr {
     Attr { links: 0, used: 0, change: 0, project: 0, atime: never, ctime: never, ..attr }
 }
 
-impl<S: Shards, D: Stripes> Diff<'_, S, D> {
+impl Diff<'_> {
     /// Runs a query. `None` if its file does not exist.
     async fn query<T>(&self, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<Option<T>, FsError> {
         tokio::task::consume_budget().await;

@@ -3,7 +3,7 @@
 //! For a directory `(fs, ino)`, `.snapshots` is `(fs.listing(), ino)`, and its entries are `(snapshot, ino)`.
 //! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub(crate) fn without_changes(mut request: Access) -> Access {
     request
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Looks up `.snapshots` in a live directory, or a snapshot in `.snapshots`, and returns the name as it is
     /// spelled. `None` for all other lookups, and where a file has the name `.snapshots`.
     pub(crate) async fn lookup_snapshots(

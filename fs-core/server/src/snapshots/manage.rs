@@ -4,7 +4,7 @@ use super::SnapshotSchedule;
 use crate::peers::Upkeep;
 use crate::propose::{unexpected, whole};
 use crate::writeback::flush::graver;
-use crate::{Frontend, Shards, Stripes, maintenance};
+use crate::{Frontend, maintenance};
 use futures_util::StreamExt;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::records::Snapshot;
@@ -51,7 +51,7 @@ impl SnapshotInfo {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Proposes a change of the catalog, and reads the catalog again whatever the outcome.
     pub(super) async fn change_catalog(&self, fs: FsId, action: SnapshotAction) -> Result<Reply, FsError> {
         self.change_catalog_by(fs, Action::Snapshot(action)).await
@@ -93,6 +93,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     /// # Errors
     /// [`FsError::Invalid`] for a bad name, [`FsError::Exists`], [`FsError::QuotaExceeded`] if there are too
     /// many, [`FsError::NotSupported`] before cluster version 2, and any error of write-back or the shards.
+    #[env::boxed]
     pub async fn create_snapshot(
         &self,
         fs: FsId,
@@ -121,6 +122,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::NotFound`]; [`FsError::NotPermitted`] if it is locked for longer.
+    #[env::boxed]
     pub async fn lock_snapshot(&self, fs: FsId, name: &str, until: i64) -> Result<SnapshotInfo, FsError> {
         let (number, info) = self.snapshot(fs, name)?;
         self.change_catalog(fs, SnapshotAction::Lock { number, until }).await?;
@@ -132,6 +134,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::NotFound`]; [`FsError::NotPermitted`] while it is locked.
+    #[env::boxed]
     pub async fn delete_snapshot(&self, fs: FsId, name: &str) -> Result<SnapshotInfo, FsError> {
         let (number, info) = self.snapshot(fs, name)?;
         self.change_catalog(fs, SnapshotAction::Delete { number }).await?;
@@ -142,6 +145,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// [`FsError::Invalid`], [`FsError::NotFound`]; [`FsError::QuotaExceeded`] if there are too many.
+    #[env::boxed]
     pub async fn set_snapshot_schedule(
         &self,
         fs: FsId,
@@ -173,6 +177,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     ///
     /// # Errors
     /// Any error from reading the metadata.
+    #[env::boxed]
     pub async fn preserved_bytes(&self, fs: FsId) -> Result<u64, FsError> {
         Ok(self.usage_by_filesystem().await?.get(&fs).map_or(0, |(_, account)| account.held))
     }

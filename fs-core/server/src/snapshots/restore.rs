@@ -5,10 +5,10 @@
 //! completes it. Clients get [`FsError::Delay`] meanwhile, and never see a state in between.
 
 use super::SnapshotInfo;
+use crate::Frontend;
 use crate::peers::Upkeep;
 use crate::propose::whole;
 use crate::removals::RemovalProgress;
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::Action;
@@ -40,12 +40,13 @@ pub enum RestoreError {
     Fs(#[from] FsError),
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Makes the live files equal to a snapshot. All snapshots stay, including newer ones. For clients' caches,
     /// see [`crate::Coherent::restore_snapshot`].
     ///
     /// # Errors
     /// [`RestoreError::Open`] unless `force`; [`RestoreError::Retained`]; any error from the shards.
+    #[env::boxed]
     pub async fn restore_snapshot(
         &self,
         fs: FsId,

@@ -1,7 +1,7 @@
 //! Schedules: which snapshots are due, and which have expired.
 
 use super::SnapshotSchedule;
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::snapshots::queries::Catalog;
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -35,7 +35,7 @@ fn due(catalog: &Catalog, schedule: &str, rule: SnapshotSchedule, now: Time) -> 
     due
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Takes the snapshots that are due and deletes those that have expired. `before` runs before a snapshot of
     /// a filesystem is taken. Returns the IDs of the deleted snapshots.
     pub(crate) async fn follow_schedules<F>(&self, before: impl Fn(FsId) -> F) -> Vec<FsId>

@@ -2,9 +2,10 @@
 //!
 //! It keeps no state. After a restart it begins again and finds only what is left.
 
+use crate::View;
 use crate::metadata_read::read;
 use crate::propose::unexpected;
-use crate::{Frontend, Inner, Shards, ShardsView, Stripes};
+use crate::{Frontend, Inner};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::queries::accounts;
@@ -21,7 +22,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The interval otherwise. It finds commands that took effect after their outcome was reported as unknown.
 const IDLE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(crate) async fn run(weak: Weak<Inner>) {
     while let Some(inner) = weak.upgrade() {
         let (snapshots, this, mut wait) = (inner.snapshots.clone(), Frontend(inner), IDLE);
         for fs in snapshots.filesystems() {
@@ -39,7 +40,7 @@ pub(crate) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Does one piece of work for a filesystem. Returns whether there was any.
     async fn maintain_snapshots(&self, fs: FsId) -> Result<bool, FsError> {
         // From here on, reads refuse the snapshots that this catalog has as deleted.
@@ -124,7 +125,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
     }
 
     /// The slots that have any record.
-    pub(super) async fn used_slots(&self, view: &S::View) -> Result<Vec<Slot>, FsError> {
+    pub(super) async fn used_slots(&self, view: &View) -> Result<Vec<Slot>, FsError> {
         let (mut slots, mut from) = (Vec::new(), Some(Slot(0)));
         while let Some(at) = from {
             let Some(slot) = read(view, |map| accounts::used_slot(map, at)).await? else { break };

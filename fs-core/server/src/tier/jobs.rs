@@ -6,7 +6,7 @@
 use super::TierError;
 use crate::maintenance::Pace;
 use crate::peers::{Answer, Upkeep, unexpected};
-use crate::{Frontend, PlacedStripe, Purpose, Shards, StripeError, Stripes};
+use crate::{Frontend, PlacedStripe, Purpose, StripeError};
 use bytes::BytesMut;
 use namespace::Move;
 use namespace::queries::sparse::Part;
@@ -85,10 +85,7 @@ impl TreeWalk {
     }
 
     /// Some extents of one file, perhaps none; `None` at the end. What is deleted meanwhile is passed over.
-    async fn next<S: Shards, D: Stripes>(
-        &mut self,
-        frontend: &Frontend<S, D>,
-    ) -> Result<Option<Vec<(Part, Stripe)>>, FsError> {
+    async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(Part, Stripe)>>, FsError> {
         tokio::task::yield_now().await;
         if let Some((file, from)) = self.files.pop_front() {
             let look = || frontend.look(|map| queries::parts(map, file, from, PAGE));
@@ -119,7 +116,7 @@ impl TreeWalk {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Starts a job on the file or directory `top`. `path` is only for reports.
     ///
     /// # Errors

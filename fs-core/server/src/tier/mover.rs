@@ -2,7 +2,7 @@
 //! the drives are too full or a writer has no space.
 
 use super::{TierError, TierPolicy};
-use crate::{Frontend, Inner, PlacedStripe, Shards, Stripes, Usage};
+use crate::{Frontend, Inner, PlacedStripe, Usage};
 use namespace::queries::pending::{self, StripeAt};
 use namespace::tier::{TierAction, queries};
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ struct Schedule {
     failures: u32,
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let Some(wake) = weak.upgrade().map(|inner| inner.tier.wake.clone()) else { return };
     let mut schedule = Schedule::default();
     loop {
@@ -77,7 +77,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// One pass. A filesystem whose store fails does not hold up the others.
     async fn move_due(&self, schedule: &mut Schedule, is_starved: bool) -> Result<(), TierError> {
         let policies = self.0.tier.policies.read().clone();

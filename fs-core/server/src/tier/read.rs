@@ -2,7 +2,7 @@
 //! object in order; then the following windows are fetched ahead, in parallel.
 
 use super::{Table, layout, table};
-use crate::{Frontend, Shards, StripeError, Stripes};
+use crate::{Frontend, StripeError};
 use bytes::Bytes;
 use namespace::tier::queries;
 use namespace::tier::records::{Object, ObjectId};
@@ -68,7 +68,7 @@ impl ReadAhead {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Reads verified stored bytes of a stripe in the object `id`. Waits out an outage of the store for
     /// [`crate::Options::tier_wait`].
     pub(crate) async fn read_tiered(

@@ -4,7 +4,7 @@
 //! and never takes back. So a deposed owner, a stale view or another cluster's objects in the bucket cannot cost data.
 
 use super::{TierError, TierUsage, layout};
-use crate::{Frontend, Inner, Owners, Shards, Stripes};
+use crate::{Frontend, Inner, Owners};
 use namespace::keys;
 use namespace::tier::records::{Member, Object, ObjectId, ObjectState};
 use namespace::tier::{TierAction, queries};
@@ -44,10 +44,7 @@ impl ObjectWalk {
     }
 
     /// The next page, which may be empty; `None` at the end.
-    async fn next<S: Shards, D: Stripes>(
-        &mut self,
-        frontend: &Frontend<S, D>,
-    ) -> Result<Option<Vec<(ObjectId, Object)>>, FsError> {
+    async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(ObjectId, Object)>>, FsError> {
         tokio::task::yield_now().await;
         let Some(&after) = self.0.first() else { return Ok(None) };
         let page = frontend.past(|map| queries::objects(map, after, PAGE)).await?;
@@ -68,7 +65,7 @@ struct Pass {
     needs_revisit: bool,
 }
 
-pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn run(weak: Weak<Inner>) {
     let mut revisit = None;
     loop {
         let Some(inner) = weak.upgrade() else { return };
@@ -103,7 +100,7 @@ pub(super) async fn run<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
 }
 
 /// Asks for the length of each object once in each scrub period. Reading them would cost as much as storing them.
-pub(super) async fn scrub<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
+pub(super) async fn scrub(weak: Weak<Inner>) {
     let period = weak.upgrade().map_or(Duration::ZERO, |inner| inner.options.scrub_period);
     let mut pause = (period / 8).min(SCRUB_FIRST_MAX);
     while !period.is_zero() {
@@ -131,11 +128,12 @@ pub(super) async fn scrub<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>) {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Whether a policy or an object's record names the store.
     ///
     /// # Errors
     /// Any error from reading or changing the metadata.
+    #[env::boxed]
     pub async fn uses_object_store(&self, name: &str) -> Result<bool, FsError> {
         if self.owners().is_first() {
             self.drop_dead_policies().await?;

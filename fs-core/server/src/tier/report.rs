@@ -1,7 +1,7 @@
 //! The usage and the outages of the tier, over all owners. Each owner knows the objects of its own slots.
 
 use super::{Outage, TierPolicy, TierReport, TierUsage};
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -37,7 +37,7 @@ fn plus(mut sum: TierReport, share: &TierShare) -> TierReport {
     sum
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     pub(crate) fn own_tier_share(&self) -> TierShare {
         let (tier, now) = (&self.0.tier, self.0.clock.monotonic());
         let outage =

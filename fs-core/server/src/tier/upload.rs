@@ -1,7 +1,7 @@
 //! Moves stripes of one filesystem into objects: record, upload, commit, and only then free the chunks.
 
 use super::{Tier, TierError, TierPolicy, TierUsage, layout};
-use crate::{Frontend, PlacedStripe, Shards, StripeError, Stripes};
+use crate::{Frontend, PlacedStripe, StripeError};
 use bytes::Bytes;
 use namespace::queries::accounts;
 use namespace::records::Stripe;
@@ -59,7 +59,7 @@ fn bundles(mut stripes: Vec<PlacedStripe>) -> Vec<Vec<PlacedStripe>> {
     bundles
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Moves stripes whose records are in `fs`, as far as its capacity allows. Those that have died or moved since are
     /// left out. After an error no further object is begun.
     pub(super) async fn move_out(&self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {

@@ -4,7 +4,6 @@ use super::sealing::Kind;
 use super::{Gate, Session};
 use rpc::wire::{Answer, Call, RequestNote};
 use types::Leased;
-use vfs::Backend;
 
 /// The reply to a refused call. `None` closes the connection.
 type Refusal = Box<Option<Answer>>;
@@ -13,7 +12,7 @@ fn refuse<T>(answer: Answer) -> Result<T, Refusal> {
     Err(Box::new(Some(answer)))
 }
 
-impl<V: Backend> Gate<V> {
+impl Gate {
     /// Returns the call that the ordinary service is to handle.
     pub(super) async fn admit_call(&self, session: &Session, mut call: Call) -> Result<Call, Refusal> {
         let (own, sealer) = (session.client, &session.sealer);

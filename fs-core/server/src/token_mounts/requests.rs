@@ -166,7 +166,7 @@ impl Session {
     }
 }
 
-impl<V: Backend> Gate<V> {
+impl Gate {
     /// Rewrites a request and its context into what the token allows, or refuses it.
     pub(super) async fn admit_request(
         &self,

@@ -19,7 +19,7 @@ impl Subtrees {
     }
 
     /// Fails with [`FsError::Stale`] unless `dir` is `root` or below it. Both are of one filesystem.
-    pub(super) async fn check(&self, vfs: &impl Vfs, root: FileId, dir: FileId) -> FsResult<()> {
+    pub(super) async fn check(&self, vfs: &dyn Vfs, root: FileId, dir: FileId) -> FsResult<()> {
         if root.ino == InodeId::ROOT && root.fs.is_live() {
             return Ok(());
         }

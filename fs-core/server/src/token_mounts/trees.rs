@@ -7,9 +7,9 @@ use super::{Gate, Session};
 use rpc::tree::{TreeAnswer, TreeCall};
 use std::collections::BTreeSet;
 use types::{Cred, FileId, FsError};
-use vfs::{BATCH_CHANGES_MAX, Backend, Ctx, FsResult, LookupParent, Vfs};
+use vfs::{BATCH_CHANGES_MAX, Ctx, FsResult, LookupParent, Vfs};
 
-impl<V: Backend> Gate<V> {
+impl Gate {
     /// Rewrites the call into what the token allows, or refuses it.
     pub(super) async fn admit_tree_call(
         &self,

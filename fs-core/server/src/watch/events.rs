@@ -1,6 +1,6 @@
 //! What each command means to a watch.
 
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::snapshots::SnapshotAction;
 use namespace::{Action, BatchStep, Command, Exists, NodeSpec, Removed, Reply, Space};
 use types::{FileId, FileKind, FsError, FsId, InodeId, Name, SetAttr};
@@ -11,7 +11,7 @@ use vfs::change_filter::{
 
 const CONTENT: u32 = SIZE | LAST_WRITE;
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Queues the events of a command that has taken effect. This precedes the command's reply, so events are in the
     /// order in which a client made its changes.
     pub(crate) async fn announce(&self, command: &Command, reply: &Reply) {

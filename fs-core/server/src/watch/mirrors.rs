@@ -2,9 +2,9 @@
 //! owner finds the events of the commands that it submits, and passes them to the first before it replies.
 
 use super::Table;
+use crate::Frontend;
 use crate::holds::files::FileCall;
 use crate::propose::whole;
-use crate::{Frontend, Shards, Stripes};
 use serde::{Deserialize, Serialize};
 use types::Cred;
 use vfs::{FsResult, OwnerId, UseWatcher, WatchEvent};
@@ -41,7 +41,7 @@ impl Table {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Changes the watches at all owners.
     pub(super) async fn edit_all_watches(&self, cred: Cred, request: UseWatcher) -> FsResult<()> {
         let this = self.clone();

@@ -4,7 +4,7 @@
 //! leave. Where a directory is too large to scan, its watches get an overflow instead.
 
 use super::{Watch, Watches};
-use crate::{Frontend, Shards, Stripes};
+use crate::Frontend;
 use namespace::queries::{directory, inode};
 use namespace::records::Inode;
 use types::{AccessMask, Cookie, Cred, FileId, FsError, InodeId, Name};
@@ -51,7 +51,7 @@ impl Watches {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Reports changes of entries of `dir`.
     pub(super) async fn report(
         &self,

@@ -8,7 +8,7 @@ mod whole_file;
 use crate::inode::active::{Held, Node, State};
 use crate::propose::{TRIES, unexpected, whole};
 use crate::writeback::dirty::Dirty;
-use crate::{Frontend, PlacedStripe, Purpose, Shards, StripeError, Stripes};
+use crate::{Frontend, PlacedStripe, Purpose, StripeError};
 use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, pack, shorter};
 use bytes::{Bytes, BytesMut};
 use env::aligned::joined;
@@ -95,7 +95,7 @@ enum Committed {
     SplitAt(u64),
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Makes all data written to the file before the call durable. Runs to completion even if the caller is
     /// cancelled.
     pub(crate) async fn flush(&self, node: &Held) -> Result<(), FsError> {

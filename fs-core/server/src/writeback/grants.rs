@@ -5,7 +5,7 @@
 
 use crate::data_plane::GrantedStripe;
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{DataPlane, Frontend, PlacedStripe, Shards, Stripes, placed};
+use crate::{DataPlane, Frontend, PlacedStripe, placed};
 use direct::{GRANT_LIFETIME, metrics};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -101,7 +101,7 @@ impl WriteGrants {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The data plane, if clients may do direct I/O now.
     pub(crate) fn granting(&self) -> Option<&DataPlane> {
         let is_allowed =

@@ -1,8 +1,8 @@
 //! Tracks stripes that this frontend is writing and has not fully committed. However long that takes, they
 //! must not be freed as leftovers, nor compacted before all their extents are committed.
 
+use crate::Frontend;
 use crate::peers::{Loan, Upkeep};
-use crate::{Frontend, Shards, Stripes};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,12 +46,13 @@ impl Drop for InFlightGuard {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Waits until every stripe begun before the call is committed or abandoned. Covers write-back, puts,
     /// destaging and compaction, at all owners.
     ///
     /// # Errors
     /// An error that means a change may still take effect, or any error from reading the metadata.
+    #[env::boxed]
     pub async fn stripes_landed(&self) -> Result<(), FsError> {
         let mut tries = 1;
         loop {

@@ -12,7 +12,7 @@
 //! In identifiers, `promised` means these reservations and `reserved` means preallocated file ranges.
 
 use crate::inode::active::State;
-use crate::{Frontend, Room, Shards, Stripes, Usage};
+use crate::{Frontend, Room, Usage};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use types::FsError;
@@ -48,7 +48,7 @@ impl Drop for CounterGuard<'_> {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// The drive space that `bytes` of a file need when written back.
     fn needed(&self, bytes: u64) -> u64 {
         // An estimate for small amounts, which stay in the metadata store until many are destaged together.

@@ -1,7 +1,7 @@
 //! Stripe IDs granted to this frontend and not yet used.
 
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{Frontend, Shards, Stripes, propose};
+use crate::{Frontend, propose};
 use namespace::{Action, Reply};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ const GRANT: u32 = 64;
 #[derive(Default)]
 pub(crate) struct StripeIds(Mutex<HashMap<Slot, Arc<AsyncMutex<Range<u64>>>>>);
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Allocates an ID for a stripe of `file`, in the file's slot. While the guard is held, the stripe is not
     /// freed as a leftover.
     pub(crate) async fn stripe_id(&self, file: FileId) -> Result<InFlightGuard, FsError> {

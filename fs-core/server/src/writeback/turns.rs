@@ -3,8 +3,8 @@
 //! Their checks and their command must not be separated by an append, a change of mode or owner, or a write-back. If
 //! each held the file by itself, a client's pipelined writes would commit one log entry at a time.
 
+use crate::Frontend;
 use crate::inode::active::Held;
-use crate::{Frontend, Shards, Stripes};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) struct Turn(OnceCell<(OwnedRwLockWriteGuard<()>, OwnedMutexGuard<()>)
 #[derive(Default)]
 pub(crate) struct WaitingTurns(Mutex<HashMap<FileId, Arc<Turn>>>);
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Waits for a turn. The caller must not be cancelled.
     pub(crate) async fn direct_turn(&self, node: &Held) -> Result<Arc<Turn>, FsError> {
         let waiting = &self.0.direct_turns.0;

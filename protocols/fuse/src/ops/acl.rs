@@ -7,7 +7,7 @@ use access::{PosixAcl, PosixKind};
 use std::ffi::OsStr;
 use std::future::Future;
 use types::{AclChange, Attr, FileId, FileKind, FsError, Mode, SetAttr};
-use vfs::{FsResult, GetAttr, SetAttrOf, Vfs};
+use vfs::{FsResult, GetAttr, SetAttrOf};
 
 pub(crate) const NAMES: [(&str, PosixKind); 2] =
     [("system.posix_acl_access", PosixKind::Access), ("system.posix_acl_default", PosixKind::Default)];
@@ -75,14 +75,14 @@ fn decode(value: &[u8]) -> Option<PosixAcl> {
     Some(acl)
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The attributes of a file that may have an ACL. The kernel asks for the ACL of nearly every file, so a file
     /// that is known to have none costs no request.
     pub(crate) fn attr_with_acl(
         &self,
         request: &Request,
         file: FileId,
-    ) -> impl Future<Output = FsResult<Option<Attr>>> + use<V> {
+    ) -> impl Future<Output = FsResult<Option<Attr>>> + use<> {
         let has_none = self.trusted.has_attributes(file) && self.owners.has_no_acl(file);
         let asking = (!has_none).then(|| (self.vfs.clone(), self.ctx(request)));
         let gone = self.gone.clone();
@@ -97,8 +97,8 @@ impl<V: Vfs> Head<V> {
 }
 
 /// Sets or, without a value, removes an ACL.
-pub(crate) fn set<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn set(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     kind: PosixKind,
@@ -121,12 +121,7 @@ pub(crate) fn set<V: Vfs>(
     );
 }
 
-async fn change<V: Vfs>(
-    rights: &Rights<V>,
-    file: FileId,
-    kind: PosixKind,
-    acl: Option<PosixAcl>,
-) -> FsResult<Attr> {
+async fn change(rights: &Rights, file: FileId, kind: PosixKind, acl: Option<PosixAcl>) -> FsResult<Attr> {
     let attr = rights.vfs.getattr(&rights.ctx, GetAttr { file }).await?.attr;
     if kind == PosixKind::Default && attr.kind != FileKind::Directory {
         return if acl.is_some() { Err(FsError::AccessDenied) } else { Ok(attr) };

@@ -5,12 +5,12 @@ use crate::wire::{NodeId, Reply, Request, Stat};
 use std::time::Duration;
 use types::limits::NAME_BYTES_MAX;
 use types::{AccessMask, Attr, FsError, SetAttr};
-use vfs::{Access, GetAttrReply, OpenId, SetAttrOf, StatFs, Vfs};
+use vfs::{Access, GetAttrReply, OpenId, SetAttrOf, StatFs};
 
 /// Unit of the block counts of statfs(2).
 const STATFS_UNIT: u32 = 4096;
 
-impl<V: Vfs> Head<V> {
+impl Head {
     fn attr(
         &self,
         send: fn(Reply, &Stat, Duration),
@@ -35,8 +35,8 @@ impl<V: Vfs> Head<V> {
     }
 }
 
-pub(crate) fn getattr<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn getattr(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     reply: Reply,
@@ -63,8 +63,8 @@ pub(crate) fn getattr<V: Vfs>(
     );
 }
 
-pub(crate) fn setattr<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn setattr(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     open: Option<OpenId>,
@@ -88,7 +88,7 @@ pub(crate) fn setattr<V: Vfs>(
     );
 }
 
-pub(crate) fn access<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, mask: u32, reply: Reply) {
+pub(crate) fn access(head: &Head, request: &Request, ino: NodeId, mask: u32, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     // The bits of access(2) are those of the contract.
     let mask = AccessMask((mask & 7) as u8);
@@ -105,7 +105,7 @@ pub(crate) fn access<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, mas
     );
 }
 
-pub(crate) fn statfs<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, reply: Reply) {
+pub(crate) fn statfs(head: &Head, request: &Request, ino: NodeId, reply: Reply) {
     let (ctx, fs, at) = (head.ctx(request), head.numbers.root.fs, Some(head.numbers.file(ino)));
     head.serve(
         request.pid,

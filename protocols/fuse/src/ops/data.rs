@@ -6,14 +6,14 @@ use crate::wire::{NodeId, Reply, Request};
 use bytes::Bytes;
 use rustix::fs::OFlags;
 use types::Cred;
-use vfs::{Durability, OpenId, Read, Vfs, Write, WriteOffset};
+use vfs::{Durability, OpenId, Read, Write, WriteOffset};
 
 // `fuse_write_in.write_flags`: the data are pages of a mapping; the write clears setuid and setgid bits.
 const WRITE_CACHE: u32 = 1 << 0;
 const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 
-pub(crate) fn read<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn read(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     offset: u64,
@@ -49,8 +49,8 @@ pub(crate) fn read<V: Vfs>(
     );
 }
 
-pub(crate) fn write<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn write(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     offset: u64,

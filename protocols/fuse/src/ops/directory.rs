@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{Attr, Cookie, FileId, FileKind};
-use vfs::{DirEntry, FsResult, GetAttr, GetAttrReply, LookupParent, OpenId, ReadDir, ReadDirReply, Vfs};
+use vfs::{DirEntry, FsResult, GetAttr, GetAttrReply, LookupParent, OpenId, ReadDir, ReadDirReply};
 
 /// Cookies of "." and "..", below those of entries.
 const DOT: u64 = 1;
@@ -70,8 +70,8 @@ impl Page {
 }
 
 /// A folder that is listed.
-struct Folder<V> {
-    rights: Rights<V>,
+struct Folder {
+    rights: Rights,
     dir: FileId,
     open: OpenId,
     trusted: Arc<Trusted>,
@@ -79,7 +79,7 @@ struct Folder<V> {
     remainders: Arc<Remainders>,
 }
 
-impl<V: Vfs> Folder<V> {
+impl Folder {
     /// Notes the directory's attributes, from before any of its names is asked for.
     async fn begin(&self, pages: &Pages) -> FsResult<()> {
         let asked = self.trusted.asked();
@@ -160,7 +160,7 @@ fn drain(rest: &mut Remainder, page: &mut Page, lease: impl Fn(&DirEntry) -> Opt
 }
 
 /// Needs nothing of the file system. The kernel keeps the listing, and what it has of an earlier one while that is right.
-pub(crate) fn opendir<V: Vfs>(head: &Head<V>, ino: NodeId, reply: Reply) {
+pub(crate) fn opendir(head: &Head, ino: NodeId, reply: Reply) {
     let dir = head.numbers.file(ino);
     if head.owners.server_decides(dir) {
         // A cached listing would be shown to callers that the ACL refuses.
@@ -180,14 +180,14 @@ pub(crate) fn opendir<V: Vfs>(head: &Head<V>, ino: NodeId, reply: Reply) {
     reply.opened(head.remainders.open(), CACHE_DIR | keep);
 }
 
-pub(crate) fn releasedir<V: Vfs>(head: &Head<V>, ino: NodeId, open: OpenId, reply: Reply) {
+pub(crate) fn releasedir(head: &Head, ino: NodeId, open: OpenId, reply: Reply) {
     head.remainders.take(head.numbers.file(ino), open);
     head.pages.closed(head.numbers.file(ino));
     reply.ok();
 }
 
-pub(crate) fn readdir<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn readdir(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     offset: u64,
@@ -206,7 +206,7 @@ pub(crate) fn readdir<V: Vfs>(
 }
 
 /// Names are durable when they are acknowledged, unless the mount buffers them.
-pub(crate) fn fsyncdir<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, reply: Reply) {
+pub(crate) fn fsyncdir(head: &Head, request: &Request, ino: NodeId, reply: Reply) {
     let dir = head.numbers.file(ino);
     head.serve(
         request.pid,

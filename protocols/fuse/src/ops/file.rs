@@ -12,7 +12,7 @@ use std::time::Duration;
 use types::{ByteRange, Cred, Flags, FsError};
 use vfs::{
     Close, Commit, Create, CreateHow, Ctx, FsResult, Open, OpenAccess, OpenId, OpenReply, OpenTarget,
-    ReleaseOwner, Tmpfile, Vfs,
+    ReleaseOwner, Tmpfile,
 };
 
 /// Set in the flags of an open by execve(2) (`__FMODE_EXEC` of the Linux kernel).
@@ -37,11 +37,11 @@ fn request_of(target: OpenTarget, flags: OFlags, create: Option<Create>) -> Open
 }
 
 /// Pages survive the open only while the kernel may trust attributes for a time.
-fn caching<V: Vfs>(head: &Head<V>) -> u32 {
+fn caching(head: &Head) -> u32 {
     if head.options.attr_timeout.is_zero() { 0 } else { KEEP_CACHE }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Like [`Head::serve`], for a request that opens a file. The open of a killed caller is closed again.
     fn serve_open<F: Future<Output = FsResult<OpenReply>> + Send + 'static>(
         &self,
@@ -74,8 +74,8 @@ impl<V: Vfs> Head<V> {
 }
 
 /// An append-only file is opened for writing only with `O_APPEND`, which the server does not see.
-async fn checked_open<V: Vfs>(
-    rights: &Rights<V>,
+async fn checked_open(
+    rights: &Rights,
     request: Open,
     flags: OFlags,
     kill_setid: bool,
@@ -88,8 +88,8 @@ async fn checked_open<V: Vfs>(
     Ok(opened)
 }
 
-pub(crate) fn open<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn open(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     (flags, kill_setid): (OFlags, bool),
@@ -119,8 +119,8 @@ pub(crate) fn open<V: Vfs>(
     );
 }
 
-pub(crate) fn create<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn create(
+    head: &Head,
     request: &Request,
     (parent, text): (NodeId, &OsStr),
     (bits, umask): (u32, u32),
@@ -145,8 +145,8 @@ pub(crate) fn create<V: Vfs>(
 }
 
 /// The kernel enforces the access mode, and that a file opened with `O_EXCL` is never linked.
-pub(crate) fn tmpfile<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn tmpfile(
+    head: &Head,
     request: &Request,
     parent: NodeId,
     (bits, umask): (u32, u32),
@@ -171,13 +171,7 @@ pub(crate) fn tmpfile<V: Vfs>(
 
 /// A descriptor closes: who closes it is told what has become of what was written, and POSIX locks of its owner on the file go,
 /// whichever descriptor took them.
-pub(crate) fn flush<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    (ino, open): (NodeId, OpenId),
-    owner: u64,
-    reply: Reply,
-) {
+pub(crate) fn flush(head: &Head, request: &Request, (ino, open): (NodeId, OpenId), owner: u64, reply: Reply) {
     let file = head.numbers.file(ino);
     let locks = head.lockers.closes(file, owner, open.0).then(|| (head.ctx(request), head.owner(owner)));
     let lockers = head.lockers.clone();
@@ -199,8 +193,8 @@ pub(crate) fn flush<V: Vfs>(
 }
 
 /// The last descriptor has closed: the open ends, with the flock and OFD locks taken through it.
-pub(crate) fn release<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn release(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     flags: OFlags,
@@ -232,7 +226,7 @@ pub(crate) fn release<V: Vfs>(
     );
 }
 
-pub(crate) fn fsync<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, open: OpenId, reply: Reply) {
+pub(crate) fn fsync(head: &Head, request: &Request, ino: NodeId, open: OpenId, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     let wanted = Commit { file, range: ByteRange { offset: 0, end: u64::MAX } };
     head.serve(

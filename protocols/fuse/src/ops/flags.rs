@@ -4,7 +4,7 @@ use crate::head::Head;
 use crate::wire::{NodeId, Reply, Request};
 use rustix::io::Errno;
 use types::{Attr, FlagChange, Flags, FsError, SetAttr};
-use vfs::{FsResult, GetAttr, SetAttrOf, Vfs};
+use vfs::{FsResult, GetAttr, SetAttrOf};
 
 // linux/fs.h.
 const GET_FLAGS: u32 = 0x8008_6601;
@@ -56,14 +56,7 @@ fn wanted(command: u32, data: &[u8]) -> FsResult<Option<(FlagChange, Option<u32>
     })
 }
 
-pub(crate) fn ioctl<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    ino: NodeId,
-    command: u32,
-    data: &[u8],
-    reply: Reply,
-) {
+pub(crate) fn ioctl(head: &Head, request: &Request, ino: NodeId, command: u32, data: &[u8], reply: Reply) {
     if ![GET_FLAGS, SET_FLAGS, GET_FSXATTR, SET_FSXATTR].contains(&command) {
         return reply.error(Errno::NOTTY);
     }

@@ -17,7 +17,7 @@ const F_UNLCK: u32 = 2;
 /// The last byte that a lock can cover; the kernel sends it for "to the end".
 const OFFSET_MAX: u64 = i64::MAX as u64;
 
-impl<V: Vfs> Head<V> {
+impl Head {
     pub(crate) fn owner(&self, owner: u64) -> vfs::LockOwner {
         vfs::LockOwner { client: self.options.client, owner }
     }
@@ -37,8 +37,8 @@ fn range((start, end): (u64, u64)) -> ByteRange {
     ByteRange { offset: start, end: if end >= OFFSET_MAX { u64::MAX } else { end + 1 } }
 }
 
-pub(crate) fn test<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn test(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     owner: u64,
@@ -75,8 +75,8 @@ pub(crate) fn test<V: Vfs>(
 }
 
 /// Takes or releases an fcntl(2) lock on `bytes`, or without them a flock(2) lock.
-pub(crate) fn set<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn set(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     owner: u64,
@@ -120,8 +120,8 @@ pub(crate) fn set<V: Vfs>(
 }
 
 /// A lock request on its way to the file system.
-struct Attempt<V> {
-    vfs: Arc<V>,
+struct Attempt {
+    vfs: Arc<dyn Vfs>,
     ctx: Ctx,
     lockers: Arc<Lockers>,
     /// The file's other opens that may have been closed before the request was made.
@@ -129,7 +129,7 @@ struct Attempt<V> {
     lock: Lock,
 }
 
-impl<V: Vfs> Attempt<V> {
+impl Attempt {
     async fn send(&self) -> FsResult<()> {
         // A closed open may have had the same owner, so its release must not overtake this request.
         self.lockers.releases_in_progress(self.lock.file, &self.closing).await;

@@ -18,7 +18,7 @@ use vfs::{
     RenameHow, Rmdir, Symlink, Unlink, Vfs,
 };
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Tells the kernel of an entry.
     fn entry(&self) -> impl FnOnce(Reply, Attr) + Send + 'static {
         let entry = self.timed_entry();
@@ -57,7 +57,7 @@ impl<V: Vfs> Head<V> {
     }
 }
 
-pub(crate) fn lookup<V: Vfs>(head: &Head<V>, request: &Request, parent: NodeId, text: &OsStr, reply: Reply) {
+pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsStr, reply: Reply) {
     let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     match text.as_bytes() {
         b"." => return by_number(head, request, dir, reply),
@@ -91,22 +91,22 @@ pub(crate) fn lookup<V: Vfs>(head: &Head<V>, request: &Request, parent: NodeId, 
 }
 
 /// The kernel has forgotten what somebody has a handle of (open_by_handle_at(2), which knfsd is built on).
-fn by_number<V: Vfs>(head: &Head<V>, request: &Request, file: FileId, reply: Reply) {
+fn by_number(head: &Head, request: &Request, file: FileId, reply: Reply) {
     let ctx = head.ctx(request);
-    let work = |vfs: Arc<V>| Ok(async move { vfs.getattr(&ctx, GetAttr { file }).await });
+    let work = |vfs: Arc<dyn Vfs>| Ok(async move { vfs.getattr(&ctx, GetAttr { file }).await });
     let entry = head.entry();
     head.serve(request.pid, reply, work, |reply, found| entry(reply, found.attr));
 }
 
 /// As [`by_number`], on the way from a folder up to the root.
-fn parent_of<V: Vfs>(head: &Head<V>, request: &Request, dir: FileId, reply: Reply) {
+fn parent_of(head: &Head, request: &Request, dir: FileId, reply: Reply) {
     let rights = head.rights(request);
     let work = |_| Ok(async move { rights.lookup_parent(LookupParent { dir }).await });
     let entry = head.entry();
     head.serve(request.pid, reply, work, |reply, found| entry(reply, found.attr));
 }
 
-pub(crate) fn readlink<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, reply: Reply) {
+pub(crate) fn readlink(head: &Head, request: &Request, ino: NodeId, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     head.serve(
         request.pid,
@@ -116,8 +116,8 @@ pub(crate) fn readlink<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, r
     );
 }
 
-pub(crate) fn mknod<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn mknod(
+    head: &Head,
     request: &Request,
     (parent, text): (NodeId, &OsStr),
     (bits, umask): (u32, u32),
@@ -138,8 +138,8 @@ pub(crate) fn mknod<V: Vfs>(
     );
 }
 
-pub(crate) fn mkdir<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn mkdir(
+    head: &Head,
     request: &Request,
     (parent, text): (NodeId, &OsStr),
     (bits, umask): (u32, u32),
@@ -158,8 +158,8 @@ pub(crate) fn mkdir<V: Vfs>(
     );
 }
 
-pub(crate) fn symlink<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn symlink(
+    head: &Head,
     request: &Request,
     (parent, text): (NodeId, &OsStr),
     target: &OsStr,
@@ -178,8 +178,8 @@ pub(crate) fn symlink<V: Vfs>(
     );
 }
 
-pub(crate) fn link<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn link(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     (parent, text): (NodeId, &OsStr),
@@ -197,12 +197,7 @@ pub(crate) fn link<V: Vfs>(
     );
 }
 
-pub(crate) fn unlink<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    (parent, text): (NodeId, &OsStr),
-    reply: Reply,
-) {
+pub(crate) fn unlink(head: &Head, request: &Request, (parent, text): (NodeId, &OsStr), reply: Reply) {
     let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     head.serve(
         request.pid,
@@ -215,12 +210,7 @@ pub(crate) fn unlink<V: Vfs>(
     );
 }
 
-pub(crate) fn rmdir<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    (parent, text): (NodeId, &OsStr),
-    reply: Reply,
-) {
+pub(crate) fn rmdir(head: &Head, request: &Request, (parent, text): (NodeId, &OsStr), reply: Reply) {
     let (rights, dir, gone) = (head.rights(request), head.numbers.file(parent), head.gone.clone());
     head.serve(
         request.pid,
@@ -237,8 +227,8 @@ pub(crate) fn rmdir<V: Vfs>(
     );
 }
 
-pub(crate) fn rename<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn rename(
+    head: &Head,
     request: &Request,
     (from_dir, from): (NodeId, &OsStr),
     (to_dir, to): (NodeId, &OsStr),

@@ -34,8 +34,8 @@ fn how(mode: u32) -> Result<AllocateHow, FsError> {
     .ok_or(FsError::NotSupported)
 }
 
-pub(crate) fn fallocate<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn fallocate(
+    head: &Head,
     request: &Request,
     (ino, open): (NodeId, OpenId),
     (offset, length): (u64, u64),
@@ -54,14 +54,7 @@ pub(crate) fn fallocate<V: Vfs>(
     );
 }
 
-pub(crate) fn lseek<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    ino: NodeId,
-    offset: i64,
-    whence: u32,
-    reply: Reply,
-) {
+pub(crate) fn lseek(head: &Head, request: &Request, ino: NodeId, offset: i64, whence: u32, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     head.serve(
         request.pid,
@@ -88,8 +81,8 @@ struct Ends {
 
 /// Shares whole blocks, and copies what cannot be shared: the kernel would take its pages for the source, and does not
 /// ask whether they are still what others see.
-pub(crate) fn copy_file_range<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn copy_file_range(
+    head: &Head,
     request: &Request,
     (from, from_open, from_offset): (NodeId, OpenId, u64),
     (to, to_open, to_offset): (NodeId, OpenId, u64),
@@ -122,7 +115,7 @@ pub(crate) fn copy_file_range<V: Vfs>(
 }
 
 /// Shares what is asked for or as many whole blocks of it as there are; nothing when their place does not allow it.
-async fn share<V: Vfs>(vfs: &V, ctx: &Ctx, ends: Ends, asked: u64, rest: u64) -> FsResult<Option<u64>> {
+async fn share(vfs: &dyn Vfs, ctx: &Ctx, ends: Ends, asked: u64, rest: u64) -> FsResult<Option<u64>> {
     let block = BLOCK_BYTES as u64;
     let ((from, from_open, from_offset), (to, to_open, to_offset)) = (ends.from, ends.to);
     let length = if asked >= rest { rest } else { asked / block * block };
@@ -140,7 +133,7 @@ async fn share<V: Vfs>(vfs: &V, ctx: &Ctx, ends: Ends, asked: u64, rest: u64) ->
 }
 
 /// Copies bytes, durable when it returns: whether the target was opened with O_SYNC, this request does not say.
-async fn copy<V: Vfs>(vfs: &V, ctx: &Ctx, ends: Ends, length: u64) -> FsResult<u32> {
+async fn copy(vfs: &dyn Vfs, ctx: &Ctx, ends: Ends, length: u64) -> FsResult<u32> {
     let ((from, from_open, from_offset), (to, to_open, to_offset)) = (ends.from, ends.to);
     let mut done = 0;
     while done < length {

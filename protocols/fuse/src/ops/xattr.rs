@@ -10,7 +10,7 @@ use rustix::fs::XattrFlags;
 use rustix::io::Errno;
 use std::ffi::OsStr;
 use types::FsError;
-use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow, Vfs};
+use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
 /// What a program may do beyond its user.
 const CAPABILITY: &str = "security.capability";
@@ -26,14 +26,7 @@ fn give(reply: Reply, size: u32, value: &[u8]) {
     }
 }
 
-pub(crate) fn get<V: Vfs>(
-    head: &Head<V>,
-    request: &Request,
-    ino: NodeId,
-    text: &OsStr,
-    size: u32,
-    reply: Reply,
-) {
+pub(crate) fn get(head: &Head, request: &Request, ino: NodeId, text: &OsStr, size: u32, reply: Reply) {
     if let Some(kind) = acl::kind(text) {
         let idmap = head.options.idmap;
         let attr = head.attr_with_acl(request, head.numbers.file(ino));
@@ -72,7 +65,7 @@ pub(crate) fn get<V: Vfs>(
     );
 }
 
-pub(crate) fn list<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, size: u32, reply: Reply) {
+pub(crate) fn list(head: &Head, request: &Request, ino: NodeId, size: u32, reply: Reply) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
     let (attr, idmap) = (head.attr_with_acl(request, file), head.options.idmap);
     head.serve(
@@ -97,8 +90,8 @@ pub(crate) fn list<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, size:
     );
 }
 
-pub(crate) fn set<V: Vfs>(
-    head: &Head<V>,
+pub(crate) fn set(
+    head: &Head,
     request: &Request,
     ino: NodeId,
     text: &OsStr,
@@ -130,7 +123,7 @@ pub(crate) fn set<V: Vfs>(
     );
 }
 
-pub(crate) fn remove<V: Vfs>(head: &Head<V>, request: &Request, ino: NodeId, text: &OsStr, reply: Reply) {
+pub(crate) fn remove(head: &Head, request: &Request, ino: NodeId, text: &OsStr, reply: Reply) {
     if let Some(kind) = acl::kind(text) {
         return acl::set(head, request, ino, kind, None, reply);
     }

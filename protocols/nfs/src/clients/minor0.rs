@@ -12,7 +12,7 @@ use nfs_wire::{ClientOwner, SetclientidConfirmArgs, SetclientidOk, Status, Verif
 use std::sync::Arc;
 use tokio::time::Instant;
 use types::Cred;
-use vfs::{Ctx, Reclaimed, Vfs};
+use vfs::{Ctx, Reclaimed};
 
 pub(super) struct Minor0 {
     /// The verifiers of the latest two SETCLIENTID replies, the newer first. Each confirms the client.
@@ -95,7 +95,7 @@ impl Clients {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// SETCLIENTID_CONFIRM (RFC 7530 section 16.34.5). The caller holds the client's [`Client::recording`].
     pub(crate) async fn confirm_client(
         &self,

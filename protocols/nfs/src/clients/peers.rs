@@ -7,7 +7,6 @@ use super::{Client, Clients};
 use crate::server::Shared;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use vfs::Vfs;
 
 /// Connections recorded for one client: twice what Linux opens for a mount.
 pub(super) const PEERS_MAX: usize = 32;
@@ -47,7 +46,7 @@ impl Clients {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Notes a connection of `client`, whose record the caller is about to store.
     pub(crate) fn note_peer(&self, client: &Client, peer: SocketAddr) {
         client.state().address = Some(peer);

@@ -33,7 +33,7 @@ pub(crate) struct FileRef {
     pub(crate) tenant: &'static str,
 }
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     /// The session's client; in NFSv4.0, the one that the latest client id or stateid named.
     pub(crate) fn client(&self) -> Result<&Arc<crate::clients::Client>, Status> {
         let of_session = self.slot.as_ref().map(|slot| &slot.session.client);
@@ -95,8 +95,8 @@ impl<V: Vfs> Compound<'_, V> {
     }
 
     /// The file system.
-    pub(crate) fn vfs(&self) -> &V {
-        &self.shared.vfs
+    pub(crate) fn vfs(&self) -> &dyn Vfs {
+        &*self.shared.vfs
     }
 
     /// The root of an export.

@@ -6,12 +6,12 @@
 use super::{Compound, OrStatus, Place};
 use nfs_wire::{Args, Status, attr};
 use types::{AccessMask, FileKind};
-use vfs::{Access, Vfs};
+use vfs::Access;
 
 /// A program is read in order to execute it.
 const READ: AccessMask = AccessMask::READ.union(AccessMask::EXECUTE);
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     pub(super) async fn check_io_rights(&self, args: &Args) -> Result<(), Status> {
         match args {
             Args::Read(_) | Args::ReadPlus(_) => self.require_any(self.current.as_ref(), READ).await,

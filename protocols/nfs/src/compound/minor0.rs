@@ -9,7 +9,7 @@ use nfs_wire::{Args, CompoundArgs, Op, Reply, Stateid, Status, attr, encode_outc
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use types::FileKind;
-use vfs::{GetAttr, Vfs};
+use vfs::GetAttr;
 use xdr::{Decode, Decoder, Encoder};
 
 /// Operations of one compound. A client looks up a whole path in one when it mounts.
@@ -42,7 +42,7 @@ pub(super) fn status_of_minor_0(op: Op, status: Status) -> Status {
     }
 }
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     /// Runs the `count` operations in `d`.
     pub(super) async fn run_minor_0(&mut self, mut d: Decoder, count: u32, mut results: Results) -> Results {
         for index in 0..count {

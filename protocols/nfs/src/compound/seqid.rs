@@ -14,7 +14,6 @@ use nfs_wire::{
     Status,
 };
 use std::hash::{DefaultHasher, Hash, Hasher};
-use vfs::Vfs;
 use xdr::{Encode, Encoder};
 
 /// OPEN4_RESULT_CONFIRM.
@@ -48,7 +47,7 @@ fn check_open(open: &OpenArgs) -> Result<(), Status> {
     if open.share_access > ACCESS_BOTH { Err(Status::Inval) } else { Ok(()) }
 }
 
-impl<V: Vfs> Compound<'_, V> {
+impl Compound<'_> {
     /// Runs or replays an operation that carries a sequence id.
     pub(super) async fn run_in_sequence(&mut self, args: Args) -> Result<Reply, Status> {
         let digest = self.digest_of(&args)?;

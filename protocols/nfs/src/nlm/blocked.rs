@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
 use types::ByteRange;
-use vfs::{LockKind, Vfs};
+use vfs::LockKind;
 
 const POLL_FIRST: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(500);
@@ -43,8 +43,8 @@ pub(super) struct Waiter {
 }
 
 /// The task of a blocked request.
-struct Blocked<V> {
-    shared: Arc<Shared<V>>,
+struct Blocked {
+    shared: Arc<Shared>,
     host: Arc<Host>,
     id: u64,
     file: FileRef,
@@ -66,7 +66,7 @@ impl HostState {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Lets the request for `target` wait, unless it does already.
     pub(super) fn block(
         self: &Arc<Self>,
@@ -99,7 +99,7 @@ impl<V: Vfs> Shared<V> {
     }
 }
 
-impl<V: Vfs> Blocked<V> {
+impl Blocked {
     /// The host, while this request is still its waiter.
     async fn host(&self) -> Option<HostGuard> {
         let host = Arc::clone(&self.host).lock_owned().await;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 use types::{ByteRange, Cred, FileId, FsError};
-use vfs::{ClientId, Ctx, EndClient, Head, KeepClient, Vfs};
+use vfs::{ClientId, Ctx, EndClient, Head, KeepClient};
 use xdr::{Decoder, Encoder, XdrError};
 
 const RECORD_VERSION: u32 = 1;
@@ -122,7 +122,7 @@ impl HostRecord {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Loads `kept` if it is the record of one of this server's hosts, and says whether it was.
     pub(crate) fn recall_host(&self, vfs: ClientId, kept: &Bytes) -> Result<bool, FsError> {
         let Some(host) = host_of_record(kept, self.config.server()) else { return Ok(false) };

@@ -12,7 +12,7 @@ use nfs_wire::Status;
 use nfs_wire::nlm::{self, CancelArgs, Holder, LockArgs, Netobj, Stat, TestArgs};
 use std::sync::Arc;
 use types::{AccessMask, ByteRange, FileId, FileKind, FsError};
-use vfs::{Access, ClientId, Ctx, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock, Vfs};
+use vfs::{Access, ClientId, Ctx, Lock, LockKind, LockOwner, LockSpace, ReleaseOwner, TestLock};
 
 /// A lock that one process of a host asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -38,7 +38,7 @@ fn kind(exclusive: bool) -> LockKind {
     if exclusive { LockKind::Exclusive } else { LockKind::Shared }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// The lock that is in the way, if any.
     pub(super) async fn test_lock(&self, caller: &Caller, args: &TestArgs) -> Result<Option<Holder>, Status> {
         let file = self.enter_file(caller, &args.lock.fh).await?;

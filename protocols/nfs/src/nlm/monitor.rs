@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use vfs::Vfs;
 use xdr::Encoder;
 use xdr::rpc::ReplyStatus;
 
@@ -25,7 +24,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Notifications that are sent at a time; each needs a socket.
 const NOTIFYING_MAX: usize = 256;
 
-pub(crate) async fn run<V: Vfs>(shared: &Shared<V>, request: Request) -> Result<Encoder, ReplyStatus> {
+pub(crate) async fn run(shared: &Shared, request: Request) -> Result<Encoder, ReplyStatus> {
     request.require_version(VERSION, VERSION)?;
     let mut e = Encoder::new();
     match request.decode(Args::decode)? {
@@ -44,7 +43,7 @@ fn is_same_name(a: &[u8], b: &[u8]) -> bool {
     long[..short.len()].eq_ignore_ascii_case(short) && long.get(short.len()).is_none_or(|next| *next == b'.')
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Odd, which means up, and different in each run.
     fn nsm_state(&self) -> u32 {
         (self.config.instance >> 33) as u32 | 1

@@ -15,7 +15,7 @@ const XAREAD: u32 = 64;
 const XAWRITE: u32 = 128;
 const XALIST: u32 = 256;
 
-pub(super) async fn access<V: Vfs>(c: &mut Compound<'_, V>, args: AccessArgs) -> Result<AccessOk, Status> {
+pub(super) async fn access(c: &mut Compound<'_>, args: AccessArgs) -> Result<AccessOk, Status> {
     let file = match c.place()? {
         Place::Pseudo(_) => {
             let supported = args.access & (READ | LOOKUP | MODIFY | EXTEND | DELETE);
@@ -27,8 +27,8 @@ pub(super) async fn access<V: Vfs>(c: &mut Compound<'_, V>, args: AccessArgs) ->
 }
 
 /// Which of the rights `asked` the caller has, and the attributes that say so. NFSv3 has the bits of minor version 0.
-pub(crate) async fn access_to<V: Vfs>(
-    vfs: &V,
+pub(crate) async fn access_to(
+    vfs: &dyn Vfs,
     ctx: &Ctx,
     file: &FileRef,
     minor: u32,

@@ -4,9 +4,9 @@ use crate::compound::{Compound, OrStatus};
 use crate::state::Need;
 use nfs_wire::{AllocateArgs, Status};
 use types::{ByteRange, limits};
-use vfs::{Allocate, AllocateHow, Vfs};
+use vfs::{Allocate, AllocateHow};
 
-pub(super) async fn allocate<V: Vfs>(c: &mut Compound<'_, V>, args: AllocateArgs) -> Result<(), Status> {
+pub(super) async fn allocate(c: &mut Compound<'_>, args: AllocateArgs) -> Result<(), Status> {
     let file = c.writable()?;
     let open = c.io(args.stateid, file.file, Need::Write)?;
     if args.length == 0 || args.offset.checked_add(args.length).is_none() {

@@ -2,14 +2,10 @@
 
 use crate::compound::Compound;
 use nfs_wire::{BindConnArgs, BindConnOk, ChannelFromClient, ChannelFromServer, Status};
-use vfs::Vfs;
 
 /// Every connection may carry requests of every session of its client, so there is nothing to remember of those; calls to the client go
 /// over the connections that are bound to the back channel.
-pub(super) fn bind_conn_to_session<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: BindConnArgs,
-) -> Result<BindConnOk, Status> {
+pub(super) fn bind_conn_to_session(c: &mut Compound<'_>, args: BindConnArgs) -> Result<BindConnOk, Status> {
     // It has a request of its own, without SEQUENCE (RFC 8881 section 18.34.3).
     if c.slot.is_some() {
         return Err(Status::NotOnlyOp);

@@ -4,9 +4,9 @@ use crate::attrs::CLONE_BYTES;
 use crate::compound::{Compound, OrStatus};
 use crate::state::Need;
 use nfs_wire::{CloneArgs, Status};
-use vfs::{CloneRange, GetAttr, Vfs};
+use vfs::{CloneRange, GetAttr};
 
-pub(super) async fn clone<V: Vfs>(c: &mut Compound<'_, V>, args: CloneArgs) -> Result<(), Status> {
+pub(super) async fn clone(c: &mut Compound<'_>, args: CloneArgs) -> Result<(), Status> {
     let from = c.saved_file()?;
     let to = c.writable()?;
     if from.root.dir.fs != to.root.dir.fs {

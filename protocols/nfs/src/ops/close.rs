@@ -2,10 +2,10 @@
 
 use crate::compound::Compound;
 use nfs_wire::{CloseArgs, Stateid, StateidOk, Status};
-use vfs::{Close, LockOwner, ReleaseOwner, Vfs};
+use vfs::{Close, LockOwner, ReleaseOwner};
 
 /// Locks that are still held go with the open (which section 18.2.3 leaves to the server).
-pub(super) async fn close<V: Vfs>(c: &mut Compound<'_, V>, args: CloseArgs) -> Result<StateidOk, Status> {
+pub(super) async fn close(c: &mut Compound<'_>, args: CloseArgs) -> Result<StateidOk, Status> {
     let file = c.file_or(Status::BadStateId)?;
     let stateid = c.stateid(args.stateid)?;
     let client = c.client()?.clone();

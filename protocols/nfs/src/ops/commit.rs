@@ -3,9 +3,9 @@
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{CommitArgs, Status, VerifierOk};
 use types::ByteRange;
-use vfs::{Commit, Vfs};
+use vfs::Commit;
 
-pub(super) async fn commit<V: Vfs>(c: &mut Compound<'_, V>, args: CommitArgs) -> Result<VerifierOk, Status> {
+pub(super) async fn commit(c: &mut Compound<'_>, args: CommitArgs) -> Result<VerifierOk, Status> {
     let file = c.file_or(Status::IsDir)?;
     if args.offset.checked_add(u64::from(args.count)).is_none() {
         return Err(Status::Inval);

@@ -4,7 +4,7 @@ use crate::compound::{Compound, FileRef, OrStatus};
 use crate::state::Need;
 use nfs_wire::{CopyArgs, CopyOk, CopyRequirements, StableHow, Stateid, Status, WriteResponse};
 use types::{ByteRange, FsError, limits};
-use vfs::{CloneRange, Durability, OpenId, Read, Verifier, Vfs, Write, WriteOffset};
+use vfs::{CloneRange, Durability, OpenId, Read, Verifier, Write, WriteOffset};
 
 /// Bytes that one COPY moves; the client asks again for the rest (section 15.2.3).
 const COPY_BYTES_MAX: u64 = 16 << 20;
@@ -16,7 +16,7 @@ struct Ends {
     to_open: Option<OpenId>,
 }
 
-pub(super) async fn copy<V: Vfs>(c: &mut Compound<'_, V>, args: CopyArgs) -> Result<CopyOk, Status> {
+pub(super) async fn copy(c: &mut Compound<'_>, args: CopyArgs) -> Result<CopyOk, Status> {
     if !args.source_server.is_empty() {
         return Err(Status::NotSupp);
     }
@@ -43,7 +43,7 @@ pub(super) async fn copy<V: Vfs>(c: &mut Compound<'_, V>, args: CopyArgs) -> Res
     copy_bytes(c, &ends, &args, count.min(COPY_BYTES_MAX)).await
 }
 
-fn ends<V: Vfs>(c: &Compound<'_, V>, args: &CopyArgs) -> Result<Ends, Status> {
+fn ends(c: &Compound<'_>, args: &CopyArgs) -> Result<Ends, Status> {
     let from = c.saved_file()?;
     let to = c.writable()?;
     if from.root.dir.fs != to.root.dir.fs {
@@ -61,12 +61,7 @@ fn ends<V: Vfs>(c: &Compound<'_, V>, args: &CopyArgs) -> Result<Ends, Status> {
 }
 
 /// Shares the bytes when their place allows it.
-async fn clone_instead<V: Vfs>(
-    c: &Compound<'_, V>,
-    ends: &Ends,
-    args: &CopyArgs,
-    count: u64,
-) -> Result<bool, Status> {
+async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<bool, Status> {
     let block = limits::BLOCK_BYTES as u64;
     let aligned = [args.src_offset, args.dst_offset, count].iter().all(|n| n.is_multiple_of(block));
     if !aligned {
@@ -88,12 +83,7 @@ async fn clone_instead<V: Vfs>(
     }
 }
 
-async fn copy_bytes<V: Vfs>(
-    c: &Compound<'_, V>,
-    ends: &Ends,
-    args: &CopyArgs,
-    count: u64,
-) -> Result<CopyOk, Status> {
+async fn copy_bytes(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<CopyOk, Status> {
     // Writing the same bytes twice does no harm, so the pieces need no identity of their own.
     let ctx = c.ctx(&ends.to)?;
     let mut done: u64 = 0;

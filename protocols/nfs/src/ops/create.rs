@@ -4,12 +4,12 @@ use crate::attrs;
 use crate::compound::{Compound, OrStatus, Place, name};
 use nfs_wire::{CreateArgs, CreateOk, CreateType, Status};
 use types::{Device, Mode};
-use vfs::{Mkdir, Mknod, NodeKind, Symlink, Vfs};
+use vfs::{Mkdir, Mknod, NodeKind, Symlink};
 
 /// Permission bits when the client says none.
 const DEFAULT_MODE: Mode = Mode(0o700);
 
-pub(super) async fn create<V: Vfs>(c: &mut Compound<'_, V>, args: CreateArgs) -> Result<CreateOk, Status> {
+pub(super) async fn create(c: &mut Compound<'_>, args: CreateArgs) -> Result<CreateOk, Status> {
     let dir = c.writable()?;
     let name = name(&args.name)?;
     let mut set = attrs::settable(&args.attrs, c.minor, true)?;

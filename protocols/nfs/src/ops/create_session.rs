@@ -4,13 +4,12 @@ use crate::clients::{Ended, Planned};
 use crate::compound::Compound;
 use env::awake;
 use nfs_wire::{CreateSessionArgs, CreateSessionOk, Status};
-use vfs::Vfs;
 
 /// PERSIST, CONN_BACK_CHAN and CONN_RDMA; RDMA is not granted.
 const FLAGS: u32 = 7;
 
-pub(super) async fn create_session<V: Vfs>(
-    c: &mut Compound<'_, V>,
+pub(super) async fn create_session(
+    c: &mut Compound<'_>,
     args: CreateSessionArgs,
 ) -> Result<CreateSessionOk, Status> {
     if args.flags & !FLAGS != 0 {

@@ -3,12 +3,8 @@
 use crate::compound::Compound;
 use crate::delegations;
 use nfs_wire::{DelegreturnArgs, Status};
-use vfs::Vfs;
 
-pub(super) async fn delegreturn<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: DelegreturnArgs,
-) -> Result<(), Status> {
+pub(super) async fn delegreturn(c: &mut Compound<'_>, args: DelegreturnArgs) -> Result<(), Status> {
     let file = c.file_or(Status::BadStateId)?;
     let stateid = c.stateid(args.stateid)?;
     let client = c.client()?.clone();

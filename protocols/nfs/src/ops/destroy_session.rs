@@ -2,12 +2,8 @@
 
 use crate::compound::Compound;
 use nfs_wire::{DestroySessionArgs, Status};
-use vfs::Vfs;
 
-pub(super) async fn destroy_session<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: DestroySessionArgs,
-) -> Result<(), Status> {
+pub(super) async fn destroy_session(c: &mut Compound<'_>, args: DestroySessionArgs) -> Result<(), Status> {
     let own = c.slot.as_ref().is_some_and(|slot| slot.session.id == args.session);
     if own && !c.is_last {
         return Err(Status::NotOnlyOp);

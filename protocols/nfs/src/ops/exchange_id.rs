@@ -5,7 +5,6 @@ use crate::compound::Compound;
 use bytes::Bytes;
 use env::awake;
 use nfs_wire::{ExchangeIdArgs, ExchangeIdOk, ServerOwner, StateProtect, Status};
-use vfs::Vfs;
 use xdr::{List, Opaque};
 
 const UPD_CONFIRMED_REC_A: u32 = 0x4000_0000;
@@ -16,10 +15,7 @@ const ALLOWED: u32 = 0x4007_0103;
 /// EXCHGID4_FLAG_SUPP_FENCE_OPS, of minor version 2 (RFC 7862 section 14.1): nothing here ever fences.
 const SUPP_FENCE_OPS: u32 = 4;
 
-pub(super) async fn exchange_id<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: ExchangeIdArgs,
-) -> Result<ExchangeIdOk, Status> {
+pub(super) async fn exchange_id(c: &mut Compound<'_>, args: ExchangeIdArgs) -> Result<ExchangeIdOk, Status> {
     let allowed = if c.minor >= 2 { ALLOWED | SUPP_FENCE_OPS } else { ALLOWED };
     if args.flags & !allowed != 0 {
         return Err(Status::Inval);

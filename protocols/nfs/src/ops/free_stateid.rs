@@ -2,9 +2,8 @@
 
 use crate::compound::Compound;
 use nfs_wire::{FreeStateidArgs, Status};
-use vfs::Vfs;
 
-pub(super) fn free_stateid<V: Vfs>(c: &mut Compound<'_, V>, args: FreeStateidArgs) -> Result<(), Status> {
+pub(super) fn free_stateid(c: &mut Compound<'_>, args: FreeStateidArgs) -> Result<(), Status> {
     let stateid = c.stateid(args.stateid)?;
     c.client()?.state().table.free(&stateid)
 }

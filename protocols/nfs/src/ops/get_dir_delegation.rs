@@ -5,14 +5,12 @@ use crate::compound::{Compound, FileRef, OrStatus, Place};
 use crate::delegations;
 use nfs_wire::{Bitmap, DirDelegation, GetDirDelegationOk, Stateid, Status};
 use types::{AccessMask, Delegation, FileKind};
-use vfs::{Access, AccessReply, Vfs};
+use vfs::{Access, AccessReply};
 
 /// Of a directory without subdirectories.
 const LINKS_OF_LEAF: u32 = 2;
 
-pub(super) async fn get_dir_delegation<V: Vfs>(
-    c: &mut Compound<'_, V>,
-) -> Result<GetDirDelegationOk, Status> {
+pub(super) async fn get_dir_delegation(c: &mut Compound<'_>) -> Result<GetDirDelegationOk, Status> {
     let given = match c.place()? {
         Place::Pseudo(_) => None,
         Place::File(dir) => give(c, dir).await?,
@@ -29,7 +27,7 @@ pub(super) async fn get_dir_delegation<V: Vfs>(
     }))
 }
 
-async fn give<V: Vfs>(c: &Compound<'_, V>, dir: &FileRef) -> Result<Option<Stateid>, Status> {
+async fn give(c: &Compound<'_>, dir: &FileRef) -> Result<Option<Stateid>, Status> {
     let request = Access { file: dir.file, mask: AccessMask::READ };
     let AccessReply { attr, granted } = c.vfs().access(&c.ctx(dir)?, request).await.or_status()?;
     if attr.kind != FileKind::Directory {

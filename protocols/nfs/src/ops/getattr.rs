@@ -5,9 +5,9 @@ use crate::compound::{Compound, OrStatus, Place};
 use nfs_wire::attr::CHANGE;
 use nfs_wire::{Attributes, Bitmap, GetattrArgs, GetattrOk, Status};
 use types::FileKind;
-use vfs::{GetAttr, StatFs, Vfs};
+use vfs::{GetAttr, StatFs};
 
-pub(super) async fn getattr<V: Vfs>(c: &mut Compound<'_, V>, args: GetattrArgs) -> Result<GetattrOk, Status> {
+pub(super) async fn getattr(c: &mut Compound<'_>, args: GetattrArgs) -> Result<GetattrOk, Status> {
     c.place()?;
     let wanted = attrs::readable(&args.request, c.minor)?;
     let attributes = attributes(c, &wanted).await?;
@@ -15,7 +15,7 @@ pub(super) async fn getattr<V: Vfs>(c: &mut Compound<'_, V>, args: GetattrArgs) 
 }
 
 /// The attributes of the current file, at least those that are wanted.
-pub(super) async fn attributes<V: Vfs>(c: &Compound<'_, V>, wanted: &Bitmap) -> Result<Attributes, Status> {
+pub(super) async fn attributes(c: &Compound<'_>, wanted: &Bitmap) -> Result<Attributes, Status> {
     let lease = c.shared.config.lease;
     match c.place()? {
         Place::Pseudo(id) => {

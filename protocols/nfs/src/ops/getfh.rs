@@ -3,10 +3,9 @@
 use crate::compound::{Compound, Place};
 use crate::handle::Handle;
 use nfs_wire::{GetfhOk, Status};
-use vfs::Vfs;
 use xdr::Opaque;
 
-pub(super) fn getfh<V: Vfs>(c: &mut Compound<'_, V>) -> Result<GetfhOk, Status> {
+pub(super) fn getfh(c: &mut Compound<'_>) -> Result<GetfhOk, Status> {
     let handle = match c.place()? {
         Place::Pseudo(id) => Handle::Pseudo(*id),
         Place::File(file) => file.handle(),

@@ -4,7 +4,7 @@ use crate::compound::{Compound, OrStatus};
 use bytes::{BufMut, BytesMut};
 use nfs_wire::{Component, GetxattrArgs, GetxattrOk, Status};
 use types::{XattrName, limits};
-use vfs::{GetXattr, Vfs};
+use vfs::GetXattr;
 use xdr::Opaque;
 
 /// All attributes of the protocol are in this name space (RFC 8276 section 5).
@@ -24,10 +24,7 @@ pub(super) fn xattr_name(component: &Component) -> Result<XattrName, Status> {
     XattrName::new(name.freeze()).map_err(crate::status::name_status)
 }
 
-pub(super) async fn getxattr<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: GetxattrArgs,
-) -> Result<GetxattrOk, Status> {
+pub(super) async fn getxattr(c: &mut Compound<'_>, args: GetxattrArgs) -> Result<GetxattrOk, Status> {
     let file = c.file_or(Status::NoXattr)?;
     let request = GetXattr { file: file.file, name: xattr_name(&args.name)? };
     let reply = c.vfs().getxattr(&c.ctx(&file)?, request).await.or_status()?;

@@ -3,9 +3,9 @@
 use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
 use nfs_wire::{ChangeOk, LinkArgs, Status};
-use vfs::{Link, Vfs};
+use vfs::Link;
 
-pub(super) async fn link<V: Vfs>(c: &mut Compound<'_, V>, args: LinkArgs) -> Result<ChangeOk, Status> {
+pub(super) async fn link(c: &mut Compound<'_>, args: LinkArgs) -> Result<ChangeOk, Status> {
     let file = c.saved_file()?;
     let dir = c.writable()?;
     if file.file.fs != dir.file.fs || file.export.id != dir.export.id {

@@ -4,17 +4,14 @@ use super::getxattr::PREFIX;
 use crate::compound::{Compound, OrStatus};
 use bytes::Bytes;
 use nfs_wire::{ListxattrsArgs, ListxattrsOk, Status};
-use vfs::{ListXattr, Vfs};
+use vfs::ListXattr;
 use xdr::{List, Opaque};
 
 /// Bytes of a reply without names: cookie, count, end.
 const HEAD_BYTES: usize = 16;
 
 /// The cookie is the number of names given before.
-pub(super) async fn listxattrs<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: ListxattrsArgs,
-) -> Result<ListxattrsOk, Status> {
+pub(super) async fn listxattrs(c: &mut Compound<'_>, args: ListxattrsArgs) -> Result<ListxattrsOk, Status> {
     let file = c.file_or(Status::NotSupp)?;
     let reply = c.vfs().listxattr(&c.ctx(&file)?, ListXattr { file: file.file }).await.or_status()?;
     let all: Vec<&[u8]> =

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use nfs_wire::{LockArgs, LockDenied, LockOutcome, LockType, Locker, StateOwner, Stateid, StateidOk, Status};
 use std::sync::Arc;
 use types::{ByteRange, FsError};
-use vfs::{Lock, LockKind, LockOwner, LockSpace, OpenId, TestLock, TestLockReply, Vfs};
+use vfs::{Lock, LockKind, LockOwner, LockSpace, OpenId, TestLock, TestLockReply};
 use xdr::Opaque;
 
 /// A length that means "to the end, wherever that will be".
@@ -41,10 +41,7 @@ struct Holder {
     first: bool,
 }
 
-pub(super) async fn lock<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: LockArgs,
-) -> Result<LockOutcome<StateidOk>, Status> {
+pub(super) async fn lock(c: &mut Compound<'_>, args: LockArgs) -> Result<LockOutcome<StateidOk>, Status> {
     let file = c.file_or(Status::IsDir)?;
     let range = range(args.offset, args.length)?;
     let (kind, need) = kind(args.kind);
@@ -104,8 +101,8 @@ pub(super) async fn lock<V: Vfs>(
     }
 }
 
-fn holder<V: Vfs>(
-    c: &Compound<'_, V>,
+fn holder(
+    c: &Compound<'_>,
     client: &Arc<Client>,
     file: &FileRef,
     locker: &Locker,
@@ -133,10 +130,7 @@ fn holder<V: Vfs>(
 }
 
 /// Tells of a lock in the way, by the name that its own client gave its owner.
-pub(super) fn denied<V: Vfs>(
-    c: &Compound<'_, V>,
-    (owner, range, kind): (LockOwner, ByteRange, LockKind),
-) -> LockDenied {
+pub(super) fn denied(c: &Compound<'_>, (owner, range, kind): (LockOwner, ByteRange, LockKind)) -> LockDenied {
     let client = c.shared.clients.by_vfs_id(owner.client);
     let name = client.as_ref().and_then(|client| client.state().table.lock_owner_name(owner.owner));
     LockDenied {

@@ -3,15 +3,12 @@
 use super::lock::{denied, kind, range};
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{LockOutcome, LocktArgs, Status};
-use vfs::{GetAttr, LockOwner, LockSpace, TestLock, Vfs};
+use vfs::{GetAttr, LockOwner, LockSpace, TestLock};
 
 /// The number of no owner.
 const NOBODY: u64 = 0;
 
-pub(super) async fn lockt<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: LocktArgs,
-) -> Result<LockOutcome<()>, Status> {
+pub(super) async fn lockt(c: &mut Compound<'_>, args: LocktArgs) -> Result<LockOutcome<()>, Status> {
     let file = c.file_or(Status::IsDir)?;
     let range = range(args.offset, args.length)?;
     let (kind, _) = kind(args.kind);

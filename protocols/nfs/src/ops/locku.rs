@@ -3,9 +3,9 @@
 use super::lock::range;
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{LockuArgs, StateidOk, Status};
-use vfs::{Lock, LockKind, LockOwner, LockSpace, Vfs};
+use vfs::{Lock, LockKind, LockOwner, LockSpace};
 
-pub(super) async fn locku<V: Vfs>(c: &mut Compound<'_, V>, args: LockuArgs) -> Result<StateidOk, Status> {
+pub(super) async fn locku(c: &mut Compound<'_>, args: LockuArgs) -> Result<StateidOk, Status> {
     let file = c.file_or(Status::IsDir)?;
     let range = range(args.offset, args.length)?;
     let stateid = c.stateid(args.stateid)?;

@@ -5,19 +5,16 @@ use crate::exports::PseudoEntry;
 use nfs_wire::{Component, LookupArgs, Status};
 use serve::Refusal;
 use types::Attr;
-use vfs::{Lookup, Vfs};
+use vfs::Lookup;
 
-pub(super) async fn lookup<V: Vfs>(c: &mut Compound<'_, V>, args: LookupArgs) -> Result<(), Status> {
+pub(super) async fn lookup(c: &mut Compound<'_>, args: LookupArgs) -> Result<(), Status> {
     let place = find(c, &args.name).await?.0;
     c.set_current(place);
     Ok(())
 }
 
 /// What is behind a name in the current directory, with its attributes when it is an inode.
-pub(super) async fn find<V: Vfs>(
-    c: &Compound<'_, V>,
-    component: &Component,
-) -> Result<(Place, Option<Attr>), Status> {
+pub(super) async fn find(c: &Compound<'_>, component: &Component) -> Result<(Place, Option<Attr>), Status> {
     let dir = c.place()?;
     let name = name(component)?;
     match dir {

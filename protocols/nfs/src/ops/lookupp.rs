@@ -3,9 +3,9 @@
 use crate::compound::{Compound, OrStatus, Place};
 use nfs_wire::Status;
 use types::{FileKind, FsError};
-use vfs::{GetAttr, LookupParent, Vfs};
+use vfs::{GetAttr, LookupParent};
 
-pub(super) async fn lookupp<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Status> {
+pub(super) async fn lookupp(c: &mut Compound<'_>) -> Result<(), Status> {
     let parent = match c.place()? {
         Place::Pseudo(id) => c.shared.exports().parent(*id).map(Place::Pseudo).ok_or(Status::NoEnt)?,
         Place::File(dir) if dir.root.dir == dir.file => {

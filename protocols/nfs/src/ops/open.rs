@@ -11,7 +11,7 @@ use nfs_wire::{
 };
 use std::sync::Arc;
 use types::{Cred, Delegation, FileId, FsError, Mode, SetAttr};
-use vfs::{Close, Create, CreateHow, DirChange, NotDelegated, Open, OpenAccess, OpenReply, OpenTarget, Vfs};
+use vfs::{Close, Create, CreateHow, DirChange, NotDelegated, Open, OpenAccess, OpenReply, OpenTarget};
 
 /// Locks are those of POSIX (OPEN4_RESULT_LOCKTYPE_POSIX).
 const LOCKTYPE_POSIX: u32 = 4;
@@ -41,7 +41,7 @@ struct Plan {
     wish: Wish,
 }
 
-pub(super) async fn open<V: Vfs>(c: &mut Compound<'_, V>, args: OpenArgs) -> Result<OpenOk, Status> {
+pub(super) async fn open(c: &mut Compound<'_>, args: OpenArgs) -> Result<OpenOk, Status> {
     let client = c.client()?.clone();
     let instead = if c.minor >= 2 { INSTEAD } else { 0 };
     let access = args.share_access & !WANT_MASK & !SIGNALS & !instead;
@@ -126,11 +126,7 @@ fn answer(stateid: Stateid, reply: &OpenReply, plan: Plan, delegation: OpenDeleg
 
 /// The answer to an OPEN of a former life, which has made or found a file. What it had open is lost like all that was
 /// open then: the client claims it, as it finds that its session is dead, and cannot use this stateid before.
-async fn first_answer<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    client: &Arc<Client>,
-    plan: Plan,
-) -> Result<OpenOk, Status> {
+async fn first_answer(c: &mut Compound<'_>, client: &Arc<Client>, plan: Plan) -> Result<OpenOk, Status> {
     let reply = c.vfs().open(&c.change(&plan.dir, 0)?, plan.request.clone()).await.map_err(status)?;
     let file = plan.dir.sibling(reply.attr.file);
     c.vfs().close(&c.ctx(&file)?, Close { open: reply.open }).await.or_status()?;
@@ -149,12 +145,7 @@ fn check_order(client: &Client, reclaim: bool) -> Result<(), Status> {
     }
 }
 
-fn plan<V: Vfs>(
-    c: &Compound<'_, V>,
-    args: &OpenArgs,
-    access: OpenAccess,
-    deny: OpenAccess,
-) -> Result<Plan, Status> {
+fn plan(c: &Compound<'_>, args: &OpenArgs, access: OpenAccess, deny: OpenAccess) -> Result<Plan, Status> {
     let creates = matches!(args.how, OpenHow::Create(_));
     let pseudo = match (&args.claim, creates) {
         (OpenClaim::Null(component), false) => match c.place()? {
@@ -230,8 +221,8 @@ fn plan<V: Vfs>(
 }
 
 /// The file of a delegation that the client has opened it under, which has to allow that.
-fn under_delegation<V: Vfs>(
-    c: &Compound<'_, V>,
+fn under_delegation(
+    c: &Compound<'_>,
     stateid: &Stateid,
     file: Option<FileId>,
     access: OpenAccess,

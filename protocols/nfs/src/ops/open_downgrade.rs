@@ -5,10 +5,10 @@ use crate::compound::{Compound, OrStatus};
 use crate::state::{Opened, covers};
 use nfs_wire::{OpenDowngradeArgs, StateidOk, Status};
 use types::Cred;
-use vfs::{Close, Ctx, Reopen, Vfs};
+use vfs::{Close, Ctx, Reopen};
 
-pub(super) async fn open_downgrade<V: Vfs>(
-    c: &mut Compound<'_, V>,
+pub(super) async fn open_downgrade(
+    c: &mut Compound<'_>,
     args: OpenDowngradeArgs,
 ) -> Result<StateidOk, Status> {
     let file = c.file_or(Status::BadStateId)?;

@@ -3,9 +3,8 @@
 use crate::compound::Compound;
 use crate::handle::Handle;
 use nfs_wire::{PutfhArgs, Status};
-use vfs::Vfs;
 
-pub(super) async fn putfh<V: Vfs>(c: &mut Compound<'_, V>, args: PutfhArgs) -> Result<(), Status> {
+pub(super) async fn putfh(c: &mut Compound<'_>, args: PutfhArgs) -> Result<(), Status> {
     let handle = Handle::decode(&args.object).ok_or(Status::BadHandle)?;
     match (c.shared.enter(c.caller, handle).await, handle) {
         // The client may ask which flavor to use (RFC 8881 section 2.6.3.1.1.5).

@@ -3,9 +3,8 @@
 use crate::compound::{Compound, Place};
 use crate::exports::PseudoId;
 use nfs_wire::Status;
-use vfs::Vfs;
 
-pub(super) async fn putrootfh<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Status> {
+pub(super) async fn putrootfh(c: &mut Compound<'_>) -> Result<(), Status> {
     let place = match c.shared.exports().at_root() {
         Some(export) => c.enter_export(export).await?,
         None => Place::Pseudo(PseudoId::ROOT),

@@ -3,10 +3,10 @@
 use crate::compound::{Compound, OrStatus};
 use crate::state::Need;
 use nfs_wire::{IO_BYTES_MAX, ReadArgs, ReadOk, Status};
-use vfs::{Read, Vfs};
+use vfs::Read;
 use xdr::Opaque;
 
-pub(super) async fn read<V: Vfs>(c: &mut Compound<'_, V>, args: ReadArgs) -> Result<ReadOk, Status> {
+pub(super) async fn read(c: &mut Compound<'_>, args: ReadArgs) -> Result<ReadOk, Status> {
     let file = c.file_or(Status::IsDir)?;
     let open = c.io(args.stateid, file.file, Need::Read)?;
     let length = args.count.min(IO_BYTES_MAX as u32);

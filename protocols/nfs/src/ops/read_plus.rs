@@ -4,17 +4,14 @@ use crate::compound::{Compound, OrStatus};
 use crate::state::Need;
 use nfs_wire::{DataRun, Hole, IO_BYTES_MAX, ReadPlusArgs, ReadPlusContent, ReadPlusOk, Status};
 use types::FsError;
-use vfs::{Read, Seek, SeekWhat, Vfs};
+use vfs::{Read, Seek, SeekWhat};
 use xdr::{List, Opaque};
 
 /// A hole is told as one only when it is at least so long; shorter ones are zeros among the data.
 const HOLE_BYTES_MIN: u64 = 4096;
 
 /// The reply is one run, data or a hole; the client asks again for what follows.
-pub(super) async fn read_plus<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: ReadPlusArgs,
-) -> Result<ReadPlusOk, Status> {
+pub(super) async fn read_plus(c: &mut Compound<'_>, args: ReadPlusArgs) -> Result<ReadPlusOk, Status> {
     let file = c.file_or(Status::IsDir)?;
     let open = c.io(args.stateid, file.file, Need::Read)?;
     let ctx = c.ctx(&file)?;

@@ -5,7 +5,7 @@ use crate::compound::{Compound, FileRef, OrStatus, Place};
 use crate::exports::{PseudoEntry, PseudoId};
 use nfs_wire::{Bitmap, DirEntry, DirList, ReaddirArgs, ReaddirOk, Status, attr};
 use types::{Cookie, Name, limits};
-use vfs::{ReadDir, StatFs, Vfs};
+use vfs::{ReadDir, StatFs};
 use xdr::Opaque;
 
 /// Cookies never become invalid, so the verifier never changes.
@@ -36,7 +36,7 @@ impl Page {
     }
 }
 
-pub(super) async fn readdir<V: Vfs>(c: &mut Compound<'_, V>, args: ReaddirArgs) -> Result<ReaddirOk, Status> {
+pub(super) async fn readdir(c: &mut Compound<'_>, args: ReaddirArgs) -> Result<ReaddirOk, Status> {
     let place = c.place()?.clone();
     let wanted = attrs::readable(&args.request, c.minor)?;
     // 1 and 2 are of "." and "..", which are not listed (RFC 8881 section 18.23.3).
@@ -60,8 +60,8 @@ pub(super) async fn readdir<V: Vfs>(c: &mut Compound<'_, V>, args: ReaddirArgs) 
 }
 
 /// Fills the page; says whether the directory ends with it.
-async fn list<V: Vfs>(
-    c: &Compound<'_, V>,
+async fn list(
+    c: &Compound<'_>,
     dir: &FileRef,
     cookie: u64,
     wanted: &Bitmap,
@@ -116,8 +116,8 @@ async fn list<V: Vfs>(
 }
 
 /// The cookie of an entry is its place in the order of names.
-async fn list_pseudo<V: Vfs>(
-    c: &Compound<'_, V>,
+async fn list_pseudo(
+    c: &Compound<'_>,
     id: PseudoId,
     cookie: u64,
     wanted: &Bitmap,
@@ -140,7 +140,7 @@ async fn list_pseudo<V: Vfs>(
 }
 
 /// An export that cannot be entered is listed with the reason alone.
-async fn pseudo_entry<V: Vfs>(c: &Compound<'_, V>, name: &Name, entry: PseudoEntry) -> nfs_wire::Attributes {
+async fn pseudo_entry(c: &Compound<'_>, name: &Name, entry: PseudoEntry) -> nfs_wire::Attributes {
     let lease = c.shared.config.lease;
     let attributes = match entry {
         PseudoEntry::Directory(id) => {
@@ -155,8 +155,8 @@ async fn pseudo_entry<V: Vfs>(c: &Compound<'_, V>, name: &Name, entry: PseudoEnt
     })
 }
 
-async fn export_attributes<V: Vfs>(
-    c: &Compound<'_, V>,
+async fn export_attributes(
+    c: &Compound<'_>,
     export: &std::sync::Arc<crate::exports::Exported>,
 ) -> Result<nfs_wire::Attributes, Status> {
     let Place::File(root) = c.enter_export(export).await? else { return Err(Status::Stale) };

@@ -3,10 +3,10 @@
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{ReadlinkOk, Status};
 use types::FsError;
-use vfs::{ReadLink, Vfs};
+use vfs::ReadLink;
 use xdr::Opaque;
 
-pub(super) async fn readlink<V: Vfs>(c: &mut Compound<'_, V>) -> Result<ReadlinkOk, Status> {
+pub(super) async fn readlink(c: &mut Compound<'_>) -> Result<ReadlinkOk, Status> {
     let file = c.file_or(Status::WrongType)?;
     let reply = c.vfs().readlink(&c.ctx(&file)?, ReadLink { file: file.file }).await;
     match reply {

@@ -3,12 +3,9 @@
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{ReclaimCompleteArgs, Status};
 use types::Cred;
-use vfs::{Ctx, Reclaimed, Vfs};
+use vfs::{Ctx, Reclaimed};
 
-pub(super) async fn reclaim_complete<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: ReclaimCompleteArgs,
-) -> Result<(), Status> {
+pub(super) async fn reclaim_complete(c: &mut Compound<'_>, args: ReclaimCompleteArgs) -> Result<(), Status> {
     if args.one_fs {
         // Said after a filesystem has moved here, which none does; there is nothing to end.
         c.place()?;

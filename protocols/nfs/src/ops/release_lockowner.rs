@@ -2,12 +2,8 @@
 
 use crate::compound::Compound;
 use nfs_wire::{ReleaseLockownerArgs, Status};
-use vfs::Vfs;
 
-pub(super) fn release_lockowner<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: ReleaseLockownerArgs,
-) -> Result<(), Status> {
+pub(super) fn release_lockowner(c: &mut Compound<'_>, args: ReleaseLockownerArgs) -> Result<(), Status> {
     let client = c.name_client(args.owner.clientid)?;
     let mut state = client.state();
     state.table.release_lock_owner(&args.owner.owner)?;

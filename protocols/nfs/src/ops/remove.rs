@@ -4,9 +4,9 @@ use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
 use nfs_wire::{ChangeOk, RemoveArgs, Status};
 use types::FsError;
-use vfs::{Rmdir, Unlink, Vfs};
+use vfs::{Rmdir, Unlink};
 
-pub(super) async fn remove<V: Vfs>(c: &mut Compound<'_, V>, args: RemoveArgs) -> Result<ChangeOk, Status> {
+pub(super) async fn remove(c: &mut Compound<'_>, args: RemoveArgs) -> Result<ChangeOk, Status> {
     let dir = c.writable()?;
     let name = name(&args.target)?;
     let unlink = Unlink { dir: dir.file, name: name.clone() };

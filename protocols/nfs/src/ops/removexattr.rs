@@ -4,12 +4,9 @@ use super::getxattr::xattr_name;
 use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{ChangeOk, RemovexattrArgs, Status};
-use vfs::{RemoveXattr, Vfs};
+use vfs::RemoveXattr;
 
-pub(super) async fn removexattr<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: RemovexattrArgs,
-) -> Result<ChangeOk, Status> {
+pub(super) async fn removexattr(c: &mut Compound<'_>, args: RemovexattrArgs) -> Result<ChangeOk, Status> {
     let file = c.writable()?;
     let request = RemoveXattr { file: file.file, name: xattr_name(&args.name)? };
     let reply = c.vfs().removexattr(&c.change(&file, 0)?, request).await.or_status()?;

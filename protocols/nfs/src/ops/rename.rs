@@ -3,9 +3,9 @@
 use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus, name};
 use nfs_wire::{RenameArgs, RenameOk, Status};
-use vfs::{Rename, RenameHow, Vfs};
+use vfs::{Rename, RenameHow};
 
-pub(super) async fn rename<V: Vfs>(c: &mut Compound<'_, V>, args: RenameArgs) -> Result<RenameOk, Status> {
+pub(super) async fn rename(c: &mut Compound<'_>, args: RenameArgs) -> Result<RenameOk, Status> {
     let from = c.saved_file()?;
     let to = c.writable()?;
     if from.file.fs != to.file.fs || from.export.id != to.export.id {

@@ -2,8 +2,7 @@
 
 use crate::compound::Compound;
 use nfs_wire::{RenewArgs, Status};
-use vfs::Vfs;
 
-pub(super) fn renew<V: Vfs>(c: &mut Compound<'_, V>, args: RenewArgs) -> Result<(), Status> {
+pub(super) fn renew(c: &mut Compound<'_>, args: RenewArgs) -> Result<(), Status> {
     c.name_client(args.clientid).map(drop)
 }

@@ -2,9 +2,8 @@
 
 use crate::compound::Compound;
 use nfs_wire::Status;
-use vfs::Vfs;
 
-pub(super) fn savefh<V: Vfs>(c: &mut Compound<'_, V>) -> Result<(), Status> {
+pub(super) fn savefh(c: &mut Compound<'_>) -> Result<(), Status> {
     c.saved = Some(c.place()?.clone());
     c.saved_stateid = c.current_stateid;
     Ok(())

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use nfs_wire::{GssInfo, Secinfo, SecinfoArgs, SecinfoOk, Status};
 use serve::Security;
 use std::sync::Arc;
-use vfs::Vfs;
 use xdr::{List, Opaque};
 
 /// 1.2.840.113554.1.2.2, without tag and length.
@@ -15,7 +14,7 @@ const KERBEROS_OID: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2];
 
 /// The flavors of an export, or of the pseudo directories. Those admit all, and list the ones of the exports that the
 /// client sees. AUTH_SYS comes first there, so that a client needs no ticket to reach an export that needs none.
-pub(super) fn flavors<V: Vfs>(c: &Compound<'_, V>, export: Option<&Arc<Exported>>) -> SecinfoOk {
+pub(super) fn flavors(c: &Compound<'_>, export: Option<&Arc<Exported>>) -> SecinfoOk {
     let mut listed = export.map_or_else(|| vec![Security::Sys], |export| export.rules.security.clone());
     if export.is_none() {
         let exports = c.shared.exports();
@@ -35,7 +34,7 @@ pub(super) fn export_of(place: &Place) -> Option<Arc<Exported>> {
     }
 }
 
-pub(super) async fn secinfo<V: Vfs>(c: &mut Compound<'_, V>, args: SecinfoArgs) -> Result<SecinfoOk, Status> {
+pub(super) async fn secinfo(c: &mut Compound<'_>, args: SecinfoArgs) -> Result<SecinfoOk, Status> {
     // The name is not looked up for a caller with the wrong flavor: all files of an export have the same ones.
     if let Some(export) = c.wrong_flavor.take() {
         return Ok(flavors(c, Some(&export)));

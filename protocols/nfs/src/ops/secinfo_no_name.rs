@@ -4,10 +4,9 @@ use super::lookupp;
 use super::secinfo::{export_of, flavors};
 use crate::compound::Compound;
 use nfs_wire::{SecinfoNoNameArgs, SecinfoOk, SecinfoStyle, Status};
-use vfs::Vfs;
 
-pub(super) async fn secinfo_no_name<V: Vfs>(
-    c: &mut Compound<'_, V>,
+pub(super) async fn secinfo_no_name(
+    c: &mut Compound<'_>,
     args: SecinfoNoNameArgs,
 ) -> Result<SecinfoOk, Status> {
     if let Some(export) = c.wrong_flavor.take() {

@@ -4,9 +4,9 @@ use crate::compound::{Compound, OrStatus};
 use crate::state::Need;
 use nfs_wire::{DataContent, SeekArgs, SeekOk, Status};
 use types::FsError;
-use vfs::{GetAttr, Seek, SeekWhat, Vfs};
+use vfs::{GetAttr, Seek, SeekWhat};
 
-pub(super) async fn seek<V: Vfs>(c: &mut Compound<'_, V>, args: SeekArgs) -> Result<SeekOk, Status> {
+pub(super) async fn seek(c: &mut Compound<'_>, args: SeekArgs) -> Result<SeekOk, Status> {
     let file = c.file_or(Status::IsDir)?;
     c.io(args.stateid, file.file, Need::Read)?;
     let ctx = c.ctx(&file)?;

@@ -5,9 +5,9 @@ use crate::state::Need;
 use crate::{acl, attrs};
 use nfs_wire::{SetattrArgs, SetattrOk, Status};
 use types::{Mode, right};
-use vfs::{GetAttr, SetAttrOf, Vfs};
+use vfs::{GetAttr, SetAttrOf};
 
-pub(super) async fn setattr<V: Vfs>(c: &mut Compound<'_, V>, args: SetattrArgs) -> Result<SetattrOk, Status> {
+pub(super) async fn setattr(c: &mut Compound<'_>, args: SetattrArgs) -> Result<SetattrOk, Status> {
     let file = c.writable()?;
     let mut set = attrs::settable(&args.attrs, c.minor, false)?;
     if acl::is_in(&args.attrs) {

@@ -4,10 +4,9 @@ use crate::clients::Ended;
 use crate::compound::Compound;
 use env::awake;
 use nfs_wire::{SetclientidArgs, SetclientidOk, Status};
-use vfs::Vfs;
 
-pub(super) async fn setclientid<V: Vfs>(
-    c: &mut Compound<'_, V>,
+pub(super) async fn setclientid(
+    c: &mut Compound<'_>,
     args: SetclientidArgs,
 ) -> Result<SetclientidOk, Status> {
     let mut ended = Ended::new();

@@ -2,10 +2,9 @@
 
 use crate::compound::Compound;
 use nfs_wire::{SetclientidConfirmArgs, Status};
-use vfs::Vfs;
 
-pub(super) async fn setclientid_confirm<V: Vfs>(
-    c: &mut Compound<'_, V>,
+pub(super) async fn setclientid_confirm(
+    c: &mut Compound<'_>,
     args: SetclientidConfirmArgs,
 ) -> Result<(), Status> {
     let client = c.shared.clients.client(args.clientid)?;

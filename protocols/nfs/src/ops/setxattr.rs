@@ -5,12 +5,9 @@ use crate::attrs::change_info;
 use crate::compound::{Compound, OrStatus};
 use nfs_wire::{ChangeOk, SetXattrOption, SetxattrArgs, Status};
 use types::limits;
-use vfs::{SetXattr, SetXattrHow, Vfs};
+use vfs::{SetXattr, SetXattrHow};
 
-pub(super) async fn setxattr<V: Vfs>(
-    c: &mut Compound<'_, V>,
-    args: SetxattrArgs,
-) -> Result<ChangeOk, Status> {
+pub(super) async fn setxattr(c: &mut Compound<'_>, args: SetxattrArgs) -> Result<ChangeOk, Status> {
     let file = c.writable()?;
     if args.value.len() > limits::XATTR_VALUE_BYTES_MAX {
         return Err(Status::Xattr2Big);

@@ -4,18 +4,17 @@ use super::getattr::attributes;
 use crate::attrs;
 use crate::compound::Compound;
 use nfs_wire::{Bitmap, Status, VerifyArgs, attr};
-use vfs::Vfs;
 
-pub(super) async fn verify<V: Vfs>(c: &mut Compound<'_, V>, args: VerifyArgs) -> Result<(), Status> {
+pub(super) async fn verify(c: &mut Compound<'_>, args: VerifyArgs) -> Result<(), Status> {
     if same(c, &args).await? { Ok(()) } else { Err(Status::NotSame) }
 }
 
-pub(super) async fn nverify<V: Vfs>(c: &mut Compound<'_, V>, args: VerifyArgs) -> Result<(), Status> {
+pub(super) async fn nverify(c: &mut Compound<'_>, args: VerifyArgs) -> Result<(), Status> {
     if same(c, &args).await? { Err(Status::Same) } else { Ok(()) }
 }
 
 /// Attributes have one encoding each, so their bytes are compared.
-async fn same<V: Vfs>(c: &Compound<'_, V>, args: &VerifyArgs) -> Result<bool, Status> {
+async fn same(c: &Compound<'_>, args: &VerifyArgs) -> Result<bool, Status> {
     c.place()?;
     let wanted = args.attrs.mask;
     if !wanted.is_subset(&attrs::supported(c.minor)) {

@@ -5,9 +5,9 @@ use crate::delegations;
 use crate::state::Need;
 use nfs_wire::{StableHow, Status, WriteArgs, WriteOk};
 use types::limits;
-use vfs::{Durability, Vfs, Write, WriteOffset};
+use vfs::{Durability, Write, WriteOffset};
 
-pub(super) async fn write<V: Vfs>(c: &mut Compound<'_, V>, args: WriteArgs) -> Result<WriteOk, Status> {
+pub(super) async fn write(c: &mut Compound<'_>, args: WriteArgs) -> Result<WriteOk, Status> {
     let file = c.file_or(Status::IsDir)?.writable()?;
     let open = c.io(args.stateid, file.file, Need::Write)?;
     let count = args.data.len() as u32;

@@ -7,7 +7,7 @@ use crate::compound::{FileRef, OrStatus};
 use nfs_wire::v3::{self, AccessArgs, AccessOk, Fattr, Handle, Sattr, SetattrArgs, Wcc};
 use nfs_wire::{SpecData, Status};
 use types::{FsError, Mode, SetAttr, SetTime, Time};
-use vfs::{SetAttrOf, Vfs};
+use vfs::SetAttrOf;
 
 const NANOSECONDS: u32 = 1_000_000_000;
 /// Permission bits. Clients send the file's type above them.
@@ -67,7 +67,7 @@ pub(super) fn settable(attrs: &Sattr) -> Result<SetAttr, Status> {
     })
 }
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     pub(super) async fn getattr(&self, object: &Handle) -> Result<Fattr, Status> {
         let file = self.enter(object).await?;
         Ok(fattr(&file, &self.attr(&file).await?))

@@ -6,14 +6,14 @@ use nfs_wire::v3::{CommitOk, RangeArgs, ReadOk, WriteArgs, WriteOk};
 use nfs_wire::{IO_BYTES_MAX, StableHow, Status};
 use types::{ByteRange, Cred, FsError, limits};
 use vfs::{
-    Close, Commit, Ctx, Durability, FsResult, GetAttr, Open, OpenAccess, OpenId, OpenTarget, Read, Vfs,
-    Write, WriteOffset,
+    Close, Commit, Ctx, Durability, FsResult, GetAttr, Open, OpenAccess, OpenId, OpenTarget, Read, Write,
+    WriteOffset,
 };
 
 const READ: OpenAccess = OpenAccess { read: true, write: false };
 pub(super) const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     /// Runs `io` without an open. The server cannot know that the client opened the file before its mode changed, or
     /// executes it. So the owner may always read and write, and the right to execute allows reading (RFC 1813 section
     /// 4.4). Those go through a brief open, and are still done as the caller.

@@ -5,13 +5,13 @@ use crate::compound::OrStatus;
 use nfs_wire::v3::{FsinfoOk, FsstatOk, Handle, IoSizes, PathconfOk, Time};
 use nfs_wire::{IO_BYTES_MAX, Status};
 use types::limits;
-use vfs::{StatFs, Vfs};
+use vfs::StatFs;
 
 /// FSF3_LINK, FSF3_SYMLINK, FSF3_HOMOGENEOUS and FSF3_CANSETTIME.
 const PROPERTIES: u32 = 0x1b;
 const READDIR_BYTES_PREFERRED: u32 = 64 * 1024;
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     pub(super) async fn fsstat(&self, root: &Handle) -> Result<FsstatOk, Status> {
         let file = self.enter(root).await?;
         let stat = self

@@ -11,7 +11,7 @@ use nfs_wire::v3::{
 use types::{Attr, Device, FileKind, FsError, Mode, Name, SetAttr};
 use vfs::{
     Create, CreateHow, Link, Lookup, LookupParent, Mkdir, Mknod, NodeKind, Open, OpenAccess, OpenTarget,
-    ReadLink, Rename, RenameHow, Rmdir, Symlink, Unlink, Vfs,
+    ReadLink, Rename, RenameHow, Rmdir, Symlink, Unlink,
 };
 
 /// Permission bits when the client gives none. After an exclusive create it sets them.
@@ -29,7 +29,7 @@ fn initial_without_size(attrs: &Sattr, default: Mode) -> Result<(Mode, SetAttr),
     initial(&Sattr { size: None, ..attrs.clone() }, default)
 }
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     /// A directory and a name to change in it; `dots` is the error for "." and "..".
     async fn entry(&self, at: &DirOp, dots: Status) -> Result<(FileRef, Name), Status> {
         let dir = self.enter(&at.dir).await?.writable()?;

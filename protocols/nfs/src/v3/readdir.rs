@@ -6,7 +6,7 @@ use crate::compound::{FileRef, OrStatus};
 use nfs_wire::v3::{Handle, ReaddirArgs};
 use nfs_wire::{IO_BYTES_MAX, Status};
 use types::{Attr, Cookie, FileId, limits};
-use vfs::{ReadDir, Vfs};
+use vfs::ReadDir;
 use xdr::{Encode, Encoder};
 
 /// The cookies of "." and "..".
@@ -48,7 +48,7 @@ impl Page<'_> {
     }
 }
 
-impl<V: Vfs> Procedure<'_, V> {
+impl Procedure<'_> {
     /// The results, in at most `bytes_max`. Cookies stay valid, so the verifier is constant and is not checked.
     pub(super) async fn readdir(
         &self,

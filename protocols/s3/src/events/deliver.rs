@@ -23,7 +23,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use types::{Cred, FileId, FsError, Name};
-use vfs::Vfs;
 
 /// Events that are looked at together.
 const PAGE: u32 = 100;
@@ -41,7 +40,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Sends events to all targets until `shutdown`.
-pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
+pub(crate) async fn run(head: Head, mut shutdown: Shutdown) {
     let mut tasks = tokio::task::JoinSet::new();
     for name in head.0.events.names() {
         tasks.spawn(one(head.clone(), name.clone()));
@@ -60,7 +59,7 @@ pub(crate) async fn run<V: Vfs>(head: Head<V>, mut shutdown: Shutdown) {
 }
 
 /// Sends events to one target.
-async fn one<V: Vfs>(head: Head<V>, name: String) {
+async fn one(head: Head, name: String) {
     let Some(target) = head.0.events.target(&name) else { return };
     let courier = Courier { target, idle: Mutex::default() };
     let mut pause = PAUSES.0;
@@ -84,7 +83,7 @@ async fn one<V: Vfs>(head: Head<V>, name: String) {
 }
 
 /// Tries all that waits once; whether all was taken.
-async fn pass<V: Vfs>(head: &Head<V>, courier: &Courier<'_>, counted: &mut bool) -> S3Result<bool> {
+async fn pass(head: &Head, courier: &Courier<'_>, counted: &mut bool) -> S3Result<bool> {
     let root = head.files(Cred::root());
     let queue = head.events_dir(&root, &courier.target.webhook.name).await?;
     let dir = queue.file;
@@ -133,7 +132,7 @@ async fn pass<V: Vfs>(head: &Head<V>, courier: &Courier<'_>, counted: &mut bool)
 }
 
 /// An event was taken. Where it cannot be removed it is sent again, which targets have to bear.
-async fn forget<V: Vfs>(root: &Files<V>, dir: FileId, name: &Name, target: &Target) {
+async fn forget(root: &Files, dir: FileId, name: &Name, target: &Target) {
     match root.unlink(dir, name).await {
         Ok(()) | Err(FsError::NotFound) => {
             let less = |waiting: u64| Some(waiting.saturating_sub(1));

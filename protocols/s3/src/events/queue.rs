@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 use types::{Attr, Cred, FileId, FsError, Mode, Name, Retention};
-use vfs::{List, ListReply, Put, PutIf, PutSource, Vfs};
+use vfs::{List, ListReply, Put, PutIf, PutSource};
 
 /// Events that wait for one target.
 const WAITING_MAX: u64 = 100_000;
@@ -74,7 +74,7 @@ impl Events {
     }
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// A change was made: whoever asked for it is to hear of it, whatever happens from here on. What cannot be kept is
     /// counted and logged, as the change cannot be taken back.
     pub(crate) async fn tell(&self, bucket: &Bucket, parts: &Parts, told: Told<'_>) {
@@ -159,7 +159,7 @@ impl<V: Vfs> Head<V> {
     }
 
     /// The directory where the events of a target wait. Its size is their number.
-    pub(super) async fn events_dir(&self, root: &Files<V>, target: &str) -> S3Result<Attr> {
+    pub(super) async fn events_dir(&self, root: &Files, target: &str) -> S3Result<Attr> {
         let top = self.filesystem_root().await?;
         let mut dir = root.vfs.system(&root.ctx, vfs::System { fs: top.fs }).await.map_err(from_fs)?.dir;
         for part in ["s3", "events"] {
@@ -172,7 +172,7 @@ impl<V: Vfs> Head<V> {
     /// Events of a target from a place on, oldest first.
     pub(super) async fn page_of_events(
         &self,
-        root: &Files<V>,
+        root: &Files,
         dir: FileId,
         from: Option<&Name>,
         limit: u32,

@@ -10,7 +10,7 @@ use s3s::xml::{Deserialize, Deserializer};
 use s3s::{S3Result, s3_error};
 use types::limits::{IO_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use types::{Cred, FsError, Mode, Retention};
-use vfs::{Put, PutIf, PutSource, Vfs};
+use vfs::{Put, PutIf, PutSource};
 
 /// The directory of the file, among those that the server has for the bucket.
 const DIRECTORY: &[u8] = b"config";
@@ -22,7 +22,7 @@ struct InFile {
     generation: u64,
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// The bucket's rules, as the client sent them.
     pub(crate) async fn lifecycle_rules(&self, bucket: &Bucket) -> S3Result<Option<Vec<LifecycleRule>>> {
         let Some(value) = bucket.value(of_bucket::LIFECYCLE) else { return Ok(None) };

@@ -13,7 +13,6 @@ use crate::records::{Ownership, encode, name, of_bucket, of_object};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::Cred;
-use vfs::Vfs;
 
 pub(crate) fn ownership_of(text: &str) -> S3Result<Ownership> {
     match text {
@@ -25,8 +24,8 @@ pub(crate) fn ownership_of(text: &str) -> S3Result<Ownership> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_acl<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_acl(
+    head: &Head,
     request: Request<GetBucketAclInput>,
 ) -> S3Result<S3Response<GetBucketAclOutput>> {
     let (parts, input) = parts!(request);
@@ -38,8 +37,8 @@ pub(crate) async fn get_bucket_acl<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_bucket_acl<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_bucket_acl(
+    head: &Head,
     request: Request<PutBucketAclInput>,
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
     let (parts, input) = parts!(request);
@@ -54,8 +53,8 @@ pub(crate) async fn put_bucket_acl<V: Vfs>(
 }
 
 /// The ACL of a request, in whichever of three ways it is given.
-fn given<V: Vfs>(
-    head: &Head<V>,
+fn given(
+    head: &Head,
     bucket: &Bucket,
     owner: Of<'_>,
     canned: Option<&str>,
@@ -86,8 +85,8 @@ fn given<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object_acl<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_acl(
+    head: &Head,
     request: Request<GetObjectAclInput>,
 ) -> S3Result<S3Response<GetObjectAclOutput>> {
     let (parts, input) = parts!(request);
@@ -103,8 +102,8 @@ pub(crate) async fn get_object_acl<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_object_acl<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object_acl(
+    head: &Head,
     request: Request<PutObjectAclInput>,
 ) -> S3Result<S3Response<PutObjectAclOutput>> {
     let (parts, input) = parts!(request);
@@ -126,8 +125,8 @@ pub(crate) async fn put_object_acl<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_ownership_controls<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_ownership_controls(
+    head: &Head,
     request: Request<GetBucketOwnershipControlsInput>,
 ) -> S3Result<S3Response<GetBucketOwnershipControlsOutput>> {
     let (parts, input) = parts!(request);
@@ -152,8 +151,8 @@ pub(crate) async fn get_ownership_controls<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_ownership_controls<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_ownership_controls(
+    head: &Head,
     request: Request<PutBucketOwnershipControlsInput>,
 ) -> S3Result<S3Response<PutBucketOwnershipControlsOutput>> {
     let (parts, input) = parts!(request);
@@ -178,8 +177,8 @@ pub(crate) async fn put_ownership_controls<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_ownership_controls<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_ownership_controls(
+    head: &Head,
     request: Request<DeleteBucketOwnershipControlsInput>,
 ) -> S3Result<S3Response<DeleteBucketOwnershipControlsOutput>> {
     let (parts, input) = parts!(request);

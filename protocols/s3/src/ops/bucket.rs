@@ -18,7 +18,6 @@ use s3s::dto::{
 };
 use s3s::{S3Response, S3Result, s3_error};
 use types::{Cred, FileKind, FsError, Mode, Name, SetAttr, Time};
-use vfs::Vfs;
 
 /// Buckets of one page (AWS: 10,000).
 const BUCKETS_MAX: usize = 10_000;
@@ -26,8 +25,8 @@ const BUCKETS_MAX: usize = 10_000;
 const MODE: Mode = Mode(0o700);
 
 /// See the S3 reference.
-pub(crate) async fn create_bucket<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn create_bucket(
+    head: &Head,
     request: Request<CreateBucketInput>,
 ) -> S3Result<S3Response<CreateBucketOutput>> {
     let (parts, input) = parts!(request);
@@ -148,8 +147,8 @@ fn again(
     Err(s3_error!(BucketAlreadyExists, "The requested bucket name is not available."))
 }
 
-fn acl_of<V: Vfs>(
-    head: &Head<V>,
+fn acl_of(
+    head: &Head,
     record: &BucketRecord,
     of: Of<'_>,
     canned: Option<&str>,
@@ -178,8 +177,8 @@ fn acl_of<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn head_bucket<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn head_bucket(
+    head: &Head,
     request: Request<HeadBucketInput>,
 ) -> S3Result<S3Response<HeadBucketOutput>> {
     let (parts, input) = parts!(request);
@@ -193,8 +192,8 @@ pub(crate) async fn head_bucket<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_location<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_location(
+    head: &Head,
     request: Request<GetBucketLocationInput>,
 ) -> S3Result<S3Response<GetBucketLocationOutput>> {
     let (parts, input) = parts!(request);
@@ -206,8 +205,8 @@ pub(crate) async fn get_bucket_location<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn list_buckets<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_buckets(
+    head: &Head,
     request: Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
     let (parts, input) = parts!(request);
@@ -277,8 +276,8 @@ pub(crate) async fn list_buckets<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_bucket<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_bucket(
+    head: &Head,
     request: Request<DeleteBucketInput>,
 ) -> S3Result<S3Response<DeleteBucketOutput>> {
     let (parts, input) = parts!(request);

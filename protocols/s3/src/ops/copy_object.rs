@@ -22,7 +22,6 @@ use crate::sums::{Algorithm, Hashing, Sum, dto, summed};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::FileId;
-use vfs::Vfs;
 
 /// Bucket, key and version that a header names.
 pub(crate) fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
@@ -33,13 +32,13 @@ pub(crate) fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&st
 }
 
 /// The source of a copy, for whoever may read it.
-pub(crate) async fn open_source<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn open_source(
+    head: &Head,
     parts: &Parts,
     caller: &Caller,
     source: &CopySource,
     reading: &Reading<'_>,
-) -> S3Result<(Bucket, Files<V>, Object)> {
+) -> S3Result<(Bucket, Files, Object)> {
     let (name, key, version) = source_of(source)?;
     let bucket = head.bucket(name).await?;
     let actions = ("s3:GetObject", "s3:GetObjectVersion");
@@ -52,8 +51,8 @@ pub(crate) async fn open_source<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn copy_object<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn copy_object(
+    head: &Head,
     request: Request<CopyObjectInput>,
 ) -> S3Result<S3Response<CopyObjectOutput>> {
     let (parts, mut input) = parts!(request);
@@ -182,14 +181,14 @@ pub(crate) async fn copy_object<V: Vfs>(
 
 /// The content of a copy. Where nobody knows its MD5 and checksum, they are computed: unlike that of a part, the ETag of a
 /// copy is an MD5.
-async fn take<V: Vfs>(
-    from: &Files<V>,
-    to: &Files<V>,
+async fn take(
+    from: &Files,
+    to: &Files,
     near: FileId,
     object: &Object,
     known: Option<([u8; 16], Vec<Sum>)>,
     algorithm: Option<Algorithm>,
-) -> S3Result<Received<V>> {
+) -> S3Result<Received> {
     let mut hashing = Hashing::new(algorithm);
     if object.is_directory() {
         hashing.update(object.content());

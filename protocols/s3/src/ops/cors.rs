@@ -9,7 +9,6 @@ use crate::records::of_bucket;
 use s3s::dto::*;
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// Rules of one bucket.
 const RULES_MAX: usize = 100;
@@ -23,8 +22,8 @@ pub(crate) fn rules(bucket: &Bucket) -> Option<Vec<CORSRule>> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_cors<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_cors(
+    head: &Head,
     request: Request<GetBucketCorsInput>,
 ) -> S3Result<S3Response<GetBucketCorsOutput>> {
     let (parts, input) = parts!(request);
@@ -37,8 +36,8 @@ pub(crate) async fn get_bucket_cors<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_bucket_cors<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_bucket_cors(
+    head: &Head,
     request: Request<PutBucketCorsInput>,
 ) -> S3Result<S3Response<PutBucketCorsOutput>> {
     let (parts, input) = parts!(request);
@@ -63,8 +62,8 @@ pub(crate) async fn put_bucket_cors<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_bucket_cors<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_bucket_cors(
+    head: &Head,
     request: Request<DeleteBucketCorsInput>,
 ) -> S3Result<S3Response<DeleteBucketCorsOutput>> {
     let (parts, input) = parts!(request);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::{FsError, Mode, Retention};
-use vfs::{Put, PutIf, PutSource, Vfs};
+use vfs::{Put, PutIf, PutSource};
 
 /// Objects of one request.
 const OBJECTS_MAX: usize = 1000;
@@ -64,8 +64,8 @@ impl Only {
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_object<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_object(
+    head: &Head,
     request: Request<DeleteObjectInput>,
 ) -> S3Result<S3Response<DeleteObjectOutput>> {
     let (parts, input) = parts!(request);
@@ -88,8 +88,8 @@ pub(crate) async fn delete_object<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_objects<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_objects(
+    head: &Head,
     request: Request<DeleteObjectsInput>,
 ) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let (parts, input) = parts!(request);
@@ -141,8 +141,8 @@ pub(crate) async fn delete_objects<V: Vfs>(
 }
 
 /// Removes an object or a version if the caller may, and queues the event.
-async fn remove<V: Vfs>(
-    head: &Head<V>,
+async fn remove(
+    head: &Head,
     parts: &Parts,
     caller: &Caller,
     bucket: &Bucket,
@@ -183,8 +183,8 @@ async fn remove<V: Vfs>(
 }
 
 /// The part of [`remove`] that runs under the key's lock.
-async fn remove_locked<V: Vfs>(
-    head: &Head<V>,
+async fn remove_locked(
+    head: &Head,
     parts: &Parts,
     bucket: &Bucket,
     (key, path, version): (&str, &ObjectPath, Option<&str>),
@@ -220,8 +220,8 @@ async fn remove_locked<V: Vfs>(
 }
 
 /// Removes the key's object, or hides it behind a marker. `None`: it is not `there` any more.
-async fn remove_current<V: Vfs>(
-    head: &Head<V>,
+async fn remove_current(
+    head: &Head,
     bucket: &Bucket,
     (key, path): (&str, &ObjectPath),
     there: Option<Object>,
@@ -253,7 +253,7 @@ async fn remove_current<V: Vfs>(
 }
 
 /// What is removed by whoever may go around governance is not retained any more.
-async fn release<V: Vfs>(head: &Head<V>, object: Option<&Object>, bypass: bool) -> S3Result<()> {
+async fn release(head: &Head, object: Option<&Object>, bypass: bool) -> S3Result<()> {
     match object.filter(|object| bypass && object.lock().holds(head.now().seconds, false)) {
         Some(object) => head.release(object).await,
         None => Ok(()),
@@ -261,8 +261,8 @@ async fn release<V: Vfs>(head: &Head<V>, object: Option<&Object>, bypass: bool) 
 }
 
 /// Puts a marker in front of what stands at a key.
-pub(crate) async fn mark<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn mark(
+    head: &Head,
     bucket: &Bucket,
     path: &ObjectPath,
     there: Option<Object>,
@@ -316,8 +316,8 @@ pub(crate) async fn mark<V: Vfs>(
 }
 
 /// Removes one version for good; what is newest then takes its place.
-async fn remove_version<V: Vfs>(
-    head: &Head<V>,
+async fn remove_version(
+    head: &Head,
     bucket: &Bucket,
     (path, version): (&ObjectPath, &str),
     there: Option<Object>,

@@ -10,11 +10,10 @@ use crate::sse;
 use http::StatusCode;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn get<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get(
+    head: &Head,
     request: Request<GetBucketEncryptionInput>,
 ) -> S3Result<S3Response<GetBucketEncryptionOutput>> {
     let (parts, input) = parts!(request);
@@ -28,8 +27,8 @@ pub(crate) async fn get<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put(
+    head: &Head,
     request: Request<PutBucketEncryptionInput>,
 ) -> S3Result<S3Response<PutBucketEncryptionOutput>> {
     let (parts, input) = parts!(request);
@@ -52,8 +51,8 @@ pub(crate) async fn put<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete(
+    head: &Head,
     request: Request<DeleteBucketEncryptionInput>,
 ) -> S3Result<S3Response<DeleteBucketEncryptionOutput>> {
     let (parts, input) = parts!(request);

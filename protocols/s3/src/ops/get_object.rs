@@ -16,20 +16,20 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Response, S3Result, s3_error};
 use types::FsError;
-use vfs::{FsResult, Vfs};
+use vfs::FsResult;
 
 /// Parts of one page of GetObjectAttributes.
 const PARTS_MAX: usize = 1000;
 
 /// Finds an object for reading, and lets the request pass or not.
-pub(crate) async fn find<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn find(
+    head: &Head,
     parts: &Parts,
     caller: &Caller,
     (bucket, key, version): (&Bucket, &str, Option<&str>),
     actions: (&'static str, &'static str),
     permission: Permission,
-) -> S3Result<(Files<V>, Object)> {
+) -> S3Result<(Files, Object)> {
     let files = head.acting(bucket)?;
     let (object, marker) = look(head, &files, bucket, key, version).await?;
     let act = Act {
@@ -56,9 +56,9 @@ pub(crate) async fn find<V: Vfs>(
 }
 
 /// The object or old version at a key; and when there is none the marker that says so.
-pub(crate) async fn look<V: Vfs>(
-    head: &Head<V>,
-    files: &Files<V>,
+pub(crate) async fn look(
+    head: &Head,
+    files: &Files,
     bucket: &Bucket,
     key: &str,
     version: Option<&str>,
@@ -226,8 +226,8 @@ macro_rules! described {
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object(
+    head: &Head,
     request: Request<GetObjectInput>,
 ) -> S3Result<S3Response<GetObjectOutput>> {
     let (parts, input) = parts!(request);
@@ -276,9 +276,9 @@ pub(crate) async fn get_object<V: Vfs>(
 }
 
 /// The bytes that are asked for.
-pub(crate) async fn content<V: Vfs>(
-    head: &Head<V>,
-    files: Files<V>,
+pub(crate) async fn content(
+    head: &Head,
+    files: Files,
     object: &Object,
     (offset, length): (u64, u64),
 ) -> FsResult<StreamingBlob> {
@@ -297,8 +297,8 @@ fn of_part(sum: &Sum) -> Checksum {
 }
 
 /// See the S3 reference.
-pub(crate) async fn head_object<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn head_object(
+    head: &Head,
     request: Request<HeadObjectInput>,
 ) -> S3Result<S3Response<HeadObjectOutput>> {
     let (parts, input) = parts!(request);
@@ -367,8 +367,8 @@ pub(crate) fn at_second(seconds: i64) -> Timestamp {
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object_attributes<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_attributes(
+    head: &Head,
     request: Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let (parts, input) = parts!(request);

@@ -9,15 +9,14 @@ use crate::permit::Act;
 use s3s::dto::*;
 
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// Rules of one bucket.
 const RULES_MAX: usize = 1000;
 const ID_CHARS_MAX: usize = 255;
 
 /// See the S3 reference.
-pub(crate) async fn get_lifecycle<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_lifecycle(
+    head: &Head,
     request: Request<GetBucketLifecycleConfigurationInput>,
 ) -> S3Result<S3Response<GetBucketLifecycleConfigurationOutput>> {
     let (parts, input) = parts!(request);
@@ -34,8 +33,8 @@ pub(crate) async fn get_lifecycle<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_lifecycle<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_lifecycle(
+    head: &Head,
     request: Request<PutBucketLifecycleConfigurationInput>,
 ) -> S3Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
     let (parts, input) = parts!(request);
@@ -48,7 +47,7 @@ pub(crate) async fn put_lifecycle<V: Vfs>(
     reply(PutBucketLifecycleConfigurationOutput::default())
 }
 
-fn check<V: Vfs>(head: &Head<V>, rules: &mut [LifecycleRule]) -> S3Result<()> {
+fn check(head: &Head, rules: &mut [LifecycleRule]) -> S3Result<()> {
     if rules.is_empty() || rules.len() > RULES_MAX {
         return Err(s3_error!(MalformedXML, "A lifecycle configuration has from 1 to 1000 rules."));
     }
@@ -74,8 +73,8 @@ fn check<V: Vfs>(head: &Head<V>, rules: &mut [LifecycleRule]) -> S3Result<()> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_lifecycle<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_lifecycle(
+    head: &Head,
     request: Request<DeleteBucketLifecycleInput>,
 ) -> S3Result<S3Response<DeleteBucketLifecycleOutput>> {
     let (parts, input) = parts!(request);
@@ -87,8 +86,8 @@ pub(crate) async fn delete_lifecycle<V: Vfs>(
 }
 
 /// See the S3 reference: the owner of a bucket pays, as nobody else does.
-pub(crate) async fn get_request_payment<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_request_payment(
+    head: &Head,
     request: Request<GetBucketRequestPaymentInput>,
 ) -> S3Result<S3Response<GetBucketRequestPaymentOutput>> {
     let (parts, input) = parts!(request);

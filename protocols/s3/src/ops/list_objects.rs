@@ -12,7 +12,6 @@ use crate::text::escape;
 use crate::walk::{Found, Walk, beyond};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// Keys of one page.
 pub(crate) const KEYS_MAX: usize = 1000;
@@ -69,7 +68,7 @@ struct Listed {
     next: Option<Vec<u8>>,
 }
 
-async fn list<V: Vfs>(head: &Head<V>, bucket: &Bucket, page: &Page, after: &[u8]) -> S3Result<Listed> {
+async fn list(head: &Head, bucket: &Bucket, page: &Page, after: &[u8]) -> S3Result<Listed> {
     let mut listed = Listed::default();
     let Some(bound) = page.bound(after).filter(|_| page.most > 0) else { return Ok(listed) };
     let files = head.acting(bucket)?;
@@ -170,7 +169,7 @@ pub(crate) fn prefixes(found: Vec<Vec<u8>>, url: bool) -> Vec<CommonPrefix> {
     found.into_iter().map(|prefix| CommonPrefix { prefix: Some(shown(&text_of(&prefix), url)) }).collect()
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// How an account is shown.
     pub(crate) fn owner(&self, bucket: &Bucket, id: &str) -> Owner {
         if id == bucket.record.owner {
@@ -182,8 +181,8 @@ impl<V: Vfs> Head<V> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn list_objects<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_objects(
+    head: &Head,
     request: Request<ListObjectsInput>,
 ) -> S3Result<S3Response<ListObjectsOutput>> {
     let (parts, input) = parts!(request);
@@ -213,8 +212,8 @@ pub(crate) async fn list_objects<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn list_objects_v2<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_objects_v2(
+    head: &Head,
     request: Request<ListObjectsV2Input>,
 ) -> S3Result<S3Response<ListObjectsV2Output>> {
     let (parts, input) = parts!(request);

@@ -15,7 +15,6 @@ use crate::walk::{Found, Walk, beyond};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::Cred;
-use vfs::Vfs;
 
 /// Something that the listing shows.
 struct Shown {
@@ -27,14 +26,14 @@ struct Shown {
 }
 
 /// Both trees together, in the order of keys.
-struct Both<V> {
-    live: Walk<V>,
-    old: Option<Walk<V>>,
+struct Both {
+    live: Walk,
+    old: Option<Walk>,
     next_live: Option<Shown>,
     next_old: Option<Shown>,
 }
 
-impl<V: Vfs> Both<V> {
+impl Both {
     /// The next of each tree is looked for.
     async fn fill(&mut self) -> S3Result<()> {
         while self.next_live.is_none() {
@@ -76,8 +75,8 @@ impl<V: Vfs> Both<V> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn list_object_versions<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_object_versions(
+    head: &Head,
     request: Request<ListObjectVersionsInput>,
 ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
     let (parts, input) = parts!(request);
@@ -167,8 +166,8 @@ struct Listed {
     next: Option<(Vec<u8>, Option<String>)>,
 }
 
-async fn list<V: Vfs>(
-    head: &Head<V>,
+async fn list(
+    head: &Head,
     bucket: &Bucket,
     page: &Page,
     key_marker: &[u8],

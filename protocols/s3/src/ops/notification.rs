@@ -9,11 +9,10 @@ use crate::records::of_bucket;
 use s3s::dto::*;
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn get_notification<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_notification(
+    head: &Head,
     request: Request<GetBucketNotificationConfigurationInput>,
 ) -> S3Result<S3Response<GetBucketNotificationConfigurationOutput>> {
     let (parts, input) = parts!(request);
@@ -32,8 +31,8 @@ pub(crate) async fn get_notification<V: Vfs>(
 }
 
 /// See the S3 reference. A configuration without rules takes the former away.
-pub(crate) async fn put_notification<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_notification(
+    head: &Head,
     request: Request<PutBucketNotificationConfigurationInput>,
 ) -> S3Result<S3Response<PutBucketNotificationConfigurationOutput>> {
     let (parts, input) = parts!(request);

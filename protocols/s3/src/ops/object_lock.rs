@@ -16,7 +16,6 @@ use s3s::dto::*;
 use s3s::xml::{Serialize, Serializer};
 use s3s::{S3Response, S3Result, s3_error};
 use types::Cred;
-use vfs::Vfs;
 
 fn needs_lock(bucket: &Bucket) -> S3Result<()> {
     if bucket.record.lock {
@@ -50,8 +49,8 @@ pub(crate) fn xml<T: Serialize>(document: &T) -> S3Result<Bytes> {
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object_lock_configuration<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_lock_configuration(
+    head: &Head,
     request: Request<GetObjectLockConfigurationInput>,
 ) -> S3Result<S3Response<GetObjectLockConfigurationOutput>> {
     let (parts, input) = parts!(request);
@@ -72,8 +71,8 @@ pub(crate) async fn get_object_lock_configuration<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_object_lock_configuration<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object_lock_configuration(
+    head: &Head,
     request: Request<PutObjectLockConfigurationInput>,
 ) -> S3Result<S3Response<PutObjectLockConfigurationOutput>> {
     let (parts, input) = parts!(request);
@@ -113,8 +112,8 @@ pub(crate) async fn put_object_lock_configuration<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object_retention<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_retention(
+    head: &Head,
     request: Request<GetObjectRetentionInput>,
 ) -> S3Result<S3Response<GetObjectRetentionOutput>> {
     let (parts, input) = parts!(request);
@@ -138,8 +137,8 @@ pub(crate) async fn get_object_retention<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_object_retention<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object_retention(
+    head: &Head,
     request: Request<PutObjectRetentionInput>,
 ) -> S3Result<S3Response<PutObjectRetentionOutput>> {
     let (parts, input) = parts!(request);
@@ -189,8 +188,8 @@ pub(crate) async fn put_object_retention<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_object_legal_hold<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_legal_hold(
+    head: &Head,
     request: Request<GetObjectLegalHoldInput>,
 ) -> S3Result<S3Response<GetObjectLegalHoldOutput>> {
     let (parts, input) = parts!(request);
@@ -207,8 +206,8 @@ pub(crate) async fn get_object_legal_hold<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_object_legal_hold<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object_legal_hold(
+    head: &Head,
     request: Request<PutObjectLegalHoldInput>,
 ) -> S3Result<S3Response<PutObjectLegalHoldOutput>> {
     let (parts, input) = parts!(request);
@@ -243,13 +242,7 @@ fn changes_too_often() -> s3s::S3Error {
 
 /// Keeps another lock with an object; `false` when it has another one by now than was seen. Whether it may be weaker has
 /// been decided.
-async fn keep<V: Vfs>(
-    head: &Head<V>,
-    bucket: &Bucket,
-    key: &str,
-    object: &Object,
-    lock: &LockRecord,
-) -> S3Result<bool> {
+async fn keep(head: &Head, bucket: &Bucket, key: &str, object: &Object, lock: &LockRecord) -> S3Result<bool> {
     let path = ObjectPath::of(key)?;
     if !object.is_directory() {
         let seen = Some(object.retention);

@@ -10,11 +10,10 @@ use crate::records::{encode, of_bucket};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_policy<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_policy(
+    head: &Head,
     request: Request<GetBucketPolicyInput>,
 ) -> S3Result<S3Response<GetBucketPolicyOutput>> {
     let (parts, input) = parts!(request);
@@ -30,8 +29,8 @@ fn no_policy() -> s3s::S3Error {
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_bucket_policy<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_bucket_policy(
+    head: &Head,
     request: Request<PutBucketPolicyInput>,
 ) -> S3Result<S3Response<PutBucketPolicyOutput>> {
     let (parts, input) = parts!(request);
@@ -47,8 +46,8 @@ pub(crate) async fn put_bucket_policy<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_bucket_policy<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_bucket_policy(
+    head: &Head,
     request: Request<DeleteBucketPolicyInput>,
 ) -> S3Result<S3Response<DeleteBucketPolicyOutput>> {
     let (parts, input) = parts!(request);
@@ -60,8 +59,8 @@ pub(crate) async fn delete_bucket_policy<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_policy_status<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_policy_status(
+    head: &Head,
     request: Request<GetBucketPolicyStatusInput>,
 ) -> S3Result<S3Response<GetBucketPolicyStatusOutput>> {
     let (parts, input) = parts!(request);
@@ -78,8 +77,8 @@ pub(crate) async fn get_bucket_policy_status<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_public_access_block<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_public_access_block(
+    head: &Head,
     request: Request<GetPublicAccessBlockInput>,
 ) -> S3Result<S3Response<GetPublicAccessBlockOutput>> {
     let (parts, input) = parts!(request);
@@ -101,8 +100,8 @@ pub(crate) async fn get_public_access_block<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_public_access_block<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_public_access_block(
+    head: &Head,
     request: Request<PutPublicAccessBlockInput>,
 ) -> S3Result<S3Response<PutPublicAccessBlockOutput>> {
     let (parts, input) = parts!(request);
@@ -121,8 +120,8 @@ pub(crate) async fn put_public_access_block<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_public_access_block<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_public_access_block(
+    head: &Head,
     request: Request<DeletePublicAccessBlockInput>,
 ) -> S3Result<S3Response<DeletePublicAccessBlockOutput>> {
     let (parts, input) = parts!(request);

@@ -12,11 +12,10 @@ use crate::records::ObjectRecord;
 use crate::sums::{Algorithm, Claimed, dto, summed};
 use s3s::dto::{ETag, PutObjectInput, PutObjectOutput};
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn put_object<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object(
+    head: &Head,
     request: Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
     let (parts, mut input) = parts!(request);

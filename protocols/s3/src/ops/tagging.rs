@@ -11,11 +11,10 @@ use crate::tags::{self, BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::Cred;
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn get_object_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_object_tagging(
+    head: &Head,
     request: Request<GetObjectTaggingInput>,
 ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
     let (parts, input) = parts!(request);
@@ -29,8 +28,8 @@ pub(crate) async fn get_object_tagging<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_object_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_object_tagging(
+    head: &Head,
     request: Request<PutObjectTaggingInput>,
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
     let (parts, input) = parts!(request);
@@ -50,8 +49,8 @@ pub(crate) async fn put_object_tagging<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_object_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_object_tagging(
+    head: &Head,
     request: Request<DeleteObjectTaggingInput>,
 ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
     let (parts, input) = parts!(request);
@@ -68,8 +67,8 @@ pub(crate) async fn delete_object_tagging<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_tagging(
+    head: &Head,
     request: Request<GetBucketTaggingInput>,
 ) -> S3Result<S3Response<GetBucketTaggingOutput>> {
     let (parts, input) = parts!(request);
@@ -82,8 +81,8 @@ pub(crate) async fn get_bucket_tagging<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_bucket_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_bucket_tagging(
+    head: &Head,
     request: Request<PutBucketTaggingInput>,
 ) -> S3Result<S3Response<PutBucketTaggingOutput>> {
     let (parts, input) = parts!(request);
@@ -96,8 +95,8 @@ pub(crate) async fn put_bucket_tagging<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn delete_bucket_tagging<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn delete_bucket_tagging(
+    head: &Head,
     request: Request<DeleteBucketTaggingInput>,
 ) -> S3Result<S3Response<DeleteBucketTaggingOutput>> {
     let (parts, input) = parts!(request);

@@ -16,11 +16,11 @@ use crate::uploads::{Upload, part_name};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::{Cred, FsError, Name, Retention};
-use vfs::{Put, PutIf, Vfs};
+use vfs::{Put, PutIf};
 
 /// See the S3 reference.
-pub(crate) async fn create<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn create(
+    head: &Head,
     request: Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let (parts, mut input) = parts!(request);
@@ -107,8 +107,8 @@ pub(crate) fn type_of(full_object: bool) -> ChecksumType {
 }
 
 /// See the S3 reference.
-pub(crate) async fn upload_part<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn upload_part(
+    head: &Head,
     request: Request<UploadPartInput>,
 ) -> S3Result<S3Response<UploadPartOutput>> {
     let (parts, mut input) = parts!(request);
@@ -153,11 +153,11 @@ pub(crate) async fn upload_part<V: Vfs>(
 }
 
 /// A part takes its place, and that of one of the same number.
-pub(crate) async fn keep_part<V: Vfs>(
-    root: &Files<V>,
+pub(crate) async fn keep_part(
+    root: &Files,
     upload: &Upload,
     number: i32,
-    received: &Received<V>,
+    received: &Received,
 ) -> S3Result<PartRecord> {
     let record = PartRecord { md5: received.md5, size: received.size, sums: received.sums.clone() };
     let put = Put {
@@ -179,8 +179,8 @@ pub(crate) async fn keep_part<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn abort<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn abort(
+    head: &Head,
     request: Request<AbortMultipartUploadInput>,
 ) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
     let (parts, input) = parts!(request);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::Name;
-use vfs::{PutSource, Vfs};
+use vfs::PutSource;
 
 /// Every part but the last has at least so many bytes (AWS).
 const PART_BYTES_MIN: u64 = 5 << 20;
@@ -21,8 +21,8 @@ const PART_BYTES_MIN: u64 = 5 << 20;
 const OF_PARTS_BYTES_MAX: usize = 40 * 1024;
 
 /// See the S3 reference.
-pub(crate) async fn complete<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn complete(
+    head: &Head,
     request: Request<CompleteMultipartUploadInput>,
 ) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
     let (parts, mut input) = parts!(request);
@@ -151,7 +151,7 @@ fn output(url: &str, bucket: &str, key: &str, done: DoneRecord) -> CompleteMulti
 }
 
 /// The parts that the request names, in its order, which has to be theirs.
-async fn choose<V: Vfs>(head: &Head<V>, upload: &Upload, asked: &[CompletedPart]) -> S3Result<Vec<Part>> {
+async fn choose(head: &Head, upload: &Upload, asked: &[CompletedPart]) -> S3Result<Vec<Part>> {
     let invalid = || {
         s3_error!(
             InvalidPart,

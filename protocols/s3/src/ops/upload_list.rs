@@ -14,14 +14,13 @@ use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use std::collections::BTreeMap;
 use types::{Cred, Time};
-use vfs::Vfs;
 
 /// Parts and uploads of one page.
 const PAGE_MAX: i32 = 1000;
 
 /// See the S3 reference.
-pub(crate) async fn list_parts<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_parts(
+    head: &Head,
     request: Request<ListPartsInput>,
 ) -> S3Result<S3Response<ListPartsOutput>> {
     let (parts, input) = parts!(request);
@@ -84,8 +83,8 @@ fn class_of(record: &UploadRecord) -> String {
 }
 
 /// See the S3 reference.
-pub(crate) async fn list_uploads<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn list_uploads(
+    head: &Head,
     request: Request<ListMultipartUploadsInput>,
 ) -> S3Result<S3Response<ListMultipartUploadsOutput>> {
     let (parts, input) = parts!(request);
@@ -146,8 +145,8 @@ type Found = BTreeMap<(String, String), Option<UploadRecord>>;
 
 /// The first uploads after a place, by key and then by id; common prefixes have no id. All uploads are looked through,
 /// and never more kept than a page.
-async fn first<V: Vfs>(
-    head: &Head<V>,
+async fn first(
+    head: &Head,
     bucket: &Bucket,
     page: &Page,
     (marker, id_marker): (&str, &str),

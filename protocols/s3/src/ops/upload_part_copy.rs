@@ -15,11 +15,10 @@ use crate::uploads::part_name;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 use types::{Cred, FileId};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn upload_part_copy<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn upload_part_copy(
+    head: &Head,
     request: Request<UploadPartCopyInput>,
 ) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let (parts, input) = parts!(request);
@@ -98,14 +97,14 @@ fn range_of(object: &Object, range: Option<&str>) -> S3Result<(u64, u64)> {
 }
 
 /// A file with a range of an object, and what is known of it.
-async fn take<V: Vfs>(
-    from: &Files<V>,
-    to: &Files<V>,
+async fn take(
+    from: &Files,
+    to: &Files,
     near: FileId,
     object: &Object,
     (offset, length): (u64, u64),
     algorithm: Option<Algorithm>,
-) -> S3Result<Received<V>> {
+) -> S3Result<Received> {
     if length > PUT_BYTES_MAX {
         return Err(too_large());
     }

@@ -6,11 +6,10 @@ use crate::permit::Act;
 use crate::records::Versioning;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
-use vfs::Vfs;
 
 /// See the S3 reference.
-pub(crate) async fn get_bucket_versioning<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn get_bucket_versioning(
+    head: &Head,
     request: Request<GetBucketVersioningInput>,
 ) -> S3Result<S3Response<GetBucketVersioningOutput>> {
     let (parts, input) = parts!(request);
@@ -26,8 +25,8 @@ pub(crate) async fn get_bucket_versioning<V: Vfs>(
 }
 
 /// See the S3 reference.
-pub(crate) async fn put_bucket_versioning<V: Vfs>(
-    head: &Head<V>,
+pub(crate) async fn put_bucket_versioning(
+    head: &Head,
     request: Request<PutBucketVersioningInput>,
 ) -> S3Result<S3Response<PutBucketVersioningOutput>> {
     let (parts, input) = parts!(request);

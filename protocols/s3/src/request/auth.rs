@@ -14,7 +14,6 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 use std::sync::Arc;
 use types::Time;
-use vfs::Vfs;
 
 /// How far a client's clock may be off.
 const SKEW_SECONDS_MAX: u32 = 900;
@@ -62,7 +61,7 @@ pub(super) struct Authenticator {
 }
 
 impl Authenticator {
-    pub(super) fn new<V: Vfs>(head: &Head<V>) -> Authenticator {
+    pub(super) fn new(head: &Head) -> Authenticator {
         let service = |skew_seconds: u32| {
             let mut config = S3Config::default();
             config.presigned_url_max_skew_time_secs = skew_seconds;

@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use types::FileId;
-use vfs::Vfs;
 
 /// A key as a request has it.
 pub(super) struct CustomerKey {
@@ -234,22 +233,22 @@ impl ByteStream for Decrypting {
 }
 
 /// A range of an object, with its key if it has one.
-pub(crate) struct Source<'a, V: Vfs> {
-    pub(crate) files: Files<V>,
+pub(crate) struct Source<'a> {
+    pub(crate) files: Files,
     pub(crate) object: &'a Object,
     pub(crate) key: Option<&'a Unlocked>,
     pub(crate) range: (u64, u64),
 }
 
-impl<V: Vfs> Head<V> {
+impl Head {
     /// Copies bytes that cannot be shared, because the source or the copy has a customer's key.
     pub(crate) async fn copy_bytes(
         &self,
-        Source { files: from, object, key, range: (offset, length) }: Source<'_, V>,
-        (to, near): (&Files<V>, FileId),
+        Source { files: from, object, key, range: (offset, length) }: Source<'_>,
+        (to, near): (&Files, FileId),
         encryptor: Option<Encryptor>,
         algorithm: Option<Algorithm>,
-    ) -> S3Result<Received<V>> {
+    ) -> S3Result<Received> {
         let stored = crate::ops::get_object::content(self, from.clone(), object, (offset, length)).await;
         let mut body = stored.map_err(from_fs)?;
         if let Some(key) = key {

@@ -10,10 +10,10 @@ use crate::tree::Handle;
 use smb_wire::continuity::{self, Acknowledgement, level};
 use smb_wire::{Header, SmbResult, Status};
 use std::sync::Arc;
-use vfs::{CacheKey, Caching, Vfs};
+use vfs::{CacheKey, Caching};
 
-pub(super) async fn acknowledge<V: Vfs>(
-    server: &Server<V>,
+pub(super) async fn acknowledge(
+    server: &Server,
     (connection, session): (&Connection, &Session),
     head: &Header,
     request: Acknowledgement,
@@ -46,8 +46,8 @@ pub(super) async fn acknowledge<V: Vfs>(
 }
 
 /// Ends the break, with what `kept` makes of its target. `None` if there is no break.
-async fn finish<V: Vfs>(
-    server: &Server<V>,
+async fn finish(
+    server: &Server,
     lease: &Arc<Lease>,
     kept: impl FnOnce(Caching) -> SmbResult<Caching>,
     body: impl FnOnce(Caching) -> Vec<u8>,

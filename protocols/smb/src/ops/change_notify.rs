@@ -10,7 +10,7 @@ use smb_wire::request::ChangeNotify;
 use smb_wire::{SmbResult, Status, reply};
 use std::time::Duration;
 use types::FileKind;
-use vfs::{HandleOp, Vfs};
+use vfs::HandleOp;
 
 /// The credits that one of a connection's permits for waiting requests covers.
 const PERMIT_WEIGHT: usize = CREDITS_MAX as usize / BLOCKED_LOCKS_MAX;
@@ -30,11 +30,7 @@ impl Drop for Turn<'_> {
     }
 }
 
-pub(super) async fn change_notify<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Open,
-    request: &ChangeNotify,
-) -> SmbResult<Reply> {
+pub(super) async fn change_notify(call: &Call<'_>, open: &Open, request: &ChangeNotify) -> SmbResult<Reply> {
     if open.kind != FileKind::Directory {
         return Err(Status::INVALID_PARAMETER);
     }

@@ -4,10 +4,9 @@ use crate::call::{Call, Reply};
 use crate::open::Open;
 use smb_wire::request::HandleId;
 use smb_wire::{SmbResult, reply};
-use vfs::Vfs;
 
-pub(super) async fn close<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn close(
+    call: &Call<'_>,
     id: HandleId,
     open: &Open,
     query_attributes: bool,

@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use types::FileKind;
-use vfs::{CloneRange, Read, Vfs};
+use vfs::{CloneRange, Read};
 
 /// The limits of one request, which are those of Windows.
 const CHUNKS_MAX: usize = 256;
@@ -41,7 +41,7 @@ impl Drop for SourceKey {
     }
 }
 
-pub(super) fn resume_key<V>(call: &Call<'_, V>, open: &Arc<Open>) -> Vec<u8> {
+pub(super) fn resume_key(call: &Call<'_>, open: &Arc<Open>) -> Vec<u8> {
     let source = open.extra.source_key.get_or_init(|| {
         let (mut key, sources) = (ResumeKey::default(), call.server.copy_sources.clone());
         call.server.random.fill(&mut key);
@@ -51,8 +51,8 @@ pub(super) fn resume_key<V>(call: &Call<'_, V>, open: &Arc<Open>) -> Vec<u8> {
     fsctl::resume_key(&source.key)
 }
 
-pub(super) async fn copy_chunks<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn copy_chunks(
+    call: &Call<'_>,
     target: &Open,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
@@ -118,11 +118,7 @@ pub(super) async fn copy_chunks<V: Vfs>(
 }
 
 /// As on Windows, the target does not grow: bytes beyond its end are left out.
-pub(super) async fn duplicate_extents<V: Vfs>(
-    call: &Call<'_, V>,
-    target: &Open,
-    input: &[u8],
-) -> SmbResult<()> {
+pub(super) async fn duplicate_extents(call: &Call<'_>, target: &Open, input: &[u8]) -> SmbResult<()> {
     let (source, mut chunk) = fsctl::decode_duplicate(input)?;
     let Ok(Handle::File(source)) = call.tree.handle(source) else { return Err(Status::INVALID_HANDLE) };
     source.for_data(access::READ_DATA)?;
@@ -148,7 +144,7 @@ fn overlaps(source: &Open, target: &Open, chunk: Chunk) -> bool {
     source.file == target.file && chunk.from.abs_diff(chunk.to) < chunk.length
 }
 
-async fn clone<V: Vfs>(call: &Call<'_, V>, source: &Open, target: &Open, chunk: Chunk) -> SmbResult<()> {
+async fn clone(call: &Call<'_>, source: &Open, target: &Open, chunk: Chunk) -> SmbResult<()> {
     check_range(chunk.to, chunk.length)?;
     let request = CloneRange {
         from: source.file,
@@ -163,7 +159,7 @@ async fn clone<V: Vfs>(call: &Call<'_, V>, source: &Open, target: &Open, chunk: 
 }
 
 /// Copies one chunk through memory.
-async fn copy<V: Vfs>(call: &Call<'_, V>, source: &Open, target: &Open, chunk: Chunk) -> SmbResult<()> {
+async fn copy(call: &Call<'_>, source: &Open, target: &Open, chunk: Chunk) -> SmbResult<()> {
     let read =
         Read { file: source.file, open: Some(source.core), offset: chunk.from, length: chunk.length as u32 };
     let data = call.vfs.read(call.ctx, read).await.map_err(io_status)?.data;

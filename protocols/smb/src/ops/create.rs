@@ -13,9 +13,7 @@ use smb_wire::request::{Create, Disposition};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use types::{Attr, FileKind, Mode, SetAttr};
-use vfs::{
-    CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandleReply, Rights, SetAttrOf, Vfs,
-};
+use vfs::{CheckName, EntryPath, HandleMode, HandleOp, HandleTarget, OpenHandleReply, Rights, SetAttrOf};
 
 pub(super) const FILE_MODE: Mode = Mode(0o644);
 const DIRECTORY_MODE: Mode = Mode(0o755);
@@ -30,7 +28,7 @@ pub(super) struct Opened {
     pub(super) action: CreateAction,
 }
 
-pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply> {
     let previous = super::previous_versions::locate(call, request).await?;
     let (root, request) =
         previous.as_ref().map_or((call.tree.disk()?.root, request), |(root, it)| (*root, it));
@@ -142,7 +140,7 @@ pub(super) fn grant(request: &Create, maximal: u32) -> SmbResult<u32> {
 }
 
 /// Fails with `RETRY` if other clients keep creating or removing the name.
-async fn open_entry<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
+async fn open_entry(call: &Call<'_>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
     for _ in 0..TRIES {
         match path::find(call, entry).await? {
             Some((stored, attr)) => match Box::pin(open_existing(call, request, Some(stored), &attr)).await {
@@ -160,7 +158,7 @@ async fn open_entry<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
     Err(Status::RETRY)
 }
 
-async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
+async fn create_new(call: &Call<'_>, request: &Create, entry: &EntryPath) -> SmbResult<Opened> {
     if call.tree.disk()?.share.read_only {
         return Err(Status::ACCESS_DENIED);
     }
@@ -192,8 +190,8 @@ async fn create_new<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryP
     Ok(Opened { core, entry: Some(entry.clone()), access, action: CreateAction::Created })
 }
 
-async fn open_existing<V: Vfs>(
-    call: &Call<'_, V>,
+async fn open_existing(
+    call: &Call<'_>,
     request: &Create,
     entry: Option<EntryPath>,
     attr: &Attr,
@@ -222,8 +220,8 @@ async fn open_existing<V: Vfs>(
 }
 
 /// The checks that involve no other open. Returns the access to grant.
-async fn check_existing<V: Vfs>(
-    call: &Call<'_, V>,
+async fn check_existing(
+    call: &Call<'_>,
     request: &Create,
     entry: Option<&EntryPath>,
     attr: &Attr,
@@ -261,8 +259,8 @@ async fn check_existing<V: Vfs>(
     Ok(access)
 }
 
-pub(super) async fn open_handle<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn open_handle(
+    call: &Call<'_>,
     request: &Create,
     access: u32,
     target: HandleTarget,
@@ -276,7 +274,7 @@ pub(super) async fn open_handle<V: Vfs>(
 }
 
 /// Empties the file, and gives up the write access if the open had it only for that.
-async fn truncate<V: Vfs>(call: &Call<'_, V>, request: &Create, open: &Open) -> SmbResult<Attr> {
+async fn truncate(call: &Call<'_>, request: &Create, open: &Open) -> SmbResult<Attr> {
     let set = SetAttr { size: Some(0), ..SetAttr::default() };
     let change = SetAttrOf { file: open.file, open: Some(open.core), set, if_ctime: None };
     let mut attr = call.vfs.setattr(call.ctx, change).await.map_err(status)?.attr;

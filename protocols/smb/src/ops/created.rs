@@ -8,11 +8,11 @@ use smb_wire::file_info::FileInfo;
 use smb_wire::reply::CreateAction;
 use smb_wire::request::Create;
 use types::Attr;
-use vfs::{HandleOp, Vfs};
+use vfs::HandleOp;
 
 /// Returns the attributes for the reply. If it fails, the open is closed and what it has created is deleted.
-pub(super) async fn finish<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn finish(
+    call: &Call<'_>,
     request: &Create,
     open: &Open,
     action: CreateAction,

@@ -10,7 +10,7 @@ use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status};
 use std::sync::atomic::Ordering;
 use types::{FileId, FsError, XattrName};
-use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow, Vfs};
+use vfs::{GetXattr, ListXattr, RemoveXattr, SetXattr, SetXattrHow};
 
 const PREFIX: &[u8] = b"user.";
 const FORBIDDEN: &[u8] = b"\"*+,/:;<=>?[\\]|";
@@ -22,11 +22,7 @@ const LIST_BYTES_MAX: usize = 65 * 1024;
 /// Attributes that one request sets or names.
 const ENTRIES_MAX: usize = 1024;
 
-pub(super) async fn query<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Open,
-    request: &QueryInfo,
-) -> SmbResult<(Status, Chain)> {
+pub(super) async fn query(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<(Status, Chain)> {
     open.require(access::READ_EA)?;
     let (stored, asked) = (names(call, open.file).await?, chain::decode_ea_names(&request.input)?);
     if asked.len() > ENTRIES_MAX {
@@ -69,7 +65,7 @@ pub(super) async fn query<V: Vfs>(
 }
 
 /// The size of the whole list; 0 if the user may not read it.
-pub(super) async fn size<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResult<u32> {
+pub(super) async fn size(call: &Call<'_>, file: FileId) -> SmbResult<u32> {
     let mut list = Chain::default();
     for name in names(call, file).await? {
         let value = match value(call, file, &name).await {
@@ -94,7 +90,7 @@ pub(super) fn validate(eas: &[Ea]) -> SmbResult<()> {
 }
 
 /// Sets attributes one by one; an empty value removes one.
-pub(super) async fn set<V: Vfs>(call: &Call<'_, V>, file: FileId, eas: &[Ea]) -> SmbResult<()> {
+pub(super) async fn set(call: &Call<'_>, file: FileId, eas: &[Ea]) -> SmbResult<()> {
     validate(eas)?;
     let mut known = names(call, file).await?;
     for ea in eas {
@@ -116,7 +112,7 @@ pub(super) async fn set<V: Vfs>(call: &Call<'_, V>, file: FileId, eas: &[Ea]) ->
     Ok(())
 }
 
-async fn names<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResult<Vec<Vec<u8>>> {
+async fn names(call: &Call<'_>, file: FileId) -> SmbResult<Vec<Vec<u8>>> {
     let all = call.vfs.listxattr(call.ctx, ListXattr { file }).await.map_err(status)?.names;
     Ok(all.iter().filter_map(|name| name.as_bytes().strip_prefix(PREFIX)).map(<[u8]>::to_vec).collect())
 }
@@ -131,7 +127,7 @@ fn stored(name: &[u8]) -> SmbResult<XattrName> {
 }
 
 /// Empty if there is none, or if it is too long for SMB.
-async fn value<V: Vfs>(call: &Call<'_, V>, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
+async fn value(call: &Call<'_>, file: FileId, name: &[u8]) -> SmbResult<Vec<u8>> {
     match call.vfs.getxattr(call.ctx, GetXattr { file, name: stored(name)? }).await {
         Ok(reply) if reply.value.len() <= usize::from(u16::MAX) => Ok(reply.value.to_vec()),
         Ok(_) | Err(FsError::NoAttribute) => Ok(Vec::new()),

@@ -8,16 +8,11 @@ use smb_wire::request::Ioctl;
 use smb_wire::{SmbResult, Status, fsctl};
 use std::sync::Arc;
 use types::FsId;
-use vfs::Vfs;
 
 /// COMPRESSION_FORMAT_NONE.
 const NOT_COMPRESSED: [u8; 2] = [0; 2];
 
-pub(super) async fn run<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Arc<Open>,
-    request: &Ioctl,
-) -> SmbResult<(Status, Vec<u8>)> {
+pub(super) async fn run(call: &Call<'_>, open: &Arc<Open>, request: &Ioctl) -> SmbResult<(Status, Vec<u8>)> {
     let (input, done) = (&request.input[..], |()| (Status::SUCCESS, Vec::new()));
     match request.code {
         fsctl::REQUEST_RESUME_KEY => Ok((Status::SUCCESS, copy::resume_key(call, open))),
@@ -45,7 +40,7 @@ pub(super) async fn run<V: Vfs>(
 }
 
 /// The object id of a filesystem, which is the same on all nodes.
-pub(super) fn volume_id<V>(call: &Call<'_, V>, fs: FsId) -> [u8; 16] {
+pub(super) fn volume_id(call: &Call<'_>, fs: FsId) -> [u8; 16] {
     let cluster = u128::from_be_bytes(call.server.config.guid) >> 64;
     ((cluster << 64) | u128::from(fs.0)).to_be_bytes()
 }

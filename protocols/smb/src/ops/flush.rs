@@ -5,9 +5,8 @@ use crate::open::Open;
 use smb_wire::flags::access;
 use smb_wire::{SmbResult, reply};
 use types::FileKind;
-use vfs::Vfs;
 
-pub(super) async fn flush<V: Vfs>(call: &Call<'_, V>, open: &Open) -> SmbResult<Reply> {
+pub(super) async fn flush(call: &Call<'_>, open: &Open) -> SmbResult<Reply> {
     open.require(access::ANY_WRITE)?;
     // Directory entries are durable when they are acknowledged.
     if open.kind == FileKind::File {

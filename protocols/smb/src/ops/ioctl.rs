@@ -9,11 +9,7 @@ use smb_wire::negotiate::{Dialect, Offer};
 use smb_wire::request::{HandleId, Ioctl};
 use smb_wire::{SmbResult, Status, reply};
 
-pub(super) async fn ioctl<V: vfs::Vfs>(
-    call: &Call<'_, V>,
-    id: HandleId,
-    request: &Ioctl,
-) -> SmbResult<Reply> {
+pub(super) async fn ioctl(call: &Call<'_>, id: HandleId, request: &Ioctl) -> SmbResult<Reply> {
     if !request.is_fsctl {
         return Err(Status::NOT_SUPPORTED);
     }

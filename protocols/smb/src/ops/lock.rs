@@ -9,7 +9,7 @@ use smb_wire::request::LockElement;
 use smb_wire::{SmbResult, Status, reply};
 use std::time::Duration;
 use types::FsError;
-use vfs::{HandleLock, HandleOp, Vfs};
+use vfs::{HandleLock, HandleOp};
 
 /// How often a blocked lock is tried again; an unlock through this server wakes it at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BLOCKED_WEIGHT_MAX: usize = CREDITS_MAX as usize / BLOCKED_LOCKS_MAX;
 
 /// Runs a request unless it is the replay of one that has succeeded. Only clients that can replay send a sequence.
-pub(super) async fn once<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn once(
+    call: &Call<'_>,
     open: &Open,
     elements: &[LockElement],
     sequence: u32,
@@ -36,7 +36,7 @@ pub(super) async fn once<V: Vfs>(
     crate::persistent::record(call.server, open).await.map(|()| reply)
 }
 
-async fn lock<V: Vfs>(call: &Call<'_, V>, open: &Open, elements: &[LockElement]) -> SmbResult<Reply> {
+async fn lock(call: &Call<'_>, open: &Open, elements: &[LockElement]) -> SmbResult<Reply> {
     open.for_data(access::ANY_READ | access::ANY_WRITE)?;
     if elements[0].flags & lock::UNLOCK != 0 {
         unlock(call, open, elements).await?;
@@ -77,7 +77,7 @@ fn check_range(element: &LockElement) -> SmbResult<()> {
 }
 
 /// Takes all locks or none.
-async fn lock_all<V: Vfs>(call: &Call<'_, V>, open: &Open, locks: &[HandleLock]) -> SmbResult<()> {
+async fn lock_all(call: &Call<'_>, open: &Open, locks: &[HandleLock]) -> SmbResult<()> {
     let mut held = open.locks.lock().await;
     if open.state.lock().closed {
         return Err(Status::RANGE_NOT_LOCKED);
@@ -91,7 +91,7 @@ async fn lock_all<V: Vfs>(call: &Call<'_, V>, open: &Open, locks: &[HandleLock])
 }
 
 /// Stops at the first element that fails; those before it stay unlocked.
-async fn unlock<V: Vfs>(call: &Call<'_, V>, open: &Open, elements: &[LockElement]) -> SmbResult<()> {
+async fn unlock(call: &Call<'_>, open: &Open, elements: &[LockElement]) -> SmbResult<()> {
     let mut held = open.locks.lock().await;
     let (mut kept, mut ids) = (held.clone(), Vec::new());
     let result = elements.iter().try_for_each(|element| {

@@ -12,7 +12,7 @@ use smb_wire::negotiate::{
 };
 use smb_wire::{SmbResult, Status};
 
-pub(super) fn negotiate<V>(scope: &Scope<'_, V>, request: &Negotiate) -> SmbResult<Reply> {
+pub(super) fn negotiate(scope: &Scope<'_>, request: &Negotiate) -> SmbResult<Reply> {
     let dialect = Dialect::best(&request.offer.dialects).ok_or(Status::NOT_SUPPORTED)?;
     let mut terms = terms(scope.server, dialect as u16);
     let mut suite = Suite { dialect, signing: SigningAlgorithm::AesCmac, cipher: None };
@@ -53,7 +53,7 @@ pub(super) fn negotiate<V>(scope: &Scope<'_, V>, request: &Negotiate) -> SmbResu
 }
 
 /// The body of the reply to an SMB1 NEGOTIATE. A client that knows a dialect after 2.0.2 negotiates again.
-pub(crate) fn smb1_reply<V>(server: &Server<V>, connection: &Connection, knows_newer: bool) -> Vec<u8> {
+pub(crate) fn smb1_reply(server: &Server, connection: &Connection, knows_newer: bool) -> Vec<u8> {
     if knows_newer {
         return encode(server, terms(server, WILDCARD_DIALECT), &[]);
     }
@@ -63,7 +63,7 @@ pub(crate) fn smb1_reply<V>(server: &Server<V>, connection: &Connection, knows_n
     encode(server, connection.negotiated.get_or_init(|| Negotiated { suite, offer, terms }).terms, &[])
 }
 
-fn terms<V>(server: &Server<V>, dialect: u16) -> Terms {
+fn terms(server: &Server, dialect: u16) -> Terms {
     let required = if server.config.require_signing { security_mode::SIGNING_REQUIRED } else { 0 };
     let security_mode = security_mode::SIGNING_ENABLED | required;
     let is_oldest = dialect == Dialect::Smb202 as u16;
@@ -71,7 +71,7 @@ fn terms<V>(server: &Server<V>, dialect: u16) -> Terms {
     Terms { security_mode, capabilities, guid: server.config.guid, dialect }
 }
 
-fn encode<V>(server: &Server<V>, terms: Terms, contexts: &[ReplyContext]) -> Vec<u8> {
+fn encode(server: &Server, terms: Terms, contexts: &[ReplyContext]) -> Vec<u8> {
     let io_bytes = if terms.capabilities & capability::LARGE_MTU == 0 { CREDIT_BYTES } else { IO_BYTES_MAX };
     let has_kerberos = server.config.kerberos.is_offered();
     let token = if has_kerberos { mechs::kerberos::initial_token() } else { mechs::spnego::initial_token() };

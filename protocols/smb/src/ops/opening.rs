@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use types::{FileId, FileKind};
 use vfs::{
     CacheKey, CacheRequest, CacheState, Caching, Ctx, GetAttr, HandleTarget, OpenHandle, OpenHandleReply,
-    OpenIntent, Vfs,
+    OpenIntent,
 };
 
 /// The pause between attempts. Each attempt also waits for a while in the core, and ends as soon as it can go on.
@@ -57,7 +57,7 @@ impl Drop for Reservation<'_> {
     }
 }
 
-pub(super) async fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+pub(super) async fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply> {
     let wishes = supported(call.connection.dialect(), request.contexts.wishes);
     if let Some(wanted) = wishes.reconnect {
         return reconnect::reconnect(call, request, &wishes, wanted).await;
@@ -108,7 +108,7 @@ fn supported(dialect: Dialect, mut wishes: Wishes) -> Wishes {
 }
 
 /// Reserves a create GUID, or returns the open of the request that this one replays.
-fn reserve<V>(call: &Call<'_, V>, id: CreateId) -> SmbResult<Option<Arc<Open>>> {
+fn reserve(call: &Call<'_>, id: CreateId) -> SmbResult<Option<Arc<Open>>> {
     let by_create = &mut call.server.durables.table.lock().by_create;
     match (by_create.get(&id), call.head.has(header::REPLAY)) {
         (Some(None), _) => return Err(Status::FILE_NOT_AVAILABLE),
@@ -132,8 +132,8 @@ fn intent(request: &Create, granted: u32) -> OpenIntent {
 }
 
 /// Opens the handle in the core, with the lease that the client wants. `granted` is the open's access.
-pub(super) async fn open_handle<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn open_handle(
+    call: &Call<'_>,
     request: &Create,
     granted: u32,
     (handle, target): (vfs::Handle, HandleTarget),
@@ -186,12 +186,12 @@ pub(super) async fn open_handle<V: Vfs>(
     Ok(reply)
 }
 
-fn leases_directories<V>(call: &Call<'_, V>) -> bool {
+fn leases_directories(call: &Call<'_>) -> bool {
     let negotiated = call.connection.negotiated.get();
     negotiated.is_some_and(|it| it.terms.capabilities & capability::DIRECTORY_LEASING != 0)
 }
 
-async fn kind<V: Vfs>(call: &Call<'_, V>, request: &Create, existing: Option<FileId>) -> SmbResult<FileKind> {
+async fn kind(call: &Call<'_>, request: &Create, existing: Option<FileId>) -> SmbResult<FileKind> {
     match existing {
         _ if request.options & option::DIRECTORY != 0 => Ok(FileKind::Directory),
         Some(file) if request.options & option::NON_DIRECTORY == 0 => {
@@ -202,7 +202,7 @@ async fn kind<V: Vfs>(call: &Call<'_, V>, request: &Create, existing: Option<Fil
 }
 
 /// An application that has moved to another client ends the opens that it has left behind.
-async fn close_former_instance<V: Vfs>(call: &Call<'_, V>, file: FileId, instance: u128) {
+async fn close_former_instance(call: &Call<'_>, file: FileId, instance: u128) {
     let is_former = |open: &&Arc<Open>| {
         let is_left = |origin: &Origin| {
             origin.app_instance == Some(instance) && origin.client_guid != call.connection.client_guid()
@@ -217,8 +217,8 @@ async fn close_former_instance<V: Vfs>(call: &Call<'_, V>, file: FileId, instanc
 }
 
 /// Completes an open that its tree has got, and returns the contexts for the reply. Closes it on failure.
-pub(super) async fn complete<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn complete(
+    call: &Call<'_>,
     open: &Arc<Open>,
     id: HandleId,
     action: CreateAction,
@@ -235,8 +235,8 @@ pub(super) async fn complete<V: Vfs>(
     completed
 }
 
-async fn register<V: Vfs>(
-    call: &Call<'_, V>,
+async fn register(
+    call: &Call<'_>,
     opening: &Opening,
     open: &Arc<Open>,
     (id, action): (u64, CreateAction),

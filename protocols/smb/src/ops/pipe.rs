@@ -12,7 +12,6 @@ use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
-use vfs::Vfs;
 
 /// How long a read waits for the write whose answer it is to get.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +26,7 @@ pub(crate) struct OpenPipe {
 }
 
 impl OpenPipe {
-    async fn write<V: Vfs>(&self, call: &Call<'_, V>, bytes: &[u8]) -> SmbResult<()> {
+    async fn write(&self, call: &Call<'_>, bytes: &[u8]) -> SmbResult<()> {
         let shares = call
             .server
             .config
@@ -51,7 +50,7 @@ fn info() -> FileInfo {
     FileInfo { attributes: attribute::NORMAL, links: 1, ..FileInfo::default() }
 }
 
-pub(super) fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<Reply> {
+pub(super) fn create(call: &Call<'_>, request: &Create) -> SmbResult<Reply> {
     // Guests are not told the names of users.
     let names = Names::new(call.server.mapper.clone());
     let told = (call.ctx.cred.uid != NOBODY).then(|| Box::new(names.clone()));
@@ -65,8 +64,8 @@ pub(super) fn create<V: Vfs>(call: &Call<'_, V>, request: &Create) -> SmbResult<
     Ok(Reply::ok(reply::create(CreateAction::Opened, &info(), handle, &[])).creating(Created::Handle(handle)))
 }
 
-pub(super) async fn transceive<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn transceive(
+    call: &Call<'_>,
     pipe: &OpenPipe,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
@@ -74,8 +73,8 @@ pub(super) async fn transceive<V: Vfs>(
     Ok(pipe.read(request.output_max).unwrap_or((Status::SUCCESS, Vec::new())))
 }
 
-pub(super) async fn run<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn run(
+    call: &Call<'_>,
     id: HandleId,
     pipe: &OpenPipe,
     request: &HandleRequest,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use time::macros::format_description;
 use time::{OffsetDateTime, PrimitiveDateTime};
 use types::{Cookie, Cred, FileId, FsError};
-use vfs::{Ctx, ReadDir, Vfs};
+use vfs::{Ctx, ReadDir};
 
 const TOKEN: &[time::format_description::BorrowedFormatItem<'_>] =
     format_description!("@GMT-[year].[month].[day]-[hour].[minute].[second]");
@@ -23,7 +23,7 @@ const UNITS_PER_SECOND: u64 = 10_000_000;
 const SECONDS_BEFORE_1970: i64 = 11_644_473_600;
 
 /// The share's root in each snapshot that has it, by the snapshot's time. Of several in one second, the last.
-async fn roots<V: Vfs>(call: &Call<'_, V>) -> SmbResult<BTreeMap<i64, FileId>> {
+async fn roots(call: &Call<'_>) -> SmbResult<BTreeMap<i64, FileId>> {
     let (root, mut roots) = (call.tree.disk()?.root, BTreeMap::new());
     // A user need not be able to list the share's root to reach files below it.
     let ctx = Ctx { cred: Cred::root(), ..call.ctx.clone() };
@@ -44,7 +44,7 @@ async fn roots<V: Vfs>(call: &Call<'_, V>) -> SmbResult<BTreeMap<i64, FileId>> {
 }
 
 /// FSCTL_SRV_ENUMERATE_SNAPSHOTS, newest first.
-pub(super) async fn enumerate<V: Vfs>(call: &Call<'_, V>, request: &Ioctl) -> SmbResult<Vec<u8>> {
+pub(super) async fn enumerate(call: &Call<'_>, request: &Ioctl) -> SmbResult<Vec<u8>> {
     if request.output_max < OUTPUT_BYTES_MIN {
         return Err(Status::INVALID_PARAMETER);
     }
@@ -54,10 +54,7 @@ pub(super) async fn enumerate<V: Vfs>(call: &Call<'_, V>, request: &Ioctl) -> Sm
 }
 
 /// For a request that names a snapshot: the share's root in it, and the request without the snapshot.
-pub(super) async fn locate<V: Vfs>(
-    call: &Call<'_, V>,
-    request: &Create,
-) -> SmbResult<Option<(FileId, Create)>> {
+pub(super) async fn locate(call: &Call<'_>, request: &Create) -> SmbResult<Option<(FileId, Create)>> {
     if request.contexts.timewarp.is_none() && !request.path.contains("@GMT-") {
         return Ok(None);
     }

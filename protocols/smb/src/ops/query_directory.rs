@@ -13,7 +13,7 @@ use smb_wire::{SmbResult, Status, reply};
 use std::sync::atomic::Ordering;
 use types::limits::{NAME_BYTES_MAX, READDIR_ENTRIES_MAX};
 use types::{Attr, Cookie, FileId, FileKind, FsError, Name};
-use vfs::{LookupFolded, ReadDir, Vfs};
+use vfs::{LookupFolded, ReadDir};
 
 /// About the size of an encoded entry; it decides how many are fetched at a time.
 const ENTRY_BYTES: usize = 100;
@@ -42,9 +42,9 @@ struct Page {
 
 impl Page {
     /// False if the entry matches and has to wait for the next reply. `.` and `..` have no `name`.
-    async fn offer<V: Vfs>(
+    async fn offer(
         &mut self,
-        call: &Call<'_, V>,
+        call: &Call<'_>,
         pattern: &str,
         spelled: &str,
         attr: &Attr,
@@ -74,8 +74,8 @@ impl Page {
 }
 
 /// Whether the user may read an entry of `dir`, and its attributes for macOS.
-async fn examine<V: Vfs>(
-    call: &Call<'_, V>,
+async fn examine(
+    call: &Call<'_>,
     dir: FileId,
     attr: &Attr,
     is_apple: bool,
@@ -88,8 +88,8 @@ async fn examine<V: Vfs>(
     Ok((may_read || attr.kind == FileKind::Symlink, attributes))
 }
 
-pub(super) async fn query_directory<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn query_directory(
+    call: &Call<'_>,
     open: &Open,
     request: &QueryDirectory,
 ) -> SmbResult<Reply> {
@@ -126,13 +126,7 @@ pub(super) async fn query_directory<V: Vfs>(
     }
 }
 
-async fn fill<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Open,
-    scan: &mut Scan,
-    page: &mut Page,
-    limit: u32,
-) -> SmbResult<()> {
+async fn fill(call: &Call<'_>, open: &Open, scan: &mut Scan, page: &mut Page, limit: u32) -> SmbResult<()> {
     let (dir, pattern) = (open.file, scan.pattern.as_str());
     loop {
         scan.next = match scan.next {

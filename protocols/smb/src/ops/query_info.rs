@@ -9,13 +9,9 @@ use smb_wire::flags::info_type;
 use smb_wire::fs_info::{self, Volume};
 use smb_wire::request::QueryInfo;
 use smb_wire::{SmbResult, Status, reply};
-use vfs::{HandleOp, StatFs, StatFsReply, Vfs};
+use vfs::{HandleOp, StatFs, StatFsReply};
 
-pub(super) async fn query_info<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Open,
-    request: &QueryInfo,
-) -> SmbResult<Reply> {
+pub(super) async fn query_info(call: &Call<'_>, open: &Open, request: &QueryInfo) -> SmbResult<Reply> {
     let fs = open.file.fs;
     // With the file id, the serial number identifies a file among all servers.
     let [a, b, c, d, ..] = call.server.config.guid;

@@ -6,9 +6,8 @@ use crate::status::io_status;
 use smb_wire::flags::access;
 use smb_wire::request::Read;
 use smb_wire::{SmbResult, Status, reply};
-use vfs::Vfs;
 
-pub(super) async fn read<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Read) -> SmbResult<Reply> {
+pub(super) async fn read(call: &Call<'_>, open: &Open, request: &Read) -> SmbResult<Reply> {
     let Read { offset, length, minimum } = *request;
     let core = open.for_data(access::ANY_READ)?;
     check_range(offset, length.into())?;

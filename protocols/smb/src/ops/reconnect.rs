@@ -17,10 +17,10 @@ use smb_wire::request::{Create, HandleId};
 use smb_wire::{SmbResult, Status};
 use std::sync::Arc;
 use std::time::Duration;
-use vfs::{CacheKey, HandleOp, Vfs};
+use vfs::{CacheKey, HandleOp};
 
-pub(super) async fn reconnect<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn reconnect(
+    call: &Call<'_>,
     request: &Create,
     wishes: &Wishes,
     wanted: Reconnect,
@@ -70,12 +70,12 @@ fn lease_key(origin: &Origin) -> Option<CacheKey> {
     origin.lease.as_ref().map(|lease| lease.key).filter(|key| !key.is_oplock())
 }
 
-fn asked_key<V>(call: &Call<'_, V>, wishes: &Wishes) -> Option<CacheKey> {
+fn asked_key(call: &Call<'_>, wishes: &Wishes) -> Option<CacheKey> {
     wishes.lease.map(|lease| CacheKey::Lease { client: call.connection.client_guid(), key: lease.key })
 }
 
 /// Gives an open that waits for its client to the tree of the request.
-async fn attach<V: Vfs>(call: &Call<'_, V>, open: &Arc<Open>, origin: &Origin) -> SmbResult<()> {
+async fn attach(call: &Call<'_>, open: &Arc<Open>, origin: &Origin) -> SmbResult<()> {
     let disk = call.tree.disk()?;
     // The share may have been changed while the client was away.
     let is_inside = |entry: vfs::EntryPath| entry.dir == disk.root || entry.ancestors.contains(&disk.root);
@@ -98,11 +98,7 @@ async fn attach<V: Vfs>(call: &Call<'_, V>, open: &Arc<Open>, origin: &Origin) -
     added.map(drop)
 }
 
-pub(super) async fn replay<V: Vfs>(
-    call: &Call<'_, V>,
-    wishes: &Wishes,
-    open: &Arc<Open>,
-) -> SmbResult<Reply> {
+pub(super) async fn replay(call: &Call<'_>, wishes: &Wishes, open: &Arc<Open>) -> SmbResult<Reply> {
     let origin = open.continuity.origin().ok_or(Status::FILE_NOT_AVAILABLE)?;
     if origin.user != call.session.user
         || origin.share != call.tree.disk()?.share.name
@@ -117,8 +113,8 @@ pub(super) async fn replay<V: Vfs>(
 }
 
 /// `replayed` has the wishes of a replay.
-async fn answer<V: Vfs>(
-    call: &Call<'_, V>,
+async fn answer(
+    call: &Call<'_>,
     open: &Open,
     origin: &Origin,
     replayed: Option<&Wishes>,
@@ -150,7 +146,7 @@ async fn answer<V: Vfs>(
 }
 
 /// FSCTL_LMR_REQUEST_RESILIENCY (MS-SMB2 3.3.5.15.9).
-pub(super) fn make_resilient<V>(call: &Call<'_, V>, id: HandleId, input: &[u8]) -> SmbResult<Vec<u8>> {
+pub(super) fn make_resilient(call: &Call<'_>, id: HandleId, input: &[u8]) -> SmbResult<Vec<u8>> {
     let (Handle::File(open), true) = (call.tree.handle(id)?, call.connection.dialect() > Dialect::Smb202)
     else {
         return Err(Status::INVALID_DEVICE_REQUEST);

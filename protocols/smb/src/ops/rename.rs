@@ -9,9 +9,9 @@ use smb_wire::flags::access;
 use smb_wire::set_info::Target;
 use smb_wire::{SmbResult, Status};
 use types::{FileKind, FsError};
-use vfs::{EntryPath, FsResult, HandleOp, NameHandle, Vfs};
+use vfs::{EntryPath, FsResult, HandleOp, NameHandle};
 
-pub(super) async fn rename<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Target) -> SmbResult<()> {
+pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
     open.require(access::DELETE)?;
     if open.extra.base.is_some() || target.path.starts_with(':') {
         return super::stream::rename(call, open, target).await;
@@ -42,7 +42,7 @@ pub(super) async fn rename<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Tar
 }
 
 /// A link never replaces a name, as the core cannot do that in one step.
-pub(super) async fn link<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Target) -> SmbResult<()> {
+pub(super) async fn link(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
     if open.extra.base.is_some() {
         return Err(Status::INVALID_PARAMETER);
     }
@@ -56,13 +56,13 @@ pub(super) async fn link<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Targe
     })
 }
 
-async fn current_entry<V: Vfs>(call: &Call<'_, V>, open: &Open) -> SmbResult<EntryPath> {
+async fn current_entry(call: &Call<'_>, open: &Open) -> SmbResult<EntryPath> {
     open.apply(call.vfs, HandleOp::Query).await.map_err(status)?;
     open.entry().ok_or(Status::ACCESS_DENIED)
 }
 
-async fn give_name<V: Vfs>(
-    call: &Call<'_, V>,
+async fn give_name(
+    call: &Call<'_>,
     open: &Open,
     from: Option<&EntryPath>,
     to: &EntryPath,
@@ -78,7 +78,7 @@ async fn give_name<V: Vfs>(
     call.vfs.name_handle(&ctx, request).await.map(|now| open.follow(&now))
 }
 
-async fn destination<V: Vfs>(call: &Call<'_, V>, target: &Target) -> SmbResult<EntryPath> {
+async fn destination(call: &Call<'_>, target: &Target) -> SmbResult<EntryPath> {
     if call.tree.disk()?.share.read_only {
         return Err(Status::ACCESS_DENIED);
     }

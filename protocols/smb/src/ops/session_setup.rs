@@ -15,13 +15,8 @@ use smb_wire::{FileTime, SmbResult, Status, reply};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use vfs::Vfs;
 
-pub(super) async fn session_setup<V: Vfs>(
-    scope: &Scope<'_, V>,
-    id: u64,
-    request: &SessionSetup,
-) -> SmbResult<Reply> {
+pub(super) async fn session_setup(scope: &Scope<'_>, id: u64, request: &SessionSetup) -> SmbResult<Reply> {
     let Scope { server, connection, session, .. } = *scope;
     let (config, peer) = (&server.config, connection.peer);
     let suite = connection.negotiated.get().ok_or(Status::INVALID_PARAMETER)?.suite;
@@ -127,7 +122,7 @@ pub(super) async fn session_setup<V: Vfs>(
 }
 
 /// Takes the logon that the request continues, or starts one.
-fn pending_logon<V: Vfs>(scope: &Scope<'_, V>, id: u64) -> SmbResult<(u64, PendingLogon)> {
+fn pending_logon(scope: &Scope<'_>, id: u64) -> SmbResult<(u64, PendingLogon)> {
     let Scope { server, connection, session, .. } = *scope;
     let mut logons = connection.logons.lock();
     if let Some(logon) = logons.remove(&id) {

@@ -11,9 +11,9 @@ use smb_wire::request::SetInfo;
 use smb_wire::set_info::{Basic, FileChange, TimeChange};
 use smb_wire::{SmbResult, Status, reply};
 use types::{FileKind, FsError, SetAttr, SetTime, Time};
-use vfs::{HandleOp, SetAttrOf, Vfs};
+use vfs::{HandleOp, SetAttrOf};
 
-pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
+pub(super) async fn set_info(call: &Call<'_>, open: &Open, request: &SetInfo) -> SmbResult<Reply> {
     // A stream has the security descriptor of its file.
     let open = if request.info_type == info_type::FILE { open } else { open.of_file() };
     match request.info_type {
@@ -52,7 +52,7 @@ pub(super) async fn set_info<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &
     Ok(Reply::ok(reply::set_info()))
 }
 
-async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult<()> {
+async fn resize(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     if open.kind == FileKind::Directory {
         return Err(Status::INVALID_PARAMETER);
     }
@@ -67,7 +67,7 @@ async fn resize<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult
 }
 
 /// Windows sets a file's size before it buffers writes under a lease, and expects a full disk to show then.
-async fn check_quota<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbResult<()> {
+async fn check_quota(call: &Call<'_>, open: &Open, size: u64) -> SmbResult<()> {
     let request = vfs::StatFs { fs: open.file.fs, at: Some(open.file) };
     let space = call.vfs.statfs(call.ctx, request).await.map_err(status)?;
     if space.has_quotas && size > space.free {
@@ -81,7 +81,7 @@ async fn check_quota<V: Vfs>(call: &Call<'_, V>, open: &Open, size: u64) -> SmbR
 }
 
 /// The change time cannot be set.
-async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> SmbResult<()> {
+async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> {
     open.require(access::WRITE_ATTRIBUTES)?;
     let misfit = if open.kind == FileKind::Directory { attribute::TEMPORARY } else { attribute::DIRECTORY };
     if basic.attributes & misfit != 0 {
@@ -115,7 +115,7 @@ async fn set_basic<V: Vfs>(call: &Call<'_, V>, open: &Open, basic: Basic) -> Smb
     Ok(())
 }
 
-async fn set_disposition<V: Vfs>(call: &Call<'_, V>, open: &Open, delete: bool) -> SmbResult<()> {
+async fn set_disposition(call: &Call<'_>, open: &Open, delete: bool) -> SmbResult<()> {
     open.require(access::DELETE)?;
     open.entry().ok_or(Status::CANNOT_DELETE)?;
     if delete {

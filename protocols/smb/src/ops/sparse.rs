@@ -9,7 +9,7 @@ use smb_wire::flags::access;
 use smb_wire::request::Ioctl;
 use smb_wire::{SmbResult, Status, fsctl};
 use types::{Attr, ByteRange, Cred, FileKind, FlagChange, Flags, FsError, SetAttr};
-use vfs::{Allocate, AllocateHow, Seek, SeekWhat, SetAttrOf, Vfs};
+use vfs::{Allocate, AllocateHow, Seek, SeekWhat, SetAttrOf};
 
 const RANGE_BYTES: usize = 16;
 /// Ranges in one reply; the client asks again from the last.
@@ -19,7 +19,7 @@ pub(super) fn is_sparse(attr: &Attr) -> bool {
     attr.flags.has(Flags::SPARSE)
 }
 
-pub(super) async fn set_sparse<V: Vfs>(call: &Call<'_, V>, open: &Open, input: &[u8]) -> SmbResult<()> {
+pub(super) async fn set_sparse(call: &Call<'_>, open: &Open, input: &[u8]) -> SmbResult<()> {
     require_file(open, access::ANY_WRITE | access::WRITE_ATTRIBUTES)?;
     let sparse = input.first() != Some(&0);
     if sparse == is_sparse(&getattr(call, open.file).await?) {
@@ -36,7 +36,7 @@ pub(super) async fn set_sparse<V: Vfs>(call: &Call<'_, V>, open: &Open, input: &
     call.vfs.setattr(user, change).await.map(drop).map_err(status)
 }
 
-pub(super) async fn zero_data<V: Vfs>(call: &Call<'_, V>, open: &Open, input: &[u8]) -> SmbResult<()> {
+pub(super) async fn zero_data(call: &Call<'_>, open: &Open, input: &[u8]) -> SmbResult<()> {
     require_file(open, access::WRITE_DATA)?;
     let (offset, end) = fsctl::decode_pair(input)?;
     if offset > end {
@@ -53,8 +53,8 @@ pub(super) async fn zero_data<V: Vfs>(call: &Call<'_, V>, open: &Open, input: &[
     open.restore_mtime(call.vfs).await
 }
 
-pub(super) async fn allocated_ranges<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn allocated_ranges(
+    call: &Call<'_>,
     open: &Open,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use types::{Attr, Cred, FileId, FileKind, Flags, FsError, Name};
 use vfs::{
     CreateStream, EntryPath, Handle, HandleMode, HandleTarget, ListStreams, NameHandle, NamedStream,
-    OpenHandle, RemoveIf, Rights, Vfs,
+    OpenHandle, RemoveIf, Rights,
 };
 
 /// Separates the stream from a request's path. The default stream of a file or directory leaves no name.
@@ -59,8 +59,8 @@ fn parse(suffix: &str) -> SmbResult<Option<Name>> {
 
 /// Opens the stream `name` of the file at `entry`, and creates either if the disposition allows it. Also returns the
 /// open of the file, which the caller must close.
-pub(super) async fn open<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn open(
+    call: &Call<'_>,
     request: &Create,
     entry: Option<EntryPath>,
     name: &Name,
@@ -73,11 +73,7 @@ pub(super) async fn open<V: Vfs>(
 }
 
 /// Also returns the most that the user may do with the file's streams.
-async fn open_file<V: Vfs>(
-    call: &Call<'_, V>,
-    request: &Create,
-    entry: Option<EntryPath>,
-) -> SmbResult<(Open, u32)> {
+async fn open_file(call: &Call<'_>, request: &Create, entry: Option<EntryPath>) -> SmbResult<(Open, u32)> {
     let permit =
         call.connection.opens.clone().try_acquire_owned().map_err(|_| Status::INSUFFICIENT_RESOURCES)?;
     let (entry, attr) = match entry {
@@ -134,13 +130,13 @@ async fn open_file<V: Vfs>(
 }
 
 /// Whether object lock or `chattr` protects a file. The core does not see that when a hidden file is written.
-async fn is_protected<V: Vfs>(call: &Call<'_, V>, attr: &Attr) -> SmbResult<bool> {
+async fn is_protected(call: &Call<'_>, attr: &Attr) -> SmbResult<bool> {
     let stored = call.vfs.getsystem(call.ctx, vfs::GetSystem { file: attr.file }).await.map_err(status)?;
     Ok(attr.flags.has(Flags::PROTECTING) || stored.retention.holds(call.server.clock.now()))
 }
 
 /// Creates the empty file that a new stream needs.
-async fn create_file<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &EntryPath) -> SmbResult<Attr> {
+async fn create_file(call: &Call<'_>, request: &Create, entry: &EntryPath) -> SmbResult<Attr> {
     if call.tree.disk()?.share.read_only {
         return Err(Status::ACCESS_DENIED);
     }
@@ -156,8 +152,8 @@ async fn create_file<V: Vfs>(call: &Call<'_, V>, request: &Create, entry: &Entry
     Ok(created.attr)
 }
 
-async fn open_without_access<V: Vfs>(
-    call: &Call<'_, V>,
+async fn open_without_access(
+    call: &Call<'_>,
     deny: Rights,
     target: HandleTarget,
 ) -> SmbResult<vfs::OpenHandleReply> {
@@ -167,8 +163,8 @@ async fn open_without_access<V: Vfs>(
     call.vfs.open_handle(call.ctx, OpenHandle { handle, target, cache }).await.map_err(handle_status)
 }
 
-async fn open_stream<V: Vfs>(
-    call: &Call<'_, V>,
+async fn open_stream(
+    call: &Call<'_>,
     request: &Create,
     base: &Open,
     maximal: u32,
@@ -209,11 +205,7 @@ fn entry_of(file: FileId, name: Name) -> EntryPath {
 }
 
 /// The streams of a file, or the one of a name. Before cluster version 2 there are none.
-pub(crate) async fn list<V: Vfs>(
-    call: &Call<'_, V>,
-    file: FileId,
-    only: Option<&Name>,
-) -> SmbResult<Vec<NamedStream>> {
+pub(crate) async fn list(call: &Call<'_>, file: FileId, only: Option<&Name>) -> SmbResult<Vec<NamedStream>> {
     match call.vfs.list_streams(call.ctx, ListStreams { file, only: only.cloned() }).await {
         Err(FsError::NotSupported) => Ok(Vec::new()),
         listed => listed.map_err(status),
@@ -221,12 +213,12 @@ pub(crate) async fn list<V: Vfs>(
 }
 
 /// Whether the cluster's version has streams and the sparse attribute.
-pub(super) async fn are_supported<V: Vfs>(call: &Call<'_, V>, file: FileId) -> bool {
+pub(super) async fn are_supported(call: &Call<'_>, file: FileId) -> bool {
     call.vfs.list_streams(call.ctx, ListStreams { file, only: None }).await != Err(FsError::NotSupported)
 }
 
 /// FileStreamInformation.
-pub(super) async fn information<V: Vfs>(call: &Call<'_, V>, file: &Open) -> SmbResult<Chain> {
+pub(super) async fn information(call: &Call<'_>, file: &Open) -> SmbResult<Chain> {
     let (mut chain, own) = (Chain::default(), file.current_info(call).await?);
     if file.kind != FileKind::Directory {
         chain.push_stream("", own.end_of_file, own.allocation);
@@ -239,7 +231,7 @@ pub(super) async fn information<V: Vfs>(call: &Call<'_, V>, file: &Open) -> SmbR
 }
 
 /// Overwriting a file removes its streams.
-pub(super) async fn remove_all<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResult<()> {
+pub(super) async fn remove_all(call: &Call<'_>, file: FileId) -> SmbResult<()> {
     for NamedStream { name, attr } in list(call, file, None).await? {
         match call.vfs.remove_if(call.ctx, RemoveIf { dir: file, name, file: attr.file }).await {
             Ok(_) | Err(FsError::NotFound | FsError::NotDirectory | FsError::Stale) => {}
@@ -250,7 +242,7 @@ pub(super) async fn remove_all<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbR
 }
 
 /// Renames a stream within its file. It cannot become the file's own data, nor the reverse.
-pub(super) async fn rename<V: Vfs>(call: &Call<'_, V>, open: &Open, target: &Target) -> SmbResult<()> {
+pub(super) async fn rename(call: &Call<'_>, open: &Open, target: &Target) -> SmbResult<()> {
     let suffix = target.path.strip_prefix(':').ok_or(Status::INVALID_PARAMETER)?;
     let (Some(base), Some(name)) = (&open.extra.base, parse(suffix)?) else {
         return Err(Status::NOT_SUPPORTED);

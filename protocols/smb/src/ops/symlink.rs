@@ -11,12 +11,12 @@ use smb_wire::request::Ioctl;
 use smb_wire::{SmbResult, Status, symlink};
 use types::limits::SYMLINK_BYTES_MAX;
 use types::{FileId, FileKind, FsError, Name, SetAttr};
-use vfs::{HandleOp, ReadLink, RemoveIf, Symlink, Vfs};
+use vfs::{HandleOp, ReadLink, RemoveIf, Symlink};
 
 const HEADER_BYTES: usize = 8;
 
 /// The reply to a CREATE whose path has met a link.
-pub(super) async fn stopped<V: Vfs>(call: &Call<'_, V>, whole: &str) -> SmbResult<Reply> {
+pub(super) async fn stopped(call: &Call<'_>, whole: &str) -> SmbResult<Reply> {
     let (mut dir, mut unparsed) = (call.tree.disk()?.root, whole);
     while !unparsed.is_empty() {
         let rest = unparsed.strip_prefix('\\').unwrap_or(unparsed);
@@ -36,8 +36,8 @@ pub(super) async fn stopped<V: Vfs>(call: &Call<'_, V>, whole: &str) -> SmbResul
     Err(Status::OBJECT_PATH_NOT_FOUND)
 }
 
-pub(super) async fn get_reparse_point<V: Vfs>(
-    call: &Call<'_, V>,
+pub(super) async fn get_reparse_point(
+    call: &Call<'_>,
     open: &Open,
     request: &Ioctl,
 ) -> SmbResult<(Status, Vec<u8>)> {
@@ -55,11 +55,7 @@ pub(super) async fn get_reparse_point<V: Vfs>(
 
 /// Clients create a link as an empty file or directory, and then make that a reparse point. The link replaces it, so
 /// the user needs the right to remove and create the name.
-pub(super) async fn set_reparse_point<V: Vfs>(
-    call: &Call<'_, V>,
-    open: &Open,
-    input: &[u8],
-) -> SmbResult<()> {
+pub(super) async fn set_reparse_point(call: &Call<'_>, open: &Open, input: &[u8]) -> SmbResult<()> {
     open.require(access::WRITE_DATA | access::WRITE_ATTRIBUTES)?;
     let target = stored_target(&symlink::decode(input)?)?;
     open.apply(call.vfs, HandleOp::Query).await.map_err(status)?;
@@ -90,7 +86,7 @@ pub(super) async fn set_reparse_point<V: Vfs>(
 }
 
 /// The target of a link as clients spell it.
-async fn target<V: Vfs>(call: &Call<'_, V>, file: FileId) -> SmbResult<String> {
+async fn target(call: &Call<'_>, file: FileId) -> SmbResult<String> {
     let target = call.vfs.readlink(call.ctx, ReadLink { file }).await.map_err(status)?.target;
     let component = |bytes: &[u8]| match bytes {
         b"" | b"." | b".." => String::from_utf8(bytes.to_vec()).ok(),

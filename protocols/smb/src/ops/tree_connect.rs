@@ -12,14 +12,14 @@ use smb_wire::negotiate::Dialect;
 use smb_wire::reply::{self, ShareType};
 use smb_wire::{SmbResult, Status};
 use types::{Cred, FileId, FileKind, FsError, Name};
-use vfs::{Filesystem, FsResult, Lookup, Vfs};
+use vfs::{Filesystem, FsResult, Lookup};
 
 /// A capability of a share (MS-SMB2 2.2.10).
 const CONTINUOUS_AVAILABILITY: u32 = 0x10;
 
 /// `path` is `\\server\share`.
-pub(super) async fn tree_connect<V: Vfs>(
-    scope: &Scope<'_, V>,
+pub(super) async fn tree_connect(
+    scope: &Scope<'_>,
     session: &Session,
     cred: &Cred,
     path: &str,
@@ -70,8 +70,8 @@ fn flags(share: &Share) -> u32 {
 
 /// Checks a request against the options of its share. The user's groups and, with several channels, the address may
 /// differ from those at TREE_CONNECT.
-pub(super) async fn check_request<V: Vfs>(
-    scope: &Scope<'_, V>,
+pub(super) async fn check_request(
+    scope: &Scope<'_>,
     session: &Session,
     cred: &Cred,
     tree: &Tree,
@@ -87,7 +87,7 @@ pub(super) async fn check_request<V: Vfs>(
 }
 
 /// Users need no rights on the directories above the share.
-async fn root<V: Vfs>(server: &Server<V>, share: &Share) -> FsResult<FileId> {
+async fn root(server: &Server, share: &Share) -> FsResult<FileId> {
     let (vfs, ctx) = (&*server.vfs, server.ctx(Cred::root()));
     let mut dir = vfs.filesystem(&ctx, Filesystem { name: share.filesystem.clone() }).await?.root;
     for component in share.path.split('/').filter(|component| !component.is_empty()) {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use smb_wire::flags::{access, option};
 use smb_wire::request::Write;
 use smb_wire::{SmbResult, Status, reply};
-use vfs::{Durability, Vfs, WriteOffset};
+use vfs::{Durability, WriteOffset};
 
-pub(super) async fn write<V: Vfs>(call: &Call<'_, V>, open: &Open, request: &Write) -> SmbResult<Reply> {
+pub(super) async fn write(call: &Call<'_>, open: &Open, request: &Write) -> SmbResult<Reply> {
     let (offset, length) = (request.offset, request.data.len());
     let core = open.for_data(access::ANY_WRITE)?;
     check_range(offset, length as u64)?;

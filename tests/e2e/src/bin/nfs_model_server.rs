@@ -49,7 +49,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let instance = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos() as u64;
         let mut config = NfsConfig::new(exports.clone(), instance);
         config.lease = lease;
-        match run(Server::open(Arc::clone(&model), config).await?, listener, &model, grace).await? {
+        match run(Server::open(model.clone(), config).await?, listener, &model, grace).await? {
             End::Terminate => return Ok(()),
             End::Crash => model.restart(),
         }
@@ -57,7 +57,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn run(
-    server: Server<Model>,
+    server: Server,
     listener: TcpListener,
     model: &Model,
     grace: Duration,

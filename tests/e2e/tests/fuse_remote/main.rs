@@ -8,7 +8,6 @@ mod trust;
 mod unheard;
 
 use client::{Address, ClientOptions, VfsClient};
-use fabric::Token;
 use model::Model;
 use server::{Coherent, LeaseMarker, MountRegistry, ServeOptions};
 use std::future::pending;
@@ -24,7 +23,7 @@ use types::{ByteRange, Cred, Delegation, FileId, FsError, Leased, Mode, Name, Se
 use vfs::*;
 
 /// As it is long after the daemon's start.
-fn coherent(model: &Arc<Model>) -> Coherent<Model> {
+fn coherent(model: &Arc<Model>) -> Coherent {
     Coherent::new(model.clone(), Instant::now() - Duration::from_secs(5))
 }
 
@@ -149,27 +148,6 @@ async fn the_suite_holds_over_a_unix_socket() {
     suites::run(&vfs, daemon.model.root()).await;
     let stage = Stage { near: daemon.model.root(), mode: Mode(0o600) };
     assert_eq!(vfs.stage(&ctx(), stage).await.unwrap_err(), FsError::NotSupported, "it is for heads");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_suite_holds_over_tcp() {
-    let model = Arc::new(Model::new());
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let token = Token::new([3; 32]);
-    let options = ServeOptions { instance: 1, client_lease: Duration::from_secs(60) };
-    let server = tokio::spawn(server::serve_tcp(
-        Arc::new(coherent(&model)),
-        listener,
-        token.clone(),
-        options,
-        pending(),
-    ));
-    let vfs = VfsClient::connect(Address::At(fabric::Address::Tcp(address, token)), ClientOptions::new(1))
-        .await
-        .unwrap();
-    suites::run(&vfs, model.root()).await;
-    server.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]

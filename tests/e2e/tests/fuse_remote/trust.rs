@@ -25,7 +25,7 @@ async fn a_new_life_waits_only_for_what_a_former_one_has_let_trust() {
         let coherent = Coherent::new(Arc::new(Model::new()), Instant::now());
         coherent.after(LeaseMarker::open(path.clone()).unwrap())
     };
-    let first_change = async |life: &Coherent<Model>| {
+    let first_change = async |life: &Coherent| {
         let (begun, dir) = (Instant::now(), Model::new().root());
         let name = Name::new("d".to_owned()).unwrap();
         life.mkdir(&ctx(), Mkdir { dir, name, mode: Mode(0o755), set: SetAttr::default() }).await.unwrap();
@@ -177,12 +177,13 @@ async fn what_a_mount_trusts_is_not_delegated_and_what_is_delegated_it_does_not_
     let files = Arc::new(coherent(&model));
     // A head whose clients have always written everything.
     let subscription = Subscription::Delegations { recall_timeout: Duration::from_secs(9) };
-    files.subscribe(subscription, |callback| async move {
+    let answer = |callback| async move {
         assert!(
             matches!(callback, HeadCallback::Delegation(asked) if asked.what == HolderQuestion::IsUnchanged)
         );
         true
-    });
+    };
+    files.subscribe(subscription, Box::new(move |callback| Box::pin(answer(callback))));
     let options = ServeOptions { instance: 1, client_lease: Duration::from_secs(60) };
     let listener = UnixListener::bind(&path).unwrap();
     let serving = tokio::spawn(server::serve_unix(files.clone(), listener, options, pending()));

@@ -22,14 +22,14 @@ const PROGRAM_OF_CALLS: u32 = 0x4000_0000;
 pub(crate) type Outcome = Result<Reply, Status>;
 
 /// A running server.
-pub(crate) struct Running<V = Model> {
+pub(crate) struct Running {
     pub(crate) address: SocketAddr,
-    pub(crate) server: Server<V>,
+    pub(crate) server: Server,
     trigger: serve::Trigger,
     task: JoinHandle<()>,
 }
 
-impl<V> Running<V> {
+impl Running {
     pub(crate) async fn stop(self) {
         self.trigger.fire();
         self.task.await.unwrap();
@@ -45,10 +45,10 @@ pub(crate) fn config(instance: u64) -> NfsConfig {
     NfsConfig::new(ExportTable::new(vec![export("/default")]).unwrap(), instance)
 }
 
-pub(crate) async fn start<V: vfs::Vfs>(files: &Arc<V>, config: NfsConfig) -> Running<V> {
+pub(crate) async fn start(files: &Arc<impl vfs::Vfs>, config: NfsConfig) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = Server::open(Arc::clone(files), config).await.unwrap();
+    let server = Server::open(files.clone(), config).await.unwrap();
     let (trigger, shutdown) = serve::shutdown();
     let serving = server.clone();
     let task = tokio::spawn(async move { serving.serve(listener, shutdown).await });

@@ -20,9 +20,9 @@ const PERSIST_AND_CALL: u32 = 3;
 const CB_PATH_DOWN: u32 = 1;
 const REVOKED: u32 = 0x40;
 
-type Files = Coherent<Model>;
+type Files = Coherent;
 
-async fn serve(config: NfsConfig) -> (Arc<Files>, Running<Files>) {
+async fn serve(config: NfsConfig) -> (Arc<Files>, Running) {
     let begun = std::time::Instant::now() - Duration::from_secs(5);
     let files = Arc::new(Coherent::new(Arc::new(Model::new()), begun));
     let running = start(&files, config).await;
@@ -30,7 +30,7 @@ async fn serve(config: NfsConfig) -> (Arc<Files>, Running<Files>) {
 }
 
 /// A client that can be called, and has nothing to claim.
-async fn callable(running: &Running<Files>, owner: &'static str) -> Client {
+async fn callable(running: &Running, owner: &'static str) -> Client {
     let mut client = introduced(running, owner).await;
     assert!(client.run(vec![complete()]).await[0].is_ok());
     client
@@ -40,7 +40,7 @@ fn complete() -> Args {
     Args::ReclaimComplete(ReclaimCompleteArgs { one_fs: false })
 }
 
-async fn introduced(running: &Running<Files>, owner: &'static str) -> Client {
+async fn introduced(running: &Running, owner: &'static str) -> Client {
     let mut client = Client::connect(running.address).await;
     let Ok(Reply::ExchangeId(known)) = client.exchange_id(owner, 1).await else { panic!() };
     client.clientid = known.clientid;
@@ -348,7 +348,7 @@ impl Lives {
         Lives { model: Arc::new(Model::new()), folder: tempfile::tempdir().unwrap() }
     }
 
-    async fn begin(&self, boot: &str, instance: u64) -> (Arc<Files>, Running<Files>) {
+    async fn begin(&self, boot: &str, instance: u64) -> (Arc<Files>, Running) {
         let begun = std::time::Instant::now() - Duration::from_secs(5);
         let file = DelegationFile::open(self.folder.path().join("delegated"), boot).unwrap();
         let files = Coherent::new(self.model.clone(), begun).with_delegations(file).unwrap();

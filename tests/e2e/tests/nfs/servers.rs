@@ -11,7 +11,7 @@ use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-type Owner = Frontend<ShardSet<SimShard>, MemoryStripes>;
+type Owner = Frontend;
 
 const FLOATING: u32 = 1 << 16;
 const LONG: Duration = Duration::from_secs(600);
@@ -46,7 +46,7 @@ impl Cluster {
         self.owner = Some(Arc::new(owner));
     }
 
-    async fn serve(&mut self, server_id: impl Into<Option<u32>>) -> Running<Owner> {
+    async fn serve(&mut self, server_id: impl Into<Option<u32>>) -> Running {
         self.runs += 1;
         let server_id = server_id.into();
         let config = NfsConfig {
@@ -60,7 +60,7 @@ impl Cluster {
 }
 
 /// A client that has the file `f` open and its bytes 0 to 9 and 20 to 29 locked.
-async fn holder(server: &Running<Owner>) -> (Client, FileHandle) {
+async fn holder(server: &Running) -> (Client, FileHandle) {
     let mut client = Client::new(server.address, "holder").await;
     // The lock owners get other numbers than they will after a restart.
     client.open("other", "o").await;
@@ -71,7 +71,7 @@ async fn holder(server: &Running<Owner>) -> (Client, FileHandle) {
     (client, file)
 }
 
-async fn come_back(server: &Running<Owner>) -> Client {
+async fn come_back(server: &Running) -> Client {
     let mut client = Client::connect(server.address).await;
     client.introduce("holder", 1).await;
     client

@@ -15,7 +15,7 @@ use tokio::runtime::Runtime;
 use types::{Cred, FileId, Name, Time};
 use vfs::{ClientId, Ctx, Lookup, Vfs};
 
-pub(crate) type Owner = Frontend<ShardSet<SimShard>, MemoryStripes>;
+pub(crate) type Owner = Frontend;
 
 /// The head whose clock is five minutes fast.
 pub(crate) const FAST: usize = 0;
@@ -38,7 +38,7 @@ impl Clock for SkewedClock {
 pub(crate) struct Heads {
     pub(crate) owner: Arc<Owner>,
     pub(crate) root: FileId,
-    pub(crate) servers: Vec<Server<Owner>>,
+    pub(crate) servers: Vec<Server>,
     pub(crate) addresses: Vec<SocketAddr>,
     _running: serve::Trigger,
     pub(crate) runtime: Runtime,

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use vfs::{ClientId, Vfs};
 
-async fn serve<V: Vfs>(files: Arc<V>, node: u64) -> (SocketAddr, serve::Trigger) {
+async fn serve(files: Arc<dyn Vfs>, node: u64) -> (SocketAddr, serve::Trigger) {
     let nt_hash = mechs::nt_hash(PASSWORD);
     let user = LocalUser { name: USER.to_owned(), uid: 0, gid: 0, groups: Vec::new(), nt_hash };
     let (name, filesystem) = ("default".to_owned(), "default".to_owned());

@@ -1,7 +1,5 @@
 //! The real shard set and frontend on replicated shards, while owners crash, pause and are cut off. Clients
 //! repeat each request with its identity until an owner answers: it must take effect exactly once.
-#![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
-
 #[allow(dead_code, reason = "shared with the tests of the metadata crate")]
 #[path = "../../../../fs-core/metadata/tests/replicas/network.rs"]
 mod network;

@@ -1,7 +1,5 @@
 //! The real frontend and namespace over memory.
 
-#![expect(clippy::unwrap_used, reason = "a test fails where something is not as it must be")]
-
 mod appends;
 mod clean;
 mod cleaning;

@@ -1,7 +1,5 @@
 //! Head sessions and mounts with a token, over TLS connections to a real frontend whose owner changes.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 mod cluster;
 mod expiry;
 mod fail_over;

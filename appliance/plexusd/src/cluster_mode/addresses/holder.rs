@@ -33,22 +33,22 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Holder {
     context: Arc<Context>,
-    heads: Arc<Heads<VfsClient>>,
-    tenant_heads: Arc<TenantHeads<VfsClient>>,
+    heads: Arc<Heads>,
+    tenant_heads: Arc<TenantHeads>,
 }
 
 /// What exists while an address is served.
 #[derive(Default)]
 struct Serving {
-    servers: Option<AddressServers<VfsClient>>,
+    servers: Option<AddressServers>,
     address: Option<HeldAddress>,
 }
 
 /// Runs until `stopped`, and then hands the addresses over.
 pub(in crate::cluster_mode) async fn run(
     context: Arc<Context>,
-    heads: Arc<Heads<VfsClient>>,
-    tenant_heads: Arc<TenantHeads<VfsClient>>,
+    heads: Arc<Heads>,
+    tenant_heads: Arc<TenantHeads>,
     stopped: Shutdown,
 ) {
     let holder = Arc::new(Holder { context, heads, tenant_heads });

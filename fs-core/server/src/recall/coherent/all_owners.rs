@@ -1,7 +1,7 @@
 //! Recalls in a whole filesystem, which every owner carries out for its own files.
 
 use super::Coherent;
-use crate::{Frontend, OwnerCall, Shards, Stripes, Topic};
+use crate::{OwnerCall, Topic};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -23,18 +23,20 @@ impl OwnerCall for Recall {
     type Reply = ();
 }
 
-impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
+impl Coherent {
     /// Takes part in the first owner's snapshots, restores and removals. Call once on every owner.
     pub fn answer_recalls(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
-        self.inner.owners().handle(move |recall: Recall| {
+        let Some(frontend) = &self.frontend else { return };
+        frontend.owners().handle(move |recall: Recall| {
             let this = weak.upgrade();
             async move { this.ok_or(FsError::Uncertain)?.recall_own(recall).await }
         });
     }
 
     pub(super) async fn recall_at_all_owners(&self, recall: Recall) -> Result<(), FsError> {
-        let (own, others) = join(self.recall_own(recall), self.inner.owners().call_others(recall)).await;
+        let (own, others) =
+            join(self.recall_own(recall), self.frontend()?.owners().call_others(recall)).await;
         own.and(others.map(drop))
     }
 
@@ -49,12 +51,14 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     }
 
     /// [`Coherent::take_back`] at all owners.
+    #[env::boxed]
     pub async fn recall_delegations(&self, fs: FsId) {
         // This fails only when the tenure ends.
         let _ = self.recall_at_all_owners(Recall::Delegations(fs)).await;
     }
 
     /// [`Coherent::gone`] at all owners.
+    #[env::boxed]
     pub async fn end_cache_leases(&self, fs: FsId) {
         // This fails only when the tenure ends, and the leases with it.
         let _ = self.recall_at_all_owners(Recall::CacheLeases(fs)).await;

@@ -7,7 +7,7 @@ use locking::Need;
 use rpc::effects::{Modifies, Target};
 use std::pin::pin;
 use types::{Attr, FileId, FileKind, Leased};
-use vfs::{Backend, ClientId, Ctx, FsResult};
+use vfs::{ClientId, Ctx, FsResult};
 
 /// Attempts to recall from the holders of the file that a name resolves to. The last attempt keeps the name
 /// locks, so other changes to that name wait too.
@@ -24,13 +24,13 @@ struct Touched {
     led: Vec<Option<FileId>>,
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Waits until no client but that of `ctx` holds a conflicting lease, delegation or unsynced write on the
     /// objects that `request` touches.
     ///
     /// # Errors
     /// [`FsError::Delay`] for clients that retry by themselves.
-    pub(super) async fn alone(&self, ctx: &Ctx, request: &impl Modifies) -> FsResult<Changing<'_, V>> {
+    pub(super) async fn alone(&self, ctx: &Ctx, request: &impl Modifies) -> FsResult<Changing<'_>> {
         self.all_are_back(ctx).await?;
         let places = request.touches();
         // A recall at another owner always waits, so the names would be released again at once.
@@ -71,7 +71,7 @@ impl<V: Backend> Coherent<V> {
     }
 
     /// This owner's part of [`Self::alone`].
-    pub(super) async fn recall(&self, ctx: &Ctx, recall: Recall) -> FsResult<Changing<'_, V>> {
+    pub(super) async fn recall(&self, ctx: &Ctx, recall: Recall) -> FsResult<Changing<'_>> {
         let uncached = self.break_all(ctx, &recall.cached).await?;
         let using = self.delegating.begin(ctx, &recall.used).await?;
         let replacing = self.replace(ctx, &recall.used, recall.replaces).await?;

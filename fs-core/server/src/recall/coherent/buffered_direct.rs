@@ -2,9 +2,9 @@
 
 use super::Coherent;
 use types::{DelegationId, FsError};
-use vfs::{Backend, Ctx, FsResult, GrantWrite, Reply, Request, WriteDirect};
+use vfs::{Ctx, FsResult, GrantWrite, Reply, Request, WriteDirect};
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Runs a step of a direct write that the mount has already acknowledged under delegation `id`.
     ///
     /// # Errors

@@ -10,12 +10,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use types::{DelegationId, FileId, FsError, Leased};
-use vfs::{Backend, ClientId, Ctx, Delegate, FsResult, NotDelegated};
+use vfs::{ClientId, Ctx, Delegate, FsResult, NotDelegated};
 
 /// How long a change may still take effect after it was cancelled or ended with an unknown outcome.
 const DOUBT: Duration = Duration::from_secs(30);
 
-impl<V> Changing<'_, V> {
+impl Changing<'_> {
     /// Runs the change. If its outcome is unknown it may take effect later, so the objects it touches are not
     /// leased for a while. `work` is a closure because a future passed as an argument would be stored twice.
     pub(super) async fn make<T, F>(&mut self, work: impl FnOnce() -> F) -> FsResult<T>
@@ -42,7 +42,7 @@ pub(super) fn end_later(leases: &Arc<Mutex<Leases<ClientId>>>, change: locking::
     }
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Handles a heartbeat of `client`. `Some(false)`: its heartbeats had a gap, and it has no extended
     /// leases left. `None`: it must first receive its pending callbacks.
     pub(crate) fn hear(&self, client: ClientId) -> Option<bool> {

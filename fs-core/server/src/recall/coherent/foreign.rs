@@ -5,7 +5,7 @@ use super::smb_leases::cache_use;
 use super::{Coherent, Recall};
 use crate::holds::{HeldNames, Hold, Outcome, Ticket, first_id};
 use crate::owners::{decode, encode};
-use crate::{Frontend, OwnerCall, Owners, Shards, Stripes, Topic};
+use crate::{OwnerCall, Owners, Topic};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use locking::Need;
@@ -42,12 +42,14 @@ impl OwnerCall for HoldCall {
     type Reply = Bytes;
 }
 
-impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
+impl Coherent {
     /// Takes the frontend's place among the owners, and answers the others from now on. Every owner of a tenure
     /// with several must call this before it serves a client.
     #[must_use]
     pub fn among_owners(mut self) -> Arc<Self> {
-        self.holds = self.inner.0.holds.clone();
+        if let Some(frontend) = &self.frontend {
+            self.holds = frontend.0.holds.clone();
+        }
         let first = first_id(self.owners().own());
         self.leases.lock().number_from(first);
         self.delegating.number_from(first);
@@ -71,7 +73,7 @@ fn entries(places: &[Target], led: &[Option<FileId>]) -> Vec<(FileId, FileId)> {
     dirs.zip(led).filter_map(|(dir, file)| Some((dir, (*file)?))).collect()
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// This server's place among the owners.
     #[must_use]
     pub fn owners(&self) -> &Owners {

@@ -7,10 +7,10 @@ use rpc::callback::{Callback, WriteSeq};
 use types::{FileId, FsError};
 use vfs::*;
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// The file system below.
-    pub(crate) fn backend(&self) -> &V {
-        &self.inner
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        &*self.inner
     }
 
     /// The registry of sessions, if there is one.

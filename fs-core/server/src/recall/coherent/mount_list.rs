@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use vfs::{Backend, ClientId};
+use vfs::ClientId;
 
 /// A connected mount.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ struct Connected {
 #[derive(Default)]
 pub(super) struct MountList(Mutex<HashMap<ClientId, Connected>>);
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     pub(crate) fn mount_connected(
         &self,
         client: ClientId,
@@ -57,6 +57,7 @@ impl<V: Backend> Coherent<V> {
 
     /// Ends a mount as if its lease had expired, and drops its connection. A mount that is still running connects
     /// again. Returns whether there was such a mount.
+    #[env::boxed]
     pub async fn close_mount(&self, client: ClientId) -> bool {
         let Some(Connected { peer, forget, .. }) = self.mount_list.0.lock().remove(&client) else {
             return false;

@@ -5,11 +5,10 @@ use super::Coherent;
 use super::smb_leases::cache_use;
 use locking::{Ends, Need};
 use rpc::effects::Modifies;
-use std::future::Future;
 use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Refreshes `attr` if another client may have held newer state of the file, under a delegation, after
     /// `since`.
     async fn newest(&self, ctx: &Ctx, since: Ends, attr: &mut Attr) -> FsResult<()> {
@@ -139,8 +138,9 @@ macro_rules! operations {
     (same { $($same:ident($same_request:ident) -> $same_reply:ty;)* }
      look { $($look:ident($look_request:ident) -> $look_reply:ty;)* }
      change { $($change:ident($request:ident) -> $reply:ty;)* }
-     $($rest:item)*) => {
-        impl<V: Backend> Vfs for Coherent<V> {
+     $($rest:tt)*) => {
+        #[async_trait::async_trait]
+        impl Vfs for Coherent {
             $(async fn $same(&self, ctx: &Ctx, request: $same_request) -> FsResult<$same_reply> {
                 self.inner.$same(ctx, request).await
             })*
@@ -410,11 +410,7 @@ operations! {
         tenant::DEFAULT
     }
 
-    fn subscribe<F, R>(&self, subscription: Subscription, handler: F)
-    where
-        F: Fn(HeadCallback) -> R + Send + Sync + 'static,
-        R: Future<Output = bool> + Send + 'static,
-    {
+    fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
         // Cache leases go to mounts, whose callbacks travel with their sessions.
         if let Subscription::Delegations { recall_timeout } = subscription {
             self.delegating.answered_by(recall_timeout, move |asked| handler(HeadCallback::Delegation(asked)));

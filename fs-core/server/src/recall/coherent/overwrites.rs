@@ -19,7 +19,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry interval for a callback to a mount that is disconnected.
 const AGAIN: Duration = Duration::from_millis(20);
 
-impl<V: Backend> Changing<'_, V> {
+impl Changing<'_> {
     /// Call once the bytes have been replaced durably. Drops the replay data for them: that of the client of
     /// `ctx` and, after a truncate, that of mounts whose writes could not be committed for lack of space.
     pub(super) async fn replaced(&mut self, ctx: &Ctx) {
@@ -40,7 +40,7 @@ impl<V: Backend> Changing<'_, V> {
     }
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Begins an overwrite of the files in `used`. Other mounts with unsynced writes to those bytes first
     /// drop their replay data.
     ///

@@ -33,7 +33,7 @@ pub(super) fn cache_uses(
     used.iter().map(|(file, need)| (*file, of(*file, *need))).collect()
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Breaks the leases that are in the way of a change, and keeps new ones away while the guards live.
     pub(super) async fn break_all(
         &self,

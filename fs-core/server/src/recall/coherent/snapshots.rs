@@ -4,7 +4,7 @@
 use super::all_owners::Recall;
 use super::{ALL, Coherent, NOBODY};
 use crate::propose::whole;
-use crate::{Frontend, PathChange, RestoreError, Shards, SnapshotInfo, Stripes};
+use crate::{PathChange, RestoreError, SnapshotInfo};
 use futures_util::future::try_join_all;
 use locking::Need;
 use rpc::effects::Overwrite;
@@ -26,11 +26,12 @@ fn nobody() -> Ctx {
     Ctx { client: NOBODY, ..Ctx::new(Cred::root()) }
 }
 
-impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
+impl Coherent {
     /// Has all clients send the writes that they have buffered under a delegation.
     ///
     /// # Errors
     /// The tenure has ended.
+    #[env::boxed]
     pub async fn fetch_buffered(&self, fs: FsId) -> Result<(), FsError> {
         self.recall_at_all_owners(Recall::BufferedWrites(fs)).await
     }
@@ -47,6 +48,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     ///
     /// # Errors
     /// Those of [`Frontend::create_snapshot`].
+    #[env::boxed]
     pub async fn create_snapshot(
         &self,
         fs: FsId,
@@ -54,15 +56,16 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
         locked_until: Option<i64>,
     ) -> Result<SnapshotInfo, FsError> {
         self.fetch_buffered(fs).await?;
-        self.inner.create_snapshot(fs, name, locked_until, None).await
+        self.frontend()?.create_snapshot(fs, name, locked_until, None).await
     }
 
     /// Like [`Frontend::delete_snapshot`], and ends the cache leases in it.
     ///
     /// # Errors
     /// Those of [`Frontend::delete_snapshot`].
+    #[env::boxed]
     pub async fn delete_snapshot(&self, fs: FsId, name: &str) -> Result<SnapshotInfo, FsError> {
-        let deleted = self.inner.delete_snapshot(fs, name).await?;
+        let deleted = self.frontend()?.delete_snapshot(fs, name).await?;
         self.end_cache_leases(deleted.id).await;
         Ok(deleted)
     }
@@ -71,6 +74,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     ///
     /// # Errors
     /// Those of [`Frontend::diff_snapshots`].
+    #[env::boxed]
     pub async fn diff_snapshots(
         &self,
         fs: FsId,
@@ -80,7 +84,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
         if to.is_none() {
             self.fetch_buffered(fs).await?;
         }
-        self.inner.diff_snapshots(fs, from, to).await
+        self.frontend()?.diff_snapshots(fs, from, to).await
     }
 
     /// Like [`Frontend::restore_snapshot`], and invalidates the clients' caches.
@@ -96,7 +100,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
         let (this, name) = (self.clone(), name.to_owned());
         whole(async move {
             this.recall_at_all_owners(Recall::Everything(fs)).await?;
-            let restored = this.inner.restore_snapshot(fs, &name, force).await;
+            let restored = this.frontend()?.restore_snapshot(fs, &name, force).await;
             // Clients may have cached more between the recall and the restore.
             let recalled = this.recall_at_all_owners(Recall::Everything(fs)).await;
             Ok(restored.and_then(|info| Ok(recalled.map(|()| info)?)))
@@ -109,7 +113,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     pub(super) async fn recall_everything(&self, fs: FsId) -> Result<(), FsError> {
         let ctx = nobody();
         self.all_are_back(&ctx).await?;
-        self.inner.break_leases_in(&ctx, fs).await?;
+        self.frontend()?.break_leases_in(&ctx, fs).await?;
         self.take_back(fs).await;
         self.gone(fs).await;
         for file in self.unsynced.files_in(fs) {
@@ -119,6 +123,7 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
     }
 
     /// Follows the snapshot schedules until the server is dropped.
+    #[env::boxed]
     pub async fn run_snapshot_schedules(weak: Weak<Self>) {
         loop {
             tokio::time::sleep(SCHEDULE_PERIOD).await;
@@ -126,7 +131,8 @@ impl<S: Shards, D: Stripes> Coherent<Frontend<S, D>> {
             if this.closed.load(std::sync::atomic::Ordering::Acquire) {
                 return;
             }
-            for deleted in this.inner.follow_schedules(|fs| this.fetch_buffered(fs)).await {
+            let Some(frontend) = &this.frontend else { return };
+            for deleted in frontend.follow_schedules(|fs| this.fetch_buffered(fs)).await {
                 this.end_cache_leases(deleted).await;
             }
         }

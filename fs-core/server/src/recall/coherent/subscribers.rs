@@ -6,9 +6,9 @@ use locking::LeaseId;
 use rpc::callback::Callback;
 use rpc::callback::FenceEpoch;
 use std::sync::atomic::Ordering;
-use vfs::{Backend, ClientId};
+use vfs::ClientId;
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Subscribes `client`, which runs in `process`, to callbacks. Returns `false` if it must not be granted
     /// leases.
     pub(super) async fn listens(&self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {

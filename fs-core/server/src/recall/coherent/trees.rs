@@ -87,7 +87,7 @@ impl Trees {
     }
 }
 
-impl<V: Backend> Coherent<V> {
+impl Coherent {
     /// Whether the cluster version allows trees.
     pub(crate) async fn supports_trees(&self) -> bool {
         self.inner.accepts_batches(None).await

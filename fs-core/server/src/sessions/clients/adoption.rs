@@ -10,7 +10,7 @@ use super::Clients;
 use super::among_owners::ClientCall;
 use crate::ops::close_open;
 use crate::sessions::grace::{CLAIMING, PAUSE};
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use env::awake;
 use locking::{Client, Holds};
 use std::collections::HashSet;
@@ -56,7 +56,7 @@ fn previous(client: ClientId) -> ClientId {
     ClientId(Client(client.0).previous().0)
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Begins a grace period, at all owners, for those of `named` that have a record.
     pub(crate) async fn adopt(&self, named: Vec<ClientId>) -> Result<(), FsError> {
         let clients = &self.0.clients;
@@ -145,7 +145,7 @@ impl<S: Shards, D: Stripes> Frontend<S, D> {
 
 /// Ends the grace periods of request `serial` after `limit`; for clients that keep reclaiming, after at most
 /// twice that.
-async fn expire<S: Shards, D: Stripes>(weak: Weak<Inner<S, D>>, serial: u64, limit: Duration) {
+async fn expire(weak: Weak<Inner>, serial: u64, limit: Duration) {
     let begin = awake::now();
     let _ = awake::timeout_at(begin + limit, pending::<()>()).await;
     while let Some(inner) = weak.upgrade() {

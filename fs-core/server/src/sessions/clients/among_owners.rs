@@ -7,7 +7,7 @@
 use super::Clients;
 use crate::owners::{OwnerCall, Topic};
 use crate::sessions::grace::CLAIMING;
-use crate::{Frontend, Inner, Shards, Stripes};
+use crate::{Frontend, Inner};
 use env::awake;
 use locking::Holds;
 use namespace::Channels;
@@ -53,7 +53,7 @@ impl OwnerCall for ClientCall {
 }
 
 /// Answers the other owners for as long as the frontend exists.
-pub(crate) fn serve<S: Shards, D: Stripes>(weak: &Weak<Inner<S, D>>) {
+pub(crate) fn serve(weak: &Weak<Inner>) {
     let Some(this) = weak.upgrade().map(Frontend).filter(|this| !this.owners().is_alone()) else { return };
     let weak = weak.clone();
     this.owners().handle(move |call: ClientCall| {
@@ -73,7 +73,7 @@ impl Clients {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     async fn answer_about_clients(&self, call: ClientCall) -> Result<Claiming, FsError> {
         let clients = &self.0.clients;
         match call {

@@ -6,7 +6,7 @@ use rpc::wire::HeadClient;
 use std::collections::HashSet;
 use std::sync::Arc;
 use types::FsError;
-use vfs::{Backend, ClientId, FsResult};
+use vfs::{ClientId, FsResult};
 
 impl Table {
     fn unbind(&mut self, clients: &[ClientId]) {
@@ -17,7 +17,7 @@ impl Table {
     }
 }
 
-impl<V: Backend> Heads<V> {
+impl Heads {
     /// Answers the other owners from now on.
     pub(in crate::sessions) fn serve_owners(self: &Arc<Self>) {
         let Some(owners) = self.vfs.several_owners() else { return };

@@ -48,7 +48,7 @@ impl Table {
     }
 }
 
-impl<V: Backend> Heads<V> {
+impl Heads {
     /// Answers a request of `session`.
     pub(in crate::sessions) async fn request(
         self: &Arc<Self>,

@@ -27,7 +27,7 @@ async fn sleep_until(until: Instant) {
     let _ = awake::timeout_at(until, std::future::pending::<()>()).await;
 }
 
-impl<V: Backend> Heads<V> {
+impl Heads {
     /// Bounds the recovery after a change of owner. Once the previous owner's heads have had their time, ends
     /// the clients that hold up the grace period and cannot return: all but kept clients and mounts.
     pub(in crate::sessions) async fn recover(self: Arc<Self>) {

@@ -59,6 +59,7 @@ impl MountRegistry {
     ///
     /// # Errors
     /// `stored` has an unknown version, or the tenure is ending.
+    #[env::boxed]
     pub async fn among(owners: &Owners, stored: Option<&str>, save: SaveMounts) -> io::Result<MountRegistry> {
         if owners.is_alone() {
             return MountRegistry::replicated(stored, save);

@@ -3,13 +3,13 @@
 use super::Unnoted;
 use super::batches::batches_of;
 use crate::writeback::grants::WriteGrant;
-use crate::{Frontend, Shards, Stripes, placed};
+use crate::{Frontend, placed};
 use namespace::Action;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use types::{FileId, FsError};
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Makes the stripes of `grant` the file's bytes from `offset` on, or frees them if that is refused. Returns
     /// the file's new change attribute.
     pub(crate) async fn commit_granted(

@@ -5,7 +5,7 @@ use super::batches::{Batch, batches_of};
 use super::{Taken, TellOfEnd, graver};
 use crate::inode::active::{Held, State};
 use crate::propose::whole;
-use crate::{Frontend, Options, Purpose, Shards, Stripes};
+use crate::{Frontend, Options, Purpose};
 use bytes::Bytes;
 use env::aligned::joined;
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ struct File {
     taken: Taken,
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Partitions files into groups to write back together. Files of one slot must be adjacent in `nodes`.
     pub(crate) fn parties(&self, nodes: Vec<Held>) -> Vec<Vec<Held>> {
         let bytes_max = self.0.stripes.stripe_bytes_max() as u64;

@@ -2,10 +2,10 @@
 //! with that content.
 
 use super::Batch;
+use crate::Frontend;
 use crate::inode::active::State;
 use crate::writeback::dirty::Dirty;
 use crate::writeback::reservation::CounterGuard;
-use crate::{Frontend, Shards, Stripes};
 use bytes::Bytes;
 use namespace::{Extent, NewStripe, STRIPES_PER_COMMAND};
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ impl Whole {
     }
 }
 
-impl<S: Shards, D: Stripes> Frontend<S, D> {
+impl Frontend {
     /// Durably writes the content of a new file in `dir`. Returns `None` if it needs more stripes than one
     /// command can carry.
     pub(crate) async fn lay_out(&self, dir: FileId, data: Bytes) -> Result<Option<Whole>, FsError> {

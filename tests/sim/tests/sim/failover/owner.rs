@@ -1,6 +1,6 @@
 //! A simulated node: in each of its tenures it starts a shard set and a frontend, and serves the clients.
 
-use crate::script::{Script, list};
+use crate::failover::script::{Script, list};
 use cluster::SlotTable;
 use drive::log::DriveLog;
 use drive::map::DriveMap;
@@ -24,7 +24,7 @@ use types::FileId;
 pub(crate) const SHARDS: u16 = 3;
 const CLIENTS: u64 = 3;
 
-pub(crate) type Files = Frontend<ShardSet<LeaderShard>, MemoryStripes>;
+pub(crate) type Files = Frontend;
 
 /// The latest tenure whose frontend has started.
 #[derive(Clone)]

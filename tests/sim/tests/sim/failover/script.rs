@@ -1,6 +1,6 @@
 //! What a client does, round after round. None of its changes could succeed twice, and most span shards.
 
-use crate::owner::Files;
+use crate::failover::owner::Files;
 use bytes::Bytes;
 use types::{Cookie, Cred, FileId, Mode, Name, RequestId, SetAttr};
 use vfs::*;

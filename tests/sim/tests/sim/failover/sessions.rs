@@ -7,7 +7,7 @@ mod machines;
 mod streams;
 mod workload;
 
-use crate::owner::Owner;
+use crate::failover::owner::Owner;
 use faults::Simulation;
 use history::{History, Violation};
 use metadata::sim::ReplicationBug;

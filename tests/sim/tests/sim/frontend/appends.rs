@@ -1,6 +1,6 @@
 //! An append that is sent again, because its answer was lost, is there once: wherever it was put the first time.
 
-use crate::rig::{Real, Rig, asking, attr, commit, file, read, root, truncate, write};
+use crate::frontend::rig::{Real, Rig, asking, attr, commit, file, read, root, truncate, write};
 use bytes::Bytes;
 use sim::weather::{Mishap, Weather};
 use types::{FileId, FsError, RequestId};

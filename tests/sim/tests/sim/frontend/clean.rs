@@ -1,6 +1,6 @@
 //! Files of which nothing waits to be written back.
 
-use crate::rig::{Rig, attr, close, commit, file, name, open, root, write};
+use crate::frontend::rig::{Rig, attr, close, commit, file, name, open, root, write};
 use sim::weather::{Mishap, Weather};
 use types::{Mode, SetAttr};
 use vfs::*;

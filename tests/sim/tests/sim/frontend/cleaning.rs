@@ -1,6 +1,8 @@
 //! Stripes that are needed in small part give their space back, and nobody sees it happen.
 
-use crate::rig::{Real, Rig, attr, clear, commit, directory, file, read, root, truncate, unlink, write};
+use crate::frontend::rig::{
+    Real, Rig, attr, clear, commit, directory, file, read, root, truncate, unlink, write,
+};
 use env::{Random, SeededRandom};
 use sim::weather::Weather;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A wall clock that jumps: files have odd times, and nothing else happens.
 
-use crate::rig::{BOTH, NONE, Real, Rig, attr, clear, commit, file, read, refused, root, write};
+use crate::frontend::rig::{BOTH, NONE, Real, Rig, attr, clear, commit, file, read, refused, root, write};
 use env::sim::SimClock;
 use std::sync::Arc;
 use types::{ByteRange, FileId, FsError};

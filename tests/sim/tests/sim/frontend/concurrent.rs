@@ -1,6 +1,8 @@
 //! Many tasks on one tree, by turns that a seed decides.
 
-use crate::rig::{BOTH, NONE, Real, Rig, attr, clear, commit, directory, file, name, read, root, write};
+use crate::frontend::rig::{
+    BOTH, NONE, Real, Rig, attr, clear, commit, directory, file, name, read, root, write,
+};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use sim::weather::Weather;
@@ -16,7 +18,7 @@ fn some_name(random: &SeededRandom) -> types::Name {
     name(["a", "b", "c", "d"][(random.next() % 4) as usize])
 }
 
-async fn opened<V: Vfs>(real: &V, ctx: &Ctx, dir: FileId, random: &SeededRandom) -> FsResult<OpenReply> {
+async fn opened(real: &dyn Vfs, ctx: &Ctx, dir: FileId, random: &SeededRandom) -> FsResult<OpenReply> {
     let how = if random.next().is_multiple_of(3) { CreateHow::Guarded } else { CreateHow::Unchecked };
     let create = Some(Create { how, mode: Mode(0o644), set: SetAttr::default() });
     let target = OpenTarget::Entry { dir, name: some_name(random) };
@@ -26,7 +28,7 @@ async fn opened<V: Vfs>(real: &V, ctx: &Ctx, dir: FileId, random: &SeededRandom)
 }
 
 /// Works through an open, and expects to see it alive however its names go.
-async fn through_open<V: Vfs>(real: &V, ctx: &Ctx, dir: FileId, random: &SeededRandom) -> FsResult<()> {
+async fn through_open(real: &dyn Vfs, ctx: &Ctx, dir: FileId, random: &SeededRandom) -> FsResult<()> {
     let opened = opened(real, ctx, dir, random).await?;
     let (file, open) = (opened.attr.file, Some(opened.open));
     let length = 1 + random.next() % 9000;
@@ -43,7 +45,7 @@ async fn through_open<V: Vfs>(real: &V, ctx: &Ctx, dir: FileId, random: &SeededR
     Ok(())
 }
 
-pub(crate) async fn task<V: Vfs>(real: V, dirs: [FileId; 2], seed: u64) {
+pub(crate) async fn task(real: impl Vfs, dirs: [FileId; 2], seed: u64) {
     let random = SeededRandom::new(seed);
     let ctx = Ctx { client: ClientId(u128::from(seed)), ..root() };
     for _ in 0..STEPS {
@@ -159,7 +161,7 @@ async fn whoever_changes_an_inode_during_its_write_back_moves_its_change_attribu
         let (real, top) = rig.start().await;
         let one = file(&real, top, "one").await;
         // Of a file that nobody has open less is known.
-        let held = if seed % 3 == 0 { Some(crate::rig::open(&real, one).await) } else { None };
+        let held = if seed % 3 == 0 { Some(crate::frontend::rig::open(&real, one).await) } else { None };
         for _ in 0..3 {
             write(&real, one, 0, b"data").await.unwrap();
         }
@@ -180,7 +182,7 @@ async fn whoever_changes_an_inode_during_its_write_back_moves_its_change_attribu
         }
         assert!(attr(&real, one).await.unwrap().change > seen, "seed {seed}");
         if let Some(held) = held {
-            crate::rig::close(&real, held).await;
+            crate::frontend::rig::close(&real, held).await;
         }
     }
 }
@@ -200,13 +202,13 @@ async fn callers_that_give_up_lose_nothing_and_leave_nothing() {
         assert!(read(&real, one, 0, 1 << 20).await == data[..]);
         commit(&real, one).await.unwrap();
         assert!(read(&real, one, 0, 1 << 20).await == data[..]);
-        let held = crate::rig::open(&real, one).await;
+        let held = crate::frontend::rig::open(&real, one).await;
         let patience = Duration::from_micros(random.next() % 4000);
-        drop(tokio::time::timeout(patience, crate::rig::unlink(&real, top, "one")).await);
+        drop(tokio::time::timeout(patience, crate::frontend::rig::unlink(&real, top, "one")).await);
         let patience = Duration::from_micros(random.next() % 4000);
         drop(tokio::time::timeout(patience, real.close(&root(), Close { open: held })).await);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        drop(crate::rig::unlink(&real, top, "one").await);
+        drop(crate::frontend::rig::unlink(&real, top, "one").await);
         rig.must_be_empty().await;
     }
 }
@@ -238,7 +240,7 @@ async fn who_makes_a_file_has_it_also_when_its_name_goes_at_once() {
             }
         };
         if seed % 2 == 0 {
-            crate::rig::unlink(&real, top, "lock").await.unwrap();
+            crate::frontend::rig::unlink(&real, top, "lock").await.unwrap();
         } else {
             let (from_name, to_name, how) = (name("other"), name("lock"), RenameHow::Replace);
             let request = Rename { from_dir: top, from_name, to_dir: top, to_name, how };

@@ -1,7 +1,7 @@
 //! Names and inodes in many shards, changed by many at once: every answer is one that some order gives.
 
-use crate::history::{Answer, Dir, Entity, Event, Op, Text, Tree, check};
-use crate::rig::{Real, Rig, directory, name, root};
+use crate::frontend::history::{Answer, Dir, Entity, Event, Op, Text, Tree, check};
+use crate::frontend::rig::{Real, Rig, directory, name, root};
 use env::{Random, SeededRandom};
 use parking_lot::Mutex;
 use sim::checked::checked_shards;
@@ -47,7 +47,7 @@ impl Known {
     }
 }
 
-async fn perform<V: Vfs>(real: &V, ctx: &Ctx, known: &Known, n: usize, op: &Op) -> FsResult<Answer> {
+async fn perform(real: &dyn Vfs, ctx: &Ctx, known: &Known, n: usize, op: &Op) -> FsResult<Answer> {
     let dir = |dir: Dir| known.dirs[dir];
     let set = SetAttr::default();
     let made = |attr: &types::Attr| {
@@ -218,7 +218,7 @@ async fn a_name_that_is_replaced_is_there_at_every_moment() {
     let (here, there) = (directory(&real, top, "here").await, directory(&real, top, "there").await);
     assert_ne!(here.ino.slot(), there.ino.slot());
     let replace = async |real: &Real| {
-        crate::rig::file(real, there, "new").await;
+        crate::frontend::rig::file(real, there, "new").await;
         let (from_name, to_name, how) = (name("new"), name("x"), RenameHow::Replace);
         let request = Rename { from_dir: there, from_name, to_dir: here, to_name, how };
         real.rename(&root(), request).await.unwrap();

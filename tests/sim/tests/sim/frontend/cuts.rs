@@ -1,6 +1,6 @@
 //! A file is cut once, however often that is asked for: what others have written since stays.
 
-use crate::rig::{Rig, asking, attr, commit, file, name, read, write};
+use crate::frontend::rig::{Rig, asking, attr, commit, file, name, read, write};
 use sim::weather::{Mishap, Weather};
 use types::{FileId, FsError, Mode, RequestId, SetAttr};
 use vfs::*;

@@ -2,7 +2,7 @@
 
 mod transactions;
 
-use crate::rig::{Rig, attr, commit, directory, file, name, open, root, unlink, write};
+use crate::frontend::rig::{Rig, attr, commit, directory, file, name, open, root, unlink, write};
 use bytes::Bytes;
 use fsck::Kind;
 use map::{Machine, MemoryMap, OrderedMap, OrderedMapMut};

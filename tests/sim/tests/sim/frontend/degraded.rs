@@ -1,6 +1,6 @@
 //! Chunks of a stripe over six drives that are gone, elsewhere or left over, and what a second look makes of them.
 
-use crate::damage::{Good, good};
+use crate::frontend::damage::{Good, good};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use drive::{ChunkInfo, ChunkKey, Shape};
 use fsck::{Checked, Chunks, DAMAGE_MAX, Kind};

@@ -1,6 +1,6 @@
 //! Clients that end: what is remembered of them goes, for many at the cost of one, and over crashes.
 
-use crate::rig::{BOTH, NONE, Real, Rig, asking, directory, file, name, refused, root};
+use crate::frontend::rig::{BOTH, NONE, Real, Rig, asking, directory, file, name, refused, root};
 use map::OrderedMap;
 use namespace::keys::{self, kind};
 use sim::weather::{Mishap, Weather};

@@ -1,6 +1,6 @@
 //! Small writes that went with the metadata end in stripes, and nobody sees it happen.
 
-use crate::rig::{Real, Rig, attr, clear, commit, directory, file, read, unlink, write};
+use crate::frontend::rig::{Real, Rig, attr, clear, commit, directory, file, read, unlink, write};
 use env::{Random, SeededRandom};
 use sim::weather::Weather;
 use std::time::Duration;

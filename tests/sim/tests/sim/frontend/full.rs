@@ -1,6 +1,6 @@
 //! Full drives: it is the write that is told, never who asks for durability.
 
-use crate::rig::{
+use crate::frontend::rig::{
     Rig, attr, clear, commit, directory, file, name, read, refused, root, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
@@ -102,11 +102,11 @@ async fn what_was_reserved_can_be_written_on_a_full_drive() {
     rig.stripes = rig.stripes.of_size(2_000_000);
     let (real, top) = rig.start().await;
     let (one, big) = (file(&real, top, "one").await, file(&real, top, "big").await);
-    let allocate = async |real: &crate::rig::Real, offset, length, how| {
+    let allocate = async |real: &crate::frontend::rig::Real, offset, length, how| {
         let range = types::ByteRange::new(offset, length);
         real.allocate(&root(), Allocate { file: one, open: None, range, how }).await
     };
-    let free = async |real: &crate::rig::Real| {
+    let free = async |real: &crate::frontend::rig::Real| {
         real.statfs(&root(), StatFs { fs: top.fs, at: None }).await.unwrap().free
     };
     refused(allocate(&real, 0, 1 << 40, AllocateHow::Reserve).await, FsError::NoSpace);
@@ -117,7 +117,7 @@ async fn what_was_reserved_can_be_written_on_a_full_drive() {
     assert_eq!((free(&real).await, attr(&real, one).await.unwrap().used), (before - RESERVED, RESERVED));
     rig.audit_of(&real).await;
 
-    let fill = async |real: &crate::rig::Real| {
+    let fill = async |real: &crate::frontend::rig::Real| {
         let mut at = attr(real, big).await.unwrap().size;
         while write(real, big, at, &[1; 60_000]).await.is_ok() {
             commit(real, big).await.unwrap();
@@ -205,7 +205,7 @@ async fn where_logs_and_maps_have_no_room_only_what_frees_space_is_taken() {
     };
     real.rename(&root(), again("old", ".nfs1")).await.unwrap();
     unlink(&real, top, ".nfs1").await.unwrap();
-    crate::rig::close(&real, opened.open).await;
+    crate::frontend::rig::close(&real, opened.open).await;
     truncate(&real, kept, 1).await.unwrap();
     real.rmdir(&root(), Rmdir { dir: top, name: name("gone") }).await.unwrap();
 

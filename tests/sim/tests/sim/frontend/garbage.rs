@@ -1,6 +1,6 @@
 //! Freeing what no file needs, and counting again what there is.
 
-use crate::rig::{
+use crate::frontend::rig::{
     Rig, asking, clear, close, commit, file, name, open, read, refused, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
@@ -68,8 +68,8 @@ async fn nothing_is_found_wrong_however_much_goes_on_meanwhile() {
                     file(&real, top, &format!("g{names}")).await;
                 }
                 _ => {
-                    let lookup = vfs::Lookup { dir: top, name: crate::rig::name(&text) };
-                    let found = vfs::Vfs::lookup(&real, &crate::rig::root(), lookup).await;
+                    let lookup = vfs::Lookup { dir: top, name: crate::frontend::rig::name(&text) };
+                    let found = vfs::Vfs::lookup(&real, &crate::frontend::rig::root(), lookup).await;
                     let one = match found {
                         Ok(found) => found.attr.file,
                         Err(_) => file(&real, top, &text).await,

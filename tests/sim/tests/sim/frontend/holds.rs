@@ -1,7 +1,9 @@
 //! Operations whose inode belongs to another owner than its name.
 
-use crate::owners::{Tenure, owner_count};
-use crate::rig::{BOTH, NONE, Rig, attr, close, directory, file, name, read, refused, root, unlink, write};
+use crate::frontend::owners::{Tenure, owner_count};
+use crate::frontend::rig::{
+    BOTH, NONE, Rig, attr, close, directory, file, name, read, refused, root, unlink, write,
+};
 use env::{Random, SeededRandom};
 use parking_lot::Mutex;
 use sim::weather::Weather;
@@ -55,7 +57,7 @@ async fn operations_within_a_directory_involve_no_other_owner() {
         let OpenReply { open, attr: types::Attr { file, .. }, .. } =
             vfs.open(&root(), request).await.unwrap();
         write(vfs, file, 0, &[1; 20_000]).await.unwrap();
-        crate::rig::commit(vfs, file).await.unwrap();
+        crate::frontend::rig::commit(vfs, file).await.unwrap();
         assert_eq!(read(vfs, file, 0, 30_000).await.len(), 20_000);
         close(vfs, open).await;
         let below = directory(vfs, dir, "below").await;
@@ -241,12 +243,15 @@ async fn delegation_is_recalled(seed: u64, has_bug: bool) -> bool {
     let (held, weak) = (Arc::new(Mutex::new(None)), Arc::downgrade(&shared));
     let recalled = held.clone();
     let subscription = Subscription::Delegations { recall_timeout: Duration::from_secs(60) };
-    shared.subscribe(subscription, move |callback| {
-        let HeadCallback::Delegation(asked) = callback else { panic!("{callback:?}") };
-        *recalled.lock() = Some(false);
-        weak.upgrade().unwrap().give_back(asked.id);
-        async { true }
-    });
+    shared.subscribe(
+        subscription,
+        Box::new(move |callback| {
+            let HeadCallback::Delegation(asked) = callback else { panic!("{callback:?}") };
+            *recalled.lock() = Some(false);
+            weak.upgrade().unwrap().give_back(asked.id);
+            Box::pin(async { true })
+        }),
+    );
     let holder = async {
         pause(seed).await;
         let ctx = Ctx { client: ClientId(5), ..root() };
@@ -264,7 +269,7 @@ async fn delegation_is_recalled(seed: u64, has_bug: bool) -> bool {
 async fn removal_is_cut_short(seed: u64) {
     let (mut rig, mut tenure, dirs, one) = start_race(seed).await;
     write(&tenure.vfs, one, 0, &[1; 9000]).await.unwrap();
-    crate::rig::commit(&tenure.vfs, one).await.unwrap();
+    crate::frontend::rig::commit(&tenure.vfs, one).await.unwrap();
     tokio::select! {
         biased;
         () = displace(&tenure, dirs, seed) => {}
@@ -274,7 +279,8 @@ async fn removal_is_cut_short(seed: u64) {
         tenure = rig.start_owners(owner_count(seed + 1)).await;
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let clearing = tokio::time::timeout(Duration::from_secs(20), crate::rig::clear(&tenure.vfs, tenure.top));
+    let clearing =
+        tokio::time::timeout(Duration::from_secs(20), crate::frontend::rig::clear(&tenure.vfs, tenure.top));
     assert!(clearing.await.is_ok(), "seed {seed}: a hold is left");
     rig.must_be_empty().await;
 }

@@ -1,6 +1,6 @@
 //! More extents than fit one command, and the largest files.
 
-use crate::rig::{
+use crate::frontend::rig::{
     Rig, attr, close, commit, directory, file, name, open, read, refused, root, truncate, unlink, write,
 };
 use std::time::Duration;
@@ -12,7 +12,7 @@ use vfs::*;
 const STEP: u64 = 64;
 
 /// A file of `pieces` runs of 32 bytes with holes between them, all in the map.
-async fn riddled<V: Vfs>(vfs: &V, dir: FileId, text: &str, pieces: u64) -> FileId {
+async fn riddled(vfs: &dyn Vfs, dir: FileId, text: &str, pieces: u64) -> FileId {
     let file = file(vfs, dir, text).await;
     // More at once than goes into a command, so that stripes are made of it.
     for i in 0..pieces {

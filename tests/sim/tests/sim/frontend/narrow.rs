@@ -1,6 +1,6 @@
 //! Drives go away: only short stripes are taken, and what was written becomes durable all the same.
 
-use crate::rig::{Rig, commit, file, read, write};
+use crate::frontend::rig::{Rig, commit, file, read, write};
 
 const STRIPE: usize = 64 << 10;
 

@@ -1,13 +1,12 @@
 //! Several owners in one process, and the model tests on them.
 
-use crate::rig::{Real, Rig, clear, directory, root};
+use crate::frontend::rig::{Real, Rig, clear, directory, root};
 use bytes::Bytes;
 use cluster::SlotTable;
 use env::SeededRandom;
 use futures_util::future::{BoxFuture, join_all};
 use model::Model;
 use server::{Coherent, Frontend, Options, OwnerLinks, Owners, Routed, Topic};
-use sim::parts::{MemoryStripes, SimShard};
 use sim::weather::Weather;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,11 +44,11 @@ impl OwnerLinks for Links {
 /// The owners of one tenure.
 pub(crate) struct Tenure {
     /// Runs each request at its owner.
-    pub(crate) vfs: Routed<metadata::ShardSet<SimShard>, MemoryStripes>,
+    pub(crate) vfs: Routed,
     pub(crate) top: FileId,
     /// By `OwnerId`.
     pub(crate) files: Vec<Real>,
-    pub(crate) shared: Vec<Arc<Coherent<Real>>>,
+    pub(crate) shared: Vec<Arc<Coherent>>,
     links: Arc<Links>,
     _owners: Arc<OnceLock<Vec<Owners>>>,
 }
@@ -160,7 +159,7 @@ async fn are_linearizable(seeds: Range<u64>) {
         let (weather, mishaps) = (Weather::delaying(seed, 40), if seed % 3 == 0 { 8 } else { 0 });
         let mut rig = Rig::for_owners(seed, 4096, &weather);
         let tenure = rig.start_owners(owner_count(seed)).await;
-        crate::crossing::history_on(&tenure.vfs, tenure.top, (seed, 4, 6), &weather, mishaps).await;
+        crate::frontend::crossing::history_on(&tenure.vfs, tenure.top, (seed, 4, 6), &weather, mishaps).await;
         rig.audit().await;
     }
 }
@@ -171,7 +170,8 @@ async fn leave_the_tree_in_order(seeds: Range<u64>) {
         rig.options.dirty_age = Duration::from_millis(10);
         let tenure = rig.start_owners(owner_count(seed)).await;
         let dirs = tenure.apart().await;
-        let task = |n| tokio::spawn(crate::concurrent::task(tenure.vfs.clone(), dirs, seed * 100 + n));
+        let task =
+            |n| tokio::spawn(crate::frontend::concurrent::task(tenure.vfs.clone(), dirs, seed * 100 + n));
         for task in join_all((0..4).map(task)).await {
             task.unwrap();
         }
@@ -223,5 +223,5 @@ async fn models_of_many_seeds_with_several_owners() {
 #[ignore = "run by the nineteenth part of make test-full"]
 async fn races_of_many_seeds_with_several_owners() {
     leave_the_tree_in_order(100..164).await;
-    crate::holds::races(100..400).await;
+    crate::frontend::holds::races(100..400).await;
 }

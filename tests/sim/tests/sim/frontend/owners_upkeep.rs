@@ -1,7 +1,7 @@
 //! Background work and space with several owners.
 
-use crate::owners::owner_count;
-use crate::rig::{
+use crate::frontend::owners::owner_count;
+use crate::frontend::rig::{
     Rig, attr, clear, close, commit, directory, file, name, open, read, refused, root, unlink, write,
 };
 use bytes::Bytes;
@@ -138,7 +138,7 @@ async fn a_lone_writer_gets_more_than_a_share_and_preallocation_counts_everywher
     assert!(at > TOTAL / 10 * 8, "{at}");
     // A writer at another owner waits for the garbage.
     commit(vfs, large).await.unwrap();
-    crate::rig::truncate(vfs, large, 0).await.unwrap();
+    crate::frontend::rig::truncate(vfs, large, 0).await.unwrap();
     write(vfs, other, 0, &[1; 100_000]).await.unwrap();
     sleep(Duration::from_secs(10)).await;
 

@@ -1,6 +1,6 @@
 //! Whole files that come in one command: what their bytes take, and what becomes of it when they are refused.
 
-use crate::rig::{Rig, read};
+use crate::frontend::rig::{Rig, read};
 use bytes::Bytes;
 use sim::weather::Weather;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use vfs::{Ctx, FsResult, Put, PutIf, PutSource, Vfs};
 
 const STRIPE: usize = 64 << 10;
 
-async fn put<V: Vfs>(real: &V, top: FileId, data: &[u8], only: PutIf) -> FsResult<FileId> {
+async fn put(real: &dyn Vfs, top: FileId, data: &[u8], only: PutIf) -> FsResult<FileId> {
     let request = Put {
         dir: top,
         name: Name::new(b"one".to_vec()).unwrap(),

@@ -2,7 +2,9 @@
 
 mod owners;
 
-use crate::rig::{Real, Rig, attr, commit, directory, file, name, refused, root, truncate, unlink, write};
+use crate::frontend::rig::{
+    Real, Rig, attr, commit, directory, file, name, refused, root, truncate, unlink, write,
+};
 use env::{Random, SeededRandom};
 use model::Model;
 use model::quotas::{Limits, Scope, Usage};
@@ -30,14 +32,14 @@ enum Change {
     Remove(Path, bool),
 }
 
-async fn find<V: Vfs>(vfs: &V, mut at: FileId, path: &[String]) -> FsResult<FileId> {
+async fn find(vfs: &dyn Vfs, mut at: FileId, path: &[String]) -> FsResult<FileId> {
     for part in path {
         at = vfs.lookup(&root(), Lookup { dir: at, name: name(part) }).await?.attr.file;
     }
     Ok(at)
 }
 
-async fn place<V: Vfs>(vfs: &V, top: FileId, path: &[String]) -> FsResult<(FileId, types::Name)> {
+async fn place(vfs: &dyn Vfs, top: FileId, path: &[String]) -> FsResult<(FileId, types::Name)> {
     let (last, above) = path.split_last().ok_or(FsError::Invalid)?;
     Ok((find(vfs, top, above).await?, name(last)))
 }
@@ -70,7 +72,7 @@ impl Change {
         }
     }
 
-    async fn apply<V: Vfs>(&self, vfs: &V, top: FileId) -> FsResult<()> {
+    async fn apply(&self, vfs: &dyn Vfs, top: FileId) -> FsResult<()> {
         let (ctx, mode, set) = (&root(), Mode(0o755), SetAttr::default());
         match self {
             Change::Create(path, is_directory) => {

@@ -1,6 +1,6 @@
 //! The suite, and random comparison with the reference, under bounds and stripes of all sizes.
 
-use crate::rig::{Rig, clear};
+use crate::frontend::rig::{Rig, clear};
 use model::Model;
 use server::Background;
 use sim::weather::Weather;
@@ -25,7 +25,7 @@ async fn agrees(mut rig: Rig, seed: u64, steps: u64) -> Background {
     // Opens that the comparison left hold orphans; they go with their client.
     use vfs::Vfs;
     let client = vfs::ClientId(0);
-    real.end_client(&crate::rig::root(), vfs::EndClient { client }).await.unwrap();
+    real.end_client(&crate::frontend::rig::root(), vfs::EndClient { client }).await.unwrap();
     rig.must_be_empty().await;
     real.background()
 }

@@ -1,6 +1,6 @@
 //! Removing filesystems: at once for everybody, in steps for the drives, whatever comes in between.
 
-use crate::rig::{
+use crate::frontend::rig::{
     Real, Rig, asking, attr, clear, close, commit, directory, file, name, open, read, refused, root, unlink,
     write,
 };
@@ -216,7 +216,7 @@ async fn work(real: Real, top: FileId, files: Vec<FileId>, seed: u64) {
                 let link = Link { file: one, dir: top, name: name(&format!("l{seed}-{n}")) };
                 real.link(&cred(), link).await.map(drop)
             }
-            4 => crate::rig::truncate(&real, one, random.below(2000)).await.map(drop),
+            4 => crate::frontend::rig::truncate(&real, one, random.below(2000)).await.map(drop),
             _ => unlink(&real, top, &format!("w{seed}-{}", random.below(100))).await.map(drop),
         };
         tokio::task::yield_now().await;

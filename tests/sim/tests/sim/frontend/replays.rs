@@ -1,6 +1,6 @@
 //! A change that is sent again gets its first answer, also from a frontend that knows nothing of it.
 
-use crate::rig::{Rig, asking, name, refused, root};
+use crate::frontend::rig::{Rig, asking, name, refused, root};
 use sim::weather::{Mishap, Weather};
 use types::{FileId, FsError, Mode, RequestId, SetAttr};
 use vfs::*;
@@ -9,7 +9,7 @@ fn numbered(sequence: u64, step: u16) -> Ctx {
     asking(RequestId { client: 77, channel: 3, sequence, step })
 }
 
-async fn mkdir<V: Vfs>(vfs: &V, ctx: &Ctx, dir: FileId, text: &str) -> FsResult<CreateReply> {
+async fn mkdir(vfs: &dyn Vfs, ctx: &Ctx, dir: FileId, text: &str) -> FsResult<CreateReply> {
     let (name, mode) = (name(text), Mode(0o755));
     vfs.mkdir(ctx, Mkdir { dir, name, mode, set: SetAttr::default() }).await
 }

@@ -1,6 +1,6 @@
 //! What a new frontend finds after a crash of the last, and what mishaps on the way leave.
 
-use crate::rig::{
+use crate::frontend::rig::{
     BOTH, NONE, Real, Rig, attr, clear, close, commit, file, name, read, refused, root, truncate, unlink,
     write,
 };

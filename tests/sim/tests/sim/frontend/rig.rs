@@ -3,20 +3,19 @@
 use bytes::Bytes;
 use env::sim::SimClock;
 use env::{Clock, SeededRandom};
-use metadata::ShardSet;
 use namespace::queries::accounts;
 use namespace::records::Account;
 use server::{Frontend, Options, Taken};
 use sim::audit::{Audit, audit};
 use sim::checked::checked_shards;
-use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};
+use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{Attr, Cred, FileId, FsError, Mode, NameError, RequestId, SetAttr};
 use vfs::*;
 
-pub(crate) type Real = Frontend<ShardSet<SimShard>, MemoryStripes>;
+pub(crate) type Real = Frontend;
 
 /// What outlives a frontend.
 pub(crate) struct Rig {
@@ -169,50 +168,50 @@ pub(crate) fn asking(request: RequestId) -> Ctx {
 pub(crate) const BOTH: OpenAccess = OpenAccess { read: true, write: true };
 pub(crate) const NONE: OpenAccess = OpenAccess { read: false, write: false };
 
-pub(crate) async fn file<V: Vfs>(vfs: &V, dir: FileId, text: &str) -> FileId {
+pub(crate) async fn file(vfs: &dyn Vfs, dir: FileId, text: &str) -> FileId {
     let (name, kind, mode) = (name(text), NodeKind::File, Mode(0o644));
     vfs.mknod(&root(), Mknod { dir, name, kind, mode, set: SetAttr::default() }).await.unwrap().attr.file
 }
 
-pub(crate) async fn directory<V: Vfs>(vfs: &V, dir: FileId, text: &str) -> FileId {
+pub(crate) async fn directory(vfs: &dyn Vfs, dir: FileId, text: &str) -> FileId {
     let (name, mode) = (name(text), Mode(0o755));
     vfs.mkdir(&root(), Mkdir { dir, name, mode, set: SetAttr::default() }).await.unwrap().attr.file
 }
 
-pub(crate) async fn open<V: Vfs>(vfs: &V, file: FileId) -> OpenId {
+pub(crate) async fn open(vfs: &dyn Vfs, file: FileId) -> OpenId {
     let (target, access, deny) = (OpenTarget::File(file), BOTH, NONE);
     let (create, truncate, reclaim, for_execution) = (None, false, false, false);
     let request = Open { target, access, deny, create, truncate, reclaim, for_execution };
     vfs.open(&root(), request).await.unwrap().open
 }
 
-pub(crate) async fn close<V: Vfs>(vfs: &V, open: OpenId) {
+pub(crate) async fn close(vfs: &dyn Vfs, open: OpenId) {
     vfs.close(&root(), Close { open }).await.unwrap();
 }
 
-pub(crate) async fn unlink<V: Vfs>(vfs: &V, dir: FileId, text: &str) -> FsResult<RemoveReply> {
+pub(crate) async fn unlink(vfs: &dyn Vfs, dir: FileId, text: &str) -> FsResult<RemoveReply> {
     vfs.unlink(&root(), Unlink { dir, name: name(text) }).await
 }
 
-pub(crate) async fn write<V: Vfs>(vfs: &V, file: FileId, offset: u64, data: &[u8]) -> FsResult<WriteReply> {
+pub(crate) async fn write(vfs: &dyn Vfs, file: FileId, offset: u64, data: &[u8]) -> FsResult<WriteReply> {
     let (offset, data) = (WriteOffset::At(offset), Bytes::copy_from_slice(data));
     vfs.write(&root(), Write { file, open: None, offset, data, durability: Durability::Unstable }).await
 }
 
-pub(crate) async fn commit<V: Vfs>(vfs: &V, file: FileId) -> FsResult<CommitReply> {
+pub(crate) async fn commit(vfs: &dyn Vfs, file: FileId) -> FsResult<CommitReply> {
     let range = types::ByteRange { offset: 0, end: u64::MAX };
     vfs.commit(&root(), Commit { file, range }).await
 }
 
-pub(crate) async fn read<V: Vfs>(vfs: &V, file: FileId, offset: u64, length: u32) -> Bytes {
+pub(crate) async fn read(vfs: &dyn Vfs, file: FileId, offset: u64, length: u32) -> Bytes {
     vfs.read(&root(), Read { file, open: None, offset, length }).await.unwrap().data
 }
 
-pub(crate) async fn attr<V: Vfs>(vfs: &V, file: FileId) -> FsResult<Attr> {
+pub(crate) async fn attr(vfs: &dyn Vfs, file: FileId) -> FsResult<Attr> {
     vfs.getattr(&root(), GetAttr { file }).await.map(|reply| reply.attr)
 }
 
-pub(crate) async fn truncate<V: Vfs>(vfs: &V, file: FileId, size: u64) -> FsResult<Attr> {
+pub(crate) async fn truncate(vfs: &dyn Vfs, file: FileId, size: u64) -> FsResult<Attr> {
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
     let request = SetAttrOf { file, open: None, set, if_ctime: None };
     vfs.setattr(&root(), request).await.map(|reply| reply.attr)
@@ -223,7 +222,7 @@ pub(crate) fn refused<T: std::fmt::Debug>(result: FsResult<T>, with: FsError) {
 }
 
 /// Removes everything below `dir`.
-pub(crate) async fn clear<V: Vfs>(vfs: &V, dir: FileId) {
+pub(crate) async fn clear(vfs: &dyn Vfs, dir: FileId) {
     let mut left = vec![dir];
     let mut found = Vec::new();
     while let Some(dir) = left.pop() {

@@ -1,6 +1,6 @@
 //! Throughput against the number of nodes, in simulated time. Placement and routing are real; the costs are stated here.
 
-use crate::rig::{Rig, commit, directory, file, read, write};
+use crate::frontend::rig::{Rig, commit, directory, file, read, write};
 use bytes::Bytes;
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState};
 use data::{ChunkPeer, PeerFuture, StripeStore, StripeStoreConfig};

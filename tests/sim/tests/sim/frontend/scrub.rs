@@ -1,6 +1,6 @@
 //! Everything is read again within the period, damage is made good, and what is lost is told.
 
-use crate::rig::{Real, Rig, clear, commit, directory, file, unlink, write};
+use crate::frontend::rig::{Real, Rig, clear, commit, directory, file, unlink, write};
 use server::ScrubReport;
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;

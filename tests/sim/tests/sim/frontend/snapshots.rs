@@ -9,7 +9,7 @@ mod owners;
 mod random;
 mod tier;
 
-use crate::rig::{
+use crate::frontend::rig::{
     Real, Rig, attr, clear, commit, directory, file, name, open, read, refused, root, unlink, write,
 };
 use env::SeededRandom;
@@ -65,7 +65,7 @@ async fn every_directory_offers_its_snapshots_read_only() {
 
     let old_dir = walk(&real, &root(), listing, "one").await.unwrap();
     refused(write(&real, old, 0, b"x").await, FsError::ReadOnly);
-    refused(crate::rig::truncate(&real, old, 0).await, FsError::ReadOnly);
+    refused(crate::frontend::rig::truncate(&real, old, 0).await, FsError::ReadOnly);
     refused(unlink(&real, old_dir, "file").await, FsError::ReadOnly);
     assert!(real.rmdir(&root(), Rmdir { dir: listing, name: name("one") }).await.is_err());
     refused(real.link(&root(), Link { file: old, dir, name: name("l") }).await, FsError::CrossFilesystem);
@@ -106,7 +106,7 @@ async fn a_snapshot_is_one_cut_over_all_shards() {
                     Rename { from_dir, from_name: name("moving"), to_dir, to_name: name("moving"), how };
                 client.rename(&root(), rename).await.unwrap();
                 for counter in counters {
-                    crate::rig::truncate(&client, counter, n as u64).await.unwrap();
+                    crate::frontend::rig::truncate(&client, counter, n as u64).await.unwrap();
                 }
             }
         });
@@ -223,7 +223,7 @@ async fn a_restore_is_refused_for_open_files_and_retained_objects() {
     write(&real, kept, 0, b"dirty").await.unwrap();
     let seen = attr(&real, kept).await.unwrap().change;
     real.restore_snapshot(top.fs, "one", true).await.unwrap();
-    crate::rig::close(&real, opened).await;
+    crate::frontend::rig::close(&real, opened).await;
     sleep(Duration::from_secs(10)).await;
     assert_eq!(read(&real, kept, 0, 10).await, "old");
     assert!(attr(&real, kept).await.unwrap().change > seen);

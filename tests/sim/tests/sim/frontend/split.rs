@@ -1,6 +1,8 @@
 //! Directories that are split over shards are one directory to everybody. Some seeds of the random tests have them, too.
 
-use crate::rig::{BOTH, NONE, Real, Rig, asking, attr, clear, directory, file, name, refused, root, unlink};
+use crate::frontend::rig::{
+    BOTH, NONE, Real, Rig, asking, attr, clear, directory, file, name, refused, root, unlink,
+};
 use namespace::Place;
 use sim::weather::Weather;
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! A reader that was stopped between its looks at two shards, while others changed both.
 
-use crate::rig::{Real, Rig, directory, file, name, root};
+use crate::frontend::rig::{Real, Rig, directory, file, name, root};
 use cluster::SlotTable;
 use sim::weather::Weather;
 use types::{FileId, ShardId};

@@ -1,6 +1,6 @@
 //! Small files that nobody makes durable are written back together, and so are synced writes to one file.
 
-use crate::rig::{Real, Rig, attr, clear, directory, file, read, unlink, write};
+use crate::frontend::rig::{Real, Rig, attr, clear, directory, file, read, unlink, write};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMapMut};
@@ -128,7 +128,7 @@ async fn synced_writes_to_one_file_commit_together() {
             for round in 0..20 {
                 let (offset, data) = (WriteOffset::At((round * 16 + writer) * 4096), vec![7; 4096].into());
                 let request = Write { file, open: None, offset, data, durability: Durability::File };
-                real.write(&crate::rig::root(), request).await.unwrap();
+                real.write(&crate::frontend::rig::root(), request).await.unwrap();
             }
         });
     }

@@ -1,6 +1,6 @@
 //! Attributes that are set to what they are, of a file of which data wait: only the time of the last change moves, and nobody waits for the disk.
 
-use crate::rig::{Real, Rig, attr, commit, file, root, truncate, write};
+use crate::frontend::rig::{Real, Rig, attr, commit, file, root, truncate, write};
 use namespace::queries::inode::inode;
 use types::{Attr, FileId, Mode, SetAttr};
 use vfs::*;

@@ -1,21 +1,20 @@
 //! The fixture: nodes that take turns as the owners of shards and stripes in memory.
 
-use crate::proxy::{self, Link};
-use crate::tokens::Tokens;
+use crate::heads::proxy::{self, Link};
+use crate::heads::tokens::Tokens;
 use client::{Address, ClientOptions, VfsClient};
 use cluster::SlotTable;
 use control::authority::Authority;
 use env::{Clock, SeededRandom, SystemClock};
 use fabric::{Credentials, Identity, Port};
 use futures_util::future::join_all;
-use metadata::ShardSet;
 use parking_lot::Mutex;
 use rpc::wire::Holding;
 use server::{
     ClusterHandler, ClusterService, Coherent, Frontend, MountRegistry, Options, Owners, SaveMounts,
     ServeOptions,
 };
-use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};
+use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use tokio::sync::watch;
 use types::{FileId, ShardId};
 use vfs::{OwnerId, OwnerMap};
 
-pub(crate) type Files = Frontend<ShardSet<SimShard>, MemoryStripes>;
+pub(crate) type Files = Frontend;
 
 pub(crate) struct Cluster {
     pub(crate) root: FileId,

@@ -1,8 +1,8 @@
 //! What becomes of the clients of a node that is gone.
 
-use crate::cluster::Cluster;
-use crate::proxy::Link;
-use crate::requests::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
+use crate::heads::requests::*;
 use std::time::Duration;
 use types::FsError;
 use vfs::WriteOffset::At;

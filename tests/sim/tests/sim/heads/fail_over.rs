@@ -1,8 +1,8 @@
 //! A change of owner is a pause for the clients of the heads.
 
-use crate::cluster::Cluster;
-use crate::proxy::Link;
-use crate::requests::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
+use crate::heads::requests::*;
 use bytes::Bytes;
 use client::{Address, ClientOptions, VfsClient};
 use rpc::ClusterEndpoint;

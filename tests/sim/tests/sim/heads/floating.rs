@@ -1,8 +1,8 @@
 //! A former holder of a floating address changes nothing.
 
-use crate::cluster::Cluster;
-use crate::proxy::Link;
-use crate::requests::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
+use crate::heads::requests::*;
 use std::time::Duration;
 use tokio::time::timeout;
 use types::FsError;

@@ -1,7 +1,7 @@
 //! Handles keep their share modes, locks, names and pending deletes over a change of owner.
 
-use crate::cluster::Cluster;
-use crate::requests::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::requests::*;
 use types::{Cred, FileId, FsError, Mode};
 use vfs::WriteOffset::At;
 use vfs::*;
@@ -13,7 +13,7 @@ fn entry(dir: FileId, text: &str) -> EntryPath {
 }
 
 /// Opens or creates a file with all rights. `id` is the handle's; its client is `id / 10`.
-async fn handle(vfs: &impl Vfs, id: u64, dir: FileId, text: &str, deny: Rights) -> FsResult<File> {
+async fn handle(vfs: &dyn Vfs, id: u64, dir: FileId, text: &str, deny: Rights) -> FsResult<File> {
     let (client, entry) = (u128::from(id / 10), entry(dir, text));
     let target = match vfs.lookup(&of(client), Lookup { dir, name: name(text) }).await {
         Ok(found) => {
@@ -28,7 +28,7 @@ async fn handle(vfs: &impl Vfs, id: u64, dir: FileId, text: &str, deny: Rights) 
     Ok(File { id: reply.attr.file, open: reply.open, client })
 }
 
-async fn apply(vfs: &impl Vfs, file: File, op: HandleOp) -> FsResult<HandleState> {
+async fn apply(vfs: &dyn Vfs, file: File, op: HandleOp) -> FsResult<HandleState> {
     vfs.use_handle(&of(file.client), UseHandle { file: file.id, open: file.open, op }).await
 }
 

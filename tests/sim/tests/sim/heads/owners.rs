@@ -1,9 +1,9 @@
 //! Sessions with several owners: each call reaches its owner, and all owners agree on a client's fate.
 
-use crate::cluster::Cluster;
-use crate::proxy::Link;
-use crate::requests::*;
-use crate::tokens::{self, MOUNT, user};
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
+use crate::heads::requests::*;
+use crate::heads::tokens::{self, MOUNT, user};
 use bytes::Bytes;
 use client::{Address, ClientOptions, VfsClient};
 use fabric::{Client, FabricError, Identity};
@@ -29,7 +29,7 @@ async fn start() -> (Cluster, [FileId; 3]) {
 }
 
 /// Opens and locks the file "file" in each directory.
-async fn lock_in_each(vfs: &impl Vfs, client: u128, dirs: [FileId; 3]) -> Vec<File> {
+async fn lock_in_each(vfs: &dyn Vfs, client: u128, dirs: [FileId; 3]) -> Vec<File> {
     let mut files = Vec::new();
     for dir in dirs {
         let file = open(vfs, client, dir, "file", NONE).await.unwrap();
@@ -40,7 +40,7 @@ async fn lock_in_each(vfs: &impl Vfs, client: u128, dirs: [FileId; 3]) -> Vec<Fi
 }
 
 /// Tries to lock the file "file" for client 9, without waiting out a grace period.
-async fn contend(vfs: &impl Vfs, dir: FileId) -> FsResult<()> {
+async fn contend(vfs: &dyn Vfs, dir: FileId) -> FsResult<()> {
     let file = open(vfs, 9, dir, "file", NONE).await.unwrap();
     vfs.lock(&Ctx { impatient: true, ..of(9) }, file.locking()).await
 }

@@ -1,8 +1,8 @@
 //! Requests over a connection that breaks while the owner stays, and requests that wait.
 
-use crate::cluster::Cluster;
-use crate::proxy::Link;
-use crate::requests::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::Link;
+use crate::heads::requests::*;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use types::FsError;

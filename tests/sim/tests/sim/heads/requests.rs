@@ -38,7 +38,7 @@ pub(crate) struct File {
 }
 
 pub(crate) async fn open(
-    vfs: &impl Vfs,
+    vfs: &dyn Vfs,
     client: u128,
     dir: FileId,
     text: &str,
@@ -49,22 +49,22 @@ pub(crate) async fn open(
 }
 
 impl File {
-    pub(crate) async fn write(self, vfs: &impl Vfs, offset: WriteOffset, data: &str) -> FsResult<WriteReply> {
+    pub(crate) async fn write(self, vfs: &dyn Vfs, offset: WriteOffset, data: &str) -> FsResult<WriteReply> {
         let (data, durability) = (Bytes::copy_from_slice(data.as_bytes()), Durability::Unstable);
         vfs.write(&of(self.client), Write { file: self.id, open: Some(self.open), offset, data, durability })
             .await
     }
 
-    pub(crate) async fn read(self, vfs: &impl Vfs) -> FsResult<Bytes> {
+    pub(crate) async fn read(self, vfs: &dyn Vfs) -> FsResult<Bytes> {
         let read = Read { file: self.id, open: Some(self.open), offset: 0, length: 100 };
         Ok(vfs.read(&of(self.client), read).await?.data)
     }
 
-    pub(crate) async fn commit(self, vfs: &impl Vfs) -> Verifier {
+    pub(crate) async fn commit(self, vfs: &dyn Vfs) -> Verifier {
         vfs.commit(&of(self.client), Commit { file: self.id, range: ALL }).await.unwrap().verifier
     }
 
-    pub(crate) async fn close(self, vfs: &impl Vfs) -> FsResult<()> {
+    pub(crate) async fn close(self, vfs: &dyn Vfs) -> FsResult<()> {
         vfs.close(&of(self.client), Close { open: self.open }).await
     }
 
@@ -81,11 +81,11 @@ impl File {
         }
     }
 
-    pub(crate) async fn lock(self, vfs: &impl Vfs) -> FsResult<()> {
+    pub(crate) async fn lock(self, vfs: &dyn Vfs) -> FsResult<()> {
         vfs.lock(&of(self.client), self.locking()).await
     }
 
-    pub(crate) async fn unlock(self, vfs: &impl Vfs) {
+    pub(crate) async fn unlock(self, vfs: &dyn Vfs) {
         vfs.lock(&of(self.client), Lock { kind: LockKind::Unlock, ..self.locking() }).await.unwrap();
     }
 }
@@ -96,12 +96,12 @@ pub(crate) fn putting(dir: FileId, text: &str, source: PutSource) -> Put {
 }
 
 /// Records a client as the NFS server does.
-pub(crate) async fn keep(vfs: &impl Vfs, client: u128) {
+pub(crate) async fn keep(vfs: &dyn Vfs, client: u128) {
     let request = KeepClient { client: ClientId(client), head: Head::Nfs, data: Bytes::from("record") };
     vfs.keep_client(&of(client), request).await.unwrap();
 }
 
-pub(crate) async fn reclaimed(vfs: &impl Vfs, client: u128) {
+pub(crate) async fn reclaimed(vfs: &dyn Vfs, client: u128) {
     vfs.reclaimed(&of(client), Reclaimed { client: ClientId(client) }).await.unwrap();
 }
 

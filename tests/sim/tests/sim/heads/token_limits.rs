@@ -1,8 +1,8 @@
 //! Each restriction of a mount token holds against a client that tries to exceed it.
 
-use crate::cluster::Cluster;
-use crate::requests::eventually;
-use crate::tokens::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::requests::eventually;
+use crate::heads::tokens::*;
 use bytes::Bytes;
 use env::SeededRandom;
 use fabric::FabricError;

@@ -1,8 +1,8 @@
 //! Real mounts with a token: finding the owner, coherence, fail-over and revocation.
 
-use crate::cluster::Cluster;
-use crate::requests::eventually;
-use crate::tokens::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::requests::eventually;
+use crate::heads::tokens::*;
 use client::{ConnectError, TokenAccess};
 use fabric::FabricError;
 use rpc::wire::{Answer, Call};
@@ -10,7 +10,7 @@ use server::MountUser::{Fixed, SquashRoot};
 use types::{FileId, FsError, Mode, SetAttr, SetTime, Time};
 use vfs::*;
 
-async fn content(vfs: &impl Vfs, dir: FileId, text: &str) -> bytes::Bytes {
+async fn content(vfs: &dyn Vfs, dir: FileId, text: &str) -> bytes::Bytes {
     let ctx = Ctx { client: ClientId(1), ..user(0) };
     let file = vfs.lookup(&ctx, Lookup { dir, name: name(text) }).await.unwrap().attr.file;
     vfs.read(&ctx, Read { file, open: None, offset: 0, length: 100 }).await.unwrap().data

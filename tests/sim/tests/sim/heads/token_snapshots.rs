@@ -1,7 +1,7 @@
 //! A mount token reaches the snapshots of its own directory, and nothing else in them.
 
-use crate::cluster::Cluster;
-use crate::tokens::*;
+use crate::heads::cluster::Cluster;
+use crate::heads::tokens::*;
 use server::MountUser::Any;
 use types::{FileId, FsError};
 use vfs::*;

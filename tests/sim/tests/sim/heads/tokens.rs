@@ -1,6 +1,6 @@
 //! The fixture for mounts with a token: the table of tokens, real mounts, and a client that sends any call.
 
-use crate::cluster::Cluster;
+use crate::heads::cluster::Cluster;
 use bytes::Bytes;
 use client::{Address, ClientOptions, TokenAccess, VfsClient};
 use fabric::{Client, FabricError};

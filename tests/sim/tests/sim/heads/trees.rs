@@ -1,10 +1,10 @@
 //! Metadata write-behind: random changes of a real mount, compared with what the owner has after a recall, a lost
 //! reply, a fail-over or a crash of the mount.
 
-use crate::cluster::Cluster;
-use crate::proxy::{self, Link};
-use crate::requests::{eventually, of};
-use crate::tokens::{MOUNT, READ_WRITE, creating, name, opening, user};
+use crate::heads::cluster::Cluster;
+use crate::heads::proxy::{self, Link};
+use crate::heads::requests::{eventually, of};
+use crate::heads::tokens::{MOUNT, READ_WRITE, creating, name, opening, user};
 use bytes::Bytes;
 use client::{Address, ClientOptions, VfsClient};
 use env::{Random, SeededRandom};
@@ -61,7 +61,7 @@ async fn delegated(vfs: &VfsClient, ctx: &Ctx, dir: FileId) -> FileId {
     root
 }
 
-async fn read_image(vfs: &impl Vfs, ctx: &Ctx, root: FileId) -> Image {
+async fn read_image(vfs: &dyn Vfs, ctx: &Ctx, root: FileId) -> Image {
     let (mut image, mut dirs) = (Image::new(), vec![root]);
     while let Some(dir) = dirs.pop() {
         let listing = ReadDir { dir, after: Cookie::START, limit: 1024, attrs: true };
@@ -260,7 +260,7 @@ async fn a_batch_stays_within_its_token_and_its_reservation() {
     cluster.directory(dir, "foreign").await;
     let raw = cluster.raw(cluster.token(dir, MountUser::SquashRoot, false)).await;
     raw.call(Call::Hello { client: MOUNT, mounted: None, listens: true }).await.unwrap();
-    let call = async |raw: &crate::tokens::Raw, root, sequence, call| {
+    let call = async |raw: &crate::heads::tokens::Raw, root, sequence, call| {
         let request = Some(RequestId { client: MOUNT.0, channel: 64, sequence, step: 0 });
         match raw.call(Call::Tree { ctx: Ctx { request, ..user(0) }, root, call }).await.unwrap() {
             Answer::Tree(answer) => answer,

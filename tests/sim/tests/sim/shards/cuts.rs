@@ -1,6 +1,6 @@
 //! Power cuts at every step of operations over two and three shards.
 
-use crate::site::{Off, On};
+use crate::shards::site::{Off, On};
 use drive::log::sim::Fate;
 use std::collections::BTreeMap;
 use types::{Cookie, Cred, FileId, FsError, InodeId, Mode, Name, RequestId, SetAttr};

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use types::FileId;
 
-pub(crate) type Real = Frontend<ShardSet<Shard>, MemoryStripes>;
+pub(crate) type Real = Frontend;
 
 const SHARDS: u16 = 3;
 /// How long what the former life has begun may use its map.

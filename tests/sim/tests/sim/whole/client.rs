@@ -1,9 +1,9 @@
 //! A client that is alone in its directory: every answer that it gets must be the model's, and after a crash it finds
 //! what it was told, and the answer that it did not get.
 
-use crate::content::Possible;
-use crate::op::{ALL, BOTH, Number, Op, WHOLE, name};
-use crate::site::{Core, Files};
+use crate::whole::content::Possible;
+use crate::whole::op::{ALL, BOTH, Number, Op, WHOLE, name};
+use crate::whole::site::{Core, Files};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use model::Model;
@@ -129,7 +129,7 @@ impl Client {
         loop {
             self.step(core).await;
             if self.random.below(8) == 0 {
-                crate::commons::meddle(core, &self.random).await;
+                crate::whole::commons::meddle(core, &self.random).await;
             }
             if self.random.below(4) == 0 {
                 tokio::time::sleep(Duration::from_micros(self.random.below(3000))).await;
@@ -382,7 +382,7 @@ impl Client {
         for opened in self.opens.drain(..) {
             files.close(&ctx, Close { open: opened.ids[1] }).await.unwrap();
         }
-        crate::commons::remove(core, &format!("client{}", self.number)).await;
+        crate::whole::commons::remove(core, &format!("client{}", self.number)).await;
     }
 
     async fn claim(&mut self, files: &Files, n: Number) {

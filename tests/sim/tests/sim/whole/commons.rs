@@ -1,8 +1,8 @@
 //! A directory that all clients change at once. Nobody knows what comes of it there; but no answer may say that
 //! something has failed, and in the end all records must agree.
 
-use crate::op::name;
-use crate::site::Core;
+use crate::whole::op::name;
+use crate::whole::site::Core;
 use env::{Random, SeededRandom};
 use types::{Cookie, Cred, FileId, FileKind, FsError, Mode, Name, SetAttr};
 use vfs::*;

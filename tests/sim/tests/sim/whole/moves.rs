@@ -1,6 +1,6 @@
 //! Moves cells to new drives and off draining ones, in the daemon's order of steps.
 
-use crate::site::Core;
+use crate::whole::site::Core;
 use cluster::{CellMove, CellState, ClusterMap};
 use data::{DataError, Dispatcher};
 use drive::ChunkKey;

@@ -1,6 +1,6 @@
 //! What a client may do, to inodes that it knows by number.
 
-use crate::content::Change;
+use crate::whole::content::Change;
 use bytes::Bytes;
 use types::{ByteRange, Cookie, FileId, Mode, NameError, SetAttr};
 use vfs::*;

@@ -1,10 +1,10 @@
 //! Seeds, and what they may not show.
 
-use crate::bugs::Bug;
-use crate::client::Client;
-use crate::commons;
-use crate::site::{Core, Site, Size};
-use crate::tenant::Tenant;
+use crate::whole::bugs::Bug;
+use crate::whole::client::Client;
+use crate::whole::commons;
+use crate::whole::site::{Core, Site, Size};
+use crate::whole::tenant::Tenant;
 use env::Random;
 use futures_util::future::join_all;
 use parking_lot::Mutex;

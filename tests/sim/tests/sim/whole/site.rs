@@ -1,7 +1,7 @@
 //! Drives that outlive the processes that run on them, and one process after another.
 
-use crate::bugs::{Bug, Forgetful};
-use crate::drive::{Drive, Fate, Way};
+use crate::whole::bugs::{Bug, Forgetful};
+use crate::whole::drive::{Drive, Fate, Way};
 use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
 use data::{ChunkPeer, DataError, StripeStore, StripeStoreConfig};
 use drive::log::{DriveLog, LogOptions};
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use types::limits::COMMAND_BYTES_MAX;
 use types::{DriveId, FileId, FsError, FsId, GroupId, ShardId, StripeId};
 
-pub(crate) type Files = Frontend<ShardSet<Shard>, DataPlane>;
+pub(crate) type Files = Frontend;
 
 /// Small, so that a shard that is in the way of others is told so.
 const LOG: LogOptions = LogOptions { file_bytes: 16 << 10, purge_bytes: 32 << 10 };

@@ -1,8 +1,8 @@
 //! A second filesystem, which is made, filled and removed again and again. Nobody knows what is in it; but one whose
 //! removal was acknowledged is gone for good, and of all that it had nothing is left in the end.
 
-use crate::op::{BOTH, WHOLE, name};
-use crate::site::Core;
+use crate::whole::op::{BOTH, WHOLE, name};
+use crate::whole::site::Core;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use server::RemoveError;

@@ -3,7 +3,7 @@
 //! Bytes arrive in order. A lost segment is retransmitted, or rarely resets its connection. What was sent
 //! into a partition arrives when that heals, also if the sender has closed its end since.
 
-use crate::network::Network;
+use crate::failover::network::Network;
 use bytes::{Buf, BytesMut};
 use env::{Random, SeededRandom};
 use fabric::Port;

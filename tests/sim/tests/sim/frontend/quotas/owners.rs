@@ -1,8 +1,8 @@
 //! Quotas with several owners.
 
 use super::{BLOCK, Change, change_quota, compare, hard, replayed, scope, settled};
-use crate::owners::owner_count;
-use crate::rig::{Rig, commit, directory, file, refused, unlink, write};
+use crate::frontend::owners::owner_count;
+use crate::frontend::rig::{Rig, commit, directory, file, refused, unlink, write};
 use env::{Random, SeededRandom};
 use model::Model;
 use model::quotas::{Limits, Usage};

@@ -1,12 +1,11 @@
 //! Archives against the model, with crashes, lost replies, outages of the store and deletion in any order.
 
 use super::model::Tree;
-use crate::rig::{Real, Rig, attr, commit, directory, file, read, root, write};
+use crate::frontend::rig::{Real, Rig, attr, commit, directory, file, read, root, write};
 use ::archive::Archiver;
 use env::{Random, SeededRandom};
 use objects::{Faults, Store, Stores};
 use server::Coherent;
-use sim::parts::{MemoryStripes, SimShard};
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +17,7 @@ use vfs::*;
 /// One run of a node.
 struct Node {
     real: Real,
-    archiver: Archiver<metadata::ShardSet<SimShard>, MemoryStripes>,
+    archiver: Archiver,
     _held: Arc<Real>,
 }
 
@@ -117,7 +116,9 @@ async fn protected_files_come_back_protected_also_after_the_store_has_lost_the_p
     let (immutable, retained) = (file(real, top, "immutable").await, file(real, top, "retained").await);
     write(real, immutable, 0, &[1; 20_000]).await.unwrap();
     commit(real, immutable).await.unwrap();
-    real.link(ctx, Link { file: immutable, dir: top, name: crate::rig::name("second") }).await.unwrap();
+    real.link(ctx, Link { file: immutable, dir: top, name: crate::frontend::rig::name("second") })
+        .await
+        .unwrap();
     let set = SetAttr { flags: Some(FlagChange::of(Flags::IMMUTABLE, true)), ..SetAttr::default() };
     real.setattr(ctx, SetAttrOf { file: immutable, open: None, set, if_ctime: None }).await.unwrap();
     let retention = Retention { until: rig.clock.now().seconds + 10_000, compliance: true, hold: true };

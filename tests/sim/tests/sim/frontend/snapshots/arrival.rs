@@ -1,14 +1,13 @@
 //! Filesystems that are used while their data arrive from an archive, and the verification of archives.
 
 use super::model::Tree;
-use crate::owners::Tenure;
-use crate::rig::{Rig, attr, close, commit, file, name, open, read, refused, root, unlink, write};
+use crate::frontend::owners::Tenure;
+use crate::frontend::rig::{Rig, attr, close, commit, file, name, open, read, refused, root, unlink, write};
 use ::archive::{Archiver, Status};
 use env::{Random, SeededRandom};
 use futures_util::future::BoxFuture;
 use objects::{Faults, Store, Stores};
 use server::{ArchiveReader, ArchivedRuns, ArrivalError};
-use sim::parts::{MemoryStripes, SimShard};
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,7 +50,7 @@ struct Site {
 /// A tenure with its archiver.
 struct Run {
     tenure: Tenure,
-    archiver: Archiver<metadata::ShardSet<SimShard>, MemoryStripes>,
+    archiver: Archiver,
 }
 
 impl Site {

@@ -1,8 +1,8 @@
 //! Families of clones with quotas against a model, with background work, crashes, restores and deletion in any order.
 
 use super::model::Tree;
-use crate::quotas::{hard, settled};
-use crate::rig::{Real, Rig, attr, commit, file, name, read, refused, root, unlink, write};
+use crate::frontend::quotas::{hard, settled};
+use crate::frontend::rig::{Real, Rig, attr, commit, file, name, read, refused, root, unlink, write};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMapMut};
@@ -197,8 +197,8 @@ async fn destage_under_a_clone(mut rig: Rig) {
         commit(&real, small).await.unwrap();
     }
     let copy = FileId { fs: clone(&real, top.fs, "one", "clone").await, ..small };
-    crate::rig::truncate(&real, copy, 9000).await.unwrap();
-    crate::rig::truncate(&real, copy, 20_000).await.unwrap();
+    crate::frontend::rig::truncate(&real, copy, 9000).await.unwrap();
+    crate::frontend::rig::truncate(&real, copy, 20_000).await.unwrap();
     let content = read(&real, copy, 0, 20_000).await;
     rig.fold_at_once();
     let (real, _) = rig.start().await;
@@ -235,11 +235,11 @@ async fn a_deleted_origin_keeps_only_what_its_clones_inherit() {
     write(&real, shared, 0, &[1; 10 * STRIPE]).await.unwrap();
     // An unlinked file that is open is in the snapshot, and nobody has it open in the clone.
     let orphan = file(&real, top, "orphan").await;
-    let opened = crate::rig::open(&real, orphan).await;
+    let opened = crate::frontend::rig::open(&real, orphan).await;
     unlink(&real, top, "orphan").await.unwrap();
     let fs = clone(&real, top.fs, "one", "clone").await;
     let stripes = rig.stripes.ids();
-    crate::rig::close(&real, opened).await;
+    crate::frontend::rig::close(&real, opened).await;
     refused(real.clone_filesystem(top.fs, "one", "origin").await, FsError::Exists);
     refused(real.clone_filesystem(top.fs, "two", "other").await, FsError::NotFound);
     for round in [2, 3] {

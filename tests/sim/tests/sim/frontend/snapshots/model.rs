@@ -1,6 +1,6 @@
 //! A model of a tree, random changes to it and to the real one, and reading a real tree for comparison.
 
-use crate::rig::{commit, directory, file, name, read, root, truncate, unlink, write};
+use crate::frontend::rig::{commit, directory, file, name, read, root, truncate, unlink, write};
 use env::{Random, SeededRandom};
 use server::{ChangeKind, PathChange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Reads a whole tree, live or in a snapshot.
-    pub(super) async fn read(real: &impl Vfs, top: FileId) -> FsResult<Tree> {
+    pub(super) async fn read(real: &dyn Vfs, top: FileId) -> FsResult<Tree> {
         let mut tree = Tree { paths: BTreeMap::new(), nodes: BTreeMap::new() };
         let mut left = vec![(String::new(), top)];
         while let Some((path, file)) = left.pop() {
@@ -132,7 +132,7 @@ impl Tree {
     /// Makes one random change, here and in `real`. Returns the inodes that it may have touched.
     pub(super) async fn change(
         &mut self,
-        real: &impl Vfs,
+        real: &dyn Vfs,
         top: FileId,
         random: &SeededRandom,
     ) -> Vec<InodeId> {
@@ -206,7 +206,7 @@ impl Tree {
         vec![dir, parent, ino]
     }
 
-    async fn change_data(&mut self, real: &impl Vfs, file: FileId, choice: u64, random: &SeededRandom) {
+    async fn change_data(&mut self, real: &dyn Vfs, file: FileId, choice: u64, random: &SeededRandom) {
         let size = self.nodes[&file.ino].data.len() as u64;
         let offset = if random.below(3) == 0 { size % SIZE_MAX } else { random.below(SIZE_MAX / 3) };
         let length = 1 + random.below([100, 3000, SIZE_MAX / 2][random.below(3) as usize]);

@@ -3,7 +3,7 @@
 //! A block's nonce is its number, so a repeated salt would be a repeated nonce.
 
 use super::model::Tree;
-use crate::rig::{Real, Rig};
+use crate::frontend::rig::{Real, Rig};
 use bytes::Bytes;
 use crypto::Key;
 use env::{Random, SeededRandom};

@@ -1,8 +1,8 @@
 //! Snapshots, clones, encryption, the tier and archives with several owners, against a model and with crashes.
 
 use super::model::Tree;
-use crate::owners::{Tenure, owner_count};
-use crate::rig::{Rig, attr, clear, close, file, open, read, refused, write};
+use crate::frontend::owners::{Tenure, owner_count};
+use crate::frontend::rig::{Rig, attr, clear, close, file, open, read, refused, write};
 use ::archive::Archiver;
 use crypto::Key;
 use env::{Random, SeededRandom};

@@ -1,7 +1,7 @@
 //! Snapshots against a model, with background work, crashes, restores and deletion in any order.
 
 use super::model::Tree;
-use crate::rig::{Real, Rig, clear};
+use crate::frontend::rig::{Real, Rig, clear};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use map::{Machine, MapError, OrderedMapMut};

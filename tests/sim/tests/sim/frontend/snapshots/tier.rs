@@ -3,7 +3,7 @@
 //! A crashed frontend loses its shards and drives but keeps the store, as a deposed owner does.
 
 use super::model::Tree;
-use crate::rig::{Real, Rig, clear, commit, file, read, write};
+use crate::frontend::rig::{Real, Rig, clear, commit, file, read, write};
 use crypto::Key;
 use env::{Random, SeededRandom};
 use namespace::encoding::{Codec, WrappedKey};

@@ -1,0 +1,9 @@
+//! The simulations, as one program so that what they share is compiled and linked once.
+
+#![allow(clippy::unwrap_used, reason = "a test fails at the first unexpected result")]
+
+mod failover;
+mod frontend;
+mod heads;
+mod shards;
+mod whole;
