@@ -7,9 +7,10 @@ use crate::repository::Repository;
 use crate::verify::{Verification, Verifications};
 use crate::{ArchiveError, Result, restore};
 use crypto::Key;
+use frontend::Frontend;
 use namespace::arrival::Stage;
 use objects::Stores;
-use server::{Coherent, Frontend};
+use server::Coherent;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 use types::{Cookie, Cred, FileId, FsId};
@@ -117,7 +118,7 @@ impl Archiver {
                     SNAPSHOTS_MAX - 1
                 )));
             }
-            if !self.files.snapshots(fs).schedules.iter().any(|(name, _)| name == schedule) {
+            if !self.files.snapshots().list(fs).schedules.iter().any(|(name, _)| name == schedule) {
                 return Err(ArchiveError::NotFound(format!(
                     "the filesystem has no snapshot schedule {schedule}"
                 )));
@@ -174,7 +175,7 @@ impl Archiver {
     /// There is no such snapshot or no archive, or the archive has a snapshot of that name or is full.
     #[env::boxed]
     pub async fn upload(&self, fs: FsId, name: &str) -> Result<()> {
-        let found = self.files.snapshots(fs).snapshots.into_iter().find(|it| it.name == name);
+        let found = self.files.snapshots().list(fs).snapshots.into_iter().find(|it| it.name == name);
         let number = found.and_then(|it| it.id.snapshot_number());
         let number = number.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {name}")))?;
         let change = |record: &mut Record| {
@@ -219,20 +220,21 @@ impl Archiver {
     pub async fn status(&self, fs: FsId) -> Result<Option<Status>> {
         let (Record { archive, restore }, _) = record::read(&self.files, fs).await?;
         let (restoring, (mut activity, error)) = (restore.map(|it| it.summary), self.jobs.state(fs));
-        let is_served = restoring.is_some() && self.files.restore_stage(fs).await? == Some(Stage::Data);
+        let is_served =
+            restoring.is_some() && self.files.archive_restore().restore_stage(fs).await? == Some(Stage::Data);
         let missing_bytes = self.jobs.missing(fs).filter(|_| is_served);
         if let (Some(activity), Some(summary)) = (&mut activity, &restoring) {
             if is_served {
                 let arrived = missing_bytes.map_or(0, |missing| summary.bytes.saturating_sub(missing));
                 (activity.files, activity.bytes) = (summary.files, arrived);
-            } else if self.files.serves_archives() {
+            } else if self.files.archive_restore().serves_archives() {
                 activity.bytes = 0;
             }
         }
         let status = Status { restoring, is_served, missing_bytes, activity, error, ..Status::default() };
         let Some(archive) = archive else { return Ok(status.restoring.is_some().then_some(status)) };
         let is_requested = |id: FsId| id.snapshot_number().is_some_and(|it| archive.requested.contains(&it));
-        let local = self.files.snapshots(fs).snapshots.into_iter();
+        let local = self.files.snapshots().list(fs).snapshots.into_iter();
         Ok(Some(Status {
             locator: Some(archive.place.locator()?),
             requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
@@ -320,7 +322,7 @@ impl Archiver {
     #[env::boxed]
     pub async fn restore(&self, fs: FsId, locator: &str, key: &str, summary: Summary) -> Result<()> {
         let place = Place::parse(locator, key)?;
-        if summary.is_encrypted && !self.files.is_encrypted(fs).await? {
+        if summary.is_encrypted && !self.files.encodings().is_encrypted(fs).await? {
             return conflict(
                 "the snapshot is of an encrypted filesystem: restore it into one that is encrypted",
             );

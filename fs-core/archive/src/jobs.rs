@@ -9,9 +9,10 @@ use crate::record::{self, Archive, Record, Restore, SNAPSHOTS_MAX};
 use crate::repository::Repository;
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result, staged, upload};
+use frontend::{Frontend, SnapshotInfo};
 use objects::Stores;
 use parking_lot::Mutex;
-use server::{Coherent, Frontend, Routed, SnapshotInfo};
+use server::{Coherent, Routed};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -168,7 +169,7 @@ pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: S
                     continue;
                 }
                 let Ok((record, _)) = record::read(&files, fs).await else { continue };
-                let Some(job) = Job::next(record, &files.snapshots(fs).snapshots) else { continue };
+                let Some(job) = Job::next(record, &files.snapshots().list(fs).snapshots) else { continue };
                 let (snapshot, progress, ended) =
                     (job.snapshot(), Arc::new(Progress::default()), jobs.clone());
                 let (files, shared, stores) = (files.clone(), shared.clone(), stores.clone());
@@ -217,7 +218,9 @@ impl Worker {
     async fn restore(&self, restore: &Restore) -> Result<()> {
         let (fs, progress, files) = (self.fs, &*self.progress, Routed::new(self.shared.clone()));
         let repository = Repository::open(&self.stores, &restore.place)?;
-        if self.files.serves_archives() || self.files.restore_stage(fs).await?.is_some() {
+        if self.files.archive_restore().serves_archives()
+            || self.files.archive_restore().restore_stage(fs).await?.is_some()
+        {
             staged::run((&self.files, &files), fs, (restore, &repository), progress).await?;
         } else {
             let table = repository.table(restore.summary.upload).await?;
@@ -267,7 +270,7 @@ impl Worker {
     }
 
     async fn upload(&self, archive: &Archive, info: SnapshotInfo, is_scheduled: bool) -> Result<()> {
-        let _held = self.files.hold_snapshot(self.fs, info.id);
+        let _held = self.files.snapshots().hold_snapshot(self.fs, info.id);
         let repository = Repository::open(&self.stores, &archive.place)?;
         let begin = |now: &mut Archive| {
             (now.last_upload, now.needs_pruning) = (now.last_upload + 1, true);
@@ -278,7 +281,7 @@ impl Worker {
             return Err(ArchiveError::Conflict("the archive has too many snapshots: delete some".to_owned()));
         }
         let (name, created, is_encrypted) =
-            (info.name, info.created.seconds, self.files.is_encrypted(self.fs).await?);
+            (info.name, info.created.seconds, self.files.encodings().is_encrypted(self.fs).await?);
         let summary = Summary { upload, name, created, files: 0, bytes: 0, uploaded_bytes: 0, is_encrypted };
         let base = match base {
             Some(base) => repository.complete_table(base).await,
@@ -294,7 +297,7 @@ impl Worker {
         let summary =
             upload::upload(&self.files, (info.id, summary), (&repository, &base), &self.progress).await?;
         let number = info.id.snapshot_number().unwrap_or_default();
-        let local: Vec<_> = self.files.snapshots(self.fs).snapshots.iter().map(|it| it.id).collect();
+        let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
         let commit = |now: &mut Archive| {
             now.snapshots.push((summary.clone(), is_scheduled));
             now.requested.retain(|other| *other != number && local.contains(&FsId::snapshot(*other)));

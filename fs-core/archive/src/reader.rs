@@ -6,12 +6,12 @@ use crate::format::{
 use crate::record::{Record, Restore};
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
+use frontend::{ArchiveReader, ArchivedRuns, ArrivalError};
 use futures_util::future::{BoxFuture, try_join_all};
 use objects::Stores;
 use quick_cache::UnitWeighter;
 use quick_cache::sync::Cache;
 use serde::de::DeserializeOwned;
-use server::{ArchiveReader, ArchivedRuns, ArrivalError};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -43,7 +43,7 @@ struct Reader {
     runs: Blobs<Run>,
 }
 
-/// The [`server::OpenArchive`] for a frontend's options.
+/// The [`frontend::OpenArchive`] for a frontend's options.
 #[must_use]
 pub fn open_archive(record: &[u8]) -> Option<Arc<dyn ArchiveReader>> {
     let restore = decode::<Record>(record).ok()?.restore?;

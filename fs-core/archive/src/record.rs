@@ -3,8 +3,8 @@
 use crate::format::{Summary, decode, encode};
 use crate::{ArchiveError, Result};
 use crypto::Key;
+use frontend::Frontend;
 use serde::{Deserialize, Serialize};
-use server::Frontend;
 use types::{FsError, FsId};
 
 /// Snapshots in one archive.
@@ -102,7 +102,7 @@ pub(crate) struct Restore {
 
 /// The record, and its revision.
 pub(crate) async fn read(files: &Frontend, fs: FsId) -> Result<(Record, u64)> {
-    let (revision, value) = files.archive_record(fs).await?;
+    let (revision, value) = files.snapshots().archive_record(fs).await?;
     Ok((if value.is_empty() { Record::default() } else { decode(&value)? }, revision))
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn update<T>(
     for _ in 0..TRIES {
         let (mut record, revision) = read(files, fs).await?;
         let changed = change(&mut record)?;
-        match files.set_archive_record(fs, revision, encode(&record)?.into()).await {
+        match files.snapshots().set_archive_record(fs, revision, encode(&record)?.into()).await {
             Err(FsError::Busy) => {}
             Err(FsError::NotSupported) => {
                 let why = "archives need cluster version 3: run `plexus upgrade finish`";

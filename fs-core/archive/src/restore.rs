@@ -12,9 +12,9 @@ use crate::format::{
 use crate::repository::Repository;
 use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
+use frontend::Frontend;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use server::Frontend;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use types::{
@@ -387,7 +387,7 @@ impl Restorer<'_> {
         };
         // The pages of a file without holes need not be read.
         if !pages.is_empty() && used >= size && pages.len() as u64 == size.div_ceil(PAGE_BYTES) {
-            frontend.declare_archived(file, *ino, &[range(0, *size)]).await?;
+            frontend.archive_restore().declare_archived(file, *ino, &[range(0, *size)]).await?;
             return Ok(Some(*size));
         }
         let mut end = None;
@@ -402,7 +402,7 @@ impl Restorer<'_> {
                 last.end = if adjoins { next.end } else { last.end };
                 adjoins
             });
-            frontend.declare_archived(file, *ino, &ranges).await?;
+            frontend.archive_restore().declare_archived(file, *ino, &ranges).await?;
             end = ranges.last().map(|last| last.end).or(end);
         }
         Ok(end)

@@ -8,8 +8,8 @@ use crate::record::{self, Restore};
 use crate::repository::Repository;
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result};
+use frontend::{ArrivalError, Frontend};
 use namespace::arrival::Stage;
-use server::{ArrivalError, Frontend};
 use types::{FsError, FsId, InodeId};
 use vfs::Vfs;
 
@@ -21,7 +21,7 @@ pub(crate) async fn run(
     progress: &Progress,
 ) -> Result<()> {
     let set = |stage| set_stage(frontend, fs, restore, stage);
-    let stage = frontend.restore_stage(fs).await?;
+    let stage = frontend.archive_restore().restore_stage(fs).await?;
     if stage.is_none() {
         set(Some(Stage::Names)).await?;
     }
@@ -47,7 +47,7 @@ async fn set_stage(frontend: &Frontend, fs: FsId, restore: &Restore, stage: Opti
         return Err(FsError::Stale.into());
     }
     record.restore.take_if(|_| stage.is_none());
-    match frontend.set_restore_stage(fs, (revision, encode(&record)?.into()), stage).await {
+    match frontend.archive_restore().set_restore_stage(fs, (revision, encode(&record)?.into()), stage).await {
         Err(FsError::Busy) => Err(FsError::Delay.into()),
         set => Ok(set?),
     }
@@ -57,7 +57,7 @@ async fn set_stage(frontend: &Frontend, fs: FsId, restore: &Restore, stage: Opti
 async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> {
     let mut before = None;
     loop {
-        let (mut missing, firsts) = frontend.count_archived(fs).await?;
+        let (mut missing, firsts) = frontend.archive_restore().count_archived(fs).await?;
         *progress.missing.lock() = Some(missing);
         if firsts.is_empty() {
             return Ok(());
@@ -71,7 +71,7 @@ async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> 
         for first in firsts {
             let mut position = Some(first);
             while let Some(from) = position {
-                let filled = frontend.fill_archived(fs, from).await?;
+                let filled = frontend.archive_restore().fill_archived(fs, from).await?;
                 for (ino, why) in filled.damaged {
                     if damage.as_ref().is_none_or(|(last, ..)| *last != ino) {
                         tracing::warn!(fs = fs.0, inode = ino.0, why, "cannot restore a damaged file");

@@ -10,7 +10,7 @@ use crate::format::{
 use crate::repository::{Content, PackWriter, Repository};
 use crate::{Progress, Result};
 use bytes::Bytes;
-use server::Frontend;
+use frontend::Frontend;
 use std::collections::BTreeSet;
 use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId};
 use vfs::{Ctx, SeekWhat, Vfs};
@@ -42,10 +42,10 @@ pub(crate) async fn upload(
     };
     let mut upload = Upload { files, ctx, snapshot, repository, packs, progress };
     let (mut table, mut stamps) = (Table { system, pages: Vec::new() }, Vec::<Stamp>::new());
-    for slot in files.snapshot_slots().await? {
+    for slot in files.snapshots().snapshot_slots().await? {
         let mut position = Some(InodeId::new(slot, 0));
         while let Some(ino) = position {
-            let (found, next) = files.snapshot_inodes(FileId { fs: snapshot, ino }).await?;
+            let (found, next) = files.snapshots().snapshot_inodes(FileId { fs: snapshot, ino }).await?;
             for (attr, extents) in found {
                 if stamps.last().is_some_and(|last| (last.ino ^ attr.file.ino.0) >> INODE_PAGE_BITS != 0) {
                     table.pages.extend(upload.inodes(std::mem::take(&mut stamps), base).await?);

@@ -7,12 +7,12 @@
 
 use parking_lot::Mutex;
 use rpc::callback::{EXTENDED_LEASE_TTL, LEASE_TTL};
-use rpc::effects::Target;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{Attr, Cred, FileId, InodeId, Leased, Name};
+use vfs::Target;
 use vfs::{GetAttrReply, LookupReply};
 
 /// The limit on cached files. Others are fetched from the daemon.

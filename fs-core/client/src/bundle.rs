@@ -7,11 +7,12 @@ use break_polls::BreakPolls;
 use bytes::Bytes;
 use fabric::{Client, FabricError};
 use futures_util::future::{select_all, try_join_all};
-use rpc::route::{self, Route};
+use rpc::route;
 use rpc::wire::{Answer, Call};
 use sealed::Locations;
 use std::sync::Arc;
 use std::time::Duration;
+use vfs::Route;
 use vfs::{OwnerId, OwnerMap, Request};
 
 /// The connection to one owner.

@@ -22,7 +22,6 @@ use fabric::FabricError;
 pub(crate) use handles::HandleRecord;
 use parking_lot::Mutex;
 pub(crate) use recover::reclaim_open;
-use rpc::effects;
 use rpc::wire::{self, Call, CallId, CallSlot, Piggyback, RequestNote};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -119,14 +118,14 @@ impl HeadSession {
     /// Records the clients that `request` may give state. A kept client is recorded only on success, because
     /// until then it belongs to another session.
     fn before(&self, ctx: &Ctx, request: &Request) {
-        for named in effects::clients(ctx, request).into_iter().filter(|named| !named.is_kept) {
+        for named in rpc::wire::HeadClient::of(ctx, request).into_iter().filter(|named| !named.is_kept) {
             self.clients.lock().entry(named.client).or_default();
         }
     }
 
     /// Records what a successful request shows of its clients.
     fn after(&self, ctx: &Ctx, request: &Request) {
-        for named in effects::clients(ctx, request).into_iter().filter(|named| named.is_kept) {
+        for named in rpc::wire::HeadClient::of(ctx, request).into_iter().filter(|named| named.is_kept) {
             let mut clients = self.clients.lock();
             let state = clients.entry(named.client).or_default();
             state.is_reclaiming |= !std::mem::replace(&mut state.is_kept, true);
@@ -144,7 +143,7 @@ impl HeadSession {
     fn limit_for(&self, request: &Request) -> &Semaphore {
         match request {
             Request::Lock(lock) if lock.wait => &self.blocked_locks,
-            _ if effects::is_read_only(request) => &self.reads,
+            _ if request.is_read_only() => &self.reads,
             _ => &self.changes,
         }
     }
@@ -171,7 +170,7 @@ impl Shared {
         noted: Option<Noted>,
     ) -> FsResult<(Reply, RecoveryGuard)> {
         let mut ctx = Ctx { client: head.client_at_owner(ctx.client), ..ctx.clone() };
-        let channel = if effects::is_read_only(request) { None } else { Some(head.channels.take().await?) };
+        let channel = if request.is_read_only() { None } else { Some(head.channels.take().await?) };
         let own_id = channel.as_ref().map(|channel| channel.id());
         let id = own_id.map(|id| CallId { slot: CallSlot::Channel(id.channel), sequence: id.sequence });
         ctx.request = ctx.request.or(own_id);

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use fabric::FabricError;
 use parking_lot::Mutex;
 use rpc::callback::WriteSeq;
-use rpc::effects;
 use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -274,12 +273,13 @@ impl Shared {
         // When the daemon first asked for a retry, and whether an earlier attempt may have taken effect.
         let (mut put_off, mut is_repeated) = (None, false);
         let mut pauses = Backoff::new();
-        let places = effects::places(request);
+        let effects = request.effects();
+        let places = &effects.targets;
         if self.trees.is_enabled() {
-            Box::pin(self.follow_log(request, &places)).await?;
+            Box::pin(self.follow_log(request, places)).await?;
         }
-        let changing = self.beside.change(effects::inodes(&places, request), effects::moves(request));
-        let forgotten = self.known.change(&places);
+        let changing = self.beside.change(effects.inodes(), effects.moves);
+        let forgotten = self.known.change(places);
         loop {
             let client = self.present().await?;
             let mut noting = self.recovery_guard().await;

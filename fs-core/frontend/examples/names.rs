@@ -8,12 +8,12 @@ use cluster::SlotTable;
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOptions};
 use env::{SeededRandom, SystemClock};
-use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig};
-use namespace::Namespace;
-use server::{
+use frontend::{
     Frontend, ListFrom, Options, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage,
     Verified,
 };
+use metadata::{Home, MapSeat, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig};
+use namespace::Namespace;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;

@@ -7,7 +7,7 @@
 use crate::maintenance::Pace;
 use crate::propose::TRIES;
 use crate::writeback::flush::data_error;
-use crate::{Frontend, Purpose, StripeError};
+use crate::{Purpose, StripeError};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -21,6 +21,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use types::{ByteRange, Cred, FileId, FsError, FsId, InodeId};
 use vfs::Ctx;
+
+crate::core::service! {
+    /// Files whose data a restore has left in their archive.
+    pub ArchiveRestore(Readers)
+}
 
 /// Extents are fetched in aligned parts of this size, which is that of an archive's blocks.
 const PART_BYTES: u64 = 256 << 10;
@@ -78,7 +83,7 @@ pub struct Filled {
 
 /// The readers in use.
 #[derive(Default)]
-pub(crate) struct Readers(Mutex<HashMap<FsId, Weak<OpenReader>>>);
+pub struct Readers(Mutex<HashMap<FsId, Weak<OpenReader>>>);
 
 struct OpenReader {
     /// Of the archive record that it was made from.
@@ -97,11 +102,11 @@ struct Piece {
     begins_extent: bool,
 }
 
-impl Frontend {
+impl ArchiveRestore<'_> {
     /// Whether a restore may leave data in the archive and serve them from there.
     #[must_use]
-    pub fn serves_archives(&self) -> bool {
-        self.0.options.open_archive.is_some() && self.cluster_version() >= namespace::VERSION_5
+    pub fn serves_archives(self) -> bool {
+        self.core.options.open_archive.is_some() && self.core.cluster_version() >= namespace::VERSION_5
     }
 
     /// How far such a restore is.
@@ -110,10 +115,10 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn restore_stage(&self, fs: FsId) -> Result<Option<Stage>, FsError> {
-        self.unlocked(|| self.look_behind(|map| arrival::stage(map, fs))).await
+        self.core.unlocked(|| self.core.query_with_removed(|map| arrival::stage(map, fs))).await
     }
 
-    /// Like [`Self::set_archive_record`], and sets the stage in the same command.
+    /// Like [`crate::Snapshots::set_archive_record`], and sets the stage in the same command.
     ///
     /// # Errors
     /// [`FsError::Busy`] if the record has changed or the stage is further, and those of the shard.
@@ -125,7 +130,7 @@ impl Frontend {
         stage: Option<Stage>,
     ) -> Result<(), FsError> {
         let action = ArrivalAction::SetStage { revision: seen.saturating_add(1), value, stage };
-        self.propose_as(Cred::root(), fs, Action::Arrival(action)).await.map(drop)
+        self.core.propose_as(Cred::root(), fs, Action::Arrival(action)).await.map(drop)
     }
 
     /// Records that ascending ranges of a file are those of the archived inode `origin`. No client may use the file
@@ -145,13 +150,13 @@ impl Frontend {
             let clipped = all.iter().map(|range| within(*range, left)).filter(|range| !range.is_empty());
             let ranges: Vec<_> = clipped.take(RANGES_MAX).collect();
             let Some((&first, &last)) = ranges.first().zip(ranges.last()) else { return Ok(()) };
-            let if_change = self.inode(file).await?.change;
+            let if_change = self.core.inode(file).await?.change;
             let action = Action::Arrival(ArrivalAction::Declare { ino: file.ino, if_change, origin, ranges });
             failures += 1;
-            match self.outcome(&Ctx::new(Cred::root()), file.fs, action).await? {
+            match self.core.outcome(&Ctx::new(Cred::root()), file.fs, action).await? {
                 Ok(_) => (left, failures) = (ByteRange { offset: last.end, end: u64::MAX }, 0),
                 Err(Failure::Split { at }) if at > first.offset => left.end = at,
-                Err(Failure::DrainFirst) => self.drain(file).await?,
+                Err(Failure::DrainFirst) => self.core.drain(file).await?,
                 Err(Failure::Fs(FsError::Busy)) => {}
                 Err(Failure::Fs(error)) => return Err(error),
                 Err(Failure::Moved | Failure::Split { .. }) => return Err(FsError::Io),
@@ -160,15 +165,15 @@ impl Frontend {
         Err(FsError::Delay)
     }
 
-    async fn archive_reader(&self, fs: FsId) -> Result<Arc<dyn ArchiveReader>, ArrivalError> {
-        let (revision, record) = self.archive_record(fs).await?;
-        let mut readers = self.0.archive_readers.0.lock();
+    async fn archive_reader(self, fs: FsId) -> Result<Arc<dyn ArchiveReader>, ArrivalError> {
+        let (revision, record) = self.core.snapshots().archive_record(fs).await?;
+        let mut readers = self.state.0.lock();
         if let Some(open) = readers.get(&fs).and_then(Weak::upgrade).filter(|open| open.revision == revision)
         {
             open.is_used.store(true, Ordering::Relaxed);
             return Ok(open.reader.clone());
         }
-        let reader = self.0.options.open_archive.and_then(|open| open(&record));
+        let reader = self.core.options.open_archive.and_then(|open| open(&record));
         let reader =
             reader.ok_or_else(|| ArrivalError::Unavailable("no restore is in progress".to_owned()))?;
         let open = Arc::new(OpenReader { revision, reader: reader.clone(), is_used: AtomicBool::new(true) });
@@ -184,19 +189,19 @@ impl Frontend {
 
     /// Waits out an outage of the store for `wait`. Without it, the store's own timeouts apply.
     async fn fetch_archived(
-        &self,
+        self,
         reader: &dyn ArchiveReader,
         (origin, range): (u64, ByteRange),
         wait: Option<Duration>,
     ) -> Result<ArchivedRuns, ArrivalError> {
-        let read = || reader.read(self.object_stores(), origin, range);
+        let read = || reader.read(self.core.tier().object_stores(), origin, range);
         let Some(wait) = wait else { return read().await };
-        let deadline = self.0.clock.monotonic() + wait;
+        let deadline = self.core.clock.monotonic() + wait;
         loop {
-            let left = deadline.saturating_sub(self.0.clock.monotonic()).max(RETRY_PAUSE);
+            let left = deadline.saturating_sub(self.core.clock.monotonic()).max(RETRY_PAUSE);
             let late = |_| Err(ArrivalError::Unavailable("the object store does not answer".to_owned()));
             match tokio::time::timeout(left, read()).await.unwrap_or_else(late) {
-                Err(ArrivalError::Unavailable(_)) if self.0.clock.monotonic() + RETRY_PAUSE < deadline => {
+                Err(ArrivalError::Unavailable(_)) if self.core.clock.monotonic() + RETRY_PAUSE < deadline => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 result => return result,
@@ -206,15 +211,15 @@ impl Frontend {
 
     /// The bytes of an archived extent's range, for a client.
     pub(crate) async fn read_archived(
-        &self,
+        self,
         fs: FsId,
         origin: u64,
         range: ByteRange,
     ) -> Result<Bytes, StripeError> {
-        self.require_unlocked(fs).await.map_err(|_| StripeError::Locked)?;
+        self.core.encodings().require_unlocked(fs).await.map_err(|_| StripeError::Locked)?;
         let fetched = async {
             let reader = self.archive_reader(fs).await?;
-            self.fetch_archived(&*reader, (origin, range), Some(self.0.options.tier_wait)).await
+            self.fetch_archived(&*reader, (origin, range), Some(self.core.options.tier_wait)).await
         };
         let runs = fetched.await.map_err(|error| match error {
             // The client retries.
@@ -230,13 +235,14 @@ impl Frontend {
     }
 
     async fn archived_from(
-        &self,
+        self,
         fs: FsId,
         from: Position,
     ) -> Result<(Vec<Archived>, Option<Position>), FsError> {
-        let found = self.unlocked(|| self.look(|map| arrival::archived_from(map, fs, from))).await?;
+        let found =
+            self.core.unlocked(|| self.core.query(|map| arrival::archived_from(map, fs, from))).await?;
         // The records of a filesystem that is removed meanwhile read as missing.
-        self.0.removals.present(fs).await?;
+        self.core.removals().present(fs).await?;
         tokio::task::consume_budget().await;
         Ok(found)
     }
@@ -248,7 +254,7 @@ impl Frontend {
     #[env::boxed]
     pub async fn count_archived(&self, fs: FsId) -> Result<(u64, Vec<Position>), FsError> {
         let (mut bytes, mut firsts) = (0u64, Vec::new());
-        for slot in self.snapshot_slots().await? {
+        for slot in self.core.snapshots().snapshot_slots().await? {
             let (mut position, mut first) = (Some((InodeId::new(slot, 0), 0)), None);
             while let Some(from) = position {
                 let found;
@@ -274,13 +280,14 @@ impl Frontend {
     }
 
     /// Moves the archived data in a range of a file to the drives, for a client.
-    pub(crate) async fn fill_range(&self, file: FileId, range: ByteRange) -> Result<(), FsError> {
+    pub(crate) async fn fill_range(self, file: FileId, range: ByteRange) -> Result<(), FsError> {
         let mut position = Some((file.ino, range.offset));
         while let Some(from) = position.filter(|(ino, offset)| *ino == file.ino && *offset < range.end) {
             let (mut extents, after) = self.archived_from(file.fs, from).await?;
             extents.iter_mut().for_each(|it| it.range = within(it.range, range));
             extents.retain(|it| it.ino == file.ino && !it.range.is_empty());
-            let failure = match self.fill_extents(file.fs, &extents, Some(self.0.options.tier_wait)).await {
+            let failure = match self.fill_extents(file.fs, &extents, Some(self.core.options.tier_wait)).await
+            {
                 Ok(Filled { mut damaged, next, .. }) => {
                     position = next.or(after);
                     damaged.pop().map(|(_, why)| why)
@@ -300,7 +307,7 @@ impl Frontend {
 
     /// Fills as much of these extents of one slot as one step takes. `next` is the first position beyond that.
     async fn fill_extents(
-        &self,
+        self,
         fs: FsId,
         extents: &[Archived],
         wait: Option<Duration>,
@@ -334,28 +341,33 @@ impl Frontend {
             filled.bytes += range.len();
         }
         for (ino, ranges) in holes {
-            self.propose_as(Cred::root(), fs, Action::Arrival(ArrivalAction::Holes { ino, ranges })).await?;
+            self.core
+                .propose_as(Cred::root(), fs, Action::Arrival(ArrivalAction::Holes { ino, ranges }))
+                .await?;
         }
         self.store_pieces(fs, pieces).await?;
         Ok(filled)
     }
 
-    async fn store_pieces(&self, fs: FsId, mut pieces: VecDeque<Piece>) -> Result<(), FsError> {
-        let (mut bytes_max, mut interruptions) = (self.0.stripes.stripe_bytes_max(), 0);
+    async fn store_pieces(self, fs: FsId, mut pieces: VecDeque<Piece>) -> Result<(), FsError> {
+        let (mut bytes_max, mut interruptions) = (self.core.stripes.stripe_bytes_max(), 0);
         while let Some(&Piece { ino, .. }) = pieces.front() {
             let mut rest = pieces.clone();
             let (data, moves) = pack(&mut rest, bytes_max);
             let length = data.len();
             // As for a client's write, this waits for garbage collection and for the tier.
-            let reserve = || self.room_for(&Default::default(), length as u64, false);
-            let reserved = self.reserve_after_garbage(reserve).await?;
-            let laid = self.stripe_id(FileId { fs, ino }).await?;
-            let written = self.write_stripe(Purpose::Ordinary, fs, laid.stripe, data).await;
+            let reserve = || self.core.write_back().try_reserve(&Default::default(), length as u64, false);
+            let reserved = self.core.write_back().reserve_after_garbage(reserve).await?;
+            let laid = self.core.write_back().stripe_id(FileId { fs, ino }).await?;
+            let written = self.core.encodings().write_stripe(Purpose::Ordinary, fs, laid.stripe, data).await;
             drop(reserved);
             match written {
                 Ok(new) => {
                     let commands = moves.chunks(MOVES_MAX).map(<[Move]>::to_vec).collect();
-                    self.relocate(fs, new, commands, &AtomicU64::new(0), &mut Pace::awaited()).await?;
+                    self.core
+                        .maintenance()
+                        .relocate(fs, new, commands, &AtomicU64::new(0), &mut Pace::awaited())
+                        .await?;
                     pieces = rest;
                 }
                 Err(StripeError::Narrow { bytes_max: narrow }) if (1..length).contains(&narrow) => {

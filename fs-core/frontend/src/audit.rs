@@ -3,12 +3,9 @@
 //! `events` says what a request is, and `paths` finds the names of its inodes. Both run before the reply, so that a
 //! later rename by the same client cannot change the recorded path.
 
-mod events;
 mod paths;
 
-use crate::Frontend;
 use env::awake;
-use events::{Effect, Event, Subject};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use std::any::Any;
@@ -18,6 +15,12 @@ use tokio::time::Instant;
 use types::{FileId, FsError, FsId, Name};
 use vfs::audit::{Log, Origin, Outcome, Protocol, Record};
 use vfs::{Ctx, Request};
+use vfs::{Effect, Event, Subject};
+
+crate::core::service! {
+    /// Audit records of requests.
+    pub(crate) Audit(AuditState)
+}
 
 /// The same I/O of one client to one file is recorded once in this time.
 const IO_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,11 +39,11 @@ pub(crate) struct Caches {
 }
 
 /// The frontend's state for auditing, which takes no memory before the first audited request.
-pub(crate) struct Audit(LazyLock<Caches>);
+pub(crate) struct AuditState(LazyLock<Caches>);
 
-impl Default for Audit {
-    fn default() -> Audit {
-        Audit(LazyLock::new(|| Caches {
+impl Default for AuditState {
+    fn default() -> AuditState {
+        AuditState(LazyLock::new(|| Caches {
             filesystems: Cache::new(CACHED_FILESYSTEMS),
             names: Cache::new(CACHED_INODES),
             io: Mutex::new(quick_cache::unsync::Cache::new(CACHED_INODES)),
@@ -94,8 +97,9 @@ fn outcome(event: &Event, protocol: Protocol, error: Option<FsError>) -> Option<
     }
 }
 
-impl Frontend {
+impl Audit<'_> {
     /// Begins to audit `request`; `None` if its filesystem is not audited.
+    #[env::boxed]
     pub(crate) async fn begin_audit(
         &self,
         log: &'static dyn Log,
@@ -103,7 +107,8 @@ impl Frontend {
         request: Request,
     ) -> Option<Box<Pending>> {
         let origin = ctx.origin.clone()?;
-        let mut event = Event::of(request, origin.protocol)?;
+        let mut event =
+            request.event().filter(|event| !event.fills_file || origin.protocol != Protocol::S3)?;
         let filesystem = self.name_of_filesystem(event.subject.fs()).await.filter(|name| log.audits(name))?;
         let record = Record {
             origin,
@@ -119,6 +124,7 @@ impl Frontend {
     }
 
     /// Records how the request ended. `reply` is its reply, or its error.
+    #[env::boxed]
     pub(crate) async fn end_audit(
         &self,
         mut pending: Box<Pending>,
@@ -126,7 +132,7 @@ impl Frontend {
     ) {
         let Pending { event, record: slot, .. } = &mut *pending;
         let Some(mut record) = slot.take() else { return };
-        let caches = &*self.0.audit.0;
+        let caches = &*self.state.0;
         if let Some(found) = reply.ok().and_then(|reply| event.learn(reply)) {
             record.file = Some(found);
             if let Subject::Entry(dir, name) = &event.subject {
@@ -140,7 +146,7 @@ impl Frontend {
             // NFSv3 repeats this for the owner, who may read and write whatever the mode says.
             if (record.origin.protocol, error) == (Protocol::Nfs3, Some(FsError::AccessDenied))
                 && event.is_stateless
-                && self.inode(file).await.is_ok_and(|inode| {
+                && self.core.inode(file).await.is_ok_and(|inode| {
                     let object = inode.object();
                     inode.uid == uid
                         && object.unmasked_acl().is_none()
@@ -161,20 +167,20 @@ impl Frontend {
         }
     }
 
-    pub(crate) async fn is_audited(&self, fs: FsId) -> bool {
+    pub(crate) async fn is_audited(self, fs: FsId) -> bool {
         let Some(log) = vfs::audit::log() else { return false };
         self.name_of_filesystem(fs).await.is_none_or(|name| log.audits(&name))
     }
 
-    async fn name_of_filesystem(&self, fs: FsId) -> Option<Arc<str>> {
+    async fn name_of_filesystem(self, fs: FsId) -> Option<Arc<str>> {
         if !fs.is_live() {
             return None;
         }
-        let cache = &self.0.audit.0.filesystems;
+        let cache = &self.state.0.filesystems;
         if let Some(name) = cache.get(&fs) {
             return Some(name);
         }
-        let (name, _) = self.filesystems().await.ok()?.into_iter().find(|(_, id)| *id == fs)?;
+        let (name, _) = self.core.filesystems().await.ok()?.into_iter().find(|(_, id)| *id == fs)?;
         cache.insert(fs, name.as_str().into());
         Some(name.into())
     }

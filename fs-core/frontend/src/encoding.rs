@@ -6,9 +6,9 @@
 
 mod blocks;
 
-use crate::peers::Upkeep;
-use crate::propose::{unexpected, whole};
-use crate::{Frontend, PlacedStripe, Purpose, StripeError};
+use crate::owners::peers::Upkeep;
+use crate::propose::{run_to_completion, unexpected};
+use crate::{PlacedStripe, Purpose, StripeError};
 use bytes::Bytes;
 use crypto::Key;
 use env::Random;
@@ -23,6 +23,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{Cred, FsError, FsId, StripeId};
+
+crate::core::service! {
+    /// Compression and encryption of filesystems, and their keys.
+    pub Encodings(EncodingState)
+}
 
 /// How long a request waits for a key before it is answered with [`FsError::Delay`].
 const KEY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +48,7 @@ impl Policy {
 
 /// The frontend's state of compression and encryption.
 #[derive(Default)]
-pub(crate) struct Encodings {
+pub struct EncodingState {
     /// Whether any filesystem may have settings, and whether any may have a key.
     any_settings: AtomicBool,
     any_key: AtomicBool,
@@ -60,7 +65,7 @@ pub(crate) struct Encodings {
     undecodable: AtomicU64,
 }
 
-impl Encodings {
+impl EncodingState {
     /// Whether any filesystem may be encrypted.
     pub(crate) fn any_key(&self) -> bool {
         self.any_key.load(Ordering::Relaxed)
@@ -125,12 +130,12 @@ pub struct Compressed {
     pub stored: u64,
 }
 
-impl Frontend {
-    pub(crate) async fn load_encodings(&self) -> Result<(), FsError> {
+impl Encodings<'_> {
+    pub(crate) async fn load_encodings(self) -> Result<(), FsError> {
         for (_, settings) in self.all_encodings().await? {
-            self.0.encodings.expect_any(settings.key.is_some());
+            self.state.expect_any(settings.key.is_some());
             if settings.is_converting {
-                self.0.encodings.to_convert.notify_one();
+                self.state.to_convert.notify_one();
             }
         }
         Ok(())
@@ -142,7 +147,7 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn all_encodings(&self) -> Result<Vec<(FsId, Settings)>, FsError> {
-        self.past(encoding::all_settings).await
+        self.core.query_stale(encoding::all_settings).await
     }
 
     /// Whether a filesystem's new data are encrypted.
@@ -155,17 +160,17 @@ impl Frontend {
     }
 
     /// Whether a filesystem's new data are neither compressed nor encrypted.
-    pub(crate) async fn stores_plain(&self, fs: FsId) -> Result<bool, FsError> {
+    pub(crate) async fn stores_plain(self, fs: FsId) -> Result<bool, FsError> {
         let Policy { codec, key } = self.encoding_policy(fs).await?;
         Ok(codec == Codec::None && key.is_none())
     }
 
     /// See [`vfs::StatFsReply::key_server`].
-    pub(crate) async fn key_server_of(&self, fs: FsId) -> Result<Option<String>, FsError> {
-        if !self.0.encodings.any_key() {
+    pub(crate) async fn key_server_of(self, fs: FsId) -> Result<Option<String>, FsError> {
+        if !self.state.any_key() {
             return Ok(None);
         }
-        let key = Box::pin(self.past(|map| encoding::settings(map, fs))).await?.key;
+        let key = Box::pin(self.core.query_stale(|map| encoding::settings(map, fs))).await?.key;
         Ok(key.map(|key| if key.server.is_empty() { "key-file".to_owned() } else { key.server }))
     }
 
@@ -185,9 +190,9 @@ impl Frontend {
         random.fill(&mut hash_key);
         self.expect_encoding(&settings).await?;
         let action = EncodingAction::MakeFilesystem { name: name.to_owned(), hash_key, settings };
-        match self.propose_as(owner, FsId(0), Action::Encoding(action)).await? {
+        match self.core.propose_as(owner, FsId(0), Action::Encoding(action)).await? {
             Reply::Filesystem(fs) => {
-                self.note_new_filesystem().await;
+                self.core.note_new_filesystem().await;
                 Ok(fs)
             }
             reply => Err(unexpected(&reply)),
@@ -199,21 +204,21 @@ impl Frontend {
     /// # Errors
     /// [`FsError::Invalid`] if it drops or replaces the key; those of the shard.
     pub async fn change_encoding(
-        &self,
+        self,
         fs: FsId,
         change: impl FnOnce(&mut Settings) + Send + 'static,
     ) -> Result<(), FsError> {
-        let this = self.clone();
-        whole(async move {
-            let encodings = &this.0.encodings;
+        let this = self.core.clone();
+        run_to_completion(async move {
+            let encodings = this.encodings();
             let _one = encodings.changing.lock().await;
-            let mut settings = this.past(|map| encoding::settings(map, fs)).await?;
+            let mut settings = this.query_stale(|map| encoding::settings(map, fs)).await?;
             change(&mut settings);
-            this.expect_encoding(&settings).await?;
+            this.encodings().expect_encoding(&settings).await?;
             let (policy, is_converting) = (Policy::of(&settings), settings.is_converting);
-            this.decide_encoding(EncodingAction::Set { id: fs, settings }).await?;
+            this.encodings().decide_encoding(EncodingAction::Set { id: fs, settings }).await?;
             encodings.policies.write().insert(fs, policy);
-            this.tell_others(Upkeep::ReloadEncoding(fs)).await?;
+            this.peers().notify_others(Upkeep::ReloadEncoding(fs)).await?;
             if is_converting {
                 encodings.to_convert.notify_one();
             }
@@ -228,7 +233,7 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn key_servers(&self) -> Result<String, FsError> {
-        self.past(encoding::key_servers).await
+        self.core.query_stale(encoding::key_servers).await
     }
 
     /// Stores the table with the metadata, so that the drives have all that is needed to reach the keys.
@@ -241,10 +246,10 @@ impl Frontend {
     }
 
     /// Repeats an idempotent command until its outcome is known.
-    async fn decide_encoding(&self, action: EncodingAction) -> Result<(), FsError> {
+    async fn decide_encoding(self, action: EncodingAction) -> Result<(), FsError> {
         let mut is_in_doubt = false;
         loop {
-            match self.propose_as(Cred::root(), FsId(0), Action::Encoding(action.clone())).await {
+            match self.core.propose_as(Cred::root(), FsId(0), Action::Encoding(action.clone())).await {
                 Err(FsError::Uncertain) => is_in_doubt = true,
                 Err(error) if is_in_doubt && !matches!(error, FsError::NotFound | FsError::Invalid) => {}
                 decided => return decided.map(drop),
@@ -254,28 +259,28 @@ impl Frontend {
     }
 
     /// Makes the filesystems with this key usable. The first owner passes it on to the others.
-    pub fn unlock(&self, key: Key) {
-        self.0.encodings.keys.write().insert(key.id(), key);
-        self.0.encodings.unlocked.notify_waiters();
-        self.announce_keys();
+    pub fn unlock(self, key: Key) {
+        self.state.keys.write().insert(key.id(), key);
+        self.state.unlocked.notify_waiters();
+        self.core.peers().announce_keys();
     }
 
     /// The key with this id, if it has been unlocked.
     #[must_use]
-    pub fn unlocked_key(&self, id: u64) -> Option<Key> {
-        self.0.encodings.keys.read().get(&id).cloned()
+    pub fn unlocked_key(self, id: u64) -> Option<Key> {
+        self.state.keys.read().get(&id).cloned()
     }
 
     /// Drops all keys from memory but those that are `needed`.
-    pub fn retain_keys(&self, needed: impl Fn(u64) -> bool) {
-        self.0.encodings.keys.write().retain(|id, _| needed(*id));
-        self.announce_keys();
+    pub fn retain_keys(self, needed: impl Fn(u64) -> bool) {
+        self.state.keys.write().retain(|id, _| needed(*id));
+        self.core.peers().announce_keys();
     }
 
     /// The number of reads since startup whose stored bytes had the right checksums but did not decode.
     #[must_use]
-    pub fn undecodable_reads(&self) -> u64 {
-        self.with_reports(self.0.encodings.undecodable(), |sum, report| sum + report.undecodable_reads)
+    pub fn undecodable_reads(self) -> u64 {
+        self.core.peers().with_reports(self.state.undecodable(), |sum, report| sum + report.undecodable_reads)
     }
 
     /// What compression has achieved in all filesystems.
@@ -284,7 +289,7 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn compressed(&self) -> Result<Compressed, FsError> {
-        let total = self.total_usage().await?;
+        let total = self.core.peers().total_usage().await?;
         Ok(Compressed { plain: total.data, stored: total.data.saturating_sub(total.saved) })
     }
 
@@ -294,7 +299,7 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn compressed_by_filesystem(&self) -> Result<BTreeMap<FsId, Compressed>, FsError> {
-        let all = self.usage_by_filesystem().await?.into_iter();
+        let all = self.core.peers().usage_by_filesystem().await?.into_iter();
         Ok(all
             .map(|(fs, (_, it))| {
                 (fs, Compressed { plain: it.data, stored: it.data.saturating_sub(it.saved) })
@@ -303,16 +308,16 @@ impl Frontend {
     }
 
     /// Call before `settings` can be in the metadata.
-    async fn expect_encoding(&self, settings: &Settings) -> Result<(), FsError> {
-        self.0.encodings.expect_any(settings.key.is_some());
-        self.tell_others(Upkeep::ExpectEncoding { has_key: settings.key.is_some() }).await
+    async fn expect_encoding(self, settings: &Settings) -> Result<(), FsError> {
+        self.state.expect_any(settings.key.is_some());
+        self.core.peers().notify_others(Upkeep::ExpectEncoding { has_key: settings.key.is_some() }).await
     }
 
     /// Reads the settings that another owner has changed.
-    pub(crate) async fn reload_encoding(&self, fs: FsId) {
-        let _one = self.0.encodings.changing.lock().await;
-        let read = self.past(|map| encoding::settings(map, fs)).await;
-        let mut policies = self.0.encodings.policies.write();
+    pub(crate) async fn reload_encoding(self, fs: FsId) {
+        let _one = self.state.changing.lock().await;
+        let read = self.core.query_stale(|map| encoding::settings(map, fs)).await;
+        let mut policies = self.state.policies.write();
         // Without an entry, the next write reads them.
         match read {
             Ok(settings) => policies.insert(fs, Policy::of(&settings)),
@@ -320,8 +325,8 @@ impl Frontend {
         };
     }
 
-    async fn encoding_policy(&self, fs: FsId) -> Result<Policy, FsError> {
-        let encodings = &self.0.encodings;
+    async fn encoding_policy(self, fs: FsId) -> Result<Policy, FsError> {
+        let encodings = self.state;
         if !encodings.any_settings.load(Ordering::SeqCst) {
             return Ok(Policy::default());
         }
@@ -331,7 +336,7 @@ impl Frontend {
         }
         Box::pin(async {
             let _one = encodings.changing.lock().await;
-            let policy = Policy::of(&self.past(|map| encoding::settings(map, fs)).await?);
+            let policy = Policy::of(&self.core.query_stale(|map| encoding::settings(map, fs)).await?);
             encodings.policies.write().insert(fs, policy);
             Ok(policy)
         })
@@ -340,27 +345,27 @@ impl Frontend {
 
     /// Whether a filesystem is a clone or has one.
     #[must_use]
-    pub fn shares_with_clones(&self, fs: FsId) -> bool {
-        fs.is_clone() || !self.0.snapshots.catalog(fs).clones.is_empty()
+    pub fn shares_with_clones(self, fs: FsId) -> bool {
+        fs.is_clone() || !self.core.snapshots().catalog(fs).clones.is_empty()
     }
 
     /// Whether `fs` waits for its key. Background work skips it then, so that it holds up no other filesystem.
-    pub(crate) async fn is_locked(&self, fs: FsId) -> bool {
+    pub(crate) async fn is_locked(self, fs: FsId) -> bool {
         let key = self.encoding_policy(fs).await.ok().and_then(|policy| policy.key);
         key.is_some_and(|id| self.unlocked_key(id).is_none())
     }
 
     /// Fails unless data written to `fs` now could be written back.
-    pub(crate) async fn require_unlocked(&self, fs: FsId) -> Result<(), FsError> {
+    pub(crate) async fn require_unlocked(self, fs: FsId) -> Result<(), FsError> {
         match self.encoding_policy(fs).await?.key {
-            Some(id) => self.0.encodings.key(id).await.map(drop).map_err(|_| FsError::Delay),
+            Some(id) => self.state.key(id).await.map(drop).map_err(|_| FsError::Delay),
             None => Ok(()),
         }
     }
 
     /// Encodes new data as the filesystem's settings say, and writes them as [`Stripes::write`] does.
     pub(crate) async fn write_stripe(
-        &self,
+        self,
         purpose: Purpose,
         fs: FsId,
         stripe: StripeId,
@@ -369,7 +374,7 @@ impl Frontend {
         let unknown = |error| StripeError::Failed(format!("the settings of filesystem {}: {error}", fs.0));
         let policy = self.encoding_policy(fs).await.map_err(unknown)?;
         let key = match policy.key {
-            Some(id) => Some((id, self.0.encodings.key(id).await?)),
+            Some(id) => Some((id, self.state.key(id).await?)),
             None => None,
         };
         // A stripe is at most 16 MiB long.
@@ -380,19 +385,19 @@ impl Frontend {
             let encode = blocks::encode(plain, policy.codec, key.as_ref().map(|(id, key)| (*id, key)));
             Box::pin(encode).await.map_err(|why| StripeError::Failed(why.to_owned()))?
         };
-        let place = self.0.stripes.write(purpose, fs, stripe, stored).await?;
+        let place = self.core.stripes.write(purpose, fs, stripe, stored).await?;
         Ok(NewStripe { length, encoding, ..place.as_new() })
     }
 
     /// A range of a stripe's plain bytes.
     pub(crate) async fn read_plain(
-        &self,
+        self,
         stripe: StripeId,
         record: &Stripe,
         range: Range<u32>,
     ) -> Result<Bytes, StripeError> {
         let undecodable = |why: &str| {
-            self.0.encodings.undecodable.fetch_add(1, Ordering::Relaxed);
+            self.state.undecodable.fetch_add(1, Ordering::Relaxed);
             StripeError::Failed(format!("stripe {stripe:?} {why}"))
         };
         let (mut span, mut key) = (None, None);
@@ -400,13 +405,13 @@ impl Frontend {
             let found = blocks::Span::new(encoding, record.length, range.clone());
             span = Some(found.ok_or_else(|| undecodable("has an impossible encoding"))?);
             if encoding.key != 0 {
-                key = Some(self.0.encodings.key(encoding.key).await?);
+                key = Some(self.state.key(encoding.key).await?);
             }
         }
         let range = span.as_ref().map_or(range, blocks::Span::stored);
         let stored = match record.object(stripe) {
-            Some(object) => Box::pin(self.read_tiered(object, stripe, range)).await?,
-            None => self.0.stripes.read(PlacedStripe::of(stripe, record), range).await?,
+            Some(object) => Box::pin(self.core.tier().read_tiered(object, stripe, range)).await?,
+            None => self.core.stripes.read(PlacedStripe::of(stripe, record), range).await?,
         };
         let Some(span) = span else { return Ok(stored) };
         span.decode(&stored, key.as_ref())

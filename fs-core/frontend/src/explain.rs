@@ -19,12 +19,12 @@ impl Frontend {
     /// Any error from writing back dirty data or reading the metadata.
     #[env::boxed]
     pub async fn stripes_of(&self, file: FileId) -> Result<Vec<PlacedStripe>, FsError> {
-        self.flush_at_owner(file).await?;
+        self.peers().flush_at_owner(file).await?;
         let mut stripes: Vec<PlacedStripe> = Vec::new();
         let (mut at, mut size) = (0, 1);
         while at < size {
             let look = || {
-                self.look(|map| {
+                self.query(|map| {
                     let found = inode::inode(map, file)?;
                     let range = ByteRange { offset: at, end: found.size.max(at) };
                     Ok((found.size, locate(map, file, &found, range, RUNS_MAX)?))
@@ -82,7 +82,7 @@ impl Frontend {
             found.get(page - 1).and_then(|(last, _)| last.0.checked_add(1)).map(StripeId)
         };
         if self.owners().is_alone() {
-            let found = self.past(|map| pending::live_stripes(map, fs, first, page)).await?;
+            let found = self.query_stale(|map| pending::live_stripes(map, fs, first, page)).await?;
             let next = after_full(&found);
             return Ok((found, next));
         }
@@ -90,12 +90,12 @@ impl Frontend {
         let slot = InodeId(first.0).slot();
         let start = |slot| StripeId(InodeId::new(slot, 0).0);
         let after = Some(StripeAt { fs, stripe: start(slot).max(StripeId(first.0.saturating_sub(1))) });
-        let found = self.past(|map| pending::live_in(map, slot, after, page)).await?;
+        let found = self.query_stale(|map| pending::live_in(map, slot, after, page)).await?;
         let own = found.into_iter().filter(|(at, _)| at.fs == fs);
         let found: Vec<(StripeId, Stripe)> = own.map(|(at, record)| (at.stripe, record)).collect();
         let mut next = after_full(&found);
         if let (None, Some(later)) = (next, slot.0.checked_add(1)) {
-            next = self.past(|map| accounts::used_slot(map, Slot(later))).await?.map(start);
+            next = self.query_stale(|map| accounts::used_slot(map, Slot(later))).await?.map(start);
         }
         Ok((found, next))
     }
@@ -106,6 +106,6 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn knows_stripe(&self, fs: FsId, stripe: StripeId) -> Result<bool, FsError> {
-        self.past(|map| pending::knows_stripe(map, fs, stripe)).await
+        self.query_stale(|map| pending::knows_stripe(map, fs, stripe)).await
     }
 }

@@ -20,14 +20,14 @@ pub use progress::{Background, Checks, Taken};
 pub use scrub::ScrubReport;
 pub use usage_audit::{Check, OnDrives};
 
-use crate::inode::active::{Held, Node, State};
+use crate::inode::active::{ActiveInode, Held, State};
 use crate::metadata_read::read;
-use crate::sessions::{grace, reply_expiry};
-use crate::{Frontend, Inner, Options, PlacedStripe};
+use crate::reclaim::{grace, reply_expiry};
+use crate::{Core, Frontend, Options, PlacedStripe};
 use namespace::queries::{inode, pending};
 use namespace::{Action, NewStripe, Reply};
 use std::convert::Infallible;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -35,17 +35,44 @@ use tokio::time::MissedTickBehavior;
 use types::limits::BLOCK_BYTES;
 use types::{Cred, FileId, FsError, StripeId};
 
+crate::core::service! {
+    /// Background work: garbage collection, destaging, compaction, audits and scrubbing.
+    pub Maintenance(MaintenanceState)
+}
+
 /// Capacity of the work queue. The next full scan finds any work that did not fit.
-pub(crate) const QUEUE: usize = 4096;
+const QUEUE: usize = 4096;
 /// Files processed concurrently.
 pub(crate) const CONCURRENT_FILES: usize = 8;
 
 /// Maximum doublings of the retry delay for a file whose write-back fails.
 const BACK_OFF_MAX: u32 = 6;
 
+pub struct MaintenanceState {
+    /// The clients' I/O, to which background work yields.
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) progress: Progress,
+    /// The key for digests in this run's commands.
+    pub(crate) digest_key: [u8; 16],
+    /// Set when work did not fit the queue or failed, so a scan must find it again.
+    pub(crate) needs_scan: AtomicBool,
+    queue: mpsc::Sender<Work>,
+    /// Whether stripes not yet committed are freed: a deliberate bug that tests inject.
+    frees_early: bool,
+}
+
+impl MaintenanceState {
+    /// Also returns the other end of the work queue, for [`start`].
+    pub(crate) fn new(digest_key: [u8; 16], frees_early: bool) -> (MaintenanceState, mpsc::Receiver<Work>) {
+        let (queue, receiver) = mpsc::channel(QUEUE);
+        let (activity, progress, needs_scan) = Default::default();
+        (MaintenanceState { activity, progress, digest_key, needs_scan, queue, frees_early }, receiver)
+    }
+}
+
 /// An item in the work queue.
 pub(crate) enum Work {
-    /// Write back the dirty data of these files; see [`Frontend::parties`].
+    /// Write back the dirty data of these files; see [`crate::WriteBack::flush_groups`].
     Flush(Vec<Held>),
     /// Continue an intent.
     Drain(FileId),
@@ -58,13 +85,13 @@ pub(crate) async fn start(
     ended: oneshot::Receiver<Infallible>,
 ) -> Result<(), FsError> {
     leftovers::take_over(frontend).await?;
-    crate::peers::start(frontend);
-    let (weak, options) = (Arc::downgrade(&frontend.0), &frontend.0.options);
+    crate::owners::peers::start(frontend);
+    let (weak, options) = (Arc::downgrade(&frontend.0), &frontend.options);
     tokio::spawn(work(weak.clone(), receiver));
     tokio::spawn(age(weak.clone(), options.dirty_age));
-    tokio::spawn(reply_expiry::run(weak.clone(), frontend.0.forgetting.clone()));
-    tokio::spawn(grace::run(weak.clone(), frontend.0.clients.clone(), options.grace));
-    let upkeep = upkeep(weak, frontend.0.users.clone(), options.clone(), ended);
+    tokio::spawn(reply_expiry::run(weak.clone(), frontend.reclaim().reply_expiry.clone()));
+    tokio::spawn(grace::run(weak.clone(), frontend.reclaim().clients.clone(), options.grace));
+    let upkeep = upkeep(weak, frontend.maintenance().activity.clone(), options.clone(), ended);
     options.workers.start_with_sockets("upkeep", upkeep).map_err(|error| {
         tracing::error!(%error, "cannot start the background work thread");
         FsError::Io
@@ -74,17 +101,17 @@ pub(crate) async fn start(
 
 /// Runs the background tasks until the frontend is dropped.
 async fn upkeep(
-    weak: Weak<Inner>,
+    weak: Weak<Core>,
     users: Arc<Activity>,
     options: Options,
     ended: oneshot::Receiver<Infallible>,
 ) {
     tokio::spawn(garbage::run(weak.clone()));
     tokio::spawn(destage::run(weak.clone(), users.clone()));
-    tokio::spawn(compaction::run(weak.clone(), users, options.clean_period));
+    tokio::spawn(compaction::run(weak.clone(), users, options.compaction_period));
     // The first owner directs the work that has phases over all slots.
     let is_first = options.owners.is_first();
-    if is_first && let Some(more) = weak.upgrade().map(|inner| inner.encodings.to_convert.clone()) {
+    if is_first && let Some(more) = weak.upgrade().map(|core| Frontend(core).encodings().to_convert.clone()) {
         tokio::spawn(encrypt::run(weak.clone(), more));
     }
     tokio::spawn(usage_audit::run(weak.clone()));
@@ -99,98 +126,99 @@ async fn upkeep(
     let _ = ended.await;
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Queues work. If the queue is full, a later scan finds the work again.
-    pub(crate) fn later(&self, work: Work) {
-        if let Err(full) = self.0.work.try_send(work) {
+    pub(crate) fn enqueue(self, work: Work) {
+        if let Err(full) = self.state.queue.try_send(work) {
             tracing::debug!("background queue is full");
             match full.into_inner() {
-                Work::Flush(party) => party.iter().for_each(|node| node.state.lock().queued = false),
-                Work::Drain(_) => self.0.missed.store(true, Ordering::Relaxed),
+                Work::Flush(group) => group.iter().for_each(|active| active.state.lock().queued = false),
+                Work::Drain(_) => self.state.needs_scan.store(true, Ordering::Relaxed),
             }
         }
     }
 
     /// Deletes an orphan inode after its last close, unless it has been opened again since.
-    pub(crate) async fn drop_orphan(&self, node: &Held) {
-        let _still = node.gate.write().await;
-        self.drop_orphan_held(node).await;
+    pub(crate) async fn drop_orphan(self, active: &Held) {
+        let _still = active.gate.write().await;
+        self.drop_orphan_held(active).await;
     }
 
     /// Like [`Self::drop_orphan`], for a caller that holds the gate.
-    pub(crate) async fn drop_orphan_held(&self, node: &Node) {
-        if !self.owners().owns(node.file) {
+    pub(crate) async fn drop_orphan_held(self, active: &ActiveInode) {
+        if !self.core.owners().owns(active.file) {
             // Only its owner knows whether it is open.
-            return self.announce_missed();
+            return self.core.peers().announce_missed();
         }
         // The scan at the end of the grace period finds it.
-        if self.0.clients.keep_orphans() {
+        if self.core.reclaim().clients.keep_orphans() {
             return;
         }
         {
-            let mut state = node.state.lock();
+            let mut state = active.state.lock();
             if !state.orphan || state.opens > 0 {
                 return;
             }
             state.orphan = false;
         }
-        self.discard(node);
-        let file = node.file;
-        self.0.locks.forget(file);
-        if self.0.removals.of(file.fs).is_some() {
+        self.core.write_back().discard(active);
+        let file = active.file;
+        self.core.locks.forget(file);
+        if self.core.removals().of(file.fs).is_some() {
             // It is removed with its filesystem. If that removal fails, the next scan finds it.
-            self.0.missed.store(true, Ordering::Relaxed);
+            self.state.needs_scan.store(true, Ordering::Relaxed);
             return;
         }
-        match self.propose_as(Cred::root(), file.fs, Action::DropOrphan { ino: file.ino }).await {
-            Ok(Reply::Drained { more: true }) => self.later(Work::Drain(file)),
+        match self.core.propose_as(Cred::root(), file.fs, Action::DropOrphan { ino: file.ino }).await {
+            Ok(Reply::Drained { more: true }) => self.enqueue(Work::Drain(file)),
             Ok(_) => {}
             Err(error) => {
                 tracing::warn!(%file, %error, "cannot delete orphan inode; will retry");
-                self.0.missed.store(true, Ordering::Relaxed);
+                self.state.needs_scan.store(true, Ordering::Relaxed);
             }
         }
     }
 
     /// Waits for the transactions in flight, before a scan. One that takes longer may leave work that the scan misses.
-    pub(crate) async fn settle_or_scan_again(&self) {
-        if !self.0.shards.settled().await {
+    pub(crate) async fn settle_or_scan_again(self) {
+        if !self.core.shards.settled().await {
             tracing::debug!("a transaction is still in flight: the scan for missed work will be repeated");
-            self.0.peers.missed.store(true, Ordering::Relaxed);
+            self.core.peers().missed.store(true, Ordering::Relaxed);
         }
     }
 
     /// Scans this owner's slots for work that did not fit the queue or failed.
-    async fn find_missed(&self) -> Result<(), FsError> {
-        self.drop_unclaimed().await?;
+    async fn find_missed(self) -> Result<(), FsError> {
+        self.core.reclaim().drop_unclaimed().await?;
         let mut intents = Vec::new();
         self.settle_or_scan_again().await;
         {
-            let view = self.past_view();
+            let view = self.core.stale_view();
             for fs in read(&view, inode::filesystems).await? {
-                intents.extend(self.read_owned(&view, |map| pending::intents(map, fs.id)).await?);
+                intents
+                    .extend(self.core.peers().read_owned(&view, |map| pending::intents(map, fs.id)).await?);
             }
         }
         for file in intents {
-            self.drain(file).await?;
+            self.core.drain(file).await?;
         }
         Ok(())
     }
 }
 
-async fn work(weak: Weak<Inner>, mut receiver: mpsc::Receiver<Work>) {
+async fn work(weak: Weak<Core>, mut receiver: mpsc::Receiver<Work>) {
     let permits = Arc::new(Semaphore::new(CONCURRENT_FILES));
     while let Some(work) = receiver.recv().await {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let Some(inner) = weak.upgrade() else { return };
-        let this = Frontend(inner);
+        let Some(core) = weak.upgrade() else { return };
+        let this = Frontend(core);
         tokio::spawn(async move {
             let _ = match work {
                 // The flush logs its own error; the data stays dirty.
-                Work::Flush(party) => this.flush_together(party).await,
+                Work::Flush(group) => this.write_back().flush_together(group).await,
                 Work::Drain(file) => this.drain(file).await.inspect_err(|error| {
                     tracing::warn!(%file, %error, "cannot drain intent; will retry");
-                    this.0.missed.store(true, Ordering::Relaxed);
+                    this.maintenance().needs_scan.store(true, Ordering::Relaxed);
                 }),
             };
             drop(permit);
@@ -198,22 +226,22 @@ async fn work(weak: Weak<Inner>, mut receiver: mpsc::Receiver<Work>) {
     }
 }
 
-async fn age(weak: Weak<Inner>, limit: Duration) {
+async fn age(weak: Weak<Core>, limit: Duration) {
     let mut ticks = tokio::time::interval((limit / 2).max(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(inner) = weak.upgrade() else { return };
-        let now = inner.clock.monotonic();
-        let this = Frontend(inner);
+        let Some(core) = weak.upgrade() else { return };
+        let now = core.clock.monotonic();
+        let this = Frontend(core);
         let old = |state: &State| {
             let patience = limit * (1 << state.failures.min(BACK_OFF_MAX));
             !state.queued && state.dirty_since.is_some_and(|since| now.saturating_sub(since) >= patience)
         };
-        let parties = this.parties(this.0.nodes.chosen(old)).into_iter();
-        for party in parties.filter(|party| !this.may_grow(party, now)) {
-            party.iter().for_each(|node| node.state.lock().queued = true);
-            this.later(Work::Flush(party));
+        let groups = this.write_back().flush_groups(this.inodes.chosen(old)).into_iter();
+        for group in groups.filter(|group| !this.write_back().may_grow(group, now)) {
+            group.iter().for_each(|active| active.state.lock().queued = true);
+            this.maintenance().enqueue(Work::Flush(group));
         }
     }
 }

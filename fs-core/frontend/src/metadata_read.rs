@@ -5,7 +5,7 @@ mod split_directory;
 
 use crate::Frontend;
 use crate::View;
-use crate::inode::active::{Node, State};
+use crate::inode::active::{ActiveInode, State};
 use map::{Locked, MapError, OrderedMap, Reads, Recorder};
 use metadata::Locking;
 use namespace::entries_of_split;
@@ -18,7 +18,7 @@ use types::FsError;
 /// Maximum attempts at a cross-shard read before the caller is asked to retry.
 const LOOKS_MAX: usize = 1000;
 /// How long a caller waits for transactions.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a caller waits for an unreadable shard, while another replica of its metadata store replaces the
 /// failed one.
@@ -31,9 +31,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(crate) enum Stop {
     /// An error to return to the caller.
     Fs(FsError),
-    /// A transaction has locked the record: [`Frontend::unlocked`] waits for it.
+    /// A transaction has locked the record: [`crate::Frontend::unlocked`] waits for it.
     Locked(Locked),
-    /// A shard cannot be read: [`Frontend::unlocked`] waits briefly.
+    /// A shard cannot be read: [`crate::Frontend::unlocked`] waits briefly.
     Away,
 }
 
@@ -153,57 +153,57 @@ async fn fetching<T>(view: &View, query: impl Fn(&dyn OrderedMap) -> Answer<T>) 
 pub(crate) type Turn = fn(&State) -> u64;
 
 impl Frontend {
-    fn eyes(&self, recorded: bool) -> ReadAttempt {
-        ReadAttempt::new(self.0.shards.view(Locking::AllOthers(None)), recorded)
+    fn begin_read(&self, recorded: bool) -> ReadAttempt {
+        ReadAttempt::new(self.shards.view(Locking::AllOthers(None)), recorded)
     }
 
     /// One non-blocking try, after `torn` inconsistent ones. An error from the query counts as a result.
-    fn glance<T>(
+    fn try_query<T>(
         &self,
-        eyes: &mut ReadAttempt,
+        attempt: &mut ReadAttempt,
         torn: usize,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<Glance<T>, Stop> {
-        if !eyes.recorded {
-            let hiding = self.0.removals.hide(&eyes.views);
-            let found = self.0.snapshots.query(&hiding, &query);
+        if !attempt.recorded {
+            let hiding = self.removals().state.hide(&attempt.views);
+            let found = self.snapshots().query(&hiding, &query);
             if hiding.is_undecided() {
                 return Err(Stop::Away);
             }
             if let Err(QueryError::Map(MapError::Absent)) = found {
-                eyes.missing_far = false;
+                attempt.missing_far = false;
                 return Ok(Glance::Missing);
             }
-            if eyes.views.asked() <= 1 {
+            if attempt.views.asked() <= 1 {
                 return found.map(Glance::Found).map_err(stop);
             }
-            *eyes = self.eyes(true);
+            *attempt = self.begin_read(true);
         }
-        let passing = RelaxedViews::new(&eyes.views, eyes.past.as_ref());
+        let passing = RelaxedViews::new(&attempt.views, attempt.past.as_ref());
         let recorder = Recorder::new(&passing);
-        let hiding = self.0.removals.hide(&recorder);
-        let found = self.0.snapshots.query(&hiding, &query);
-        eyes.missing_past = passing.has_missed();
+        let hiding = self.removals().state.hide(&recorder);
+        let found = self.snapshots().query(&hiding, &query);
+        attempt.missing_past = passing.has_missed();
         if hiding.is_undecided() {
             return Err(Stop::Away);
         }
         match found {
             Err(QueryError::Map(MapError::Absent)) => {
-                eyes.missing_far = false;
+                attempt.missing_far = false;
                 return Ok(Glance::Missing);
             }
             Err(QueryError::Map(error @ MapError::Locked(_))) => return Err(stop(error.into())),
             _ => {}
         }
-        let Some(older) = eyes.to_compare(recorder.into_reads(), torn) else {
+        let Some(older) = attempt.to_compare(recorder.into_reads(), torn) else {
             return found.map(Glance::Found).map_err(stop);
         };
-        let later = eyes.far.get_or_insert_with(|| eyes.views.again());
+        let later = attempt.far.get_or_insert_with(|| attempt.views.again());
         match older.hold_in(later) {
             Ok(true) => found.map(Glance::Found).map_err(stop),
             Ok(false) => Ok(Glance::Torn),
             Err(MapError::Absent) => {
-                eyes.missing_far = true;
+                attempt.missing_far = true;
                 Ok(Glance::Missing)
             }
             Err(error) => Err(stop(error.into())),
@@ -211,97 +211,98 @@ impl Frontend {
     }
 
     /// Runs `query` on the latest consistent snapshot of all shards.
-    pub(crate) fn look<T>(
+    pub(crate) fn query<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> impl Future<Output = Result<T, Stop>> {
-        self.look_patiently(false, query)
+        self.query_waiting(false, query)
     }
 
-    /// Like [`Self::look`], for queries that need no cross-shard consistency: each shard is seen as it was
+    /// Like [`Self::query`], for queries that need no cross-shard consistency: each shard is seen as it was
     /// when first read.
-    pub(crate) async fn look_at_each<T>(
+    pub(crate) async fn query_each_shard<T>(
         &self,
         locking: Locking,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
         let look = |map: &dyn OrderedMap| {
-            let hiding = self.0.removals.hide(map);
-            let found = self.0.snapshots.query(&hiding, &query);
+            let hiding = self.removals().state.hide(map);
+            let found = self.snapshots().query(&hiding, &query);
             if hiding.is_undecided() { Ok(None) } else { found.map(Some) }
         };
-        fetching(&self.0.shards.view(locking), look).await?.ok_or(Stop::Away)
+        fetching(&self.shards.view(locking), look).await?.ok_or(Stop::Away)
     }
 
-    /// Like [`Self::look_at_each`], but also sees the records of filesystems that are being removed.
-    pub(crate) async fn look_behind<T>(
+    /// Like [`Self::query_each_shard`], but also sees the records of filesystems that are being removed.
+    pub(crate) async fn query_with_removed<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        fetching(&self.0.shards.view(Locking::AllOthers(None)), query).await
+        fetching(&self.shards.view(Locking::AllOthers(None)), query).await
     }
 
-    /// Like [`Self::look`], for queries that probably need several shards. The shards are read one after
+    /// Like [`Self::query`], for queries that probably need several shards. The shards are read one after
     /// another, and the reads from the first must still hold when the last is read, even if they led to an
     /// error.
-    pub(crate) fn look_far<T>(
+    pub(crate) fn query_across<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> impl Future<Output = Result<T, Stop>> {
-        self.look_patiently(true, query)
+        self.query_waiting(true, query)
     }
 
-    async fn look_through<T>(
+    async fn query_until_consistent<T>(
         &self,
         far: bool,
         passes: bool,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        let open = |far| ReadAttempt { past: passes.then(|| self.past_view()), ..self.eyes(far || passes) };
-        let (mut looks, mut eyes) = (if passes { EXACT_READ_TRIES } else { 0 }, open(far));
+        let open =
+            |far| ReadAttempt { past: passes.then(|| self.stale_view()), ..self.begin_read(far || passes) };
+        let (mut looks, mut attempt) = (if passes { EXACT_READ_TRIES } else { 0 }, open(far));
         while looks < LOOKS_MAX {
-            match self.glance(&mut eyes, looks, &query)? {
+            match self.try_query(&mut attempt, looks, &query)? {
                 Glance::Found(found) => return Ok(found),
-                Glance::Missing => Box::pin(eyes.fetch()).await?,
+                Glance::Missing => Box::pin(attempt.fetch()).await?,
                 Glance::Torn => {
                     looks += 1;
-                    eyes = open(true);
+                    attempt = open(true);
                 }
             }
         }
         Err(FsError::Delay.into())
     }
 
-    /// Like [`Self::look`], combined with the file's dirty data: `query` and `then` run with the file's state
+    /// Like [`Self::query`], combined with the file's dirty data: `query` and `then` run with the file's state
     /// locked. If a record had to be fetched and `turn` shows that the dirty data changed meanwhile, the read
     /// starts over.
-    pub(crate) async fn look_with<T, U>(
+    pub(crate) async fn query_with_dirty<T, U>(
         &self,
-        node: &Node,
+        active: &ActiveInode,
         turn: Turn,
         query: impl Fn(&dyn OrderedMap, &State) -> Answer<T>,
         then: impl FnOnce(T, &mut State) -> Result<U, Stop>,
     ) -> Result<U, Stop> {
         let (mut looks, mut torn, mut begun) = (0, 0, None);
         while looks < LOOKS_MAX {
-            let eyes = {
-                let mut state = node.state.lock();
+            let attempt = {
+                let mut state = active.state.lock();
                 let now = turn(&state);
-                let mut eyes = match begun.take() {
-                    Some((eyes, turn)) if turn == now => eyes,
-                    _ => self.eyes(false),
+                let mut attempt = match begun.take() {
+                    Some((attempt, turn)) if turn == now => attempt,
+                    _ => self.begin_read(false),
                 };
-                match self.glance(&mut eyes, torn, |map| query(map, &state))? {
+                match self.try_query(&mut attempt, torn, |map| query(map, &state))? {
                     Glance::Found(found) => return then(found, &mut state),
                     Glance::Torn => None,
-                    Glance::Missing => Some((eyes, now)),
+                    Glance::Missing => Some((attempt, now)),
                 }
             };
             looks += 1;
-            torn += usize::from(eyes.is_none());
-            if let Some((eyes, now)) = eyes {
-                Box::pin(eyes.fetch()).await?;
-                begun = Some((eyes, now));
+            torn += usize::from(attempt.is_none());
+            if let Some((attempt, now)) = attempt {
+                Box::pin(attempt.fetch()).await?;
+                begun = Some((attempt, now));
             }
         }
         Err(FsError::Delay.into())
@@ -309,18 +310,21 @@ impl Frontend {
 
     /// A view for counting and for finding work. It may be slightly stale and is not consistent across
     /// shards.
-    pub(crate) fn past_view(&self) -> View {
-        self.0.shards.view(Locking::Nobody)
+    pub(crate) fn stale_view(&self) -> View {
+        self.shards.view(Locking::Nobody)
     }
 
     /// Runs `query` on a [past view](Self::past_view).
-    pub(crate) async fn past<T>(&self, query: impl Fn(&dyn OrderedMap) -> Answer<T>) -> Result<T, FsError> {
-        read(&self.past_view(), query).await
+    pub(crate) async fn query_stale<T>(
+        &self,
+        query: impl Fn(&dyn OrderedMap) -> Answer<T>,
+    ) -> Result<T, FsError> {
+        read(&self.stale_view(), query).await
     }
 
-    /// Like [`Self::past_view`], but takes every shard's snapshot now instead of on first read.
+    /// Like [`Self::stale_view`], but takes every shard's snapshot now instead of on first read.
     pub(crate) async fn view_of_all(&self) -> Result<View, FsError> {
-        let view = self.past_view();
+        let view = self.stale_view();
         match view.ask_all().await {
             Ok(()) => Ok(view),
             Err(error) => {
@@ -336,7 +340,7 @@ impl Frontend {
         F: Future<Output = Result<T, Stop>>,
     {
         let now = Instant::now();
-        let (deadline, back) = (now + PATIENCE, now + ABSENCE);
+        let (deadline, back) = (now + TIMEOUT, now + ABSENCE);
         loop {
             match look().await {
                 Ok(found) => return Ok(found),
@@ -344,7 +348,7 @@ impl Frontend {
                 Err(Stop::Locked(_)) if Instant::now() > deadline => return Err(FsError::Delay),
                 Err(Stop::Away) if Instant::now() > back => return Err(FsError::Delay),
                 Err(Stop::Away) => Box::pin(tokio::time::sleep(PAUSE)).await,
-                Err(Stop::Locked(locked)) => Box::pin(self.0.shards.unlocked(locked)).await,
+                Err(Stop::Locked(locked)) => Box::pin(self.shards.unlocked(locked)).await,
             }
         }
     }

@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(crate) static MOUNT_CALLS: AtomicU64 = AtomicU64::new(0);
+/// Calls of mounts, which the server counts.
+pub static MOUNT_CALLS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static COMMANDS: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCHES: AtomicU64 = AtomicU64::new(0);
 pub(crate) static BATCH_CHANGES: AtomicU64 = AtomicU64::new(0);
-pub(crate) static REFUSED_BATCHES: AtomicU64 = AtomicU64::new(0);
+/// Refused batches, which the server counts too.
+pub static REFUSED_BATCHES: AtomicU64 = AtomicU64::new(0);
 
 /// The name, help text and value of each counter.
 #[must_use]

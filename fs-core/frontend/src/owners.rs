@@ -3,6 +3,9 @@
 //! All owners of a tenure begin and end together. A call therefore runs once and to completion, unless the
 //! tenure ends, and no owner needs to recover from the loss of another.
 
+pub mod holds;
+pub(crate) mod peers;
+
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
@@ -166,7 +169,7 @@ impl Owners {
     #[env::boxed]
     pub async fn serve(&self, topic: Topic, message: Bytes) -> Result<Bytes, FsError> {
         let mut handlers = self.0.handlers.subscribe();
-        crate::propose::whole(async move {
+        crate::propose::run_to_completion(async move {
             let found = handlers.wait_for(|handlers| handlers.contains_key(&topic)).await.ok();
             let handler = found.and_then(|handlers| handlers.get(&topic).cloned());
             handler.ok_or(FsError::Uncertain)?(message).await
@@ -222,14 +225,16 @@ impl OwnerLinks for InProcess {
     }
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, FsError> {
+/// Encodes a message between owners.
+pub fn encode(value: &impl Serialize) -> Result<Bytes, FsError> {
     postcard::to_stdvec(value).map(Bytes::from).map_err(|error| {
         tracing::error!(%error, "cannot encode a message between owners");
         FsError::Io
     })
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FsError> {
+/// Decodes a message between owners.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FsError> {
     postcard::from_bytes(bytes).map_err(|error| {
         tracing::error!(%error, "cannot decode a message between owners");
         FsError::Io

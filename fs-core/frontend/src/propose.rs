@@ -26,7 +26,10 @@ pub(crate) fn unexpected(reply: &Reply) -> FsError {
 
 /// Runs `task` to completion even if the caller is cancelled: the follow-up work of a command that may have
 /// taken effect must be done.
-pub(crate) fn whole<T: Send + 'static>(
+///
+/// # Errors
+/// Those of `task`, or [`FsError::Io`] if it panics.
+pub fn run_to_completion<T: Send + 'static>(
     task: impl Future<Output = Result<T, FsError>> + Send + 'static,
 ) -> impl Future<Output = Result<T, FsError>> + Send {
     // The future is kilobytes large. Unboxed, every caller up to the heads would embed and move it.
@@ -57,11 +60,11 @@ impl Frontend {
     ) -> Result<Outcome, FsError> {
         let Ctx { cred, request, again, .. } = ctx.clone();
         crate::snapshots::writable(fs)?;
-        if !gives_back(&action) && (changes_files(&action) || !self.0.removals.is_retired(fs)) {
-            self.0.removals.present(fs).await?;
+        if !gives_back(&action) && (changes_files(&action) || !self.removals().is_retired(fs)) {
+            self.removals().present(fs).await?;
         }
         if let Some(request) = &request {
-            self.settled(request).await?;
+            self.reclaim().settled(request).await?;
         }
         let keeps_parents = self.cluster_version() >= namespace::VERSION_2;
         if let (Action::Create(create), false) = (&mut action, keeps_parents) {
@@ -69,7 +72,7 @@ impl Frontend {
             create.set.mode_before_umask = None;
         }
         let command =
-            Command { request, appends, keeps_parents, ..Command::new(self.0.clock.now(), cred, fs, action) };
+            Command { request, appends, keeps_parents, ..Command::new(self.clock.now(), cred, fs, action) };
         match command.action.names() {
             [None, _] => self.submit(&command, again).await,
             _ => Box::pin(self.routed(command, again)).await,
@@ -78,22 +81,24 @@ impl Frontend {
 
     /// Submits a command to its shard. With `again`, only looks up its original reply.
     pub(crate) async fn submit(&self, command: &Command, again: bool) -> Result<Outcome, FsError> {
-        let may = if again { Err(FsError::NotDone) } else { self.room_to_change(&command.action).await };
+        let may =
+            if again { Err(FsError::NotDone) } else { self.require_metadata_space(&command.action).await };
         let may = match may {
-            Ok(()) => self.admit(command).await,
+            Ok(()) => self.quotas().admit(command).await,
             Err(refusal) => Err(refusal),
         };
         let _reservation = match may {
             Ok(reservation) => reservation,
             Err(refusal) => {
                 let first = |map: &dyn OrderedMap| Ok(namespace::first_answer(map, command)?);
-                return Box::pin(self.unlocked(|| self.look(first))).await?.ok_or(refusal);
+                return Box::pin(self.unlocked(|| self.query(first))).await?.ok_or(refusal);
             }
         };
-        let mut awaited = self.0.quotas.await_reply(command.fs);
+        let quotas = self.quotas();
+        let mut awaited = quotas.await_reply(command.fs);
         let (home, course) = (command.home(), course(command));
         crate::metrics::COMMANDS.fetch_add(1, Ordering::Relaxed);
-        let submitted = self.0.shards.submit(home, command.encode()?, course).await;
+        let submitted = self.shards.submit(home, command.encode()?, course).await;
         let encoded = submitted.map_err(|error| match error {
             // A cross-shard command that moves a directory to a place with too many ancestors.
             MetadataError::TooLarge(_) => FsError::NameTooLong,
@@ -104,34 +109,34 @@ impl Frontend {
             }
             error => {
                 tracing::error!(%error, "shard did not reply; outcome unknown");
-                self.0.ledger.mark_all();
-                self.0.watches.overflow(command.fs);
+                self.ledger.mark_all();
+                self.watches().overflow(command.fs);
                 // The command may have left an orphan, or an intent to drain.
-                self.0.missed.store(true, Ordering::Relaxed);
+                self.maintenance().needs_scan.store(true, Ordering::Relaxed);
                 FsError::Uncertain
             }
         });
-        if encoded.is_err() && self.0.watches.are_active() {
-            Box::pin(self.pass_events_on()).await;
+        if encoded.is_err() && self.watches().are_active() {
+            Box::pin(self.watches().pass_events_on()).await;
         }
         let encoded = encoded?;
         let Applied { outcome, accounts, notes } = namespace::applied(&encoded).map_err(|error| {
             tracing::error!(%error, "cannot decode shard reply");
             FsError::Io
         })?;
-        self.note_changed_slots(&accounts);
-        if notes.is_empty() || Box::pin(self.enter_notes(command.fs, &notes)).await.is_ok() {
+        self.peers().note_changed_slots(&accounts);
+        if notes.is_empty() || Box::pin(self.quotas().enter_notes(command.fs, &notes)).await.is_ok() {
             awaited.settle();
         }
         if matches!(outcome, Ok(Reply::Filesystem(_)))
             || matches!(command.action, Action::RemoveFilesystem { .. })
         {
-            self.0.quotas.review_filesystems();
+            self.quotas().request_review();
         }
         if let Ok(reply) = &outcome
-            && self.0.watches.are_active()
+            && self.watches().are_active()
         {
-            Box::pin(self.announce(command, reply)).await;
+            Box::pin(self.watches().announce(command, reply)).await;
         }
         Ok(outcome)
     }
@@ -139,10 +144,10 @@ impl Frontend {
     /// Refuses commands that need new space when the metadata logs and stores are low on space, and all but
     /// space-freeing commands when they are very low. With no space at all, waits a while before it refuses
     /// those too.
-    async fn room_to_change(&self, action: &Action) -> Result<(), FsError> {
+    async fn require_metadata_space(&self, action: &Action) -> Result<(), FsError> {
         let claim = action.claim();
         for _ in 0..LOOKS {
-            match self.0.stripes.metadata_room() {
+            match self.stripes.metadata_room() {
                 Room::Ample => return Ok(()),
                 _ if claim == Claim::New => return Err(FsError::NoSpace),
                 Room::Scarce => return Ok(()),
@@ -192,12 +197,12 @@ impl Frontend {
         file: FileId,
         action: Action,
     ) -> Result<GetAttrReply, FsError> {
-        // Hold the node, so that the change attribute that readers have seen is still known afterwards.
-        let node = self.0.nodes.get(file);
+        // Hold the active inode, so that the change attribute that readers have seen is still known afterwards.
+        let active = self.inodes.get(file);
         match self.propose(ctx, file.fs, || Ok(action.clone())).await? {
             Reply::Attr { attr, .. } => {
-                node.state.lock().note_change(attr.change);
-                Ok(GetAttrReply::untrusted(self.laid_over(attr)))
+                active.state.lock().note_change(attr.change);
+                Ok(GetAttrReply::untrusted(self.with_dirty_data(attr)))
             }
             reply => Err(unexpected(&reply)),
         }

@@ -16,7 +16,7 @@ mod books;
 mod load;
 mod manage;
 mod moves;
-mod sharing;
+mod owners;
 mod snapshots;
 mod upkeep;
 
@@ -25,9 +25,9 @@ pub use namespace::quotas::records::{
     Amount as QuotaAmount, Limit as QuotaLimit, Limits as QuotaLimits, Target as QuotaTarget,
 };
 
-pub(crate) use admit::{Growth, Patience, growth};
+pub(crate) use admit::{Growth, Timeout, growth};
 pub(crate) use books::Refusal;
-pub(crate) use sharing::{QuotaCall, QuotaNews};
+pub(crate) use owners::{QuotaCall, QuotaNews};
 pub(crate) use upkeep::run;
 
 use books::{Books, Key, Need};
@@ -38,9 +38,14 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{FsId, Time};
 
+crate::core::service! {
+    /// Quotas: their records, their usage, and the admission of changes.
+    pub Quotas(Arc<QuotaState>)
+}
+
 /// The quotas of all filesystems and tenants.
 #[derive(Default)]
-pub(crate) struct Quotas {
+pub struct QuotaState {
     /// Taken after a file's state, never before.
     books: Mutex<Books>,
     /// Whether there are any books, so that commands and writes need no lock otherwise.
@@ -57,9 +62,9 @@ pub(crate) struct Quotas {
     refused: AtomicU64,
 }
 
-impl Quotas {
-    pub(crate) fn new(started: Duration) -> Arc<Quotas> {
-        Arc::new(Quotas { started, ..Quotas::default() })
+impl QuotaState {
+    pub(crate) fn new(started: Duration) -> Arc<QuotaState> {
+        Arc::new(QuotaState { started, ..QuotaState::default() })
     }
 
     fn has_book(&self, fs: FsId) -> bool {
@@ -86,7 +91,7 @@ impl Quotas {
 
 /// Usage that has been admitted and is not committed yet. It ends when this is dropped.
 pub(crate) struct Reservation {
-    quotas: Arc<Quotas>,
+    quotas: Arc<QuotaState>,
     held: Need,
 }
 

@@ -3,12 +3,11 @@
 //! Until the removal command is acknowledged, operations on the filesystem wait: the server must not give a
 //! reply that a crash could undo.
 
-use crate::Frontend;
 use crate::View;
 use crate::inode::active::Held;
 use crate::metadata_read::read;
-use crate::peers::Upkeep;
-use crate::propose::whole;
+use crate::owners::peers::Upkeep;
+use crate::propose::run_to_completion;
 use bytes::Bytes;
 use map::{MapError, OrderedMap, Visit};
 use namespace::clones::CloneView;
@@ -18,18 +17,24 @@ use namespace::{Action, Reply, keys};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 use types::{Cred, FsError, FsId, Time};
 
+crate::core::service! {
+    /// The removal of filesystems.
+    pub Removals(Arc<RemovalState>)
+}
+
 /// Poll interval while an operation waits for a removal to be decided.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Pause before retrying a shard that did not reply.
 const SILENCE: Duration = Duration::from_millis(100);
 /// How long an operation waits for the removal of its filesystem to be decided.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a filesystem's removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -44,7 +49,7 @@ pub(crate) enum RemovalProgress {
 
 /// All removals in progress. Bounded by the number of filesystems.
 #[derive(Default)]
-pub(crate) struct Removals {
+pub struct RemovalState {
     table: Mutex<BTreeMap<FsId, RemovalProgress>>,
     /// The length of `table`, so that readers need not lock it while it is empty.
     count: AtomicUsize,
@@ -86,13 +91,13 @@ pub enum RemoveError {
     Fs(#[from] FsError),
 }
 
-impl Removals {
+impl RemovalState {
     /// Loads the removals that the previous run left unfinished.
-    pub(crate) async fn recall(view: &View) -> Result<Removals, FsError> {
+    pub(crate) async fn recall(view: &View) -> Result<RemovalState, FsError> {
         let found = read(view, removal::removals).await?;
         let table: BTreeMap<FsId, RemovalProgress> =
             found.into_iter().map(|(fs, _)| (fs, RemovalProgress::Gone)).collect();
-        let this = Removals { count: table.len().into(), table: table.into(), ..Removals::default() };
+        let this = RemovalState { count: table.len().into(), table: table.into(), ..RemovalState::default() };
         this.more.notify_one();
         Ok(this)
     }
@@ -145,7 +150,7 @@ impl Removals {
     /// # Errors
     /// [`FsError::Stale`] if it does not, [`FsError::Delay`] on timeout.
     pub(crate) async fn present(&self, fs: FsId) -> Result<(), FsError> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             match self.state(fs) {
                 None => return Ok(()),
@@ -161,7 +166,7 @@ impl Removals {
 pub(crate) struct HidingMap<'a> {
     map: CloneView<'a>,
     /// `None` if there is nothing to hide.
-    removals: Option<&'a Removals>,
+    removals: Option<&'a RemovalState>,
     /// The query touched a filesystem whose removal is undecided, so its result is invalid.
     undecided: Cell<bool>,
 }
@@ -223,7 +228,7 @@ impl OrderedMap for HidingMap<'_> {
     }
 }
 
-impl Frontend {
+impl Removals<'_> {
     /// Removes a filesystem. On return, and permanently, its name is free and none of its content is
     /// reachable, even through files opened earlier. Its space is reclaimed in the background.
     ///
@@ -232,13 +237,13 @@ impl Frontend {
     /// retained objects, unless `retained`; [`FsError::NotFound`]; any error from the shards.
     #[env::boxed]
     pub async fn remove_filesystem(&self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
-        let this = self.clone();
+        let this = self.core.clone();
         // Reach a decision even if the caller is cancelled.
-        whole(async move { Ok(this.remove_whole(fs, force, retained).await) }).await?
+        run_to_completion(async move { Ok(this.removals().remove_whole(fs, force, retained).await) }).await?
     }
 
-    async fn remove_whole(&self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
-        let removals = &self.0.removals;
+    async fn remove_whole(self, fs: FsId, force: bool, retained: bool) -> Result<(), RemoveError> {
+        let removals = self.state;
         let _one = removals.removing.lock().await;
         if !removals.has_files(fs) {
             return Err(FsError::NotFound.into());
@@ -260,40 +265,40 @@ impl Frontend {
     }
 
     /// Removes or retires a filesystem, and starts the background work. The caller holds `removing`.
-    pub(crate) async fn decide_removal(&self, fs: FsId, retained: bool) -> Result<(), FsError> {
+    pub(crate) async fn decide_removal(self, fs: FsId, retained: bool) -> Result<(), FsError> {
         let progress = self.decide(fs, retained).await?;
         self.set_removal(fs, Some(progress)).await.map(drop)
     }
 
     /// Hides or shows a filesystem at all owners. Returns the number of its open files.
     pub(crate) async fn set_removal(
-        &self,
+        self,
         fs: FsId,
         state: Option<RemovalProgress>,
     ) -> Result<usize, FsError> {
-        let open = self.sum_over_owners(Upkeep::SetRemoval(fs, state)).await?;
+        let open = self.core.peers().sum_over_owners(Upkeep::SetRemoval(fs, state)).await?;
         Ok(usize::try_from(open).unwrap_or(usize::MAX))
     }
 
     /// This owner's part of [`Self::set_removal`].
-    pub(crate) fn enter_removal(&self, fs: FsId, state: Option<RemovalProgress>) -> usize {
-        self.0.removals.set(fs, state);
+    pub(crate) fn enter_removal(self, fs: FsId, state: Option<RemovalProgress>) -> usize {
+        self.state.set(fs, state);
         if let Some(progress @ (RemovalProgress::Gone | RemovalProgress::Retired)) = state {
-            self.0.snapshots.removed(fs, progress);
-            self.0.removals.more.notify_one();
-            self.0.quotas.review_filesystems();
+            self.core.snapshots().removed(fs, progress);
+            self.state.more.notify_one();
+            self.core.quotas().request_review();
             // Its dirty data can no longer be read.
-            self.0.nodes.of(fs).iter().for_each(|node: &Held| self.discard(node));
+            self.core.inodes.of(fs).iter().for_each(|active: &Held| self.core.write_back().discard(active));
         }
-        self.0.opens.count_of(fs)
+        self.core.opens.count_of(fs)
     }
 
     /// Proposes the removal until its outcome is known.
-    async fn decide(&self, fs: FsId, retained: bool) -> Result<RemovalProgress, FsError> {
+    async fn decide(self, fs: FsId, retained: bool) -> Result<RemovalProgress, FsError> {
         let mut may_be_done = false;
         loop {
             let action = Action::RemoveFilesystem { id: fs, retained };
-            match self.propose_as(Cred::root(), FsId(0), action).await {
+            match self.core.propose_as(Cred::root(), FsId(0), action).await {
                 Ok(Reply::Filesystem(_)) => return Ok(RemovalProgress::Retired),
                 Ok(_) => return Ok(RemovalProgress::Gone),
                 Err(FsError::NotFound) if !may_be_done => return Err(FsError::NotFound),
@@ -313,10 +318,10 @@ impl Frontend {
     /// # Errors
     /// Any error from reading the metadata.
     #[env::boxed]
-    pub async fn removals(&self) -> Result<Vec<FilesystemRemoval>, FsError> {
+    pub async fn list(&self) -> Result<Vec<FilesystemRemoval>, FsError> {
         let mut all = Vec::new();
-        for (fs, record) in self.past(removal::removals).await? {
-            let (inodes, stored) = self.left_of(fs).await?;
+        for (fs, record) in self.core.query_stale(removal::removals).await? {
+            let (inodes, stored) = self.core.left_of(fs).await?;
             all.push(FilesystemRemoval { fs, name: record.name, since: record.since, inodes, stored });
         }
         Ok(all)

@@ -25,9 +25,9 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn stripe_totals(&self) -> Result<StripeTotals, FsError> {
-        let total = self.total_usage().await?;
+        let total = self.peers().total_usage().await?;
         let (count, data, stored) = (total.stripes, total.data.saturating_sub(total.saved), total.stored);
-        let tiered = self.tiered_total();
+        let tiered = self.tier().tiered_total();
         Ok(StripeTotals {
             count: count.saturating_sub(tiered.stripes),
             data: data.saturating_sub(tiered.live),
@@ -41,7 +41,7 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn live_group(&self, stripe: types::StripeId) -> Result<Option<GroupId>, FsError> {
-        let known = self.past(|map| namespace::queries::accounts::find_stripe(map, stripe)).await?;
+        let known = self.query_stale(|map| namespace::queries::accounts::find_stripe(map, stripe)).await?;
         Ok(known.filter(|known| known.live).map(|known| known.record.group))
     }
 

@@ -28,18 +28,18 @@ impl Frontend {
             && route.places != [Place::Whole; 2]
         {
             let now = |map: &dyn OrderedMap| changes(map, &command, route.places);
-            let exact = self.look_at_each(Locking::AllOthers(None), now).await.unwrap_or_default();
+            let exact = self.query_each_shard(Locking::AllOthers(None), now).await.unwrap_or_default();
             let is_exact = (0..2).all(|at| exact[at].is_some() || route.places[at] == Place::Whole);
             let past = |map: &dyn OrderedMap| now(&namespace::clones::CloneView::new(map));
-            let after = if is_exact { exact } else { self.past(past).await.unwrap_or_default() };
+            let after = if is_exact { exact } else { self.query_stale(past).await.unwrap_or_default() };
             of_whole(reply, &command, [before, after], is_exact && !route.answered);
         }
         Ok(outcome)
     }
 
     async fn route(&self, command: &Command, again: bool) -> Result<(Route, Changes), FsError> {
-        let entries_max = match self.0.options.split_entries {
-            entries @ 1.. if self.0.shards.count() > 1 => entries,
+        let entries_max = match self.options.split_entries {
+            entries @ 1.. if self.shards.count() > 1 => entries,
             _ => u64::MAX,
         };
         let look = |map: &dyn OrderedMap| {
@@ -48,15 +48,15 @@ impl Frontend {
         };
         // Ignore locks; the command itself queues for them. No transaction moves an entry back to the base,
         // and the shard checks everything else.
-        self.unlocked(|| self.look_at_each(Locking::Nobody, look)).await
+        self.unlocked(|| self.query_each_shard(Locking::Nobody, look)).await
     }
 
     /// Splits one directory at a time; other commands continue meanwhile. If the split fails, the next new
     /// entry retries it.
     async fn split(&self, dir: FileId) {
-        let Ok(_alone) = self.0.splitting.try_lock() else { return };
+        let Ok(_alone) = self.splitting.try_lock() else { return };
         let action = Action::SplitDirectory { dir: dir.ino };
-        match self.submit(&Command::new(self.0.clock.now(), Cred::root(), dir.fs, action), false).await {
+        match self.submit(&Command::new(self.clock.now(), Cred::root(), dir.fs, action), false).await {
             Ok(Ok(_)) => tracing::info!(%dir, "directory split over shards"),
             outcome => tracing::debug!(%dir, ?outcome, "directory not split yet"),
         }

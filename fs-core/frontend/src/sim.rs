@@ -1,15 +1,16 @@
 //! Deliberate bugs for simulations.
 
-use crate::{Frontend, Options, Parts, Shards, Stripes};
+use crate::core::Parts;
+use crate::{Frontend, Options, Shards, Stripes};
 use env::{Clock, Random};
 use std::sync::Arc;
 use types::FsError;
 
-/// [`Frontend::start`] with a bug that tests must find: the scan for the previous run's leftovers also frees
+/// [`crate::Frontend::start`] with a bug that tests must find: the scan for the previous run's leftovers also frees
 /// stripes that this run is about to commit.
 ///
 /// # Errors
-/// Those of [`Frontend::start`].
+/// Those of [`crate::Frontend::start`].
 pub async fn start_freeing_early(
     shards: impl Shards,
     stripes: impl Stripes,
@@ -23,5 +24,5 @@ pub async fn start_freeing_early(
 
 /// Plants a bug that tests must find: the holds that this owner takes at others end before their command runs.
 pub fn end_holds_early(frontend: &Frontend) {
-    frontend.0.holds.end_early();
+    frontend.holds.end_early();
 }

@@ -28,8 +28,7 @@ pub use restore::RestoreError;
 pub(crate) use directory::{check_clone, check_handle, without_changes, writable, writable_if};
 pub(crate) use sweep::run;
 
-use crate::Frontend;
-use crate::peers::Upkeep;
+use crate::owners::peers::Upkeep;
 use crate::removals::RemovalProgress;
 use map::{MapError, OrderedMap};
 use namespace::queries::{Answer, QueryError};
@@ -41,9 +40,14 @@ use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use types::{FsError, FsId, Time};
 
+crate::core::service! {
+    /// Snapshots and clones.
+    pub Snapshots(Arc<SnapshotState>)
+}
+
 /// The catalogs as last read. Bounded by the number of filesystems.
 #[derive(Default)]
-pub(crate) struct Snapshots {
+pub struct SnapshotState {
     table: RwLock<Table>,
     /// Held while a catalog is read and entered, so that an older one never replaces a newer one.
     loading: AsyncMutex<()>,
@@ -71,7 +75,7 @@ struct Known {
     schedule_error: Option<FsError>,
 }
 
-impl Snapshots {
+impl SnapshotState {
     /// Runs `query` on `map`, with the snapshots added to it.
     pub(crate) fn query<T>(
         &self,
@@ -144,44 +148,45 @@ impl Snapshots {
     }
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Reads all catalogs at the start, and hides the filesystems whose restore was interrupted.
-    pub(crate) async fn load_snapshots(&self) -> Result<(), FsError> {
+    pub(crate) async fn load_snapshots(self) -> Result<(), FsError> {
         for fs in self.filesystems_with_stripes().await? {
-            let found = self.unlocked(|| self.look_behind(|map| Ok(catalog(map, fs)?))).await?;
+            let found =
+                self.core.unlocked(|| self.core.query_with_removed(|map| Ok(catalog(map, fs)?))).await?;
             if found.state.restore.is_some() {
                 self.hide_for_restore(fs);
             }
             if found.state.retired {
-                self.0.removals.set(fs, Some(RemovalProgress::Retired));
+                self.core.removals().set(fs, Some(RemovalProgress::Retired));
             }
             if found != Catalog::default() {
-                self.0.snapshots.enter(fs, Arc::new(found), self.0.clock.now());
+                self.state.enter(fs, Arc::new(found), self.core.clock.now());
             }
         }
         Ok(())
     }
 
     /// Reads a filesystem's catalog again. On return, reads at all owners use it or a newer one.
-    async fn reload_catalog(&self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
+    async fn reload_catalog(self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
         let reloaded = self.reload_own_catalog(fs).await;
-        self.tell_others(Upkeep::ReloadCatalog(fs)).await.and(reloaded)
+        self.core.peers().notify_others(Upkeep::ReloadCatalog(fs)).await.and(reloaded)
     }
 
-    pub(crate) async fn reload_own_catalog(&self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
-        let _one = self.0.snapshots.loading.lock().await;
+    pub(crate) async fn reload_own_catalog(self, fs: FsId) -> Result<Arc<Catalog>, FsError> {
+        let _one = self.state.loading.lock().await;
         let look = |map: &dyn OrderedMap| {
             let exists = map.get(&namespace::keys::filesystem(fs))?.is_some();
             Ok(exists.then_some(catalog(map, fs)?))
         };
-        let found = self.unlocked(|| self.look_behind(look)).await?.map(Arc::new);
+        let found = self.core.unlocked(|| self.core.query_with_removed(look)).await?.map(Arc::new);
         if let Some(found) = &found {
-            self.0.snapshots.enter(fs, found.clone(), self.0.clock.now());
+            self.state.enter(fs, found.clone(), self.core.clock.now());
         }
         match found {
-            Some(found) if self.0.removals.of(fs) != Some(RemovalProgress::Gone) => Ok(found),
+            Some(found) if self.core.removals().of(fs) != Some(RemovalProgress::Gone) => Ok(found),
             _ => {
-                self.0.snapshots.forget(fs);
+                self.state.forget(fs);
                 Err(FsError::Stale)
             }
         }

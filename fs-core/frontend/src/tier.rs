@@ -22,8 +22,8 @@ pub use jobs::{TierJob, TierJobKind};
 pub use namespace::tier::records::Policy as TierPolicy;
 pub(crate) use report::TierShare;
 
-use crate::peers::Upkeep;
-use crate::{Frontend, Inner, Room, Space};
+use crate::owners::peers::Upkeep;
+use crate::{Core, Room, Space};
 use namespace::Action;
 use namespace::tier::records::{Object, ObjectId};
 use namespace::tier::{TierAction, queries};
@@ -37,6 +37,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore};
 use types::{Cred, FsError, FsId, StripeId};
+
+crate::core::service! {
+    /// The object tier.
+    pub Tier(TierState)
+}
 
 /// Stripes whose last read is remembered.
 const READS_MAX: usize = 1 << 18;
@@ -131,7 +136,7 @@ pub struct TierReport {
 }
 
 /// The frontend's state of the tier.
-pub(crate) struct Tier {
+pub struct TierState {
     stores: Stores,
     policies: RwLock<BTreeMap<FsId, TierPolicy>>,
     /// Held while a policy is changed.
@@ -164,9 +169,9 @@ pub(crate) struct Tier {
     deleted: AtomicU64,
 }
 
-impl Default for Tier {
-    fn default() -> Tier {
-        Tier {
+impl Default for TierState {
+    fn default() -> TierState {
+        TierState {
             stores: Stores::default(),
             policies: RwLock::default(),
             changing: AsyncMutex::default(),
@@ -192,7 +197,7 @@ impl Default for Tier {
     }
 }
 
-impl Tier {
+impl TierState {
     /// Call when records of tiered stripes have been deleted.
     pub(crate) fn stripes_died(&self) {
         self.needs_reclaim.store(true, Ordering::Relaxed);
@@ -213,25 +218,25 @@ impl Tier {
 }
 
 /// Starts the tier's background work, which ends with the frontend.
-pub(crate) fn start(weak: Weak<Inner>) {
+pub(crate) fn start(weak: Weak<Core>) {
     tokio::spawn(mover::run(weak.clone()));
     tokio::spawn(reclaim::run(weak.clone()));
     tokio::spawn(reclaim::scrub(weak));
 }
 
-impl Frontend {
+impl<'a> Tier<'a> {
     /// The object stores by name. The caller keeps them equal to the settings.
     #[must_use]
-    pub fn object_stores(&self) -> &Stores {
-        &self.0.tier.stores
+    pub fn object_stores(self) -> &'a Stores {
+        &self.state.stores
     }
 
-    pub(crate) async fn load_tier_policies(&self) -> Result<(), FsError> {
-        let policies = self.unlocked(|| self.look_behind(queries::policies)).await?;
+    pub(crate) async fn load_tier_policies(self) -> Result<(), FsError> {
+        let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
         if !policies.is_empty() {
-            self.0.tier.reads.get_or_init(|| table(READS_MAX));
+            self.state.reads.get_or_init(|| table(READS_MAX));
         }
-        *self.0.tier.policies.write() = policies.into_iter().collect();
+        *self.state.policies.write() = policies.into_iter().collect();
         Ok(())
     }
 
@@ -241,30 +246,30 @@ impl Frontend {
     /// [`FsError::NotSupported`] below cluster version 3; [`FsError::NotFound`]; any error from the shards.
     #[env::boxed]
     pub async fn set_tier_policy(&self, fs: FsId, policy: Option<TierPolicy>) -> Result<(), FsError> {
-        self.require_version(namespace::VERSION_3)?;
-        let _one = self.0.tier.changing.lock().await;
+        self.core.require_version(namespace::VERSION_3)?;
+        let _one = self.state.changing.lock().await;
         let set = self.propose_tier(TierAction::SetPolicy { fs, policy }).await;
         let own = self.load_tier_policies().await;
-        self.0.tier.wake.notify_one();
-        self.tell_others(Upkeep::ReloadTierPolicies).await.and(own).and(set)
+        self.state.wake.notify_one();
+        self.core.peers().notify_others(Upkeep::ReloadTierPolicies).await.and(own).and(set)
     }
 
     /// Reads the policies that another owner has changed.
-    pub(crate) async fn reload_tier_policies(&self) -> Result<(), FsError> {
-        let _one = self.0.tier.changing.lock().await;
+    pub(crate) async fn reload_tier_policies(self) -> Result<(), FsError> {
+        let _one = self.state.changing.lock().await;
         self.load_tier_policies().await?;
-        self.0.tier.wake.notify_one();
+        self.state.wake.notify_one();
         Ok(())
     }
 
-    async fn propose_tier(&self, action: TierAction) -> Result<(), FsError> {
-        self.propose_as(Cred::root(), FsId(0), Action::Tier(action)).await.map(drop)
+    async fn propose_tier(self, action: TierAction) -> Result<(), FsError> {
+        self.core.propose_as(Cred::root(), FsId(0), Action::Tier(action)).await.map(drop)
     }
 
     /// Keeps a stripe that a client reads from being cold.
-    pub(crate) fn note_read(&self, stripe: StripeId) {
-        if let Some(reads) = self.0.tier.reads.get() {
-            let now = self.0.clock.now().seconds;
+    pub(crate) fn note_read(self, stripe: StripeId) {
+        if let Some(reads) = self.state.reads.get() {
+            let now = self.core.clock.now().seconds;
             if reads.peek(&stripe) != Some(now) {
                 reads.insert(stripe, now);
             }
@@ -272,11 +277,11 @@ impl Frontend {
     }
 
     /// Adds the capacity of a filesystem's tier to the space on the drives.
-    pub(crate) fn space_with_tier(&self, fs: FsId) -> Space {
-        let Space { total, free, available } = self.space();
-        let policy = self.0.tier.policies.read().get(&fs).cloned();
+    pub(crate) fn space_with_tier(self, fs: FsId) -> Space {
+        let Space { total, free, available } = self.core.space();
+        let policy = self.state.policies.read().get(&fs).cloned();
         let (capacity, room) = policy.map_or((0, 0), |policy| (policy.capacity, self.tier_room(fs, &policy)));
-        let room = if self.0.stripes.metadata_room() == Room::Ample { room } else { 0 };
+        let room = if self.core.stripes.metadata_room() == Room::Ample { room } else { 0 };
         Space {
             total: total.saturating_add(capacity),
             free: free.saturating_add(room),
@@ -286,21 +291,21 @@ impl Frontend {
 
     /// Has the mover make room on the drives. Returns true when space has been freed since the counter of freed
     /// bytes was `freed`, and false when none can be expected.
-    pub(crate) async fn wait_for_tier(&self, freed: u64) -> bool {
-        let tier = &self.0.tier;
+    pub(crate) async fn wait_for_tier(self, freed: u64) -> bool {
+        let tier = self.state;
         let stuck = self.stuck_passes();
-        let deadline = self.0.clock.monotonic() + self.0.options.tier_wait * WRITER_WAITS;
-        while !tier.policies.read().is_empty() && self.0.stripes.metadata_room() == Room::Ample {
+        let deadline = self.core.clock.monotonic() + self.core.options.tier_wait * WRITER_WAITS;
+        while !tier.policies.read().is_empty() && self.core.stripes.metadata_room() == Room::Ample {
             tier.starve();
-            self.announce_starved();
+            self.core.peers().announce_starved();
             tokio::time::sleep(WRITER_POLL).await;
             // The first of these passes may have begun before this wait.
             let is_stuck = self.stuck_passes().iter().zip(&stuck).all(|(now, then)| *now >= then + 2);
-            if self.background().freed != freed {
-                self.0.stripes.look_at_usage().await;
+            if self.core.maintenance().background().freed != freed {
+                self.core.stripes.look_at_usage().await;
                 return true;
             }
-            if is_stuck || self.0.clock.monotonic() > deadline {
+            if is_stuck || self.core.clock.monotonic() > deadline {
                 break;
             }
         }
@@ -309,15 +314,15 @@ impl Frontend {
 
     /// Sends a request to the store `name` within `timeout`, and keeps track of whether the store works.
     async fn request<T, F: Future<Output = Result<T, StoreError>>>(
-        &self,
+        self,
         name: &str,
         (timeout, is_upload): (Duration, bool),
         send: impl FnOnce(objects::Store) -> F,
     ) -> Result<T, StoreError> {
-        let sent = async { send(self.0.tier.stores.get(name)?).await };
+        let sent = async { send(self.state.stores.get(name)?).await };
         let late = |_| Err(StoreError::Failed(format!("no answer within {} s", timeout.as_secs())));
         let result = tokio::time::timeout(timeout, sent).await.unwrap_or_else(late);
-        let (mut outages, now) = (self.0.tier.outages.lock(), self.0.clock.monotonic());
+        let (mut outages, now) = (self.state.outages.lock(), self.core.clock.monotonic());
         match &result {
             Err(error) if is_upload || *error != StoreError::NotFound => {
                 let outage = outages.entry(name.to_owned()).or_insert_with(|| {

@@ -97,7 +97,7 @@ impl Ledger {
         *self.total.lock()
     }
 
-    /// This owner's part of [`Frontend::unfolded`].
+    /// This owner's part of [`crate::Frontend::inline_bytes`].
     pub(crate) fn unfolded(&self) -> u64 {
         self.unfolded.load(Ordering::Acquire).saturating_add(self.unfolded_since.load(Ordering::Acquire))
     }
@@ -140,31 +140,30 @@ impl Drop for Unread<'_> {
 
 impl Frontend {
     /// Records an acknowledged commit that stores `bytes` inline in the metadata.
-    pub(crate) fn kept(&self, bytes: u64) {
-        self.0.ledger.unfolded_since.fetch_add(bytes, Ordering::AcqRel);
-        self.0.users.kept.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn note_inline(&self, bytes: u64) {
+        self.ledger.unfolded_since.fetch_add(bytes, Ordering::AcqRel);
+        self.maintenance().activity.kept.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Bytes of small writes stored inline in the metadata until they are destaged. An upper bound, which is
     /// exact after [`Self::with_ledger`] has refreshed it, as startup does.
-    pub(crate) fn unfolded(&self) -> u64 {
-        self.0.ledger.unfolded().saturating_add(self.0.peers.unfolded.load(Ordering::Acquire))
+    pub(crate) fn inline_bytes(&self) -> u64 {
+        self.ledger.unfolded().saturating_add(self.peers().unfolded.load(Ordering::Acquire))
     }
 
     /// Bytes of files that are preallocated and were never written. An upper bound, because every
     /// preallocation refreshes the sums.
-    pub(crate) fn reserved(&self) -> u64 {
-        self.0
-            .ledger
+    pub(crate) fn preallocated_bytes(&self) -> u64 {
+        self.ledger
             .reserved
             .load(Ordering::Acquire)
-            .saturating_add(self.0.peers.reserved.load(Ordering::Acquire))
+            .saturating_add(self.peers().reserved.load(Ordering::Acquire))
     }
 
     /// Refreshes the sums and passes them to `look`. They include every command acknowledged before the call,
     /// but only the finished parts of a transaction, and those of other owners only once their news have come.
     pub(crate) async fn with_ledger<T>(&self, look: impl FnOnce(&Sums) -> T) -> Result<T, FsError> {
-        let ledger = &self.0.ledger;
+        let ledger = &self.ledger;
         let mut sums = ledger.sums.lock().await;
         // Take the marks before the view: a change in between is in the view and is marked again. A commit
         // marks its slots before it adds to `unfolded_since`, so everything counted there now is in the view
@@ -180,7 +179,7 @@ impl Frontend {
         };
         let unread = Unread { ledger, done: false };
         // Transactions that are acknowledged but not finished are not in the view.
-        let mut held = self.0.shards.held().await.map_err(|error| {
+        let mut held = self.shards.held().await.map_err(|error| {
             tracing::warn!(%error, "a shard cannot be read");
             FsError::Delay
         })?;
@@ -189,7 +188,7 @@ impl Frontend {
         if all {
             self.read_sums(&mut sums).await?;
         } else {
-            let view = self.past_view();
+            let view = self.stale_view();
             for slot in slots {
                 sums.set(slot, read(&view, |map| accounts::of_slot(map, slot)).await?);
             }
@@ -206,8 +205,10 @@ impl Frontend {
         *sums = Sums::default();
         let mut from = Some(Slot(0));
         while let Some(slot) = from {
-            let (found, next) =
-                self.read_owned(&self.past_view(), |map| accounts::of_slots(map, slot, SLOTS)).await?;
+            let (found, next) = self
+                .peers()
+                .read_owned(&self.stale_view(), |map| accounts::of_slots(map, slot, SLOTS))
+                .await?;
             found.into_iter().for_each(|(slot, account)| sums.set(slot, account));
             from = next;
         }

@@ -7,7 +7,7 @@ impl Frontend {
     /// The cluster version that all shards have. It never falls. Costs one atomic load.
     #[must_use]
     pub fn cluster_version(&self) -> u32 {
-        self.0.shards.cluster_version()
+        self.shards.cluster_version()
     }
 
     /// Checks that the features of cluster version `version` are switched on.

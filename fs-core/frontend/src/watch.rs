@@ -1,14 +1,14 @@
 //! Change notification: the watches of all heads, and their queues of events.
 //!
-//! Every change of any protocol is a command, so [`Frontend::announce`] sees them all. It costs one atomic load while
+//! Every change of any protocol is a command, so `Watches::announce` sees them all. It costs one atomic load while
 //! nobody watches. `events` turns a command into changes of entries, and `paths` finds the watches that cover an entry
 //! and its path from each. Written data are announced when they are written back.
 
 mod events;
-mod mirrors;
+mod owners;
 mod paths;
 
-pub(crate) use mirrors::WatchCall;
+pub(crate) use owners::WatchCall;
 
 use crate::{Frontend, Owners};
 use parking_lot::Mutex;
@@ -20,6 +20,11 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 use types::{Cred, FileId, FsError, FsId, Name};
 use vfs::{Ctx, UseWatcher, WatchChange, WatchEvent, WatchOp};
+
+crate::core::service! {
+    /// Change notification for heads.
+    pub(crate) Watches(WatchState)
+}
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A watcher that is not polled for this long belongs to a head that is gone.
@@ -69,7 +74,7 @@ struct Table {
 
 /// All watches.
 #[derive(Default)]
-pub(crate) struct Watches {
+pub(crate) struct WatchState {
     /// The number of watched directories.
     watched: AtomicUsize,
     table: Mutex<Table>,
@@ -187,9 +192,9 @@ impl Table {
     }
 }
 
-impl Watches {
-    pub(crate) fn of(owners: &Owners) -> Watches {
-        Watches { is_mirror: !owners.is_first(), ..Watches::default() }
+impl WatchState {
+    pub(crate) fn of(owners: &Owners) -> WatchState {
+        WatchState { is_mirror: !owners.is_first(), ..WatchState::default() }
     }
 
     /// Whether anybody watches anything.
@@ -240,20 +245,20 @@ pub(crate) async fn use_watcher(
     ctx: &Ctx,
     request: UseWatcher,
 ) -> Result<Vec<WatchEvent>, FsError> {
-    if fe.0.watches.is_mirror {
+    if fe.watches().is_mirror {
         return Err(FsError::Invalid);
     }
     match request.op {
-        WatchOp::Poll => return fe.0.watches.poll(request.watcher).await,
-        _ if fe.owners().is_alone() => fe.edit_watches(ctx.cred.clone(), request).await?,
-        _ => fe.edit_all_watches(ctx.cred.clone(), request).await?,
+        WatchOp::Poll => return fe.watches().poll(request.watcher).await,
+        _ if fe.owners().is_alone() => fe.watches().edit_watches(ctx.cred.clone(), request).await?,
+        _ => fe.watches().edit_all_watches(ctx.cred.clone(), request).await?,
     }
     Ok(Vec::new())
 }
 
-impl Frontend {
-    async fn edit_watches(&self, cred: Cred, request: UseWatcher) -> Result<(), FsError> {
-        let (watches, watcher) = (&self.0.watches, request.watcher);
+impl Watches<'_> {
+    async fn edit_watches(self, cred: Cred, request: UseWatcher) -> Result<(), FsError> {
+        let (watches, watcher) = (&self.state, request.watcher);
         match request.op {
             WatchOp::Poll => {}
             WatchOp::Start => watches.edit(|table| table.start(watcher))?,
@@ -264,7 +269,7 @@ impl Frontend {
                     let is_first = !table.by_dir.contains_key(&dir);
                     table.add(dir, watch).map(|()| is_first)
                 })?;
-                if is_first && self.owners().owns(dir) {
+                if is_first && self.core.owners().owns(dir) {
                     // Files from before inodes recorded their parent can be found only through the hints.
                     Box::pin(self.learn_names(dir, None)).await?;
                 }
@@ -281,8 +286,8 @@ mod tests {
 
     const DIR: FileId = FileId::root(FsId(1));
 
-    fn watching() -> Watches {
-        let watches = Watches::default();
+    fn watching() -> WatchState {
+        let watches = WatchState::default();
         let watch = Watch { watcher: 1, id: 2, recursive: true, filter: !0, cred: Cred::root() };
         watches.edit(|table| table.start(1).and(table.add(DIR, watch))).unwrap();
         watches

@@ -5,8 +5,8 @@
 //! result. A drive that stops answering is ignored.
 
 use drive::headroom::Headroom;
+use frontend::Room;
 use parking_lot::Mutex;
-use server::Room;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;

@@ -4,7 +4,6 @@
 
 pub mod callback;
 mod cluster_endpoint;
-pub mod effects;
 #[cfg(feature = "example")]
 pub mod example;
 #[cfg(feature = "fuzz")]

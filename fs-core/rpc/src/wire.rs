@@ -51,6 +51,21 @@ pub struct HeadClient {
     pub is_kept: bool,
 }
 
+impl HeadClient {
+    /// The clients that a head's request gives state at the owner. From then on they belong to the head's session.
+    #[must_use]
+    pub fn of(ctx: &Ctx, request: &Request) -> Vec<HeadClient> {
+        match request.holders() {
+            vfs::Holders::None => Vec::new(),
+            vfs::Holders::Caller => vec![HeadClient { client: ctx.client, is_kept: false }],
+            vfs::Holders::Client(client) => vec![HeadClient { client, is_kept: false }],
+            vfs::Holders::Kept(clients) => {
+                clients.iter().map(|&client| HeadClient { client, is_kept: true }).collect()
+            }
+        }
+    }
+}
+
 /// The right of one head session to serve a floating address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Holding {

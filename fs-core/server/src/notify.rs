@@ -15,7 +15,7 @@ const TOLD_MAX: usize = 4096;
 
 #[derive(Default)]
 struct Listener {
-    told: Mutex<Vec<Callback>>,
+    notified: Mutex<Vec<Callback>>,
     news: Notify,
 }
 
@@ -104,7 +104,7 @@ impl Listeners {
     pub(crate) fn tell(&self, client: ClientId, news: Callback) -> bool {
         let table = self.table.lock();
         let Some(listener) = table.get(&client) else { return false };
-        listener.told.lock().push(news);
+        listener.notified.lock().push(news);
         self.silent.lock().entry(client).or_insert_with(awake::now);
         listener.news.notify_one();
         true
@@ -117,12 +117,12 @@ impl Listeners {
         loop {
             let more = listener.news.notified();
             {
-                let mut told = listener.told.lock();
-                let some = told.len().min(TOLD_MAX);
+                let mut notified = listener.notified.lock();
+                let some = notified.len().min(TOLD_MAX);
                 if some > 0 {
                     // Delivery is confirmed only by the client's next poll.
                     self.silent.lock().entry(client).or_insert_with(awake::now);
-                    return told.drain(..some).collect();
+                    return notified.drain(..some).collect();
                 }
             }
             more.await;

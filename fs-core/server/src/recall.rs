@@ -6,5 +6,4 @@ pub(crate) mod delegation_file;
 pub(crate) mod delegations;
 pub(crate) mod failed_lookups;
 pub(crate) mod lease_marker;
-pub(crate) mod name_locks;
 pub(crate) mod unsynced;

@@ -1,9 +1,10 @@
 //! The VFS interface over all owners, for code that runs inside one of them.
 
 use crate::Coherent;
-use rpc::route::{Route, route};
 use std::sync::Arc;
-use vfs::{Ctx, FsResult, Reply, Request};
+use types::{DelegationId, FileId, FsError};
+use vfs::Route;
+use vfs::*;
 
 /// Runs each request at its owner. One that goes to another owner completes even if its caller is cancelled, so
 /// this is not for locks that wait. It grants no leases or delegations. Cheap to clone.
@@ -32,8 +33,9 @@ impl Routed {
         Routed { beside, ..self }
     }
 
-    pub(crate) async fn run(&self, ctx: &Ctx, request: Request) -> FsResult<Reply> {
-        let (owners, route) = (self.owner.owners(), route(&request));
+    #[env::boxed]
+    async fn run(&self, ctx: &Ctx, request: Request) -> FsResult<Reply> {
+        let (owners, route) = (self.owner.owners(), request.route());
         let again = (route == Route::FirstThenAll).then(|| request.clone());
         let owner = route.owner(owners.map());
         let here = [&self.owner].into_iter().chain(&self.beside).find(|here| here.owners().own() == owner);
@@ -49,3 +51,43 @@ impl Routed {
         Ok(reply)
     }
 }
+
+macro_rules! implement {
+    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+        #[async_trait::async_trait]
+        impl Vfs for Routed {
+            $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+                match self.run(ctx, request.into()).await? {
+                    Reply::$request(reply) => Ok(reply),
+                    _ => Err(FsError::Io),
+                }
+            })*
+
+            fn tenant(&self) -> &'static str {
+                tenant::DEFAULT
+            }
+
+            fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
+
+            async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {
+                Err(NotDelegated::NotSupported)
+            }
+
+            fn give_back(&self, _: DelegationId) {}
+
+            async fn settle(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+
+            async fn sync_directory(&self, _: FileId) -> FsResult<()> {
+                Ok(())
+            }
+
+            fn take_loss(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+        }
+    };
+}
+
+with_operations!(implement);

@@ -201,7 +201,7 @@ impl Gate {
             tracing::info!(peer = ?session.peer.who, "mount token revoked: ending the mount");
             // Its opens and locks are released now, not when its lease ends.
             let (vfs, client) = (self.vfs.clone(), session.client);
-            tokio::spawn(async move { vfs.end_session_everywhere(client).await });
+            tokio::spawn(async move { vfs.session_owners().end_session_everywhere(client).await });
         }
         false
     }
@@ -315,7 +315,7 @@ impl Gate {
             let (mut delayed, now) = (self.delayed.lock(), Instant::now());
             delayed.retain(|_, until| *until > now);
             // Each owner can be tried by itself.
-            let owners = self.vfs.several_owners().map_or(1, |owners| owners.map().count() as u32);
+            let owners = self.vfs.session_owners().several().map_or(1, |owners| owners.map().count() as u32);
             delayed.insert(session.token, now + FORGERY_DELAY * owners);
         }
         Ok(())

@@ -151,36 +151,53 @@ fn data_bytes(request: &dyn Any) -> u64 {
     }
 }
 
-// The files that these methods name come from replies that this view has passed.
-confined_operations! {
-    fn tenant(&self) -> &'static str {
-        self.tenancy.name
-    }
+macro_rules! implement {
+    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+        #[async_trait]
+        impl Vfs for Confined {
+            $(async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
+                self.admit(ctx, &mut request).await?;
+                let reply = self.inner.$method(ctx, request).await?;
+                let pause = self.observe(ctx, &reply)?;
+                if let Some(pause) = pause {
+                    pause.await;
+                }
+                Ok(reply)
+            })*
 
-    async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
-        self.inner.settle(file, open).await
-    }
+            // The files that the other methods name come from replies that this view has passed.
+            fn tenant(&self) -> &'static str {
+                self.tenancy.name
+            }
 
-    async fn sync_directory(&self, dir: FileId) -> FsResult<()> {
-        self.inner.sync_directory(dir).await
-    }
+            async fn settle(&self, file: FileId, open: OpenId) -> FsResult<()> {
+                self.inner.settle(file, open).await
+            }
 
-    fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
-        self.inner.take_loss(file, open)
-    }
+            async fn sync_directory(&self, dir: FileId) -> FsResult<()> {
+                self.inner.sync_directory(dir).await
+            }
 
-    fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
-        self.inner.subscribe(subscription, handler);
-    }
+            fn take_loss(&self, file: FileId, open: OpenId) -> FsResult<()> {
+                self.inner.take_loss(file, open)
+            }
 
-    async fn delegate(&self, ctx: &Ctx, request: Delegate) -> Result<DelegationId, NotDelegated> {
-        if !self.tenancy.knows(request.file.fs) {
-            return Err(NotDelegated::NotSupported);
+            fn subscribe(&self, subscription: Subscription, handler: CallbackHandler) {
+                self.inner.subscribe(subscription, handler);
+            }
+
+            async fn delegate(&self, ctx: &Ctx, request: Delegate) -> Result<DelegationId, NotDelegated> {
+                if !self.tenancy.knows(request.file.fs) {
+                    return Err(NotDelegated::NotSupported);
+                }
+                self.inner.delegate(ctx, request).await
+            }
+
+            fn give_back(&self, id: DelegationId) {
+                self.inner.give_back(id);
+            }
         }
-        self.inner.delegate(ctx, request).await
-    }
-
-    fn give_back(&self, id: DelegationId) {
-        self.inner.give_back(id);
-    }
+    };
 }
+
+with_operations!(implement);

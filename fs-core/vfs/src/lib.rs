@@ -19,9 +19,11 @@ pub mod audit;
 mod backend;
 mod batch;
 mod callback;
+mod confined;
 mod ctx;
 mod delegation;
 mod locks;
+mod operation;
 mod ops;
 mod owners;
 mod path;
@@ -30,9 +32,14 @@ pub mod tenant;
 pub use backend::Backend;
 pub use batch::{BATCH_CHANGES_MAX, Batch, NewInode, TreeChange};
 pub use callback::{CallbackHandler, HeadCallback, Subscription};
+pub use confined::{Confined, Pause, Tenancy, Throttle};
 pub use ctx::{ClientId, Ctx};
 pub use delegation::{AskHolder, Delegate, HolderQuestion, NotDelegated, OpenElsewhere};
 pub use locks::{decided, in_way};
+pub use operation::{
+    Cancellation, Effect, Effects, Event, Holders, Names, Operation, Overwrite, Retry, Route, Subject,
+    Target, TokenRule, owner_of_id,
+};
 pub use ops::*;
 pub use owners::{OwnerId, OwnerMap};
 pub use path::find_directory;
@@ -47,7 +54,7 @@ pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a
 pub type FsResult<T> = Result<T, FsError>;
 
 macro_rules! contract {
-    ($d:tt $($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
         /// The file system as heads see it. No method has a default, so no layer can leave one out.
         #[async_trait]
         pub trait Vfs: Send + Sync + 'static {
@@ -91,26 +98,6 @@ macro_rules! contract {
             async fn sync_directory(&self, dir: FileId) -> FsResult<()>;
         }
 
-        /// Implements the interface for [`Confined`]: all operations, so that none can be left out, and `$rest`.
-        macro_rules! confined_operations {
-            ($d($d rest:tt)*) => {
-                #[async_trait]
-                impl Vfs for Confined {
-                    $(async fn $method(&self, ctx: &Ctx, mut request: $request) -> FsResult<$reply> {
-                        self.admit(ctx, &mut request).await?;
-                        let reply = self.inner.$method(ctx, request).await?;
-                        let pause = self.observe(ctx, &reply)?;
-                        if let Some(pause) = pause {
-                            pause.await;
-                        }
-                        Ok(reply)
-                    })*
-
-                    $d($d rest)*
-                }
-            };
-        }
-
         /// Any request, for what carries the contract elsewhere or records it.
         #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
         #[expect(missing_docs, reason = "each variant is documented by the struct that it holds")]
@@ -135,31 +122,46 @@ macro_rules! contract {
                 }
             }
 
-            /// Whether only a head in the daemon itself may ask for it: clients of mounts see nothing of what heads keep.
+            /// See [`Operation::is_read_only`].
+            #[must_use]
+            pub fn is_read_only(&self) -> bool {
+                match self { $(Request::$request(it) => it.is_read_only(),)* }
+            }
+
+            /// See [`Operation::route`].
+            #[must_use]
+            pub fn route(&self) -> Route {
+                match self { $(Request::$request(it) => it.route(),)* }
+            }
+
+            /// See [`Operation::effects`].
+            #[must_use]
+            pub fn effects(&self) -> Effects {
+                match self { $(Request::$request(it) => it.effects(),)* }
+            }
+
+            /// See [`Operation::holders`].
+            #[must_use]
+            pub fn holders(&self) -> Holders<'_> {
+                match self { $(Request::$request(it) => it.holders(),)* }
+            }
+
+            /// See [`Operation::event`].
+            #[must_use]
+            pub fn event(self) -> Option<Event> {
+                match self { $(Request::$request(it) => it.event(),)* }
+            }
+
+            /// See [`Operation::is_of_heads`].
             #[must_use]
             pub fn is_of_heads(&self) -> bool {
-                matches!(
-                    self,
-                    Request::Stage(_)
-                        | Request::Put(_)
-                        | Request::System(_)
-                        | Request::GetSystem(_)
-                        | Request::SetSystem(_)
-                        | Request::CreateStream(_)
-                        | Request::ListStreams(_)
-                        | Request::UseWatcher(_)
-                        | Request::OpenHandle(_)
-                        | Request::UseHandle(_)
-                        | Request::PollBreaks(_)
-                        | Request::ListHolders(_)
-                        | Request::NameHandle(_)
-                        | Request::CheckName(_)
-                        | Request::Retain(_)
-                        | Request::SetGuard(_)
-                        | Request::RemoveIf(_)
-                        | Request::AdoptClients(_)
-                        | Request::Rename(Rename { how: RenameHow::Restore, .. })
-                )
+                match self { $(Request::$request(it) => it.is_of_heads(),)* }
+            }
+
+            /// See [`Operation::token_rule`].
+            #[must_use]
+            pub fn token_rule(&mut self) -> TokenRule<'_> {
+                match self { $(Request::$request(it) => it.token_rule(),)* }
             }
 
             /// The operation's name, for logs and counters.
@@ -175,137 +177,139 @@ macro_rules! contract {
     };
 }
 
-contract! {
-    // A dollar sign for the macro that this one defines.
-    $
-    /// Finds a filesystem by name.
-    filesystem(Filesystem) -> FilesystemReply;
-    /// Capacity and counts of a filesystem.
-    statfs(StatFs) -> StatFsReply;
-    /// Finds an entry of a directory.
-    lookup(Lookup) -> LookupReply;
-    /// Finds an entry of a directory, or that there is none.
-    find(Find) -> FindReply;
-    /// Finds the parent of a directory; the root's is itself.
-    lookup_parent(LookupParent) -> LookupReply;
-    /// Reads attributes.
-    getattr(GetAttr) -> GetAttrReply;
-    /// Changes attributes; changing the size cuts or extends.
-    setattr(SetAttrOf) -> GetAttrReply;
-    /// Asks which rights the caller has.
-    access(Access) -> AccessReply;
-    /// Makes a directory.
-    mkdir(Mkdir) -> CreateReply;
-    /// Makes a symbolic link.
-    symlink(Symlink) -> CreateReply;
-    /// Makes a device node, FIFO, socket or regular file without opening it.
-    mknod(Mknod) -> CreateReply;
-    /// Reads the target of a symbolic link.
-    readlink(ReadLink) -> ReadLinkReply;
-    /// Gives an inode another name.
-    link(Link) -> LinkReply;
-    /// Removes the name of anything but a directory.
-    unlink(Unlink) -> RemoveReply;
-    /// Removes an empty directory.
-    rmdir(Rmdir) -> RemoveReply;
-    /// Moves or exchanges names.
-    rename(Rename) -> RenameReply;
-    /// Lists a directory from a cookie on.
-    readdir(ReadDir) -> ReadDirReply;
-    /// Opens a regular file, and creates it first when asked to.
-    open(Open) -> OpenReply;
-    /// Changes what an open may do (OPEN_DOWNGRADE and upgrades of the same owner).
-    reopen(Reopen) -> ();
-    /// Ends an open; its byte-range locks end with it only where the head releases them.
-    close(Close) -> ();
-    /// Reads data.
-    read(Read) -> ReadReply;
-    /// Writes data.
-    write(Write) -> WriteReply;
-    /// Makes what was written durable.
-    commit(Commit) -> CommitReply;
-    /// Reserves, frees or zeroes a run of bytes.
-    allocate(Allocate) -> ();
-    /// Finds data or a hole.
-    seek(Seek) -> SeekReply;
-    /// Lets two files share a run of bytes; later writes to either do not show in the other.
-    clone_range(CloneRange) -> ();
-    /// Reads an extended attribute.
-    getxattr(GetXattr) -> GetXattrReply;
-    /// Sets an extended attribute.
-    setxattr(SetXattr) -> SetXattrReply;
-    /// Lists the names of extended attributes.
-    listxattr(ListXattr) -> ListXattrReply;
-    /// Removes an extended attribute.
-    removexattr(RemoveXattr) -> SetXattrReply;
-    /// Makes a file that has no name yet.
-    stage(Stage) -> OpenReply;
-    /// Puts a whole file at a name, in one step.
-    put(Put) -> PutReply;
-    /// Lists a directory in the order of names.
-    list(List) -> ListReply;
-    /// Finds the directory for what heads keep.
-    system(System) -> SystemReply;
-    /// Reads all system attributes.
-    getsystem(GetSystem) -> GetSystemReply;
-    /// Sets or removes a system attribute.
-    setsystem(SetSystem) -> GetAttrReply;
-    /// Retains a file.
-    retain(Retain) -> GetAttrReply;
-    /// Guards a directory on the way to what is retained.
-    set_guard(SetGuard) -> GetAttrReply;
-    /// Takes, changes or gives up a byte-range lock, waiting when asked to.
-    lock(Lock) -> ();
-    /// Asks which lock would stand in the way.
-    test_lock(TestLock) -> TestLockReply;
-    /// Gives up every lock of an owner on a file.
-    release_owner(ReleaseOwner) -> ();
-    /// Ends a client: its opens, locks and waits are gone, and what was kept and remembered of it.
-    end_client(EndClient) -> ();
-    /// Keeps what a head has to know of a client after a restart.
-    keep_client(KeepClient) -> ();
-    /// Lists what a head has kept.
-    kept_clients(KeptClients) -> KeptClientsReply;
-    /// Ends a client's claims of what it had before a restart.
-    reclaimed(Reclaimed) -> ();
-    /// Forgets the replies to changes that will not be sent again.
-    forget_requests(ForgetRequests) -> ();
-    /// Finds an entry of a directory, ignoring case.
-    lookup_folded(LookupFolded) -> LookupFoldedReply;
-    /// Removes a name if it still leads to a given inode.
-    remove_if(RemoveIf) -> RemoveReply;
-    /// Lets the clients of a restarted head reclaim the opens and locks that are still held for them.
-    adopt_clients(AdoptClients) -> ();
-    /// Opens a handle, and creates its file or directory first when asked to.
-    open_handle(OpenHandle) -> OpenHandleReply;
-    /// Queries, locks, marks for deletion or closes a handle.
-    use_handle(UseHandle) -> HandleState;
-    /// Waits for breaks of an SMB head's oplocks and leases.
-    poll_breaks(PollBreaks) -> PollBreaksReply;
-    /// Lists the opens, locks, leases and delegations of an inode.
-    list_holders(ListHolders) -> ListHoldersReply;
-    /// Renames or links the inode of a handle.
-    name_handle(NameHandle) -> HandleState;
-    /// Checks that a name is not delete-pending.
-    check_name(CheckName) -> ();
-    /// Creates a named stream.
-    create_stream(CreateStream) -> NamedStream;
-    /// Lists named streams.
-    list_streams(ListStreams) -> Vec<NamedStream>;
-    /// Watches directories for changes.
-    use_watcher(UseWatcher) -> Vec<WatchEvent>;
-    /// Creates and opens a file without a name.
-    tmpfile(Tmpfile) -> OpenReply;
-    /// Sets a file's access time after a read.
-    note_read(NoteRead) -> ();
-    /// Reads data, or finds the stripes that hold them.
-    read_layout(ReadLayout) -> ReadLayoutReply;
-    /// Grants stripes that the client writes itself.
-    grant_write(GrantWrite) -> GrantWriteReply;
-    /// Commits granted stripes.
-    write_direct(WriteDirect) -> WriteReply;
+/// Calls the macro `$callback` with all operations. Their order is part of the wire format, so new ones go last.
+#[macro_export]
+macro_rules! with_operations {
+    ($callback:ident) => {
+        $callback! {
+            /// Finds a filesystem by name.
+            filesystem(Filesystem) -> FilesystemReply;
+            /// Capacity and counts of a filesystem.
+            statfs(StatFs) -> StatFsReply;
+            /// Finds an entry of a directory.
+            lookup(Lookup) -> LookupReply;
+            /// Finds an entry of a directory, or that there is none.
+            find(Find) -> FindReply;
+            /// Finds the parent of a directory; the root's is itself.
+            lookup_parent(LookupParent) -> LookupReply;
+            /// Reads attributes.
+            getattr(GetAttr) -> GetAttrReply;
+            /// Changes attributes; changing the size cuts or extends.
+            setattr(SetAttrOf) -> GetAttrReply;
+            /// Asks which rights the caller has.
+            access(Access) -> AccessReply;
+            /// Makes a directory.
+            mkdir(Mkdir) -> CreateReply;
+            /// Makes a symbolic link.
+            symlink(Symlink) -> CreateReply;
+            /// Makes a device node, FIFO, socket or regular file without opening it.
+            mknod(Mknod) -> CreateReply;
+            /// Reads the target of a symbolic link.
+            readlink(ReadLink) -> ReadLinkReply;
+            /// Gives an inode another name.
+            link(Link) -> LinkReply;
+            /// Removes the name of anything but a directory.
+            unlink(Unlink) -> RemoveReply;
+            /// Removes an empty directory.
+            rmdir(Rmdir) -> RemoveReply;
+            /// Moves or exchanges names.
+            rename(Rename) -> RenameReply;
+            /// Lists a directory from a cookie on.
+            readdir(ReadDir) -> ReadDirReply;
+            /// Opens a regular file, and creates it first when asked to.
+            open(Open) -> OpenReply;
+            /// Changes what an open may do (OPEN_DOWNGRADE and upgrades of the same owner).
+            reopen(Reopen) -> ();
+            /// Ends an open; its byte-range locks end with it only where the head releases them.
+            close(Close) -> ();
+            /// Reads data.
+            read(Read) -> ReadReply;
+            /// Writes data.
+            write(Write) -> WriteReply;
+            /// Makes what was written durable.
+            commit(Commit) -> CommitReply;
+            /// Reserves, frees or zeroes a run of bytes.
+            allocate(Allocate) -> ();
+            /// Finds data or a hole.
+            seek(Seek) -> SeekReply;
+            /// Lets two files share a run of bytes; later writes to either do not show in the other.
+            clone_range(CloneRange) -> ();
+            /// Reads an extended attribute.
+            getxattr(GetXattr) -> GetXattrReply;
+            /// Sets an extended attribute.
+            setxattr(SetXattr) -> SetXattrReply;
+            /// Lists the names of extended attributes.
+            listxattr(ListXattr) -> ListXattrReply;
+            /// Removes an extended attribute.
+            removexattr(RemoveXattr) -> SetXattrReply;
+            /// Makes a file that has no name yet.
+            stage(Stage) -> OpenReply;
+            /// Puts a whole file at a name, in one step.
+            put(Put) -> PutReply;
+            /// Lists a directory in the order of names.
+            list(List) -> ListReply;
+            /// Finds the directory for what heads keep.
+            system(System) -> SystemReply;
+            /// Reads all system attributes.
+            getsystem(GetSystem) -> GetSystemReply;
+            /// Sets or removes a system attribute.
+            setsystem(SetSystem) -> GetAttrReply;
+            /// Retains a file.
+            retain(Retain) -> GetAttrReply;
+            /// Guards a directory on the way to what is retained.
+            set_guard(SetGuard) -> GetAttrReply;
+            /// Takes, changes or gives up a byte-range lock, waiting when asked to.
+            lock(Lock) -> ();
+            /// Asks which lock would stand in the way.
+            test_lock(TestLock) -> TestLockReply;
+            /// Gives up every lock of an owner on a file.
+            release_owner(ReleaseOwner) -> ();
+            /// Ends a client: its opens, locks and waits are gone, and what was kept and remembered of it.
+            end_client(EndClient) -> ();
+            /// Keeps what a head has to know of a client after a restart.
+            keep_client(KeepClient) -> ();
+            /// Lists what a head has kept.
+            kept_clients(KeptClients) -> KeptClientsReply;
+            /// Ends a client's claims of what it had before a restart.
+            reclaimed(Reclaimed) -> ();
+            /// Forgets the replies to changes that will not be sent again.
+            forget_requests(ForgetRequests) -> ();
+            /// Finds an entry of a directory, ignoring case.
+            lookup_folded(LookupFolded) -> LookupFoldedReply;
+            /// Removes a name if it still leads to a given inode.
+            remove_if(RemoveIf) -> RemoveReply;
+            /// Lets the clients of a restarted head reclaim the opens and locks that are still held for them.
+            adopt_clients(AdoptClients) -> ();
+            /// Opens a handle, and creates its file or directory first when asked to.
+            open_handle(OpenHandle) -> OpenHandleReply;
+            /// Queries, locks, marks for deletion or closes a handle.
+            use_handle(UseHandle) -> HandleState;
+            /// Waits for breaks of an SMB head's oplocks and leases.
+            poll_breaks(PollBreaks) -> PollBreaksReply;
+            /// Lists the opens, locks, leases and delegations of an inode.
+            list_holders(ListHolders) -> ListHoldersReply;
+            /// Renames or links the inode of a handle.
+            name_handle(NameHandle) -> HandleState;
+            /// Checks that a name is not delete-pending.
+            check_name(CheckName) -> ();
+            /// Creates a named stream.
+            create_stream(CreateStream) -> NamedStream;
+            /// Lists named streams.
+            list_streams(ListStreams) -> Vec<NamedStream>;
+            /// Watches directories for changes.
+            use_watcher(UseWatcher) -> Vec<WatchEvent>;
+            /// Creates and opens a file without a name.
+            tmpfile(Tmpfile) -> OpenReply;
+            /// Sets a file's access time after a read.
+            note_read(NoteRead) -> ();
+            /// Reads data, or finds the stripes that hold them.
+            read_layout(ReadLayout) -> ReadLayoutReply;
+            /// Grants stripes that the client writes itself.
+            grant_write(GrantWrite) -> GrantWriteReply;
+            /// Commits granted stripes.
+            write_direct(WriteDirect) -> WriteReply;
+        }
+    };
 }
 
-// Declared last, because it uses a macro that `contract!` defines.
-mod confined;
-pub use confined::{Confined, Pause, Tenancy, Throttle};
+with_operations!(contract);

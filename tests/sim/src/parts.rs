@@ -5,6 +5,9 @@ use bytes::Bytes;
 use cluster::SlotTable;
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
+use frontend::{
+    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
+};
 use fsck::Shards;
 use map::{MapError, MemoryMap};
 use metadata::sim::{MemoryShard, MemoryView};
@@ -13,9 +16,6 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
-use server::{
-    ListFrom, ListedStripe, PlacedStripe, Purpose, Room, StripeError, StripePage, Stripes, Usage, Verified,
-};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Runs every rule over the repository.
 
 use std::path::PathBuf;
-use tidy::{docs, packages, repository, rings, sources};
+use tidy::{docs, methods, packages, repository, rings, sources};
 
 fn files() -> (PathBuf, Vec<(String, String)>) {
     let root = repository::root();
@@ -57,6 +57,13 @@ fn sources_keep_the_rules() {
         complaints
     };
     none(sources.flat_map(rules).collect());
+}
+
+#[test]
+fn no_type_has_too_many_methods() {
+    let (_, files) = files();
+    let sources = files.iter().filter(|(path, _)| path.ends_with(".rs"));
+    none(methods::complaints(sources.map(|(path, text)| (path.as_str(), text.as_str()))));
 }
 
 #[test]

@@ -7,10 +7,10 @@ use super::{Bundle, Outcome};
 use bytes::Bytes;
 use fabric::FabricError;
 use parking_lot::Mutex;
-use rpc::route::Route;
 use rpc::wire::{Answer, Call};
 use std::collections::HashMap;
 use std::time::Duration;
+use vfs::Route;
 use vfs::{FindReply, OwnerId, Reply};
 
 /// Beyond this many inodes and IDs, all are forgotten. Each then costs one redirect again.

@@ -1,8 +1,8 @@
 //! Remembers where buffered changes were lost, so that programs learn of it and do not build on what is left.
 
-use rpc::effects::Target;
 use std::collections::HashMap;
 use types::{FileId, FsError, Name};
+use vfs::Target;
 use vfs::{FsResult, Request};
 
 /// Beyond this many inodes, older losses are forgotten.

@@ -4,11 +4,11 @@ use super::local::{Local, Stop};
 use super::{CONFIRMED_FOR, State};
 use crate::opens::OpenFile;
 use crate::session::Shared;
-use rpc::effects::{self, Target};
-use rpc::route::{Route, route};
 use std::time::Duration;
 use tokio::time::Instant;
 use types::{FileId, Mode};
+use vfs::Route;
+use vfs::Target;
 use vfs::*;
 
 /// How long a removal waits for the file to be closed: the kernel reports a close only after close(2) has returned.
@@ -136,7 +136,7 @@ impl Shared {
         let mut files: Vec<FileId> = Vec::with_capacity(4);
         let (position, losses) = {
             let mut state = self.trees.state.lock();
-            match route(request) {
+            match request.route() {
                 Route::File(file) => files.push(file),
                 Route::Id(open) => files.extend(state.opens.get(&OpenId(open)).map(|(file, _)| *file)),
                 _ => {}
@@ -186,6 +186,6 @@ fn only_looks(request: &Request) -> bool {
     match request {
         Request::Read(Read { open, .. }) | Request::ReadLayout(ReadLayout { open, .. }) => open.is_none(),
         Request::GrantWrite(_) => false,
-        _ => effects::is_read_only(request),
+        _ => request.is_read_only(),
     }
 }

@@ -12,7 +12,7 @@ use types::{FileId, FsError, FsId, RequestId, Time};
 const TABLES: usize = 64;
 
 /// A file that is open or has dirty data.
-pub(crate) struct Node {
+pub(crate) struct ActiveInode {
     pub(crate) file: FileId,
     /// Shared by writes and opens; exclusive for operations that need the file unchanged: truncation, removal
     /// of the last link, changes to its extents.
@@ -113,7 +113,7 @@ impl State {
     pub(crate) fn note_change_before(&mut self, now: u64) {
         if self.change_seen > 0 {
             self.change_seen = self.change_seen.max(now) + 1;
-            // Schedule it for write-back, so that the node can be evicted.
+            // Schedule it for write-back, so that the active inode can be evicted.
             self.dirty_since.get_or_insert_default();
         }
     }
@@ -129,80 +129,81 @@ impl State {
     }
 }
 
-type Table = Mutex<HashMap<FileId, Arc<Node>>>;
+type Table = Mutex<HashMap<FileId, Arc<ActiveInode>>>;
 
-/// The nodes in use, in many tables so that no lock is hot.
-pub(crate) struct Nodes(Vec<Arc<Table>>);
+/// The active inodes in use, in many tables so that no lock is hot.
+pub(crate) struct ActiveInodes(Vec<Arc<Table>>);
 
-impl Default for Nodes {
-    fn default() -> Nodes {
-        Nodes((0..TABLES).map(|_| Arc::default()).collect())
+impl Default for ActiveInodes {
+    fn default() -> ActiveInodes {
+        ActiveInodes((0..TABLES).map(|_| Arc::default()).collect())
     }
 }
 
-/// A reference to an active node. Dropping the last one evicts the node if it is idle. Must not be dropped
-/// while the node's state is locked.
+/// A reference to an active inode. Dropping the last one evicts the node if it is idle. Must not be dropped
+/// while the active inode's state is locked.
 pub(crate) struct Held {
     /// Only [`Drop`] takes it.
-    node: Option<Arc<Node>>,
+    active: Option<Arc<ActiveInode>>,
     table: Arc<Table>,
 }
 
 impl Clone for Held {
     fn clone(&self) -> Held {
-        Held { node: self.node.clone(), table: self.table.clone() }
+        Held { active: self.active.clone(), table: self.table.clone() }
     }
 }
 
 impl Deref for Held {
-    type Target = Node;
+    type Target = ActiveInode;
 
-    fn deref(&self) -> &Node {
+    fn deref(&self) -> &ActiveInode {
         #[expect(clippy::expect_used, reason = "the node is only taken when this is dropped")]
-        self.node.as_deref().expect("a node is held")
+        self.active.as_deref().expect("a node is held")
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        let Some(node) = self.node.take() else { return };
+        let Some(active) = self.active.take() else { return };
         let mut table = self.table.lock();
         // The table's reference and this one: no other can be taken while the table is locked.
-        if Arc::strong_count(&node) == 2 && node.state.lock().idle() {
-            table.remove(&node.file);
+        if Arc::strong_count(&active) == 2 && active.state.lock().idle() {
+            table.remove(&active.file);
         }
         // Before the table is unlocked, so that the next drop sees the right count.
-        drop(node);
+        drop(active);
     }
 }
 
-impl Nodes {
+impl ActiveInodes {
     fn table(&self, file: FileId) -> &Arc<Table> {
         let mixed = (file.ino.0 ^ u64::from(file.fs.0) << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         &self.0[(mixed >> 58) as usize]
     }
 
-    /// The node, if the inode is in use.
+    /// The active inode, if the inode is in use.
     pub(crate) fn find(&self, file: FileId) -> Option<Held> {
         let table = self.table(file);
-        let node = table.lock().get(&file).cloned()?;
-        Some(Held { node: Some(node), table: table.clone() })
+        let active = table.lock().get(&file).cloned()?;
+        Some(Held { active: Some(active), table: table.clone() })
     }
 
-    /// The node, created if necessary.
+    /// The active inode, created if necessary.
     pub(crate) fn get(&self, file: FileId) -> Held {
-        let make = || Node { file, gate: Arc::default(), flushing: Arc::default(), state: Mutex::default() };
+        let make =
+            || ActiveInode { file, gate: Arc::default(), flushing: Arc::default(), state: Mutex::default() };
         let table = self.table(file);
-        let node = table.lock().entry(file).or_insert_with(|| Arc::new(make())).clone();
-        Held { node: Some(node), table: table.clone() }
+        let active = table.lock().entry(file).or_insert_with(|| Arc::new(make())).clone();
+        Held { active: Some(active), table: table.clone() }
     }
 
-    /// Every node that `which` chooses.
+    /// Every active inode that `which` chooses.
     pub(crate) fn chosen(&self, which: impl Fn(&State) -> bool) -> Vec<Held> {
         let mut chosen = Vec::new();
         for table in &self.0 {
-            for node in table.lock().values().filter(|node| which(&node.state.lock())) {
-                chosen.push(Held { node: Some(node.clone()), table: table.clone() });
+            for active in table.lock().values().filter(|active| which(&active.state.lock())) {
+                chosen.push(Held { active: Some(active.clone()), table: table.clone() });
             }
         }
         // Sorted, because hash order is not reproducible from a seed.
@@ -210,14 +211,14 @@ impl Nodes {
         chosen
     }
 
-    /// Every node of a filesystem.
+    /// Every active inode of a filesystem.
     pub(crate) fn of(&self, fs: FsId) -> Vec<Held> {
         let mut all = self.chosen(|_| true);
-        all.retain(|node| node.file.fs == fs);
+        all.retain(|active| active.file.fs == fs);
         all
     }
 
-    /// Number of nodes.
+    /// Number of active inodes.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
         self.0.iter().map(|table| table.lock().len()).sum()
@@ -232,15 +233,15 @@ mod tests {
 
     #[test]
     fn an_idle_node_is_evicted_with_its_last_reference() {
-        let nodes = Nodes::default();
+        let active_inodes = ActiveInodes::default();
         let file = FileId::root(FsId(1));
-        let (one, two) = (nodes.get(file), nodes.get(file));
+        let (one, two) = (active_inodes.get(file), active_inodes.get(file));
         drop(one);
         two.state.lock().opens = 1;
         drop(two);
-        assert_eq!(nodes.count(), 1, "it is open");
-        nodes.get(file).state.lock().opens = 0;
-        assert_eq!(nodes.count(), 0);
-        assert!(nodes.find(file).is_none());
+        assert_eq!(active_inodes.count(), 1, "it is open");
+        active_inodes.get(file).state.lock().opens = 0;
+        assert_eq!(active_inodes.count(), 0);
+        assert!(active_inodes.find(file).is_none());
     }
 }

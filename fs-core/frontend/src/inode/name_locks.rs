@@ -16,10 +16,10 @@ struct Queue {
 
 /// The names that are being changed, keyed as by [`Leased::missing`].
 #[derive(Default)]
-pub(crate) struct NameLocks(Mutex<HashMap<Leased, Queue>>);
+pub struct NameLocks(Mutex<HashMap<Leased, Queue>>);
 
 /// A place in the queue of a name.
-pub(crate) struct NameGuard<'a> {
+pub struct NameGuard<'a> {
     naming: &'a NameLocks,
     name: Leased,
     first: Option<OwnedMutexGuard<()>>,
@@ -37,7 +37,7 @@ impl Drop for NameGuard<'_> {
 
 impl NameLocks {
     /// Locks these names, waiting for other changes to them to finish.
-    pub(crate) async fn hold(&self, mut names: Vec<Leased>) -> Vec<NameGuard<'_>> {
+    pub async fn hold(&self, mut names: Vec<Leased>) -> Vec<NameGuard<'_>> {
         // A fixed order prevents deadlock.
         names.sort_unstable();
         names.dedup();

@@ -34,7 +34,7 @@ pub(crate) struct Opens {
 
 impl Opens {
     pub(crate) fn new(owner: OwnerId) -> Opens {
-        Opens { next: AtomicU64::new(crate::holds::first_id(owner) + 1), table: Mutex::default() }
+        Opens { next: AtomicU64::new(crate::owners::holds::first_id(owner) + 1), table: Mutex::default() }
     }
 
     /// Allocates the ID for a new open.

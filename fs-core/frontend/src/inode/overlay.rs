@@ -1,7 +1,7 @@
 //! The current state of a file: the metadata store's record with dirty data overlaid.
 
 use crate::Frontend;
-use crate::inode::active::{Node, State};
+use crate::inode::active::{ActiveInode, State};
 use crate::metadata_read::Stop;
 use crate::writeback::dirty::Dirty;
 use namespace::queries::inode::{attr_of, inode};
@@ -14,13 +14,13 @@ const LOOKS_MAX: usize = 1000;
 
 impl Frontend {
     /// The inode as it is in the metadata store.
-    pub(crate) async fn seen_inode(&self, file: FileId) -> Result<Inode, Stop> {
-        self.look(|map| inode(map, file)).await
+    pub(crate) async fn stored_inode_of(&self, file: FileId) -> Result<Inode, Stop> {
+        self.query(|map| inode(map, file)).await
     }
 
     /// The inode as it is in the metadata store, once no transaction holds it.
     pub(crate) async fn inode(&self, file: FileId) -> Result<Inode, FsError> {
-        self.unlocked(|| self.seen_inode(file)).await
+        self.unlocked(|| self.stored_inode_of(file)).await
     }
 
     /// The attributes now, when no transaction holds them.
@@ -29,49 +29,49 @@ impl Frontend {
     }
 
     async fn seen_attr(&self, file: FileId) -> Result<Attr, Stop> {
-        // Find the node first: data that leaves it is in the metadata view taken afterwards.
-        let node = self.0.nodes.find(file);
-        match node {
-            Some(node) => self.attr_with(&node).await,
-            None => Ok(attr_of(file, &self.seen_inode(file).await?)),
+        // Find the active inode first: data that leaves it is in the metadata view taken afterwards.
+        let active = self.inodes.find(file);
+        match active {
+            Some(active) => self.attr_with(&active).await,
+            None => Ok(attr_of(file, &self.stored_inode_of(file).await?)),
         }
     }
 
-    async fn attr_with(&self, node: &Node) -> Result<Attr, Stop> {
+    async fn attr_with(&self, active: &ActiveInode) -> Result<Attr, Stop> {
         let present = |inode: Inode, state: &mut State| {
-            let mut attr = attr_of(node.file, &inode);
+            let mut attr = attr_of(active.file, &inode);
             lay_over(&mut attr, state);
             Ok(attr)
         };
-        self.look_with(node, State::turn, |map, _| inode(map, node.file), present).await
+        self.query_with_dirty(active, State::turn, |map, _| inode(map, active.file), present).await
     }
 
-    /// Overlays dirty data on `attr`. A write-back may have finished since `attr` was read; [`Self::steady`]
+    /// Overlays dirty data on `attr`. A write-back may have finished since `attr` was read; [`Self::read_stable`]
     /// retries the read in that case.
-    pub(crate) fn laid_over(&self, mut attr: Attr) -> Attr {
-        if let Some(node) = self.0.nodes.find(attr.file) {
-            lay_over(&mut attr, &node.state.lock());
+    pub(crate) fn with_dirty_data(&self, mut attr: Attr) -> Attr {
+        if let Some(active) = self.inodes.find(attr.file) {
+            lay_over(&mut attr, &active.state.lock());
         }
         attr
     }
 
     /// Repeats a read until no write-back has finished during it, so that data is seen in the metadata store
     /// or in memory and never missed in both, and until no transaction holds the records that it reads.
-    pub(crate) async fn steady<T, F>(&self, look: impl Fn() -> F) -> Result<T, FsError>
+    pub(crate) async fn read_stable<T, F>(&self, look: impl Fn() -> F) -> Result<T, FsError>
     where
         F: Future<Output = Result<T, Stop>>,
     {
-        self.unlocked(|| self.steady_now(&look)).await
+        self.unlocked(|| self.try_read_stable(&look)).await
     }
 
-    async fn steady_now<T, F>(&self, look: impl Fn() -> F) -> Result<T, Stop>
+    async fn try_read_stable<T, F>(&self, look: impl Fn() -> F) -> Result<T, Stop>
     where
         F: Future<Output = Result<T, Stop>>,
     {
         for _ in 0..LOOKS_MAX {
-            let before = self.0.written_back.load(Ordering::Acquire);
+            let before = self.write_back().ended_count.load(Ordering::Acquire);
             let found = look().await?;
-            if self.0.written_back.load(Ordering::Acquire) == before {
+            if self.write_back().ended_count.load(Ordering::Acquire) == before {
                 return Ok(found);
             }
         }
@@ -80,21 +80,21 @@ impl Frontend {
 
     /// Records that the inode changed in the metadata store, where its change attribute is `now`.
     pub(crate) fn note_change(&self, file: FileId, now: u64) {
-        if let Some(node) = self.0.nodes.find(file) {
-            node.state.lock().note_change(now);
+        if let Some(active) = self.inodes.find(file) {
+            active.state.lock().note_change(now);
         }
     }
 
     /// Records that the inode has just changed in the metadata store.
     pub(crate) fn note_some_change(&self, file: FileId) {
-        if let Some(node) = self.0.nodes.find(file) {
-            node.state.lock().note_change_before(self.next_change());
+        if let Some(active) = self.inodes.find(file) {
+            active.state.lock().note_change_before(self.next_change());
         }
     }
 
     /// The change attribute that a change made now would have at least.
     pub(crate) fn next_change(&self) -> u64 {
-        self.0.clock.now().next_change(0)
+        self.clock.now().next_change(0)
     }
 }
 

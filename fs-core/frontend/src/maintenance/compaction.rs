@@ -4,11 +4,12 @@
 //! A stripe is freed as a whole, so it is skipped if any of its data would have to stay. As with destaging,
 //! no operation waits for compaction: an extent that changed after it was read is not moved.
 
+use super::Maintenance;
 use super::destage::moves_of_one;
 use super::pace::{Activity, Pace};
-use crate::peers::Upkeep;
+use crate::owners::peers::Upkeep;
 use crate::writeback::reservation::CounterGuard;
-use crate::{Frontend, Inner, PlacedStripe, Purpose, Room, StripeError, Usage};
+use crate::{Core, Frontend, PlacedStripe, Purpose, Room, StripeError, Usage};
 use bytes::BytesMut;
 use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
@@ -42,14 +43,14 @@ const WAIT: Duration = Duration::from_millis(500);
 /// Maximum doublings of the retry delay for a slot whose compaction failed.
 const BACK_OFF_MAX: u32 = 6;
 
-pub(super) async fn run(weak: Weak<Inner>, users: Arc<Activity>, period: Duration) {
+pub(super) async fn run(weak: Weak<Core>, users: Arc<Activity>, period: Duration) {
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut looked, mut pace) = (HashMap::new(), Pace::beside(users, made));
     loop {
         ticks.tick().await;
-        let Some(inner) = weak.upgrade() else { return };
-        if let Err(error) = Frontend(inner).clean_due(&mut looked, &mut pace, period).await {
+        let Some(core) = weak.upgrade() else { return };
+        if let Err(error) = Frontend(core).maintenance().compact_due(&mut looked, &mut pace, period).await {
             tracing::warn!(%error, "compaction failed; will retry");
         }
     }
@@ -100,36 +101,36 @@ fn dead(account: &Account) -> u64 {
     account.data.saturating_sub(account.live.min(in_files.saturating_add(account.held)))
 }
 
-impl Frontend {
+impl<'a> Maintenance<'a> {
     /// Compacts every slot now. Compaction also runs in the background where it is worthwhile.
     ///
     /// # Errors
     /// Any error from reading the metadata, or from reading or writing stripes. Earlier progress is kept.
     #[env::boxed]
-    pub async fn clean(&self) -> Result<(), FsError> {
-        self.exchange_news(false).await?;
-        self.on_all_owners(Upkeep::Compact).await.map(drop)
+    pub async fn compact(&self) -> Result<(), FsError> {
+        self.core.peers().exchange_news(false).await?;
+        self.core.peers().on_all_owners(Upkeep::Compact).await.map(drop)
     }
 
-    pub(crate) async fn clean_own(&self) -> Result<(), FsError> {
-        for slot in self.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
-            self.clean_slot(slot, &mut Pace::awaited()).await?;
+    pub(crate) async fn compact_own(self) -> Result<(), FsError> {
+        for slot in self.core.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
+            self.compact_slot(slot, &mut Pace::awaited()).await?;
         }
         Ok(())
     }
 
     /// Compacts the slots that are due. A failure in one slot does not block the others.
-    async fn clean_due(
-        &self,
+    async fn compact_due(
+        self,
         looked: &mut HashMap<Slot, Looked>,
         pace: &mut Pace,
         period: Duration,
     ) -> Result<(), FsError> {
-        if self.0.stripes.metadata_room() < Room::Scarce {
+        if self.core.stripes.metadata_room() < Room::Scarce {
             return Ok(());
         }
-        let now = self.0.clock.monotonic();
-        let due = self.with_ledger(|sums| {
+        let now = self.core.clock.monotonic();
+        let due = self.core.with_ledger(|sums| {
             looked.retain(|slot, _| sums.slots.contains_key(slot));
             let turn = |slot: &Slot, account: &Account| {
                 let known = looked.get(slot).copied().unwrap_or_default();
@@ -140,9 +141,9 @@ impl Frontend {
             slots.map(|(slot, _)| *slot).collect::<Vec<_>>()
         });
         for slot in due.await? {
-            let dead_now = || self.with_ledger(|sums| sums.slots.get(&slot).map_or(0, dead));
+            let dead_now = || self.core.with_ledger(|sums| sums.slots.get(&slot).map_or(0, dead));
             let before = dead_now().await?;
-            let result = self.clean_slot(slot, pace).await;
+            let result = self.compact_slot(slot, pace).await;
             let known = looked.entry(slot).or_default();
             match result {
                 Ok(gained) => {
@@ -151,7 +152,7 @@ impl Frontend {
                     *known = Looked { dead, ..Looked::default() };
                 }
                 Err(error) => {
-                    known.until = self.0.clock.monotonic() + period * ((1 << known.failures) - 1);
+                    known.until = self.core.clock.monotonic() + period * ((1 << known.failures) - 1);
                     known.failures = (known.failures + 1).min(BACK_OFF_MAX);
                     match error {
                         FsError::NoSpace => tracing::debug!(slot = slot.0, "no free space for compaction"),
@@ -163,9 +164,9 @@ impl Frontend {
         Ok(())
     }
 
-    async fn catch_up_with_dead(&self, pace: &mut Pace) -> Result<(), FsError> {
-        let (dead, data) = self.with_ledger(|sums| (dead(&sums.total), sums.total.data)).await?;
-        let Usage { total, free, .. } = self.0.stripes.usage();
+    async fn catch_up_with_dead(self, pace: &mut Pace) -> Result<(), FsError> {
+        let (dead, data) = self.core.with_ledger(|sums| (dead(&sums.total), sums.total.data)).await?;
+        let Usage { total, free, .. } = self.core.stripes.usage();
         match dead >= data / DEAD_MANY || free < total / FREE_FEW {
             true => pace.hurry(),
             false => pace.catch_up(dead as f64 / CLEANED),
@@ -174,18 +175,18 @@ impl Frontend {
     }
 
     /// Compacts a slot. Returns the number of dead bytes in the stripes it chose.
-    async fn clean_slot(&self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
+    async fn compact_slot(self, slot: Slot, pace: &mut Pace) -> Result<u64, FsError> {
         let mut gained = 0;
-        let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
-        for fs in filesystems.into_iter().filter(|fs| self.0.removals.has_files(*fs)) {
-            if self.is_locked(fs).await {
+        let filesystems = self.core.query_stale(|map| accounts::filesystems_in(map, slot)).await?;
+        for fs in filesystems.into_iter().filter(|fs| self.core.removals().has_files(*fs)) {
+            if self.core.encodings().is_locked(fs).await {
                 continue;
             }
             let mut after = None;
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;
                 if !stripes.is_empty() {
-                    gained += self.clean_stripes(fs, slot, stripes, pace).await?;
+                    gained += self.compact_stripes(fs, slot, stripes, pace).await?;
                 }
                 after = next;
                 if after.is_none() {
@@ -198,21 +199,21 @@ impl Frontend {
 
     /// A batch of a filesystem's live stripes in a slot, and the position to resume from.
     async fn live_after(
-        &self,
+        self,
         fs: FsId,
         slot: Slot,
         mut after: Option<StripeAt>,
     ) -> Result<(Leaving, Option<StripeAt>), FsError> {
         let (mut found, mut tables) = (Leaving::new(), 0);
         while found.len() < STRIPES && tables < TABLE_BYTES {
-            let page = self.past(|map| pending::live_in(map, slot, after, LOOK)).await?;
+            let page = self.core.query_stale(|map| pending::live_in(map, slot, after, LOOK)).await?;
             let Some((last, _)) = page.last() else { return Ok((found, None)) };
             after = Some(*last);
             let encodings =
                 page.iter().filter(|(at, _)| at.fs == fs).filter_map(|(_, it)| it.encoding.as_ref());
             tables += encodings.map(|it| it.lengths.len() + it.tags.len()).sum::<usize>();
             // A stripe that is not in flight now, after the view was taken, will get no more pieces.
-            let still = |stripe: &StripeId| !self.0.laying.has(*stripe);
+            let still = |stripe: &StripeId| !self.core.write_back().in_flight.has(*stripe);
             let here =
                 page.into_iter().filter(|(at, it)| at.fs == fs && still(&at.stripe) && !it.is_tiered());
             let counted = |record| Counted { record, needed: 0, extents: 0, longest: 0 };
@@ -223,8 +224,8 @@ impl Frontend {
     }
 
     /// Compacts those of `stripes` that are worth it. Returns the number of dead bytes in them.
-    async fn clean_stripes(
-        &self,
+    async fn compact_stripes(
+        self,
         fs: FsId,
         slot: Slot,
         mut stripes: Leaving,
@@ -232,8 +233,8 @@ impl Frontend {
     ) -> Result<u64, FsError> {
         let mut from = None;
         loop {
-            let start = self.0.clock.monotonic();
-            let (found, next) = self.past(|map| parts(map, fs, slot, from, LOOK)).await?;
+            let start = self.core.clock.monotonic();
+            let (found, next) = self.core.query_stale(|map| parts(map, fs, slot, from, LOOK)).await?;
             for part in &found {
                 if let Some(counted) = stripes.get_mut(&part.stripe) {
                     counted.count(part);
@@ -243,24 +244,24 @@ impl Frontend {
             if from.is_none() {
                 break;
             }
-            self.rest(self.0.clock.monotonic().saturating_sub(start)).await;
+            self.yield_to_clients(self.core.clock.monotonic().saturating_sub(start)).await;
         }
-        let most = self.0.stripes.stripe_bytes_max();
-        let mut leaving = self.can_leave(fs, stripes, most).await?;
+        let most = self.core.stripes.stripe_bytes_max();
+        let mut leaving = self.compactable(fs, stripes, most).await?;
         // The live bytes are expected to compress as they did before.
         let stored =
             |it: &Counted| it.needed * u64::from(it.record.stored_length()) / u64::from(it.record.length);
         let needed = leaving.values().map(stored).sum();
         let taken = leaving.values().map(|counted| counted.record.stored_bytes()).sum();
         // Moving short stripes may save no space.
-        if self.0.stripes.stored_bytes(needed) >= taken {
+        if self.core.stripes.stored_bytes(needed) >= taken {
             return Ok(0);
         }
         let (mut taken, mut bytes, mut from) = (Vec::new(), 0, None);
         loop {
-            let start = self.0.clock.monotonic();
-            let (found, next) = self.past(|map| parts(map, fs, slot, from, LOOK)).await?;
-            let took = self.0.clock.monotonic().saturating_sub(start);
+            let start = self.core.clock.monotonic();
+            let (found, next) = self.core.query_stale(|map| parts(map, fs, slot, from, LOOK)).await?;
+            let took = self.core.clock.monotonic().saturating_sub(start);
             for part in found {
                 let length = part.length as usize;
                 // This also skips an overlong extent that appeared after the count.
@@ -268,7 +269,7 @@ impl Frontend {
                     continue;
                 }
                 if bytes + length > most {
-                    self.clean_parts(fs, &mut leaving, std::mem::take(&mut taken), pace).await?;
+                    self.compact_parts(fs, &mut leaving, std::mem::take(&mut taken), pace).await?;
                     bytes = 0;
                 }
                 bytes += length;
@@ -276,22 +277,22 @@ impl Frontend {
             }
             from = next;
             if from.is_none() {
-                self.clean_parts(fs, &mut leaving, taken, pace).await?;
+                self.compact_parts(fs, &mut leaving, taken, pace).await?;
                 return Ok(leaving.values().map(|it| u64::from(it.record.length) - it.needed).sum());
             }
-            self.rest(took).await;
+            self.yield_to_clients(took).await;
         }
     }
 
     /// Selects the stripes that are worth compacting and can be emptied completely: no file in another slot
     /// refers to them, and all their extents can be moved now.
-    async fn can_leave(&self, fs: FsId, stripes: Leaving, most: usize) -> Result<Leaving, FsError> {
+    async fn compactable(self, fs: FsId, stripes: Leaving, most: usize) -> Result<Leaving, FsError> {
         let mut leaving = Leaving::new();
         // A stripe with no live bytes here is garbage by now, or is used only by files in other slots.
         let worth = |it: &Counted| it.needed > 0 && it.needed * 2 < u64::from(it.record.length);
         let chosen = stripes.into_iter().filter(|(_, it)| worth(it) && it.longest as usize <= most);
         for (n, (stripe, counted)) in chosen.enumerate() {
-            if self.past(|map| references(map, fs, stripe)).await? == counted.extents {
+            if self.core.query_stale(|map| references(map, fs, stripe)).await? == counted.extents {
                 leaving.insert(stripe, counted);
             }
             if n % LOOK == LOOK - 1 {
@@ -302,8 +303,8 @@ impl Frontend {
     }
 
     /// Copies parts of stripes into a new stripe, or into several if only shorter ones are accepted.
-    async fn clean_parts(
-        &self,
+    async fn compact_parts(
+        self,
         fs: FsId,
         leaving: &mut Leaving,
         parts: Vec<Part>,
@@ -312,7 +313,7 @@ impl Frontend {
         let mut waiting = vec![parts];
         while let Some(parts) = waiting.pop() {
             self.catch_up_with_dead(pace).await?;
-            let Some(narrow) = self.clean_together(fs, leaving, &parts, pace).await? else { continue };
+            let Some(narrow) = self.compact_together(fs, leaving, &parts, pace).await? else { continue };
             leaving.retain(|_, counted| counted.longest as usize <= narrow);
             let left = parts.into_iter().filter(|part| leaving.contains_key(&part.stripe));
             waiting.extend(cut(left, narrow));
@@ -321,19 +322,19 @@ impl Frontend {
     }
 
     /// Copies parts of stripes into one new stripe. If that would be too long, returns the maximum length.
-    async fn clean_together(
-        &self,
+    async fn compact_together(
+        self,
         fs: FsId,
         leaving: &mut Leaving,
         parts: &[Part],
         pace: &mut Pace,
     ) -> Result<Option<usize>, FsError> {
-        let start = self.0.clock.monotonic();
+        let start = self.core.clock.monotonic();
         let (mut data, mut moves) = (BytesMut::new(), Vec::new());
         for part in parts {
             let Some(Counted { record, .. }) = leaving.get(&part.stripe) else { continue };
             let range = part.at()..part.at().saturating_add(part.length);
-            match self.read_plain(part.stripe, record, range).await {
+            match self.core.encodings().read_plain(part.stripe, record, range).await {
                 Ok(bytes) => {
                     // A stripe is at most 16 MiB long.
                     let at = data.len() as u32;
@@ -348,30 +349,35 @@ impl Frontend {
             }
         }
         let Some(first) = moves.first() else { return Ok(None) };
-        let taking = self.wait_to_clean(data.len()).await?;
-        let laid = self.stripe_id(FileId { fs, ino: first.ino }).await?;
-        let place = match self.write_stripe(Purpose::Essential, fs, laid.stripe, data.freeze()).await {
+        let taking = self.wait_to_compact(data.len()).await?;
+        let laid = self.core.write_back().stripe_id(FileId { fs, ino: first.ino }).await?;
+        let place = match self
+            .core
+            .encodings()
+            .write_stripe(Purpose::Essential, fs, laid.stripe, data.freeze())
+            .await
+        {
             Ok(place) => place,
             Err(StripeError::Narrow { bytes_max }) => return Ok(Some(bytes_max)),
             Err(error) => return Err(crate::writeback::flush::data_error(error)),
         };
         drop(taking);
         let moves = moves.chunks(moves_of_one(pace)).map(<[Move]>::to_vec).collect();
-        self.relocate(fs, place, moves, &self.0.progress.cleaned, pace).await?;
+        self.relocate(fs, place, moves, &self.state.progress.cleaned, pace).await?;
         if pace.hurries() {
-            self.rest(self.0.clock.monotonic().saturating_sub(start)).await;
+            self.yield_to_clients(self.core.clock.monotonic().saturating_sub(start)).await;
         }
         Ok(None)
     }
 
     /// Reserves space for a stripe, waiting a while for previously compacted stripes to be freed.
-    async fn wait_to_clean(&self, bytes: usize) -> Result<CounterGuard<'_>, FsError> {
+    async fn wait_to_compact(self, bytes: usize) -> Result<CounterGuard<'a>, FsError> {
         for _ in 0..WAITS {
-            if let Some(taking) = self.room_to_clean(bytes) {
+            if let Some(taking) = self.core.write_back().reserve_for_compaction(bytes) {
                 return Ok(taking);
             }
             tokio::time::sleep(WAIT).await;
-            self.0.stripes.look_at_usage().await;
+            self.core.stripes.look_at_usage().await;
         }
         Err(FsError::NoSpace)
     }
@@ -379,7 +385,7 @@ impl Frontend {
     /// Repoints extents to a new in-flight stripe that was written for them, and frees the stripe if no
     /// extent moved. Adds the bytes moved to `moved`.
     pub(crate) async fn relocate(
-        &self,
+        self,
         fs: FsId,
         written: NewStripe,
         commands: Vec<Vec<Move>>,
@@ -390,8 +396,8 @@ impl Frontend {
         let (mut new, mut result) = (Some(written), Ok(()));
         for moves in commands {
             let length = moves.iter().map(|it| it.length as usize).sum::<usize>();
-            let action = Action::Relocate { key: self.0.fold_key, stripe, new: new.clone(), moves };
-            match self.propose_as(Cred::root(), fs, action).await {
+            let action = Action::Relocate { key: self.state.digest_key, stripe, new: new.clone(), moves };
+            match self.core.propose_as(Cred::root(), fs, action).await {
                 Ok(Reply::Relocated { bytes }) => {
                     moved.fetch_add(bytes, Ordering::Relaxed);
                     if bytes > 0 {

@@ -3,9 +3,10 @@
 //! The stripe is written first. The command that repoints the extents moves only those unchanged since they
 //! were read, so destaging and client operations never wait for each other.
 
+use super::Maintenance;
 use super::pace::{Activity, Pace};
-use crate::peers::Upkeep;
-use crate::{Frontend, Inner, Purpose, Room, StripeError};
+use crate::owners::peers::Upkeep;
+use crate::{Core, Frontend, Purpose, Room, StripeError};
 use bytes::{Bytes, BytesMut};
 use namespace::Move;
 use namespace::queries::accounts;
@@ -20,10 +21,10 @@ use types::{FileId, FsError, FsId, Slot, Time};
 /// Interval between checks for slots with enough to destage. Data destaged early never reaches an on-disk
 /// table of the metadata store.
 const PERIOD: Duration = Duration::from_millis(250);
-/// At `UNFOLDED_MAX` inline bytes in total, data is destaged regardless of age. At `UNFOLDED_MANY`, pacing is
+/// At `INLINE_MAX` inline bytes in total, data is destaged regardless of age. At `INLINE_MANY`, pacing is
 /// off.
-const UNFOLDED_MAX: u64 = 256 << 20;
-const UNFOLDED_MANY: u64 = 64 << 20;
+const INLINE_MAX: u64 = 256 << 20;
+const INLINE_MANY: u64 = 64 << 20;
 /// Extents read per step; other tasks may have to wait that long for the CPU.
 const LOOK: usize = 4;
 /// Seconds in which to destage the backlog when no client reads or writes.
@@ -35,26 +36,26 @@ const MOVES: usize = 12;
 const MOVES_ASIDE: usize = 5;
 const EXTENTS: usize = 320;
 /// Pause after an error.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest pause after a stripe.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(weak: Weak<Inner>, users: Arc<Activity>) {
+pub(super) async fn run(weak: Weak<Core>, users: Arc<Activity>) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut looked, mut pace) =
         (HashMap::new(), Pace::beside(users, |users| users.kept.load(Ordering::Relaxed)));
     loop {
         ticks.tick().await;
-        let Some(inner) = weak.upgrade() else { return };
+        let Some(core) = weak.upgrade() else { return };
         // Drop the frontend before the pause: a reference held while sleeping would keep it from closing.
-        let folded = Frontend(inner).fold_due(&mut looked, &mut pace).await;
+        let folded = Frontend(core).maintenance().destage_due(&mut looked, &mut pace).await;
         if let Err(error) = folded {
             match error {
                 FsError::NoSpace => tracing::debug!("no free space to destage small writes"),
                 error => tracing::warn!(%error, "destaging small writes failed; will retry"),
             }
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(TIMEOUT).await;
         }
     }
 }
@@ -66,35 +67,35 @@ enum Folded {
     Narrow(usize),
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Destages data unchanged for `age`, in every slot that has enough of it for a stripe. Destaging also
     /// runs in the background.
     ///
     /// # Errors
     /// Any error from reading the metadata or writing stripes. Earlier progress is kept.
     #[env::boxed]
-    pub async fn fold(&self, age: Duration) -> Result<(), FsError> {
-        self.exchange_news(false).await?;
-        self.on_all_owners(Upkeep::Destage(age)).await.map(drop)
+    pub async fn destage(&self, age: Duration) -> Result<(), FsError> {
+        self.core.peers().exchange_news(false).await?;
+        self.core.peers().on_all_owners(Upkeep::Destage(age)).await.map(drop)
     }
 
-    pub(crate) async fn fold_own(&self, age: Duration) -> Result<(), FsError> {
-        for slot in self.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
-            self.fold_slot(slot, age, &mut Pace::awaited()).await?;
+    pub(crate) async fn destage_own(self, age: Duration) -> Result<(), FsError> {
+        for slot in self.core.with_ledger(|sums| sums.slots.keys().copied().collect::<Vec<_>>()).await? {
+            self.destage_slot(slot, age, &mut Pace::awaited()).await?;
         }
         Ok(())
     }
 
     /// Destages the slots that are due: at once if a slot has a large backlog, otherwise if it has not been
     /// scanned for a while.
-    async fn fold_due(&self, looked: &mut HashMap<Slot, Duration>, pace: &mut Pace) -> Result<(), FsError> {
-        if self.0.stripes.metadata_room() < Room::Scarce {
+    async fn destage_due(self, looked: &mut HashMap<Slot, Duration>, pace: &mut Pace) -> Result<(), FsError> {
+        if self.core.stripes.metadata_room() < Room::Scarce {
             return Ok(());
         }
-        let (age, many) = (self.0.options.fold_age, self.0.options.fold_bytes);
-        let (enough, now) = (self.0.stripes.stripe_bytes_full() as u64, self.0.clock.monotonic());
-        let due = self.with_ledger(|sums| {
-            let all = sums.total.unfolded_bytes >= UNFOLDED_MAX;
+        let (age, many) = (self.core.options.destage_age, self.core.options.destage_bytes);
+        let (enough, now) = (self.core.stripes.stripe_bytes_full() as u64, self.core.clock.monotonic());
+        let due = self.core.with_ledger(|sums| {
+            let all = sums.total.unfolded_bytes >= INLINE_MAX;
             looked.retain(|slot, _| sums.slots.contains_key(slot));
             let with = sums.slots.iter().filter(|(_, account)| account.unfolded_bytes >= enough);
             let turn = |slot: &Slot| looked.get(slot).is_none_or(|at| now.saturating_sub(*at) >= age);
@@ -108,39 +109,39 @@ impl Frontend {
         self.catch_up_with_writes(pace).await?;
         for (slot, age) in due {
             looked.insert(slot, now);
-            self.fold_slot(slot, age, pace).await?;
+            self.destage_slot(slot, age, pace).await?;
         }
         Ok(())
     }
 
-    async fn catch_up_with_writes(&self, pace: &mut Pace) -> Result<(), FsError> {
-        match self.with_ledger(|sums| sums.total.unfolded_bytes).await? {
-            UNFOLDED_MANY.. => pace.hurry(),
+    async fn catch_up_with_writes(self, pace: &mut Pace) -> Result<(), FsError> {
+        match self.core.with_ledger(|sums| sums.total.unfolded_bytes).await? {
+            INLINE_MANY.. => pace.hurry(),
             waiting => pace.catch_up(waiting as f64 / DRAINED),
         }
         Ok(())
     }
 
-    async fn fold_slot(&self, slot: Slot, age: Duration, pace: &mut Pace) -> Result<(), FsError> {
-        let filesystems = self.past(|map| accounts::filesystems_in(map, slot)).await?;
-        for fs in filesystems.into_iter().filter(|fs| self.0.removals.has_files(*fs)) {
-            if self.is_locked(fs).await {
+    async fn destage_slot(self, slot: Slot, age: Duration, pace: &mut Pace) -> Result<(), FsError> {
+        let filesystems = self.core.query_stale(|map| accounts::filesystems_in(map, slot)).await?;
+        for fs in filesystems.into_iter().filter(|fs| self.core.removals().has_files(*fs)) {
+            if self.core.encodings().is_locked(fs).await {
                 continue;
             }
-            self.fold_part(fs, slot, age, pace).await?;
+            self.destage_part(fs, slot, age, pace).await?;
         }
         Ok(())
     }
 
-    async fn fold_part(&self, fs: FsId, slot: Slot, age: Duration, pace: &mut Pace) -> Result<(), FsError> {
-        let enough = self.0.stripes.stripe_bytes_full();
-        let mut most = self.0.stripes.stripe_bytes_max();
+    async fn destage_part(self, fs: FsId, slot: Slot, age: Duration, pace: &mut Pace) -> Result<(), FsError> {
+        let enough = self.core.stripes.stripe_bytes_full();
+        let mut most = self.core.stripes.stripe_bytes_max();
         let (mut taken, mut bytes, mut from, mut begin) = (Vec::new(), 0, None, None);
         loop {
-            let now = self.0.clock.now();
+            let now = self.core.clock.now();
             let changing = (!age.is_zero()).then(|| (before(now, age), now));
             let look = Look { fs, slot, bytes: most - bytes, longest: most, extents: LOOK, changing };
-            let (found, next) = self.past(|map| runs(map, &look, from)).await?;
+            let (found, next) = self.core.query_stale(|map| runs(map, &look, from)).await?;
             let length = found.iter().map(Run::length).sum::<usize>();
             pace.step(length / 2).await;
             bytes += length;
@@ -148,7 +149,7 @@ impl Frontend {
             // No further extent fits.
             let full = next.is_some() && next == from;
             if (full || next.is_none()) && bytes >= enough {
-                match self.fold_runs(fs, &taken, pace).await? {
+                match self.destage_runs(fs, &taken, pace).await? {
                     Folded::Done => {}
                     Folded::Narrow(narrow) if narrow < most && narrow >= enough => {
                         (most, from) = (narrow, begin);
@@ -170,26 +171,27 @@ impl Frontend {
     }
 
     /// Writes the runs as one stripe and repoints their files' extents to it.
-    async fn fold_runs(&self, fs: FsId, runs: &[Run], pace: &mut Pace) -> Result<Folded, FsError> {
+    async fn destage_runs(self, fs: FsId, runs: &[Run], pace: &mut Pace) -> Result<Folded, FsError> {
         let Some(first) = runs.first() else { return Ok(Folded::Done) };
-        let laid = self.stripe_id(FileId { fs, ino: first.ino }).await?;
+        let laid = self.core.write_back().stripe_id(FileId { fs, ino: first.ino }).await?;
         // Dirty data in memory has priority for free space.
         let length = runs.iter().map(Run::length).sum();
-        let _taking = self.room_to_fold(length).ok_or(FsError::NoSpace)?;
+        let _taking = self.core.write_back().reserve_for_destaging(length).ok_or(FsError::NoSpace)?;
         let data = joined(runs, pace).await;
-        let place = match self.write_stripe(Purpose::Ordinary, fs, laid.stripe, data).await {
+        let place = match self.core.encodings().write_stripe(Purpose::Ordinary, fs, laid.stripe, data).await {
             Ok(place) => place,
             Err(StripeError::Narrow { bytes_max }) => return Ok(Folded::Narrow(bytes_max)),
             Err(error) => return Err(crate::writeback::flush::data_error(error)),
         };
-        let commands = commands(runs, &self.0.fold_key, pace).await;
-        self.relocate(fs, place, commands, &self.0.progress.folded, pace).await?;
+        let commands = commands(runs, &self.state.digest_key, pace).await;
+        self.relocate(fs, place, commands, &self.state.progress.folded, pace).await?;
         Ok(Folded::Done)
     }
 
     /// Leaves the drives to foreground I/O for as long as this step used them, or longer under heavy writes.
-    pub(crate) async fn rest(&self, took: Duration) {
-        let busy = self.0.dirty_bytes.load(Ordering::Relaxed) > self.0.options.dirty_bytes_max / 2;
+    pub(crate) async fn yield_to_clients(self, took: Duration) {
+        let busy = self.core.write_back().dirty_bytes.load(Ordering::Relaxed)
+            > self.core.options.dirty_bytes_max / 2;
         match took * if busy { 4 } else { 1 } {
             Duration::ZERO => tokio::task::yield_now().await,
             rest => tokio::time::sleep(rest.min(REST_MAX)).await,

@@ -5,15 +5,16 @@
 //! Stripes become garbage and are freed as usual. After a restart it begins again and skips the finished
 //! work.
 
+use super::Maintenance;
 use crate::metadata_read::read;
 use crate::propose::unexpected;
-use crate::{Frontend, Inner};
+use crate::{Core, Frontend};
 use bytes::Bytes;
 use namespace::queries::accounts;
 use namespace::queries::removal::{self, Left};
 use namespace::{Action, Reply};
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use types::{Cred, FsError, FsId, Slot};
@@ -29,21 +30,21 @@ const LOOK: usize = 64;
 /// The progress of a removal: once only garbage is left anywhere, the slots that hold it.
 type Waiting = Option<Vec<Slot>>;
 
-pub(super) async fn run(weak: Weak<Inner>) {
+pub(super) async fn run(weak: Weak<Core>) {
     let mut under_way: BTreeMap<FsId, Waiting> = BTreeMap::new();
     loop {
-        let Some(inner) = weak.upgrade() else { return };
-        let this = Frontend(inner);
-        let gone = this.0.removals.gone();
+        let Some(core) = weak.upgrade() else { return };
+        let this = Frontend(core);
+        let gone = this.removals().gone();
         under_way.retain(|fs, _| gone.contains(fs));
         for fs in gone {
-            match this.give_back(fs, under_way.entry(fs).or_default()).await {
+            match this.maintenance().delete_removed(fs, under_way.entry(fs).or_default()).await {
                 Ok(true) => {
                     tracing::info!(fs = fs.0, "removed filesystem fully reclaimed");
                     // The owners must have heard of the removal before they hear of its end.
-                    drop(this.0.removals.removing.lock().await);
+                    drop(this.removals().state.removing.lock().await);
                     // This fails only when the tenure ends.
-                    let _ = this.set_removal(fs, None).await;
+                    let _ = this.removals().set_removal(fs, None).await;
                 }
                 Ok(false) => {}
                 Err(error) => {
@@ -51,20 +52,22 @@ pub(super) async fn run(weak: Weak<Inner>) {
                 }
             }
         }
-        let wait = if this.0.removals.gone().is_empty() { IDLE } else { PERIOD };
+        let wait = if this.removals().gone().is_empty() { IDLE } else { PERIOD };
         drop(this);
-        let Some(removals) = weak.upgrade().map(|inner| inner.removals.clone()) else { return };
+        let Some(removals) = weak.upgrade().map(|core| Arc::clone(&Frontend(core).removals())) else {
+            return;
+        };
         let _ = tokio::time::timeout(wait, removals.more.notified()).await;
     }
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Deletes whatever can be deleted now. Returns whether nothing is left.
-    async fn give_back(&self, fs: FsId, waiting: &mut Waiting) -> Result<bool, FsError> {
+    async fn delete_removed(self, fs: FsId, waiting: &mut Waiting) -> Result<bool, FsError> {
         match waiting {
             None => self.empty(fs).await?,
             Some(slots) if !slots.is_empty() => {
-                self.look_again(fs, slots).await?;
+                self.revisit_slots(fs, slots).await?;
                 if !slots.is_empty() {
                     return Ok(false);
                 }
@@ -76,13 +79,13 @@ impl Frontend {
         let done = left.is_empty();
         *waiting = Some(left);
         if done {
-            self.propose_as(Cred::root(), FsId(0), Action::ForgetFilesystem { id: fs }).await?;
+            self.core.propose_as(Cred::root(), FsId(0), Action::ForgetFilesystem { id: fs }).await?;
         }
         Ok(done)
     }
 
     /// Deletes everything except garbage.
-    async fn empty(&self, fs: FsId) -> Result<(), FsError> {
+    async fn empty(self, fs: FsId) -> Result<(), FsError> {
         loop {
             let open = self.slots_open(fs).await?;
             if open.is_empty() {
@@ -96,11 +99,11 @@ impl Frontend {
 
     /// Deletes the remaining records in slots whose garbage has been freed. Slots that still have garbage
     /// stay in the list.
-    async fn look_again(&self, fs: FsId, slots: &mut Vec<Slot>) -> Result<(), FsError> {
+    async fn revisit_slots(self, fs: FsId, slots: &mut Vec<Slot>) -> Result<(), FsError> {
         let mut freed = Vec::new();
         for part in slots.chunks(LOOK) {
             for slot in part {
-                let left = self.past(|map| removal::left_in(map, fs, *slot)).await?;
+                let left = self.core.query_stale(|map| removal::left_in(map, fs, *slot)).await?;
                 freed.extend(left.is_none_or(|left| !left.only_garbage).then_some(*slot));
             }
             tokio::task::yield_now().await;
@@ -112,25 +115,25 @@ impl Frontend {
 
     /// Slots that have an inode or could get one. Once there are none, there never will be, because an inode
     /// is created in a directory.
-    async fn slots_open(&self, fs: FsId) -> Result<Vec<Slot>, FsError> {
-        self.0.shards.settled().await;
+    async fn slots_open(self, fs: FsId) -> Result<Vec<Slot>, FsError> {
+        self.core.shards.settled().await;
         // The view omits what a transaction has not written yet.
-        let held = self.0.shards.held().await.map_err(|error| {
+        let held = self.core.shards.held().await.map_err(|error| {
             tracing::warn!(%error, "a shard cannot be read");
             FsError::Delay
         })?;
         let mut open = self.slots_left(fs, |left| left.open).await?;
         for slot in held {
-            let look = || self.look_behind(|map| removal::left_in(map, fs, slot));
-            open.extend(self.unlocked(look).await?.filter(|left| left.open).map(|left| left.slot));
+            let look = || self.core.query_with_removed(|map| removal::left_in(map, fs, slot));
+            open.extend(self.core.unlocked(look).await?.filter(|left| left.open).map(|left| left.slot));
         }
         open.sort_unstable();
         open.dedup();
         Ok(open)
     }
 
-    async fn slots_left(&self, fs: FsId, which: impl Fn(&Left) -> bool) -> Result<Vec<Slot>, FsError> {
-        let view = self.view_of_all().await?;
+    async fn slots_left(self, fs: FsId, which: impl Fn(&Left) -> bool) -> Result<Vec<Slot>, FsError> {
+        let view = self.core.view_of_all().await?;
         let (mut slots, mut from, mut looked) = (Vec::new(), Some(Slot(0)), 0usize);
         while let Some(at) = from {
             let Some(slot) = read(&view, |map| accounts::used_slot(map, at)).await? else { break };
@@ -146,7 +149,7 @@ impl Frontend {
         Ok(slots)
     }
 
-    async fn empty_slots(&self, fs: FsId, slots: Vec<Slot>, inodes: bool) -> Result<(), FsError> {
+    async fn empty_slots(self, fs: FsId, slots: Vec<Slot>, inodes: bool) -> Result<(), FsError> {
         let (mut under_way, mut result) = (JoinSet::new(), Ok(()));
         for slot in slots {
             if under_way.len() >= CONCURRENT_FILES {
@@ -155,8 +158,8 @@ impl Frontend {
             if result.is_err() {
                 break;
             }
-            let this = self.clone();
-            under_way.spawn(async move { this.empty_slot(fs, slot, inodes).await });
+            let this = self.core.clone();
+            under_way.spawn(async move { this.maintenance().empty_slot(fs, slot, inodes).await });
         }
         while let Some(one) = under_way.join_next().await {
             result = super::ended(Some(one)).and(result);
@@ -164,16 +167,16 @@ impl Frontend {
         result
     }
 
-    async fn empty_slot(&self, fs: FsId, slot: Slot, inodes: bool) -> Result<(), FsError> {
+    async fn empty_slot(self, fs: FsId, slot: Slot, inodes: bool) -> Result<(), FsError> {
         let mut from = Bytes::new();
         loop {
-            let begin = self.0.clock.monotonic();
+            let begin = self.core.clock.monotonic();
             let action = Action::EmptySlot { slot, from, inodes };
-            let next = match self.propose_as(Cred::root(), fs, action).await? {
+            let next = match self.core.propose_as(Cred::root(), fs, action).await? {
                 Reply::Emptied { next } => next,
                 reply => return Err(unexpected(&reply)),
             };
-            self.rest(self.0.clock.monotonic().saturating_sub(begin)).await;
+            self.yield_to_clients(self.core.clock.monotonic().saturating_sub(begin)).await;
             match next {
                 Some(next) => from = next,
                 None => return Ok(()),

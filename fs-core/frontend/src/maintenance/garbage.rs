@@ -3,8 +3,9 @@
 //! Stripes found by one scan are freed by the next, when readers that saw the old extents have finished. The
 //! larger the backlog, the more a scan takes.
 
+use super::Maintenance;
 use crate::metadata_read::read;
-use crate::{Frontend, Inner, PlacedStripe};
+use crate::{Core, Frontend, PlacedStripe};
 use namespace::Action;
 use namespace::queries::pending::{self, StripeAt};
 use std::collections::BTreeMap;
@@ -52,30 +53,30 @@ struct Looks {
     rest: u32,
 }
 
-pub(super) async fn run(weak: Weak<Inner>) {
+pub(super) async fn run(weak: Weak<Core>) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut looks = Looks::default();
     loop {
         ticks.tick().await;
-        let Some(inner) = weak.upgrade() else { return };
-        let this = Frontend(inner);
-        let has_missed = this.0.missed.swap(false, Ordering::Relaxed);
+        let Some(core) = weak.upgrade() else { return };
+        let this = Frontend(core);
+        let has_missed = this.maintenance().needs_scan.swap(false, Ordering::Relaxed);
         if has_missed {
-            this.announce_missed();
+            this.peers().announce_missed();
         }
-        if (this.0.peers.missed.swap(false, Ordering::Relaxed) || has_missed)
-            && let Err(error) = this.find_missed().await
+        if (this.peers().missed.swap(false, Ordering::Relaxed) || has_missed)
+            && let Err(error) = this.maintenance().find_missed().await
         {
             tracing::warn!(%error, "scan for missed background work failed; will retry");
-            this.0.peers.missed.store(true, Ordering::Relaxed);
+            this.peers().missed.store(true, Ordering::Relaxed);
         }
         if looks.rest > 0 {
             looks.rest -= 1;
             continue;
         }
-        let result = this.free_garbage(&mut looks).await;
-        this.0.progress.freeing_fails.store(result.is_err() || looks.vain > 0, Ordering::Relaxed);
+        let result = this.maintenance().free_garbage(&mut looks).await;
+        this.maintenance().progress.freeing_fails.store(result.is_err() || looks.vain > 0, Ordering::Relaxed);
         if let Err(error) = result {
             // Fails closed: what could not be listed or freed stays.
             tracing::warn!(%error, "garbage not freed");
@@ -83,8 +84,8 @@ pub(super) async fn run(weak: Weak<Inner>) {
     }
 }
 
-impl Frontend {
-    async fn free_garbage(&self, looks: &mut Looks) -> Result<(), FsError> {
+impl Maintenance<'_> {
+    async fn free_garbage(self, looks: &mut Looks) -> Result<(), FsError> {
         let mut freed: BTreeMap<(FsId, Slot), Vec<StripeId>> = BTreeMap::new();
         let (mut failed, mut why, mut has_tiered) = (0u64, None, false);
         for batch in std::mem::take(&mut looks.found).chunks(FREE_AT_ONCE) {
@@ -95,12 +96,12 @@ impl Frontend {
                 has_tiered = true;
             }
             let places: Vec<PlacedStripe> = batch.iter().map(|found| found.place).collect();
-            let results = self.0.stripes.free(&places).await;
+            let results = self.core.stripes.free(&places).await;
             for (found, result) in batch.iter().zip(results) {
                 let StripeAt { fs, stripe } = found.at;
                 match result {
                     Ok(()) => {
-                        self.0.progress.freed.fetch_add(found.stored, Ordering::Relaxed);
+                        self.state.progress.freed.fetch_add(found.stored, Ordering::Relaxed);
                         freed.entry((fs, InodeId(stripe.0).slot())).or_default().push(stripe);
                     }
                     Err(error) => {
@@ -117,14 +118,14 @@ impl Frontend {
         looks.rest = (1 << looks.vain) - 1;
         let forgotten = self.forget(freed).await;
         if has_tiered {
-            self.0.tier.stripes_died();
+            self.core.tier().stripes_died();
         }
         forgotten?;
-        self.look_for_garbage(looks).await
+        self.find_garbage(looks).await
     }
 
     /// Deletes the records of stripes whose chunks have been freed.
-    async fn forget(&self, freed: BTreeMap<(FsId, Slot), Vec<StripeId>>) -> Result<(), FsError> {
+    async fn forget(self, freed: BTreeMap<(FsId, Slot), Vec<StripeId>>) -> Result<(), FsError> {
         let mut commands = JoinSet::new();
         let mut result = Ok(());
         let mut batches = Vec::new();
@@ -135,7 +136,7 @@ impl Frontend {
             if commands.len() >= COMMANDS {
                 result = super::ended(commands.join_next().await).and(result);
             }
-            let (this, action) = (self.clone(), Action::ForgetStripes { stripes });
+            let (this, action) = (self.core.clone(), Action::ForgetStripes { stripes });
             commands.spawn(async move { this.propose_as(Cred::root(), fs, action).await.map(drop) });
         }
         while let Some(one) = commands.join_next().await {
@@ -144,23 +145,23 @@ impl Frontend {
         result
     }
 
-    async fn look_for_garbage(&self, looks: &mut Looks) -> Result<(), FsError> {
-        let found = self.with_ledger(|sums| {
+    async fn find_garbage(self, looks: &mut Looks) -> Result<(), FsError> {
+        let found = self.core.with_ledger(|sums| {
             let with = sums.slots.iter().filter(|(_, account)| account.garbage > 0).map(|(slot, _)| *slot);
             (sums.total.garbage, with.collect::<Vec<_>>())
         });
         let (waiting, slots) = found.await?;
         let most = usize::try_from((waiting / LOOK_PART).clamp(LOOK_MIN, LOOK_MAX)).unwrap_or(usize::MAX);
-        self.look_from(looks, &slots, most).await?;
+        self.find_garbage_from(looks, &slots, most).await?;
         if looks.found.is_empty() && looks.last.take().is_some() {
-            self.look_from(looks, &slots, most).await?;
+            self.find_garbage_from(looks, &slots, most).await?;
         }
         Ok(())
     }
 
     /// Finds up to `most` stripes after the cursor and advances it. Clears the cursor at the end.
-    async fn look_from(&self, looks: &mut Looks, slots: &[Slot], most: usize) -> Result<(), FsError> {
-        let view = self.past_view();
+    async fn find_garbage_from(self, looks: &mut Looks, slots: &[Slot], most: usize) -> Result<(), FsError> {
+        let view = self.core.stale_view();
         let slot_of = |at: &StripeAt| InodeId(at.stripe.0).slot();
         let last = looks.last;
         for &slot in slots.iter().filter(|slot| last.is_none_or(|last| **slot >= slot_of(&last))) {

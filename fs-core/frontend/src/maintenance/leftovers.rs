@@ -15,14 +15,14 @@ use types::FsError;
 const PAGE: usize = 4096;
 /// How long to retry the scan for leftovers while a drive does not respond, and the pause between tries.
 /// After that, the usage audit finds them when it compares the drives with the metadata store.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
     let born = frontend.view_of_all().await?;
     for fs in read(&born, inode::filesystems).await? {
-        for file in frontend.read_owned(&born, |map| pending::intents(map, fs.id)).await? {
-            frontend.later(Work::Drain(file));
+        for file in frontend.peers().read_owned(&born, |map| pending::intents(map, fs.id)).await? {
+            frontend.maintenance().enqueue(Work::Drain(file));
         }
     }
     tokio::spawn(uncommitted(frontend.clone(), born));
@@ -36,13 +36,13 @@ async fn uncommitted(frontend: Frontend, born: View) {
     drop(frontend);
     let (mut from, begun) = (None, Instant::now());
     loop {
-        let Some(inner) = weak.upgrade() else { return };
+        let Some(core) = weak.upgrade() else { return };
         // Drop the frontend before the pause, as destaging does.
-        let freed = free_uncommitted(&Frontend(inner), &born, from).await;
+        let freed = free_uncommitted(&Frontend(core), &born, from).await;
         match freed {
             Ok(Some(next)) => from = Some(next),
             Ok(None) => break,
-            Err(error) if begun.elapsed() < PATIENCE => {
+            Err(error) if begun.elapsed() < TIMEOUT => {
                 tracing::debug!(%error, "scan for uncommitted stripes failed; will retry");
                 tokio::time::sleep(AGAIN).await;
             }
@@ -53,11 +53,11 @@ async fn uncommitted(frontend: Frontend, born: View) {
         }
         tokio::task::yield_now().await;
     }
-    let Some(inner) = weak.upgrade() else { return };
-    let this = Frontend(inner);
-    let buried = this.read_owned(&born, pending::buried).await;
+    let Some(core) = weak.upgrade() else { return };
+    let this = Frontend(core);
+    let buried = this.peers().read_owned(&born, pending::buried).await;
     drop(born);
-    let unburied = async { this.unbury(buried?).await }.await;
+    let unburied = async { this.maintenance().delete_tombstones(buried?).await }.await;
     if let Err(error) = unburied {
         tracing::warn!(%error, "cannot delete stripe tombstones; they stay until the next start");
     }
@@ -70,15 +70,15 @@ async fn free_uncommitted(
     from: Option<ListFrom>,
 ) -> Result<Option<ListFrom>, String> {
     // Another owner may be finishing a transaction of the previous tenure.
-    if from.is_none() && !frontend.owners().is_alone() && !frontend.0.shards.settled().await {
+    if from.is_none() && !frontend.owners().is_alone() && !frontend.shards.settled().await {
         return Err("transactions are pending".to_owned());
     }
-    let mut page = frontend.0.stripes.list(from, PAGE).await.map_err(|error| error.to_string())?;
-    page.stripes.retain(|listed| frontend.owns_stripe(listed.place.stripe));
+    let mut page = frontend.stripes.list(from, PAGE).await.map_err(|error| error.to_string())?;
+    page.stripes.retain(|listed| frontend.peers().owns_stripe(listed.place.stripe));
     let mut unknown = Vec::new();
     {
         // Taken after the listing, so that it includes the listed stripes that are committed.
-        let view = frontend.past_view();
+        let view = frontend.stale_view();
         for ListedStripe { place, .. } in &page.stripes {
             let old = read(born, |map| pending::was_granted(map, place.stripe)).await;
             let old = old.map_err(|error| error.to_string())?;
@@ -86,8 +86,10 @@ async fn free_uncommitted(
             let known = known.map_err(|error| error.to_string())?;
             // A write that ended up elsewhere may have left chunks where it was first tried. Within one
             // group, chunks have the same names wherever they are, so those are kept.
-            let is_elsewhere = |group| group != place.group && !frontend.0.stripes.is_reencoding(group);
-            if (old || frontend.0.hasty) && known.is_none_or(|known| is_elsewhere(known.record.group)) {
+            let is_elsewhere = |group| group != place.group && !frontend.stripes.is_reencoding(group);
+            if (old || frontend.maintenance().frees_early)
+                && known.is_none_or(|known| is_elsewhere(known.record.group))
+            {
                 unknown.push(*place);
             }
         }
@@ -95,7 +97,7 @@ async fn free_uncommitted(
     born.forget();
     if !unknown.is_empty() {
         tracing::info!(stripes = unknown.len(), "freeing stripes that were never committed");
-        let freed: Result<(), _> = frontend.0.stripes.free(&unknown).await.into_iter().collect();
+        let freed: Result<(), _> = frontend.stripes.free(&unknown).await.into_iter().collect();
         freed.map_err(|error| error.to_string())?;
     }
     Ok(page.next)

@@ -4,8 +4,9 @@
 //! Their writer may still commit them, after any delay. So the shard first records a tombstone
 //! (`Action::Bury`): it refuses to commit such a stripe, and the writer, if there is one, writes another.
 
+use super::Maintenance;
+use crate::PlacedStripe;
 use crate::propose::unexpected;
-use crate::{Frontend, PlacedStripe};
 use namespace::{Action, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
@@ -13,11 +14,11 @@ use types::{Cred, FsError, FsId, InodeId, Slot, StripeId};
 /// Stripes per command.
 const STRIPES: usize = 256;
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Frees those stripes in `unknown` that no filesystem has a record of, and those in `elsewhere`, which
     /// their writer ended up writing to another group.
     pub(super) async fn free_orphans(
-        &self,
+        self,
         unknown: &[PlacedStripe],
         elsewhere: &[PlacedStripe],
     ) -> Result<(), FsError> {
@@ -30,7 +31,7 @@ impl Frontend {
             let stripes: Vec<StripeId> = stripes.into_iter().collect();
             for stripes in stripes.chunks(STRIPES) {
                 let action = Action::Bury { stripes: stripes.to_vec() };
-                match self.propose_as(Cred::root(), FsId(0), action).await? {
+                match self.core.propose_as(Cred::root(), FsId(0), action).await? {
                     Reply::Buried(stripes) => buried.extend(stripes),
                     reply => return Err(unexpected(&reply)),
                 }
@@ -47,7 +48,7 @@ impl Frontend {
     }
 
     /// Deletes tombstones of a previous run, whose stripes can no longer be committed.
-    pub(super) async fn unbury(&self, buried: Vec<StripeId>) -> Result<(), FsError> {
+    pub(super) async fn delete_tombstones(self, buried: Vec<StripeId>) -> Result<(), FsError> {
         let mut by_slot: BTreeMap<Slot, Vec<StripeId>> = BTreeMap::new();
         for stripe in buried {
             by_slot.entry(InodeId(stripe.0).slot()).or_default().push(stripe);
@@ -55,7 +56,7 @@ impl Frontend {
         for stripes in by_slot.into_values() {
             for stripes in stripes.chunks(STRIPES) {
                 let action = Action::Unbury { stripes: stripes.to_vec() };
-                self.propose_as(Cred::root(), FsId(0), action).await?;
+                self.core.propose_as(Cred::root(), FsId(0), action).await?;
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Statistics of background work: progress since startup and the remaining backlog.
 
+use super::Maintenance;
 use super::OnDrives;
 use super::scrub::{ScrubReport, Scrubbed};
-use crate::Frontend;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -60,14 +60,14 @@ pub struct Background {
     pub scrubbed: ScrubReport,
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Space usage of files, including every change acknowledged before the call.
     ///
     /// # Errors
     /// Any error from reading the metadata.
     #[env::boxed]
-    pub async fn taken(&self) -> Result<Taken, FsError> {
-        let total = self.total_usage().await?;
+    pub async fn used_space(&self) -> Result<Taken, FsError> {
+        let total = self.core.peers().total_usage().await?;
         Ok(Taken {
             live: total.stored,
             dead: total.data.saturating_sub(total.live),
@@ -78,8 +78,10 @@ impl Frontend {
 
     /// Statistics of background work, over all owners.
     #[must_use]
-    pub fn background(&self) -> Background {
-        self.with_reports(self.0.progress.report(), |sum, report| sum.plus(&report.background))
+    pub fn background(self) -> Background {
+        self.core
+            .peers()
+            .with_reports(self.state.progress.report(), |sum, report| sum.plus(&report.background))
     }
 }
 

@@ -4,9 +4,10 @@
 //! It walks the metadata store rather than the drives' listings, so that it detects a chunk that a drive lost
 //! or never wrote. Progress is checkpointed per slot, and a restart resumes from there.
 
+use super::Maintenance;
 use crate::metadata_read::read;
-use crate::peers::Upkeep;
-use crate::{Frontend, Inner, PlacedStripe, StripeError};
+use crate::owners::peers::Upkeep;
+use crate::{Core, Frontend, PlacedStripe, StripeError};
 use namespace::Action;
 use namespace::queries::accounts;
 use namespace::queries::pending::{self, StripeAt};
@@ -73,7 +74,7 @@ impl Scrubbed {
     }
 }
 
-pub(super) async fn run(weak: Weak<Inner>, period: Duration) {
+pub(super) async fn run(weak: Weak<Core>, period: Duration) {
     if period.is_zero() {
         return;
     }
@@ -91,18 +92,18 @@ pub(super) async fn run(weak: Weak<Inner>, period: Duration) {
 /// Scrubs all slots that have not been scrubbed for `age`, taking about that long. Returns false if the
 /// frontend is gone. The other half of the period is slack for times when scrubbing does not run. After a
 /// crash, at most `note` worth of scrubbing is repeated.
-async fn pass(weak: &Weak<Inner>, age: Duration, note: Duration) -> Result<bool, FsError> {
-    let Some(inner) = weak.upgrade() else { return Ok(false) };
-    let (due, rate) = Frontend(inner).scrub_due(age).await?;
+async fn pass(weak: &Weak<Core>, age: Duration, note: Duration) -> Result<bool, FsError> {
+    let Some(core) = weak.upgrade() else { return Ok(false) };
+    let (due, rate) = Frontend(core).maintenance().scrub_due(age).await?;
     for (slot, at) in due {
-        let Some(inner) = weak.upgrade() else { return Ok(false) };
-        let mut at = Frontend(inner).begin_slot(slot, at);
+        let Some(core) = weak.upgrade() else { return Ok(false) };
+        let mut at = Frontend(core).maintenance().begin_slot(slot, at);
         loop {
-            let Some(inner) = weak.upgrade() else { return Ok(false) };
-            let this = Frontend(inner);
-            let page = this.past(|map| pending::live_in(map, slot, at.after, PAGE)).await?;
+            let Some(core) = weak.upgrade() else { return Ok(false) };
+            let this = Frontend(core);
+            let page = this.query_stale(|map| pending::live_in(map, slot, at.after, PAGE)).await?;
             if page.is_empty() {
-                this.end_slot(at).await?;
+                this.maintenance().end_slot(at).await?;
                 break;
             }
             drop(this);
@@ -112,13 +113,15 @@ async fn pass(weak: &Weak<Inner>, age: Duration, note: Duration) -> Result<bool,
                     tokio::task::yield_now().await;
                     continue;
                 }
-                let Some(inner) = weak.upgrade() else { return Ok(false) };
-                let this = Frontend(inner);
-                let begin = this.0.clock.monotonic();
-                this.scrub_stripe(place.fs, PlacedStripe::of(place.stripe, &record), &mut at).await;
+                let Some(core) = weak.upgrade() else { return Ok(false) };
+                let this = Frontend(core);
+                let begin = this.clock.monotonic();
+                this.maintenance()
+                    .scrub_stripe(place.fs, PlacedStripe::of(place.stripe, &record), &mut at)
+                    .await;
                 at.after = Some(place);
-                let took = this.0.clock.monotonic().saturating_sub(begin);
-                this.note_slot(&mut at, note).await?;
+                let took = this.clock.monotonic().saturating_sub(begin);
+                this.maintenance().note_slot(&mut at, note).await?;
                 drop(this);
                 let share = Duration::from_secs_f64(record.stored_bytes() as f64 / rate);
                 tokio::time::sleep(share.saturating_sub(took).max(took)).await;
@@ -150,33 +153,33 @@ impl Reading {
     }
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Scrubs everything now. Scrubbing also runs slowly in the background.
     ///
     /// # Errors
     /// Any error from reading or updating the metadata.
     #[env::boxed]
     pub async fn scrub(&self) -> Result<(), FsError> {
-        self.exchange_news(false).await?;
-        self.on_all_owners(Upkeep::Scrub).await.map(drop)
+        self.core.peers().exchange_news(false).await?;
+        self.core.peers().on_all_owners(Upkeep::Scrub).await.map(drop)
     }
 
-    pub(crate) async fn scrub_own(&self) -> Result<(), FsError> {
-        pass(&std::sync::Arc::downgrade(&self.0), Duration::ZERO, NOTE_MAX).await.map(drop)
+    pub(crate) async fn scrub_own(self) -> Result<(), FsError> {
+        pass(&std::sync::Arc::downgrade(&self.core.0), Duration::ZERO, NOTE_MAX).await.map(drop)
     }
 
     /// The slots that are due, least recently scrubbed first, and the rate in bytes per second.
-    async fn scrub_due(&self, age: Duration) -> Result<(Vec<(Slot, Scrub)>, f64), FsError> {
-        let (now, monotonic) = (self.0.clock.now(), self.0.clock.monotonic());
-        let again = self.0.progress.scrubbed.lock().again.clone();
-        let found = self.with_ledger(|sums| {
+    async fn scrub_due(self, age: Duration) -> Result<(Vec<(Slot, Scrub)>, f64), FsError> {
+        let (now, monotonic) = (self.core.clock.now(), self.core.clock.monotonic());
+        let again = self.state.progress.scrubbed.lock().again.clone();
+        let found = self.core.with_ledger(|sums| {
             let with = sums.slots.iter().filter(|(_, account)| account.stripes > 0);
             (with.map(|(slot, account)| (*slot, account.stored)).collect::<Vec<_>>(), sums.total.stored)
         });
         let (slots, total) = found.await?;
         let (mut due, mut left, mut oldest) = (Vec::new(), 0, Some(now));
         {
-            let view = self.past_view();
+            let view = self.core.stale_view();
             for &(slot, stored) in &slots {
                 let at = read(&view, |map| pending::scrub(map, slot)).await?;
                 oldest = oldest.min(at.whole);
@@ -190,7 +193,7 @@ impl Frontend {
             }
         }
         due.sort_by_key(|(_, at)| (at.now.is_none(), at.whole));
-        let mut scrubbed = self.0.progress.scrubbed.lock();
+        let mut scrubbed = self.state.progress.scrubbed.lock();
         (scrubbed.left, scrubbed.whole) = (left, oldest);
         // A slot without stripes has no lost ones. `slots` is sorted, like the usage counters.
         scrubbed.again.retain(|slot, _| slots.binary_search_by_key(slot, |(with, _)| *with).is_ok());
@@ -200,24 +203,24 @@ impl Frontend {
         Ok((due, rate))
     }
 
-    fn begin_slot(&self, slot: Slot, at: Scrub) -> Reading {
-        let (now, noted) = (self.0.clock.now(), self.0.clock.monotonic());
+    fn begin_slot(self, slot: Slot, at: Scrub) -> Reading {
+        let (now, noted) = (self.core.clock.now(), self.core.clock.monotonic());
         let begun = at.now.map_or(now, |at| at.begun);
         let after = at.now.map(|at| StripeAt { fs: at.fs, stripe: at.stripe });
         Reading { slot, begun, whole: at.whole, after, lost: 0, failed: 0, away: 0, noted }
     }
 
-    async fn scrub_stripe(&self, fs: FsId, place: PlacedStripe, at: &mut Reading) {
+    async fn scrub_stripe(self, fs: FsId, place: PlacedStripe, at: &mut Reading) {
         // The page may have been read long ago, and a stripe freed since then is not damage. A stripe that is
         // live now is freed only after it has been garbage for a while.
-        let result = match self.lives(fs, place).await {
-            Ok(true) => self.0.stripes.verify(place).await,
+        let result = match self.is_live(fs, place).await {
+            Ok(true) => self.core.stripes.verify(place).await,
             Ok(false) => Err(StripeError::Gone(place.stripe)),
             Err(error) => return at.failed(place.stripe, &error),
         };
         let bytes = place.chunk_stored_bytes() * place.width();
         {
-            let mut scrubbed = self.0.progress.scrubbed.lock();
+            let mut scrubbed = self.state.progress.scrubbed.lock();
             scrubbed.bytes += bytes;
             scrubbed.left = scrubbed.left.saturating_sub(bytes);
         }
@@ -231,7 +234,7 @@ impl Frontend {
                 "scrub found and repaired damaged chunks"
             ),
             Ok(_) => {}
-            Err(StripeError::Gone(_)) => match self.lives(fs, place).await {
+            Err(StripeError::Gone(_)) => match self.is_live(fs, place).await {
                 Ok(true) => {
                     tracing::error!(
                         stripe = place.stripe.0,
@@ -240,7 +243,7 @@ impl Frontend {
                     );
                     at.lost += 1;
                     let lost = at.lost;
-                    let mut scrubbed = self.0.progress.scrubbed.lock();
+                    let mut scrubbed = self.state.progress.scrubbed.lock();
                     let known = scrubbed.lost.entry(at.slot);
                     known.and_modify(|known| *known = lost.max(*known)).or_insert(lost);
                 }
@@ -252,32 +255,32 @@ impl Frontend {
     }
 
     /// Whether any file refers to a stripe at this place. A dead or re-encoded stripe never returns to it.
-    async fn lives(&self, fs: FsId, place: PlacedStripe) -> Result<bool, FsError> {
-        let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+    async fn is_live(self, fs: FsId, place: PlacedStripe) -> Result<bool, FsError> {
+        let known = self.core.query_stale(|map| accounts::find_stripe(map, place.stripe)).await?;
         Ok(known.is_some_and(|known| known.live && known.record.group == place.group)
-            && self.0.removals.of(fs).is_none())
+            && self.core.removals().of(fs).is_none())
     }
 
     /// Frees the chunks of unreferenced stripes. The orphan scan finds any that cannot be freed now.
-    pub(crate) async fn free_unneeded(&self, places: &[PlacedStripe]) {
-        for result in self.0.stripes.free(places).await {
+    pub(crate) async fn free_unneeded(self, places: &[PlacedStripe]) {
+        for result in self.core.stripes.free(places).await {
             if let Err(error) = result {
                 tracing::warn!(%error, "cannot free unused stripe; left to the orphan scan");
             }
         }
     }
 
-    async fn note_slot(&self, at: &mut Reading, every: Duration) -> Result<(), FsError> {
-        let now = self.0.clock.monotonic();
+    async fn note_slot(self, at: &mut Reading, every: Duration) -> Result<(), FsError> {
+        let now = self.core.clock.monotonic();
         let Some(last) = at.after.filter(|_| now.saturating_sub(at.noted) >= every) else { return Ok(()) };
         at.noted = now;
         let under_way = ScrubAt { begun: at.begun, fs: last.fs, stripe: last.stripe };
         self.note(at.slot, Scrub { whole: at.whole, now: Some(under_way) }).await
     }
 
-    async fn end_slot(&self, at: Reading) -> Result<(), FsError> {
+    async fn end_slot(self, at: Reading) -> Result<(), FsError> {
         {
-            let mut scrubbed = self.0.progress.scrubbed.lock();
+            let mut scrubbed = self.state.progress.scrubbed.lock();
             if at.lost > 0 {
                 scrubbed.lost.insert(at.slot, at.lost)
             } else {
@@ -285,13 +288,13 @@ impl Frontend {
             };
         }
         let whole = if at.failed + at.away == 0 { Some(at.begun) } else { at.whole };
-        self.put_off(&at);
+        self.postpone(&at);
         self.note(at.slot, Scrub { whole, now: None }).await
     }
 
     /// Schedules a retry, with exponential backoff, for a slot that was not read completely.
-    fn put_off(&self, at: &Reading) {
-        let mut scrubbed = self.0.progress.scrubbed.lock();
+    fn postpone(self, at: &Reading) {
+        let mut scrubbed = self.state.progress.scrubbed.lock();
         if at.failed + at.away == 0 {
             scrubbed.again.remove(&at.slot);
             return;
@@ -304,14 +307,14 @@ impl Frontend {
             );
         }
         let Again { times, .. } = scrubbed.again.get(&at.slot).copied().unwrap_or_default();
-        let pause = self.0.options.scrub_period / AGAIN_PART * (1 << times);
-        let again = Again { at: self.0.clock.monotonic() + pause, times: (times + 1).min(AGAIN_MAX) };
+        let pause = self.core.options.scrub_period / AGAIN_PART * (1 << times);
+        let again = Again { at: self.core.clock.monotonic() + pause, times: (times + 1).min(AGAIN_MAX) };
         scrubbed.again.insert(at.slot, again);
     }
 
-    async fn note(&self, slot: Slot, scrub: Scrub) -> Result<(), FsError> {
+    async fn note(self, slot: Slot, scrub: Scrub) -> Result<(), FsError> {
         let action = Action::NoteScrub { near: InodeId::new(slot, 0), scrub };
-        self.propose_as(Cred::root(), FsId(0), action).await.map(drop)
+        self.core.propose_as(Cred::root(), FsId(0), action).await.map(drop)
     }
 }
 

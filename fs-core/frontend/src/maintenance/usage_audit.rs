@@ -5,11 +5,12 @@
 //! cause false findings. The drives are compared stripe by stripe, and suspect stripes are checked again
 //! later.
 
+use super::Maintenance;
 use crate::View;
 use crate::metadata_read::read;
+use crate::owners::peers::{Answer, Upkeep, unexpected};
 use crate::parts::{ListFrom, ListedStripe};
-use crate::peers::{Answer, Upkeep, unexpected};
-use crate::{Frontend, Inner, PlacedStripe};
+use crate::{Core, Frontend, PlacedStripe};
 use map::OrderedMap;
 use namespace::queries::accounts::{self, Recount};
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,7 @@ impl OnDrives {
     }
 }
 
-pub(super) async fn run(weak: Weak<Inner>) {
+pub(super) async fn run(weak: Weak<Core>) {
     let mut wait = FIRST;
     loop {
         tokio::time::sleep(wait).await;
@@ -68,9 +69,9 @@ pub(super) async fn run(weak: Weak<Inner>) {
         let begun = Instant::now();
         match pass(&weak, PAUSE).await {
             Ok(Some(check)) => {
-                let Some(inner) = weak.upgrade() else { return };
+                let Some(this) = weak.upgrade().map(Frontend) else { return };
                 tracing::info!(?check, "usage audit finished");
-                let mut last = inner.progress.check.lock();
+                let mut last = this.maintenance().state.progress.check.lock();
                 last.passes += 1;
                 last.differences += check.differences;
                 last.drives = check.drives;
@@ -91,12 +92,12 @@ pub(super) async fn run(weak: Weak<Inner>) {
 
 /// Compares the drives as soon as all respond, if that is before `end`. Returns `None` if the frontend is
 /// gone.
-async fn compare_late(weak: &Weak<Inner>, end: Instant) -> Option<()> {
+async fn compare_late(weak: &Weak<Core>, end: Instant) -> Option<()> {
     while Instant::now() < end {
         tokio::time::sleep(AWAY).await;
         match compare(weak, PAUSE).await {
             Ok(drives) => {
-                weak.upgrade()?.progress.check.lock().drives = drives;
+                Frontend(weak.upgrade()?).maintenance().progress.check.lock().drives = drives;
                 break;
             }
             Err(error) => tracing::debug!(%error, "cannot compare drives with metadata yet"),
@@ -105,15 +106,15 @@ async fn compare_late(weak: &Weak<Inner>, end: Instant) -> Option<()> {
     Some(())
 }
 
-impl Frontend {
+impl Maintenance<'_> {
     /// Runs a full usage audit now. The audit also runs slowly in the background.
     ///
     /// # Errors
     /// Any error from reading the metadata.
     #[env::boxed]
-    pub async fn check_accounts(&self) -> Result<Check, FsError> {
+    pub async fn audit_usage(&self) -> Result<Check, FsError> {
         let mut sum = Check { differences: 0, drives: Some(OnDrives::default()) };
-        for answer in self.on_all_owners(Upkeep::AuditUsage).await? {
+        for answer in self.core.peers().on_all_owners(Upkeep::AuditUsage).await? {
             let Answer::Audited(check) = answer else { return Err(unexpected()) };
             sum.differences += check.differences;
             sum.drives = OnDrives::sum(sum.drives, check.drives);
@@ -121,19 +122,21 @@ impl Frontend {
         Ok(sum)
     }
 
-    pub(crate) async fn check_own_accounts(&self) -> Result<Check, FsError> {
-        let weak = std::sync::Arc::downgrade(&self.0);
+    pub(crate) async fn audit_own_usage(self) -> Result<Check, FsError> {
+        let weak = std::sync::Arc::downgrade(&self.core.0);
         Ok(pass(&weak, Duration::ZERO).await?.unwrap_or_default())
     }
 
     /// Recounts up to [`STEP`] records of the current slot, or up to as many slots.
-    async fn recount_step(&self, at: &mut Counting) -> Result<Option<u64>, FsError> {
+    async fn audit_step(self, at: &mut Counting) -> Result<Option<u64>, FsError> {
         let mut left = STEP;
         loop {
             let Some((view, recount)) = &mut at.now else {
-                let view = self.past_view();
+                let view = self.core.stale_view();
                 let Some(from) = at.next else { return Ok(Some(at.differences)) };
-                let Some(slot) = self.read_owned(&view, |map| accounts::used_slot(map, from)).await? else {
+                let Some(slot) =
+                    self.core.peers().read_owned(&view, |map| accounts::used_slot(map, from)).await?
+                else {
                     return Ok(Some(at.differences));
                 };
                 at.next = slot.0.checked_add(1).map(Slot);
@@ -155,7 +158,7 @@ impl Frontend {
                 at.differences += 1;
             }
             // Refresh the cached counters too, in case a command took effect but its reply was lost.
-            self.0.ledger.mark(&[recount.slot()]);
+            self.core.ledger.mark(&[recount.slot()]);
             at.now = None;
             left -= 1;
             if left == 0 {
@@ -164,7 +167,7 @@ impl Frontend {
         }
     }
 
-    async fn classify(&self, view: &View, listed: &ListedStripe) -> Result<OnDrives, FsError> {
+    async fn classify(self, view: &View, listed: &ListedStripe) -> Result<OnDrives, FsError> {
         let known = read(view, |map| accounts::find_stripe(map, listed.place.stripe)).await?;
         let known =
             known.filter(|known| PlacedStripe::of(listed.place.stripe, &known.record) == listed.place);
@@ -190,11 +193,11 @@ struct Counting {
 }
 
 /// One pass over everything; `None` when the frontend is gone.
-async fn pass(weak: &Weak<Inner>, pause: Duration) -> Result<Option<Check>, FsError> {
+async fn pass(weak: &Weak<Core>, pause: Duration) -> Result<Option<Check>, FsError> {
     let mut counting = Counting { now: None, since: Instant::now(), next: Some(Slot(0)), differences: 0 };
     let differences = loop {
-        let Some(inner) = weak.upgrade() else { return Ok(None) };
-        if let Some(differences) = Frontend(inner).recount_step(&mut counting).await? {
+        let Some(core) = weak.upgrade() else { return Ok(None) };
+        if let Some(differences) = Frontend(core).maintenance().audit_step(&mut counting).await? {
             break differences;
         }
         match counting.since.elapsed() < HELD {
@@ -214,16 +217,19 @@ async fn pass(weak: &Weak<Inner>, pause: Duration) -> Result<Option<Check>, FsEr
 }
 
 /// Compares the drives' listing of this owner's stripes with the metadata store.
-async fn compare(weak: &Weak<Inner>, pause: Duration) -> Result<Option<OnDrives>, String> {
+async fn compare(weak: &Weak<Core>, pause: Duration) -> Result<Option<OnDrives>, String> {
     let (mut sum, mut doubts, mut from) = (OnDrives::default(), Vec::new(), None);
     loop {
-        let Some(inner) = weak.upgrade() else { return Ok(None) };
-        let this = Frontend(inner);
-        let page = this.0.stripes.list(from, STEP).await.map_err(|error| error.to_string())?;
+        let Some(core) = weak.upgrade() else { return Ok(None) };
+        let this = Frontend(core);
+        let page = this.stripes.list(from, STEP).await.map_err(|error| error.to_string())?;
         // Taken after the listing, so that it includes the listed stripes that are committed.
-        let view = this.past_view();
-        for listed in page.stripes.into_iter().filter(|listed| this.owns_stripe(listed.place.stripe)) {
-            if this.classify(&view, &listed).await.map_err(|e| e.to_string())? != OnDrives::default() {
+        let view = this.stale_view();
+        for listed in page.stripes.into_iter().filter(|listed| this.peers().owns_stripe(listed.place.stripe))
+        {
+            if this.maintenance().classify(&view, &listed).await.map_err(|e| e.to_string())?
+                != OnDrives::default()
+            {
                 doubts.push(listed.place);
             }
         }
@@ -233,13 +239,13 @@ async fn compare(weak: &Weak<Inner>, pause: Duration) -> Result<Option<OnDrives>
             tokio::time::sleep(COMMITTED).await;
             let mut orphans = Orphans::default();
             for place in doubts.drain(..) {
-                let Some(inner) = weak.upgrade() else { return Ok(None) };
-                let certain = look_again(&Frontend(inner), &place, &mut orphans).await?;
+                let Some(core) = weak.upgrade() else { return Ok(None) };
+                let certain = look_again(&Frontend(core), &place, &mut orphans).await?;
                 sum =
                     OnDrives { orphan: sum.orphan + certain.orphan, missing: sum.missing + certain.missing };
             }
-            let Some(inner) = weak.upgrade() else { return Ok(None) };
-            let freed = Frontend(inner).free_orphans(&orphans.unknown, &orphans.elsewhere).await;
+            let Some(core) = weak.upgrade() else { return Ok(None) };
+            let freed = Frontend(core).maintenance().free_orphans(&orphans.unknown, &orphans.elsewhere).await;
             freed.map_err(|error| error.to_string())?;
         }
         if from.is_none() {
@@ -265,18 +271,18 @@ async fn look_again(
     orphans: &mut Orphans,
 ) -> Result<OnDrives, String> {
     let from = ListFrom { group: place.group, stripe: place.stripe };
-    let page = this.0.stripes.list(Some(from), FEW).await.map_err(|error| error.to_string())?;
-    let view = this.past_view();
+    let page = this.stripes.list(Some(from), FEW).await.map_err(|error| error.to_string())?;
+    let view = this.stale_view();
     let listed = page.stripes.into_iter().find(|listed| listed.place == *place);
     let Some(listed) = listed else { return Ok(OnDrives::default()) };
     let known = read(&view, |map| accounts::find_stripe(map, place.stripe)).await;
     match known.map_err(|error| error.to_string())? {
         // A slow write by this frontend.
-        None if this.0.laying.has(place.stripe) => {}
+        None if this.write_back().in_flight.has(place.stripe) => {}
         None => orphans.unknown.push(*place),
-        Some(known) if this.0.stripes.is_reencoding(known.record.group) => {}
+        Some(known) if this.stripes.is_reencoding(known.record.group) => {}
         Some(known) if known.record.group != place.group => orphans.elsewhere.push(*place),
         Some(_) => {}
     }
-    this.classify(&view, &listed).await.map_err(|error| error.to_string())
+    this.maintenance().classify(&view, &listed).await.map_err(|error| error.to_string())
 }

@@ -18,25 +18,25 @@ use std::cell::Cell;
 pub(super) const EXACT_READ_TRIES: usize = 4;
 
 impl Frontend {
-    pub(super) async fn look_patiently<T>(
+    pub(super) async fn query_waiting<T>(
         &self,
         far: bool,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
-        self.patiently(|passes| self.look_through(far, passes, &query)).await
+        self.wait_for_locks(|passes| self.query_until_consistent(far, passes, &query)).await
     }
 
-    /// Like [`Self::look_at_each`], for a page of a listing.
-    pub(crate) async fn look_at_page<T>(
+    /// Like [`Self::query_each_shard`], for a page of a listing.
+    pub(crate) async fn query_page<T>(
         &self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, Stop> {
         let locking = |passes| if passes { Locking::Nobody } else { Locking::AllOthers(None) };
-        self.patiently(|passes| self.look_at_each(locking(passes), &query)).await
+        self.wait_for_locks(|passes| self.query_each_shard(locking(passes), &query)).await
     }
 
     /// The argument to `look` says whether it may ignore locks.
-    async fn patiently<T, F>(&self, look: impl Fn(bool) -> F) -> Result<T, Stop>
+    async fn wait_for_locks<T, F>(&self, look: impl Fn(bool) -> F) -> Result<T, Stop>
     where
         F: Future<Output = Result<T, Stop>>,
     {
@@ -45,9 +45,9 @@ impl Frontend {
                 Err(Stop::Locked(locked)) => locked,
                 outcome => return outcome,
             };
-            Box::pin(self.0.shards.unlocked(locked)).await;
+            Box::pin(self.shards.unlocked(locked)).await;
         }
-        look(Box::pin(self.0.shards.settled()).await).await
+        look(Box::pin(self.shards.settled()).await).await
     }
 }
 

@@ -7,10 +7,10 @@ use vfs::{Access, AccessReply, Ctx};
 
 pub(crate) async fn access(fe: &Frontend, ctx: &Ctx, request: Access) -> Result<AccessReply, FsError> {
     let request = crate::snapshots::without_changes(request);
-    fe.steady(|| async {
-        let inode = fe.seen_inode(request.file).await?;
+    fe.read_stable(|| async {
+        let inode = fe.stored_inode_of(request.file).await?;
         let granted = inode::access(&ctx.cred, &inode, request.mask);
-        Ok(AccessReply { granted, attr: fe.laid_over(inode::attr_of(request.file, &inode)) })
+        Ok(AccessReply { granted, attr: fe.with_dirty_data(inode::attr_of(request.file, &inode)) })
     })
     .await
 }

@@ -32,13 +32,13 @@ pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Res
         AllocateHow::Zero => (Space::Zero, true),
         AllocateHow::ZeroKeepSize => (Space::Zero, false),
     };
-    let node = fe.0.nodes.get(file);
-    let _still = node.gate.write().await;
-    let _one = node.flushing.lock().await;
-    fe.flush_held(&node).await?;
+    let active = fe.inodes.get(file);
+    let _still = active.gate.write().await;
+    let _one = active.flushing.lock().await;
+    fe.write_back().flush_held(&active).await?;
     let aside = set_aside(fe, file, range, space).await?;
     if aside.as_ref().is_some_and(|aside| aside.bytes > 0) {
-        fe.confirm_reservation().await?;
+        fe.write_back().confirm_reservation().await?;
     }
     let reserved = reserve(fe, ctx, file, (range, space, extend)).await;
     // Count the preallocated space in the ledger before releasing the temporary reservation.
@@ -58,7 +58,7 @@ async fn set_aside(
     }
     let (mut more, mut left) = (0, range);
     while !left.is_empty() {
-        let here = fe.unlocked(|| fe.look(|map| held(map, file, left, EXTENTS))).await?;
+        let here = fe.unlocked(|| fe.query(|map| held(map, file, left, EXTENTS))).await?;
         let told = ByteRange { offset: left.offset, end: here.told };
         // Zeros replace written data, whose space may be freed only later.
         let has = if space == Space::Zero { here.reserved } else { here.reserved + here.written };
@@ -66,17 +66,17 @@ async fn set_aside(
         left.offset = here.told;
         tokio::task::yield_now().await;
     }
-    if let Some(taking) = fe.room_to_reserve(more) {
+    if let Some(taking) = fe.write_back().reserve_for_preallocation(more) {
         return Ok(Some(taking));
     }
-    if more > fe.0.stripes.usage().total {
+    if more > fe.stripes.usage().total {
         // Moving all data to the tier would not help.
         return Err(FsError::NoSpace);
     }
     // Flushing to free space would block on this file, so only check for space freed meanwhile.
-    fe.0.stripes.look_at_usage().await;
+    fe.stripes.look_at_usage().await;
     fe.with_ledger(|_| ()).await?;
-    fe.reserve_after_garbage(|| fe.room_to_reserve(more)).await.map(Some)
+    fe.write_back().reserve_after_garbage(|| fe.write_back().reserve_for_preallocation(more)).await.map(Some)
 }
 
 async fn reserve(

@@ -23,9 +23,9 @@ impl Frontend {
     /// Whether a change below `root` is unlikely to be refused, and need not be recorded as it happens.
     pub(crate) async fn may_buffer(&self, root: FileId) -> bool {
         root.fs.is_live()
-            && !self.0.quotas.apply_to(root.fs)
-            && self.room_for(&State::default(), FREE_BYTES_MIN, false).is_some()
-            && !self.is_audited(root.fs).await
+            && !self.quotas().apply_to(root.fs)
+            && self.write_back().try_reserve(&State::default(), FREE_BYTES_MIN, false).is_some()
+            && !self.audit().is_audited(root.fs).await
     }
 }
 
@@ -101,11 +101,12 @@ fn check(Batch { root, changes, data }: &Batch) -> FsResult<()> {
 async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     let root = batch.root;
     crate::snapshots::writable(root.fs)?;
-    let inline_max = if fe.is_encrypted(root.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
-    let Plan { mut steps, shared, places } = Plan::of(batch, inline_max, fe.0.clock.now());
+    let inline_max = if fe.encodings().is_encrypted(root.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
+    let Plan { mut steps, shared, places } = Plan::of(batch, inline_max, fe.clock.now());
     let mut whole = None;
     if !shared.is_empty() {
-        let laid = whole.insert(fe.lay_out(root, shared.freeze()).await?.ok_or(FsError::NoSpace)?);
+        let laid = whole
+            .insert(fe.write_back().write_whole_file(root, shared.freeze()).await?.ok_or(FsError::NoSpace)?);
         let (mut unclaimed, all) = (laid.stripes.clone(), &laid.extents);
         for (step, range) in places {
             if let BatchStep::Append { offset, stripes, extents, .. } = &mut steps[step].1 {
@@ -117,7 +118,7 @@ async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
     let result = match fe.outcome(ctx, root.fs, Action::Batch { root: root.ino, steps }).await {
         Ok(Ok(Reply::Reserved { drain, .. })) => {
             for file in batch.changes.iter().filter_map(|(_, change)| change.removed()).filter(|_| drain) {
-                fe.later(Work::Drain(file));
+                fe.maintenance().enqueue(Work::Drain(file));
             }
             Ok(())
         }
@@ -127,10 +128,10 @@ async fn apply(fe: &Frontend, ctx: &Ctx, batch: &Batch) -> FsResult<()> {
         Ok(Err(_)) => Err(FsError::Invalid),
     };
     match (&whole, result) {
-        (Some(whole), Ok(())) => fe.laid_down(whole),
+        (Some(whole), Ok(())) => fe.write_back().whole_file_committed(whole),
         // The command may have taken effect, or may yet. Otherwise the usage audit frees the stripes.
         (None, _) | (_, Err(FsError::Delay | FsError::Uncertain | FsError::Io)) => {}
-        (Some(whole), Err(_)) => fe.take_up(whole).await,
+        (Some(whole), Err(_)) => fe.write_back().free_whole_file(whole).await,
     }
     result
 }
@@ -215,8 +216,8 @@ async fn record(fe: &Frontend, ctx: &Ctx, batch: Batch, result: FsResult<()>) {
     let ctx = Ctx { restores: false, ..ctx.clone() };
     let Some(log) = audit::log_for(&ctx) else { return };
     for (_, change) in batch.changes {
-        let Some(pending) = fe.begin_audit(log, &ctx, as_request(change)).await else { return };
-        fe.end_audit(pending, result.map(|()| &() as _)).await;
+        let Some(pending) = fe.audit().begin_audit(log, &ctx, as_request(change)).await else { return };
+        fe.audit().end_audit(pending, result.map(|()| &() as _)).await;
     }
 }
 

@@ -1,9 +1,9 @@
 //! Breaking SMB oplocks and leases, waiting for their holders, and handing the breaks to the heads.
 
 use super::directory_leases::{ListedChange, is_leased};
+use crate::BRIEF_WAIT;
 use crate::Frontend;
 use crate::inode::opens::Role;
-use crate::recall::delegations::BRIEF_WAIT;
 use env::awake;
 use locking::{CacheConflict, Locks, OpenKey};
 use std::future::Future;
@@ -35,7 +35,7 @@ pub(crate) async fn poll_breaks(
 ) -> Result<PollBreaksReply, FsError> {
     let signal = subscribe(fe, ctx.client);
     let filled = signal.notified();
-    let next = || fe.0.locks.breaks(|breaks| breaks.next(ctx.client, request.after));
+    let next = || fe.locks.breaks(|breaks| breaks.next(ctx.client, request.after));
     if next().cursor == request.after {
         let _ = tokio::time::timeout(POLL_TIMEOUT, filled).await;
     }
@@ -43,7 +43,7 @@ pub(crate) async fn poll_breaks(
 }
 
 pub(super) fn subscribe(fe: &Frontend, head: ClientId) -> std::sync::Arc<tokio::sync::Notify> {
-    fe.0.locks.breaks(|breaks| breaks.subscribe(head, u64::from_be_bytes(fe.0.verifier.0)))
+    fe.locks.breaks(|breaks| breaks.subscribe(head, u64::from_be_bytes(fe.verifier.0)))
 }
 
 /// Repeats `attempt` until no break holds it up. Its argument is whether it has waited before.
@@ -58,13 +58,13 @@ pub(super) async fn after_breaks<T, F>(
 where
     F: Future<Output = Result<Attempt<T>, FsError>>,
 {
-    let signal = fe.0.locks.breaks(|breaks| breaks.yielded.clone());
+    let signal = fe.locks.breaks(|breaks| breaks.yielded.clone());
     let mut waiting_since: Option<Instant> = None;
     loop {
         let yielded = signal.notified();
         let deadline = match attempt(waiting_since.is_some()).await? {
             Attempt::Done(done) => return Ok(done),
-            Attempt::Breaking(deadline) => fe.0.locks.breaks(|breaks| breaks.instant(deadline)),
+            Attempt::Breaking(deadline) => fe.locks.breaks(|breaks| breaks.instant(deadline)),
         };
         let give_up = *waiting_since.get_or_insert_with(awake::now) + BRIEF_WAIT;
         if ctx.impatient && awake::now() >= give_up {
@@ -82,10 +82,10 @@ pub(super) async fn clear(
     file: FileId,
     conflict: CacheConflict,
 ) -> Result<(), FsError> {
-    if fe.0.locks.break_caching(file, conflict).is_none() {
+    if fe.locks.break_caching(file, conflict).is_none() {
         return Ok(());
     }
-    let attempt = |_| std::future::ready(Ok(Attempt::from(fe.0.locks.break_caching(file, conflict))));
+    let attempt = |_| std::future::ready(Ok(Attempt::from(fe.locks.break_caching(file, conflict))));
     Box::pin(after_breaks(fe, ctx, attempt)).await
 }
 
@@ -114,22 +114,22 @@ pub(crate) async fn break_caching(
         CacheUse::Stat | CacheUse::Read | CacheUse::Move => None,
     };
     // The writes of a head on another node arrive in the name of its session, so the open has to tell.
-    let handle = open.and_then(|open| fe.0.opens.find(open).ok()).filter(|opened| opened.role != Role::Posix);
-    let is_smb = handle.is_some() || fe.0.locks.breaks(|breaks| breaks.is_head(ctx.client));
+    let handle = open.and_then(|open| fe.opens.find(open).ok()).filter(|opened| opened.role != Role::Posix);
+    let is_smb = handle.is_some() || fe.locks.breaks(|breaks| breaks.is_head(ctx.client));
     let key = open.map(|OpenId(open)| OpenKey(open));
     let request = handle
         .zip(key)
-        .and_then(|(handle, key)| fe.0.locks.read(handle.file, |locks| locks.cache_request(key).copied()));
+        .and_then(|(handle, key)| fe.locks.read(handle.file, |locks| locks.cache_request(key).copied()));
     let (own_key, parent_key) = request.map_or((None, None), |request| (request.key, request.parent));
     if used == CacheUse::Move && !is_smb {
         // A head that has leases polls every owner, so without one the others need not be asked.
-        if fe.0.locks.breaks(|breaks| breaks.has_heads()) {
-            Box::pin(super::foreign::close_cached(fe, ctx, &[], Some(file), None)).await?;
+        if fe.locks.breaks(|breaks| breaks.has_heads()) {
+            Box::pin(super::owners::close_cached(fe, ctx, &[], Some(file), None)).await?;
         }
     }
     // The entries of a file are its streams, which have leases of their own.
     if matches!(used, CacheUse::Entries(..))
-        && fe.0.locks.read(file, Locks::is_cached)
+        && fe.locks.read(file, Locks::is_cached)
         && Box::pin(fe.inode(file)).await.is_ok_and(|inode| inode.kind != FileKind::Directory)
     {
         return Ok(None);
@@ -151,7 +151,7 @@ pub(crate) async fn break_caching(
     let mut changing = None;
     if let Some(conflict) = conflict {
         if changes {
-            fe.0.locks.edit(file, Locks::begin_change);
+            fe.locks.edit(file, Locks::begin_change);
             changing = Some(Changing(fe.clone(), file));
         }
         clear(fe, ctx, file, conflict).await?;
@@ -174,13 +174,14 @@ pub(crate) async fn break_caching(
 
 /// [`vfs::Backend::caches_writes`].
 pub(crate) fn caches_writes(fe: &Frontend, asker: ClientId, file: FileId) -> bool {
-    fe.0.locks.read(file, Locks::caches_writes) && !fe.0.locks.breaks(|breaks| breaks.is_head(asker))
+    fe.locks.read(file, Locks::caches_writes) && !fe.locks.breaks(|breaks| breaks.is_head(asker))
 }
 
 impl Frontend {
     /// Breaks all leases in a filesystem, and waits for their holders.
-    pub(crate) async fn break_leases_in(&self, ctx: &Ctx, fs: types::FsId) -> Result<(), FsError> {
-        after_breaks(self, ctx, |_| std::future::ready(Ok(Attempt::from(self.0.locks.break_filesystem(fs)))))
+    #[env::boxed]
+    pub async fn break_leases_in(&self, ctx: &Ctx, fs: types::FsId) -> Result<(), FsError> {
+        after_breaks(self, ctx, |_| std::future::ready(Ok(Attempt::from(self.locks.break_filesystem(fs)))))
             .await
     }
 }

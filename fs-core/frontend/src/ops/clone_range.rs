@@ -3,7 +3,7 @@
 use super::may_use::may_use;
 use super::use_handle::check_locks;
 use crate::Frontend;
-use crate::holds::files::FileCall;
+use crate::owners::holds::files::FileCall;
 use crate::propose::{TRIES, unexpected};
 use namespace::{Action, Failure, Reply};
 use types::limits::FILE_BYTES_MAX;
@@ -16,23 +16,21 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
     if from.fs != to.fs {
         return Err(FsError::CrossFilesystem);
     }
-    let source_owner = fe.0.holds.foreign(from);
+    let source_owner = fe.holds.foreign(from);
     match source_owner {
-        Some(owner) => {
-            fe.0.holds.ask::<()>(owner, FileCall::CloneSource(ctx.clone(), from, from_open)).await?
-        }
+        Some(owner) => fe.holds.ask::<()>(owner, FileCall::CloneSource(ctx.clone(), from, from_open)).await?,
         None => may_use(fe, ctx, from, from_open, OpenAccess { read: true, write: false }).await?,
     }
     may_use(fe, ctx, to, to_open, OpenAccess { read: false, write: true }).await?;
-    let target = fe.0.nodes.get(to);
+    let target = fe.inodes.get(to);
     let _still = target.gate.write().await;
     if from != to
-        && let Some(source) = fe.0.nodes.find(from)
+        && let Some(source) = fe.inodes.find(from)
     {
-        fe.flush(&source).await?;
+        fe.write_back().flush(&source).await?;
     }
     let _one = target.flushing.lock().await;
-    fe.flush_held(&target).await?;
+    fe.write_back().flush_held(&target).await?;
     let size = fe.inode(from).await?.size;
     let length = if length == 0 { size.saturating_sub(from_offset) } else { length };
     let end = from_offset.checked_add(length).ok_or(FsError::Invalid)?;
@@ -49,7 +47,7 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
     }
     let read = ByteRange::new(from_offset, length);
     match source_owner.zip(from_open) {
-        Some((owner, open)) => fe.0.holds.ask::<()>(owner, FileCall::CheckLocks(from, open, read)).await?,
+        Some((owner, open)) => fe.holds.ask::<()>(owner, FileCall::CheckLocks(from, open, read)).await?,
         None => check_locks(fe, from, from_open, read, false)?,
     }
     check_locks(fe, to, to_open, ByteRange::new(to_offset, length), true)?;
@@ -82,7 +80,9 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
             }
             Err(Failure::Fs(error)) => return Err(error),
             // Some of the source is still in an archive.
-            Err(Failure::Moved) => Box::pin(fe.fill_range(from, ByteRange::new(from_offset, length))).await?,
+            Err(Failure::Moved) => {
+                Box::pin(fe.archive_restore().fill_range(from, ByteRange::new(from_offset, length))).await?
+            }
             Err(Failure::Split { .. }) => return Err(FsError::Io),
         }
     }

@@ -11,8 +11,8 @@ pub(crate) async fn close(fe: &Frontend, _: &Ctx, request: Close) -> Result<(), 
 
 /// Closes an open. An orphan is deleted on its last close.
 pub(crate) async fn close_open(fe: &Frontend, open: OpenId) -> Result<(), FsError> {
-    let opened = fe.0.opens.remove(open)?;
-    fe.0.locks.close(opened.file, open);
+    let opened = fe.opens.remove(open)?;
+    fe.locks.close(opened.file, open);
     if opened.role != Role::MetadataHandle {
         release_inode(fe, opened.file).await;
     }
@@ -21,13 +21,13 @@ pub(crate) async fn close_open(fe: &Frontend, open: OpenId) -> Result<(), FsErro
 
 /// One open fewer holds the inode.
 pub(super) async fn release_inode(fe: &Frontend, file: FileId) {
-    let node = fe.0.nodes.get(file);
+    let active = fe.inodes.get(file);
     let gone = {
-        let mut state = node.state.lock();
+        let mut state = active.state.lock();
         state.opens = state.opens.saturating_sub(1);
         state.opens == 0 && state.orphan
     };
     if gone {
-        fe.drop_orphan(&node).await;
+        fe.maintenance().drop_orphan(&active).await;
     }
 }

@@ -13,7 +13,7 @@ const SLOTS_OF_SHARD: usize = 16;
 pub(crate) async fn mkdir(fe: &Frontend, ctx: &Ctx, request: Mkdir) -> Result<CreateReply, FsError> {
     let Mkdir { dir, name, mode, set } = request;
     // A cluster has at most 4,096 shards.
-    let slots = (fe.0.shards.count() * SLOTS_OF_SHARD).next_power_of_two() as u32;
+    let slots = (fe.shards.count() * SLOTS_OF_SHARD).next_power_of_two() as u32;
     let node = NodeSpec::DirectoryAmong(slots);
     make(fe, ctx, dir, Create { dir: dir.ino, name, node, mode, set, exists: Exists::Fail, verifier: None })
         .await

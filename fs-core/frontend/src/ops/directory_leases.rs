@@ -24,32 +24,32 @@ pub(super) struct ListedChange {
 impl ListedChange {
     /// The writes of a handle, which show in its directory when it can write no more. `None` for any other open.
     pub(super) fn of_writer(fe: &Frontend, open: OpenId) -> Option<ListedChange> {
-        let opened = fe.0.opens.find(open).ok().filter(|it| it.role == Role::Handle && it.access.write)?;
+        let opened = fe.opens.find(open).ok().filter(|it| it.role == Role::Handle && it.access.write)?;
         let file = opened.file;
-        let spared = fe.0.locks.read(file, |locks| locks.cache_request(OpenKey(open.0))?.parent);
-        let named_in = fe.0.locks.handle_name(file, open).map(|name| name.entry.dir);
+        let spared = fe.locks.read(file, |locks| locks.cache_request(OpenKey(open.0))?.parent);
+        let named_in = fe.locks.handle_name(file, open).map(|name| name.entry.dir);
         Some(ListedChange { fe: fe.clone(), file, named_in, spared, own: None })
     }
 }
 
 impl Drop for ListedChange {
     fn drop(&mut self) {
-        if self.fe.0.locks.breaks(|breaks| breaks.directories.is_empty()) {
+        if self.fe.locks.breaks(|breaks| breaks.directories.is_empty()) {
             return;
         }
         let (fe, file, named_in, spared) = (self.fe.clone(), self.file, self.named_in, self.spared);
         if is_leased(&fe, file) {
-            fe.0.locks.break_caching(file, CacheConflict::Listing(self.own));
+            fe.locks.break_caching(file, CacheConflict::Listing(self.own));
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         // A task that has not begun covers this change too.
-        if !fe.0.locks.breaks(|breaks| breaks.listed_changes.insert((file, named_in, spared))) {
+        if !fe.locks.breaks(|breaks| breaks.listed_changes.insert((file, named_in, spared))) {
             return;
         }
         runtime.spawn(async move {
-            fe.0.locks.breaks(|breaks| breaks.listed_changes.remove(&(file, named_in, spared)));
+            fe.locks.breaks(|breaks| breaks.listed_changes.remove(&(file, named_in, spared)));
             for dir in leased_parents(&fe, file, named_in).await {
-                fe.0.locks.break_caching(dir, CacheConflict::Listing(spared));
+                fe.locks.break_caching(dir, CacheConflict::Listing(spared));
             }
         });
     }
@@ -66,7 +66,7 @@ async fn leased_parents(fe: &Frontend, file: FileId, named_in: Option<FileId>) -
         }
         _ => None,
     };
-    fe.0.locks.breaks(|breaks| match parent {
+    fe.locks.breaks(|breaks| match parent {
         // The root is its own parent.
         Some(dir) => breaks.directories.get(&dir).filter(|dir| **dir != file).into_iter().copied().collect(),
         None => breaks.directories.iter().filter(|dir| dir.fs == file.fs).copied().collect(),
@@ -83,5 +83,5 @@ pub(super) fn grantable(fe: &Frontend, wanted: Caching) -> Caching {
 }
 
 pub(super) fn is_leased(fe: &Frontend, file: FileId) -> bool {
-    fe.0.locks.breaks(|breaks| breaks.directories.contains(&file))
+    fe.locks.breaks(|breaks| breaks.directories.contains(&file))
 }

@@ -9,9 +9,9 @@ use vfs::{Ctx, EndClient};
 
 pub(crate) async fn end_client(fe: &Frontend, _: &Ctx, request: EndClient) -> Result<(), FsError> {
     // Before another client can take its state: after a crash it must not reclaim that state.
-    let ended = fe.end_remembered(request.client).await?;
+    let ended = fe.reclaim().end_remembered(request.client).await?;
     let mut closed = Ok(());
-    for open in fe.0.opens.of_client(request.client) {
+    for open in fe.opens.of_client(request.client) {
         let _writer = ListedChange::of_writer(fe, open);
         match close_open(fe, open).await {
             Ok(()) | Err(FsError::BadOpen) => {}
@@ -19,10 +19,12 @@ pub(crate) async fn end_client(fe: &Frontend, _: &Ctx, request: EndClient) -> Re
             Err(error) => closed = Err(error),
         }
     }
-    fe.0.locks.end_client(request.client);
-    fe.settle_client(request.client);
+    fe.locks.end_client(request.client);
+    fe.reclaim().settle_client(request.client);
     if fe.owners().is_first() {
-        fe.expire_replies(Channels { client: request.client.0, first: 0, last: u32::MAX }, ended).await?;
+        fe.reclaim()
+            .expire_replies(Channels { client: request.client.0, first: 0, last: u32::MAX }, ended)
+            .await?;
     }
     closed
 }

@@ -10,6 +10,6 @@ pub(crate) async fn filesystem(
     _: &Ctx,
     request: Filesystem,
 ) -> Result<FilesystemReply, FsError> {
-    let found = fe.unlocked(|| fe.look(|map| inode::filesystem(map, &request.name))).await?;
+    let found = fe.unlocked(|| fe.query(|map| inode::filesystem(map, &request.name))).await?;
     Ok(FilesystemReply { root: FileId::root(found.id) })
 }

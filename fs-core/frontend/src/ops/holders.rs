@@ -10,7 +10,7 @@ pub(crate) async fn list_holders(
     _: &Ctx,
     request: ListHolders,
 ) -> Result<ListHoldersReply, FsError> {
-    Ok(fe.0.locks.read(request.file, holders))
+    Ok(fe.locks.read(request.file, holders))
 }
 
 fn holders(locks: &Locks) -> ListHoldersReply {
@@ -41,6 +41,6 @@ impl Frontend {
     /// The number of a client's opens.
     #[must_use]
     pub fn open_count(&self, client: ClientId) -> usize {
-        self.0.opens.of_client(client).len()
+        self.opens.of_client(client).len()
     }
 }

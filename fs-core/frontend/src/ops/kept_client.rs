@@ -26,7 +26,7 @@ pub(crate) async fn keep_client(fe: &Frontend, _: &Ctx, request: KeepClient) -> 
     if request.client == ClientId(0) || request.data.len() > CLIENT_RECORD_BYTES_MAX {
         return Err(FsError::Invalid);
     }
-    fe.keep_client(request.client, Kept { head: number(request.head), data: request.data }).await
+    fe.reclaim().keep_client(request.client, Kept { head: number(request.head), data: request.data }).await
 }
 
 pub(crate) async fn kept_clients(
@@ -48,16 +48,16 @@ pub(crate) async fn kept_clients(
         })?;
         Ok((clients, end))
     };
-    let (clients, end) = fe.past(list).await?;
+    let (clients, end) = fe.query_stale(list).await?;
     Ok(KeptClientsReply { clients, end })
 }
 
 pub(crate) async fn adopt_clients(fe: &Frontend, _: &Ctx, request: AdoptClients) -> Result<(), FsError> {
-    fe.adopt(request.clients).await
+    fe.reclaim().adopt(request.clients).await
 }
 
 pub(crate) async fn reclaimed(fe: &Frontend, _: &Ctx, request: Reclaimed) -> Result<(), FsError> {
-    fe.end_claims(request.client).await
+    fe.reclaim().end_claims(request.client).await
 }
 
 pub(crate) async fn forget_requests(fe: &Frontend, _: &Ctx, request: ForgetRequests) -> Result<(), FsError> {
@@ -65,5 +65,5 @@ pub(crate) async fn forget_requests(fe: &Frontend, _: &Ctx, request: ForgetReque
     if first > last {
         return Ok(());
     }
-    fe.expire_replies(Channels { client: request.client, first, last }, false).await
+    fe.reclaim().expire_replies(Channels { client: request.client, first, last }, false).await
 }

@@ -22,7 +22,7 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
             let at = From { from: &from, past, limit };
             let value = request.value.as_ref();
             let look = |map: &dyn OrderedMap| system::list(map, &ctx.cred, request.dir, at, value, near);
-            let (named, end) = fe.look_at_page(look).await?;
+            let (named, end) = fe.query_page(look).await?;
             let next = named.last().map(|last| last.listed().collect());
             let entries: Vec<Result<ListEntry, (Name, FileId)>> = named
                 .into_iter()
@@ -33,12 +33,12 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
                 .collect();
             Ok((entries, next, end))
         };
-        let (listed, next, end) = fe.steady(look).await?;
+        let (listed, next, end) = fe.read_stable(look).await?;
         let mut entries = Vec::with_capacity(listed.len());
         for entry in listed {
             let entry = match entry {
                 Ok(entry) => Some(entry),
-                Err(named) => fe.far(request.dir, named, request.value.as_ref()).await?,
+                Err(named) => fe.read_remote_entry(request.dir, named, request.value.as_ref()).await?,
             };
             entries.extend(entry);
         }
@@ -52,18 +52,18 @@ pub(crate) async fn list(fe: &Frontend, ctx: &Ctx, request: List) -> Result<List
 
 impl Frontend {
     pub(super) fn share_shard(&self, one: InodeId, other: InodeId) -> bool {
-        self.0.shards.shard_of(one.slot()) == self.0.shards.shard_of(other.slot())
+        self.shards.shard_of(one.slot()) == self.shards.shard_of(other.slot())
     }
 
     fn listed(&self, name: Name, file: FileId, (inode, value): (Inode, Option<SystemValue>)) -> ListEntry {
-        let attr = self.laid_over(attr_of(file, &inode));
+        let attr = self.with_dirty_data(attr_of(file, &inode));
         let value = value.map(|value| seen_value(value, attr.content));
         ListEntry { name, attr, value }
     }
 
     /// Reads an entry whose inode is in another shard. Returns `None` if the name has been removed since, and
     /// the new file if it has been replaced.
-    async fn far(
+    async fn read_remote_entry(
         &self,
         dir: FileId,
         (name, mut file): (Name, FileId),
@@ -71,14 +71,14 @@ impl Frontend {
     ) -> Result<Option<ListEntry>, FsError> {
         for _ in 0..LOOKS_MAX {
             let look = || async {
-                let found = self.look_far(|map| system::of(map, file, value)).await?;
+                let found = self.query_across(|map| system::of(map, file, value)).await?;
                 Ok(self.listed(name.clone(), file, found))
             };
-            match self.steady(look).await {
+            match self.read_stable(look).await {
                 Err(FsError::Stale) => {}
                 found => return found.map(Some),
             }
-            let now = self.unlocked(|| self.look_far(|map| directory::named(map, dir, &name))).await?;
+            let now = self.unlocked(|| self.query_across(|map| directory::named(map, dir, &name))).await?;
             match now {
                 Some((ino, _)) => file = FileId { ino, ..dir },
                 None => return Ok(None),

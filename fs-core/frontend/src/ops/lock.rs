@@ -7,26 +7,26 @@ use vfs::{Ctx, Lock, LockKind, ReleaseOwner, TestLock, TestLockReply};
 
 pub(crate) async fn lock(fe: &Frontend, ctx: &Ctx, request: Lock) -> Result<(), FsError> {
     if let Some(open) = request.open {
-        fe.0.opens.of(open, request.file)?;
+        fe.opens.of(open, request.file)?;
     } else {
         fe.inode(request.file).await?;
     }
     if request.kind != LockKind::Unlock {
         if request.reclaim || !ctx.restores {
-            fe.0.clients.may_lock(request.owner.client, request.reclaim)?;
+            fe.reclaim().clients.may_lock(request.owner.client, request.reclaim)?;
         }
-        fe.note_holds(request.owner.client, Holds::LOCK).await?;
+        fe.reclaim().note_holds(request.owner.client, Holds::LOCK).await?;
     }
-    fe.0.locks.lock(&request).await
+    fe.locks.lock(&request).await
 }
 
 pub(crate) async fn test_lock(fe: &Frontend, _: &Ctx, request: TestLock) -> Result<TestLockReply, FsError> {
     fe.inode(request.file).await?;
-    fe.0.clients.may_lock(request.owner.client, false)?;
-    Ok(TestLockReply { conflict: fe.0.locks.test(&request) })
+    fe.reclaim().clients.may_lock(request.owner.client, false)?;
+    Ok(TestLockReply { conflict: fe.locks.test(&request) })
 }
 
 pub(crate) async fn release_owner(fe: &Frontend, _: &Ctx, request: ReleaseOwner) -> Result<(), FsError> {
-    fe.0.locks.release_owner(&request);
+    fe.locks.release_owner(&request);
     Ok(())
 }

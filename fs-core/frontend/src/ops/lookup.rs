@@ -7,14 +7,14 @@ use types::{FileId, FsError};
 use vfs::{Ctx, Find, FindReply, Lookup, LookupParent, LookupReply};
 
 pub(crate) async fn lookup(fe: &Frontend, ctx: &Ctx, request: Lookup) -> Result<LookupReply, FsError> {
-    if let Some((_, attr)) = fe.lookup_snapshots(ctx, request.dir, &request.name, false).await? {
+    if let Some((_, attr)) = fe.snapshots().lookup_snapshots(ctx, request.dir, &request.name, false).await? {
         return Ok(LookupReply::untrusted(attr));
     }
-    fe.steady(|| async {
+    fe.read_stable(|| async {
         let look = |map: &dyn OrderedMap| directory::lookup(map, &ctx.cred, request.dir, &request.name);
-        let (ino, inode) = fe.look_far(look).await?;
+        let (ino, inode) = fe.query_across(look).await?;
         let file = FileId { ino, ..request.dir };
-        Ok(LookupReply::untrusted(fe.laid_over(inode::attr_of(file, &inode))))
+        Ok(LookupReply::untrusted(fe.with_dirty_data(inode::attr_of(file, &inode))))
     })
     .await
 }
@@ -28,10 +28,10 @@ pub(crate) async fn lookup_parent(
     ctx: &Ctx,
     request: LookupParent,
 ) -> Result<LookupReply, FsError> {
-    if let Some(attr) = fe.parent_of_snapshots(ctx, request.dir).await? {
+    if let Some(attr) = fe.snapshots().parent_of_snapshots(ctx, request.dir).await? {
         return Ok(LookupReply::untrusted(attr));
     }
-    let look = || fe.look_far(|map| directory::parent(map, &ctx.cred, request.dir));
+    let look = || fe.query_across(|map| directory::parent(map, &ctx.cred, request.dir));
     let (ino, inode) = fe.unlocked(look).await?;
     Ok(LookupReply::untrusted(inode::attr_of(FileId { ino, ..request.dir }, &inode)))
 }

@@ -11,15 +11,16 @@ pub(crate) async fn lookup_folded(
     ctx: &Ctx,
     request: LookupFolded,
 ) -> Result<LookupFoldedReply, FsError> {
-    if let Some((name, attr)) = fe.lookup_snapshots(ctx, request.dir, &request.name, true).await? {
+    if let Some((name, attr)) = fe.snapshots().lookup_snapshots(ctx, request.dir, &request.name, true).await?
+    {
         return Ok(LookupFoldedReply { name, attr });
     }
-    fe.steady(|| async {
+    fe.read_stable(|| async {
         let query =
             |map: &dyn OrderedMap| directory::lookup_folded(map, &ctx.cred, request.dir, &request.name);
-        let (name, ino, inode) = fe.look_far(query).await?;
+        let (name, ino, inode) = fe.query_across(query).await?;
         let file = FileId { ino, ..request.dir };
-        Ok(LookupFoldedReply { name, attr: fe.laid_over(inode::attr_of(file, &inode)) })
+        Ok(LookupFoldedReply { name, attr: fe.with_dirty_data(inode::attr_of(file, &inode)) })
     })
     .await
 }

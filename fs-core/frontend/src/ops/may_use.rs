@@ -36,7 +36,7 @@ pub(crate) async fn may_use(
 }
 
 fn allows(fe: &Frontend, open: OpenId, file: FileId, access: OpenAccess) -> bool {
-    fe.0.opens
+    fe.opens
         .of(open, file)
         .is_ok_and(|opened| (opened.access.read || !access.read) && (opened.access.write || !access.write))
 }
@@ -58,8 +58,8 @@ pub(crate) fn may_use_inode(
     if ctx.restores {
         return Ok(());
     }
-    fe.0.clients.may_use(ctx.client)?;
-    if fe.0.locks.denies(file, access) { Err(FsError::ShareConflict) } else { Ok(()) }
+    fe.reclaim().clients.may_use(ctx.client)?;
+    if fe.locks.denies(file, access) { Err(FsError::ShareConflict) } else { Ok(()) }
 }
 
 /// The rights that this access needs.

@@ -1,11 +1,11 @@
 //! Renaming and linking through handles, and the locks that keep names unique regardless of case.
 
-use super::foreign::{close_cached, handle_facts, has_handles_below};
+use super::owners::{close_cached, handle_facts, has_handles_below};
 use super::refusal::Checked;
 use super::rename::{Mover, move_entry};
 use crate::Frontend;
-use crate::holds::HeldNames;
-use crate::holds::files::FileCall;
+use crate::owners::holds::HeldNames;
+use crate::owners::holds::files::FileCall;
 use locking::OpenKey;
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -24,7 +24,7 @@ pub(crate) async fn name_handle(
     request: NameHandle,
 ) -> Result<HandleState, FsError> {
     let (file, open, to) = (request.file, request.open, &request.to);
-    fe.0.opens.of(open, file)?;
+    fe.opens.of(open, file)?;
     let from = request.from.as_ref().map(|(dir, name)| (*dir, name));
     if from.is_some_and(|(dir, name)| !to.is(dir, name)) && !ctx.again {
         Box::pin(close_cached_handles(fe, ctx, &request)).await?;
@@ -37,16 +37,16 @@ pub(crate) async fn name_handle(
     }
     let check = Box::pin(check(fe, ctx, &request)).await;
     if from.is_some_and(|(dir, name)| to.is(dir, name)) {
-        return check.map(|()| fe.0.locks.handle_state(file, open));
+        return check.map(|()| fe.locks.handle_state(file, open));
     }
     let checked = Checked::new(ctx, check)?;
     if let Some(rename) = request.rename() {
         checked.result(Box::pin(move_entry(fe, &checked.ctx, rename, Mover::Handle)).await)?;
-        fe.0.locks.edit(file, |locks| locks.rename_handle(OpenKey(open.0), to.clone()));
+        fe.locks.edit(file, |locks| locks.rename_handle(OpenKey(open.0), to.clone()));
     } else {
         checked.result(Box::pin(super::link(fe, &checked.ctx, request.link())).await)?;
     }
-    Ok(fe.0.locks.handle_state(file, open))
+    Ok(fe.locks.handle_state(file, open))
 }
 
 /// Has other clients close the handles that they only cache and that a rename concerns: those of the inode, those
@@ -64,7 +64,7 @@ async fn close_cached_handles(fe: &Frontend, ctx: &Ctx, request: &NameHandle) ->
 /// The rules of MS-FSA 2.1.5.15 that involve other handles or case.
 async fn check(fe: &Frontend, ctx: &Ctx, request: &NameHandle) -> Result<(), FsError> {
     let NameHandle { file, open, from, to, replace, despite_opens } = request;
-    let (locks, target) = (&fe.0.locks, handle_facts(fe, to.dir).await?);
+    let (locks, target) = (&fe.locks, handle_facts(fe, to.dir).await?);
     if target.is_delete_pending {
         return Err(FsError::Busy);
     }
@@ -112,7 +112,7 @@ pub(super) fn lock_names<'a, 'b, N: IntoIterator<Item = (FileId, &'b Name)>>(
         hasher.write(&namespace::fold(name.as_bytes()));
         Leased::Missing(dir, hasher.finish())
     };
-    fe.0.holds.lock_names(&fe.0.folded_names, names.into_iter().map(key).collect(), FileCall::FoldedNames)
+    fe.holds.lock_names(&fe.folded_names, names.into_iter().map(key).collect(), FileCall::FoldedNames)
 }
 
 pub(super) async fn find_folded(

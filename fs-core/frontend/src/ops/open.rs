@@ -2,11 +2,11 @@
 
 use super::create::change;
 use super::may_use::{must_be_file, rights};
-use crate::holds::files::FileCall;
 use crate::inode::creating::CreateGuard;
 use crate::inode::locks::share;
 use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
+use crate::owners::holds::files::FileCall;
 use crate::propose::{TRIES, unexpected};
 use crate::{Frontend, Room};
 use locking::{Holds, ShareAccess};
@@ -23,20 +23,22 @@ pub(crate) async fn open(fe: &Frontend, ctx: &Ctx, request: Open) -> Result<Open
     if matches!(request.target, OpenTarget::File(_)) && request.create.is_some() {
         return Err(FsError::Invalid);
     }
-    fe.check_snapshot_open(ctx, &request).await?;
+    fe.snapshots().check_snapshot_open(ctx, &request).await?;
     let mut ctx = ctx.clone();
     admit(fe, &ctx, &request, false).await?;
     let mut making = match &request.target {
-        OpenTarget::Entry { dir, name } if request.create.is_some() => Some(fe.0.making.begin(*dir, name)),
+        OpenTarget::Entry { dir, name } if request.create.is_some() => {
+            Some(fe.pending_creates.begin(*dir, name))
+        }
         _ => None,
     };
     for _ in 0..TRIES {
         let found = find(fe, &ctx, &request).await?;
         must_be_file(found.kind)?;
-        let opened = match fe.0.holds.foreign(found.file) {
+        let opened = match fe.holds.foreign(found.file) {
             Some(owner) => {
                 let call = FileCall::Open(ctx.clone(), Box::new(request.clone()), found);
-                Box::pin(fe.0.holds.ask(owner, call)).await
+                Box::pin(fe.holds.ask(owner, call)).await
             }
             None => open_found(fe, &ctx, &request, found, &mut making).await,
         };
@@ -58,9 +60,9 @@ async fn admit(fe: &Frontend, ctx: &Ctx, request: &Open, is_new: bool) -> Result
     }
     let deny = share(request.deny);
     if !is_new {
-        fe.0.clients.may_open(ctx.client, request.reclaim, deny)?;
+        fe.reclaim().clients.may_open(ctx.client, request.reclaim, deny)?;
     }
-    fe.note_holds(ctx.client, Holds::open(deny)).await
+    fe.reclaim().note_holds(ctx.client, Holds::open(deny)).await
 }
 
 /// Opens a file of this owner that the owner of its directory has found or created.
@@ -83,23 +85,23 @@ async fn open_found(
 ) -> Result<OpenReply, FsError> {
     let Found { file, dir, created, .. } = found;
     let size = request.size().filter(|_| !created);
-    let node = fe.0.nodes.get(file);
-    let open = fe.0.opens.next();
+    let active = fe.inodes.get(file);
+    let open = fe.opens.next();
     {
         // While the gate is held, the last link cannot be removed, nor an orphan deleted by its last close.
-        let _pass = node.gate.read().await;
+        let _pass = active.gate.read().await;
         let inode = fe.inode(file).await?;
         if !created {
             may_open(&ctx.cred, &inode, request, size.is_some())?;
             if request.access.write || size.is_some() {
-                answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
+                answer(inode::refuse_retained(&inode, fe.clock.now()))?;
             }
         }
         // A truncation is a write, also with `O_RDONLY`.
         let access = vfs::OpenAccess { write: request.access.write || size.is_some(), ..request.access };
-        fe.0.locks.open(file, open, ctx.client, access, request.deny)?;
-        fe.0.opens.add(open, Opened { file, client: ctx.client, access: request.access, role: Role::Posix });
-        let mut state = node.state.lock();
+        fe.locks.open(file, open, ctx.client, access, request.deny)?;
+        fe.opens.add(open, Opened { file, client: ctx.client, access: request.access, role: Role::Posix });
+        let mut state = active.state.lock();
         state.opens += 1;
         // A reclaimed orphan: the scan for unclaimed orphans may reach it only after its last close.
         state.orphan |= inode.links == 0;
@@ -107,20 +109,19 @@ async fn open_found(
         *making = None;
     }
     // Either the filesystem's removal has seen this open, or this check sees the removal.
-    if let Err(error) = fe.0.removals.present(file.fs).await {
+    if let Err(error) = fe.removals().present(file.fs).await {
         Box::pin(super::close::close_open(fe, open)).await?;
         return Err(error);
     }
-    let opened =
-        match size {
-            Some(size) => Box::pin(super::setattr::resize(fe, ctx, &node, size)).await.and_then(|()| {
-                match request.access.write {
-                    true => Ok(()),
-                    false => fe.0.locks.open(file, open, ctx.client, request.access, request.deny),
-                }
-            }),
-            None => Ok(()),
-        };
+    let opened = match size {
+        Some(size) => Box::pin(super::setattr::resize(fe, ctx, &active, size)).await.and_then(|()| {
+            match request.access.write {
+                true => Ok(()),
+                false => fe.locks.open(file, open, ctx.client, request.access, request.deny),
+            }
+        }),
+        None => Ok(()),
+    };
     let opened = match opened {
         Ok(()) => fe.attr(file).await,
         Err(error) => Err(error),
@@ -157,7 +158,7 @@ async fn find(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<Found, FsError
             let found = directory::lookup(map, &ctx.cred, dir, name)?;
             Ok((found, inode::inode(map, dir)?.change))
         };
-        let ((ino, found), now) = fe.unlocked(|| fe.look_far(look)).await?;
+        let ((ino, found), now) = fe.unlocked(|| fe.query_across(look)).await?;
         let dir_change = Some(DirChange { before: now, after: now, atomic: true });
         Ok(Found { file: FileId { ino, ..dir }, kind: found.kind, dir: dir_change, created: false })
     };
@@ -165,7 +166,7 @@ async fn find(fe: &Frontend, ctx: &Ctx, request: &Open) -> Result<Found, FsError
         return there_is().await;
     };
     // When metadata space is low a create is refused, but truncating an existing file on open must work.
-    if fe.0.stripes.metadata_room() != Room::Ample
+    if fe.stripes.metadata_room() != Room::Ample
         && !ctx.again
         && create.how == CreateHow::Unchecked
         && let Ok(found) = there_is().await
@@ -211,7 +212,7 @@ fn may_open(cred: &Cred, inode: &Inode, request: &Open, cuts: bool) -> Result<()
 }
 
 pub(crate) async fn reopen(fe: &Frontend, ctx: &Ctx, request: Reopen) -> Result<(), FsError> {
-    let opened = fe.0.opens.find(request.open)?;
+    let opened = fe.opens.find(request.open)?;
     crate::snapshots::writable_if(opened.file.fs, request.access.write)?;
     let OpenAccess { read, write } = request.access;
     let more = OpenAccess { read: read && !opened.access.read, write: write && !opened.access.write };
@@ -221,13 +222,13 @@ pub(crate) async fn reopen(fe: &Frontend, ctx: &Ctx, request: Reopen) -> Result<
     if more.write || request.deny != OpenAccess::default() {
         super::caching::clear(fe, ctx, opened.file, locking::CacheConflict::Change).await?;
     }
-    let (deny, denied) = (share(request.deny), fe.0.locks.denied_by(opened.file, request.open));
+    let (deny, denied) = (share(request.deny), fe.locks.denied_by(opened.file, request.open));
     let more = ShareAccess { read: deny.read && !denied.read, write: deny.write && !denied.write };
     if more != ShareAccess::NONE {
-        fe.0.clients.may_open(opened.client, false, more)?;
-        fe.note_holds(opened.client, Holds::open(more)).await?;
+        fe.reclaim().clients.may_open(opened.client, false, more)?;
+        fe.reclaim().note_holds(opened.client, Holds::open(more)).await?;
     }
-    fe.0.locks.open(opened.file, request.open, opened.client, request.access, request.deny)?;
-    fe.0.opens.change(request.open, request.access);
+    fe.locks.open(opened.file, request.open, opened.client, request.access, request.deny)?;
+    fe.opens.change(request.open, request.access);
     Ok(())
 }

@@ -6,9 +6,9 @@ use super::may_use::rights;
 use super::name_handle::{find_folded, leads_to, lock_names};
 use super::refusal::Checked;
 use crate::Frontend;
-use crate::holds::files::FileCall;
 use crate::inode::opens::{Opened, Role};
 use crate::metadata_read::answer;
+use crate::owners::holds::files::FileCall;
 use locking::{Client, Holds, Locks, OpenKey};
 use namespace::queries::inode;
 use namespace::records::Inode;
@@ -31,7 +31,7 @@ pub(crate) async fn open_handle(
     }
     cache.wanted = super::directory_leases::grantable(fe, cache.wanted);
     // Clients of other protocols may yet reclaim opens that exclude caching.
-    if fe.0.clients.in_grace() {
+    if fe.reclaim().clients.in_grace() {
         cache.wanted = Caching::NONE;
     }
     // Snapshots come and go without a break.
@@ -64,15 +64,15 @@ pub(crate) async fn open_handle(
 /// Describes a handle that has been registered, or closes it.
 async fn reply(fe: &Frontend, file: FileId, open: OpenId) -> Result<OpenHandleReply, FsError> {
     // Either the filesystem's removal has seen this open, or this check sees the removal.
-    let attr = match fe.0.removals.present(file.fs).await {
+    let attr = match fe.removals().present(file.fs).await {
         Ok(()) => fe.attr(file).await,
         Err(error) => Err(error),
     };
     match attr {
         Ok(mut attr) => {
-            let state = fe.0.locks.handle_state(file, open);
+            let state = fe.locks.handle_state(file, open);
             if attr.kind == FileKind::Directory && state.cache.is_some_and(|it| it.caching != Caching::NONE) {
-                fe.0.locks.breaks(|breaks| breaks.directories.insert(file));
+                fe.locks.breaks(|breaks| breaks.directories.insert(file));
                 // A change that ended before now has broken nothing.
                 attr = Box::pin(fe.attr(file)).await.unwrap_or(attr);
             }
@@ -94,12 +94,12 @@ async fn existing(
     admit(fe, ctx, role, handle.mode).await?;
     // No handle creates or renames this name meanwhile.
     let _names = lock_names(fe, entry.iter().map(|entry| (entry.dir, &entry.name))).await?;
-    if let Some(open) = fe.0.locks.read(file, |locks| locks.find_handle(Client(ctx.client.0), handle.id)) {
+    if let Some(open) = fe.locks.read(file, |locks| locks.find_handle(Client(ctx.client.0), handle.id)) {
         return Ok(Attempt::Done(OpenId(open.0)));
     }
-    let node = fe.0.nodes.get(file);
+    let active = fe.inodes.get(file);
     // While the gate is held, no link of a file can be removed.
-    let _pass = node.gate.read().await;
+    let _pass = active.gate.read().await;
     if let Some(entry) = &entry
         && !leads_to(fe, ctx, (entry.dir, &entry.name), file).await?
     {
@@ -109,7 +109,7 @@ async fn existing(
         let inode = fe.inode(file).await?;
         may_open(&ctx.cred, &inode, handle.mode.access, for_execution)?;
         if handle.mode.access.write {
-            answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
+            answer(inode::refuse_retained(&inode, fe.clock.now()))?;
         }
     }
     let name = entry.map(|entry| first_name(&handle, entry));
@@ -130,11 +130,11 @@ async fn create(
     let _names = lock_names(fe, [(dir, &name)]).await?;
     let check = match find_folded(fe, ctx, dir, &name).await? {
         Some(_) => Err(FsError::Exists),
-        None if fe.0.locks.read(dir, Locks::is_delete_pending) => Err(FsError::Busy),
+        None if fe.locks.read(dir, Locks::is_delete_pending) => Err(FsError::Busy),
         None => Ok(()),
     };
     let checked = Checked::new(ctx, check)?;
-    let _making = fe.0.making.begin(dir, &name);
+    let _making = fe.pending_creates.begin(dir, &name);
     let made = if directory {
         super::mkdir(fe, &checked.ctx, Mkdir { dir, name, mode, set }).await
     } else {
@@ -142,8 +142,8 @@ async fn create(
     };
     let file = checked.result(made)?.attr.file;
     let new = NewHandle { file, role, handle, cache, entry };
-    match fe.0.holds.foreign(file) {
-        Some(owner) => fe.0.holds.ask(owner, FileCall::OpenHandle(ctx.clone(), Box::new(new))).await,
+    match fe.holds.foreign(file) {
+        Some(owner) => fe.holds.ask(owner, FileCall::OpenHandle(ctx.clone(), Box::new(new))).await,
         None => open_new_handle(fe, ctx, new).await,
     }
 }
@@ -170,11 +170,11 @@ pub(crate) async fn open_new_handle(
             subscribe(fe, ctx.client);
         }
         let deny = if role == Role::Handle { handle.mode.deny } else { Rights::NONE };
-        fe.note_holds(ctx.client, Holds::open(deny.data())).await?;
+        fe.reclaim().note_holds(ctx.client, Holds::open(deny.data())).await?;
     }
     let open = {
-        let node = fe.0.nodes.get(file);
-        let _pass = node.gate.read().await;
+        let active = fe.inodes.get(file);
+        let _pass = active.gate.read().await;
         let name = Some(first_name(&handle, entry));
         at_once(register(fe, ctx, Grant { file, role, handle, cache, name, origin: Origin::Created })?)?
     };
@@ -190,10 +190,10 @@ async fn reclaim(
     locks: &[HandleLock],
 ) -> Result<OpenId, FsError> {
     let (role, deny) = (role(fe.inode(file).await?.kind, handle.mode), handle.mode.deny.data());
-    fe.0.clients.may_open(ctx.client, true, deny)?;
-    fe.note_holds(ctx.client, Holds { locks: !locks.is_empty(), ..Holds::open(deny) }).await?;
-    let node = fe.0.nodes.get(file);
-    let _pass = node.gate.read().await;
+    fe.reclaim().clients.may_open(ctx.client, true, deny)?;
+    fe.reclaim().note_holds(ctx.client, Holds { locks: !locks.is_empty(), ..Holds::open(deny) }).await?;
+    let active = fe.inodes.get(file);
+    let _pass = active.gate.read().await;
     let is_orphan = fe.inode(file).await?.links == 0;
     let open = at_once(register(
         fe,
@@ -201,7 +201,7 @@ async fn reclaim(
         Grant { file, role, handle, cache, name, origin: Origin::Reclaimed(locks) },
     )?)?;
     // The scan for unclaimed orphans may reach it only after its last close.
-    node.state.lock().orphan |= is_orphan && role == Role::Handle;
+    active.state.lock().orphan |= is_orphan && role == Role::Handle;
     Ok(open)
 }
 
@@ -216,19 +216,19 @@ async fn resume(
     let role = role(fe.inode(file).await?.kind, handle.mode);
     admit(fe, ctx, role, handle.mode).await?;
     if !locks.is_empty() {
-        fe.0.clients.may_lock(ctx.client, false)?;
-        fe.note_holds(ctx.client, Holds::LOCK).await?;
+        fe.reclaim().clients.may_lock(ctx.client, false)?;
+        fe.reclaim().note_holds(ctx.client, Holds::LOCK).await?;
     }
-    let (node, mut replaced) = (fe.0.nodes.get(file), None);
+    let (active, mut replaced) = (fe.inodes.get(file), None);
     let registered = {
-        let _pass = node.gate.read().await;
+        let _pass = active.gate.read().await;
         let is_orphan = fe.inode(file).await?.links == 0;
         let origin = Origin::Resumed(locks, &mut replaced);
         let registered = register(fe, ctx, Grant { file, role, handle, cache, name, origin });
-        node.state.lock().orphan |= is_orphan && role == Role::Handle;
+        active.state.lock().orphan |= is_orphan && role == Role::Handle;
         registered
     };
-    let replaced = replaced.and_then(|open| fe.0.opens.remove(open).ok());
+    let replaced = replaced.and_then(|open| fe.opens.remove(open).ok());
     if replaced.is_some_and(|replaced| replaced.role == Role::Handle) {
         release_inode(fe, file).await;
     }
@@ -250,10 +250,10 @@ fn role(kind: FileKind, mode: HandleMode) -> Role {
 async fn admit(fe: &Frontend, ctx: &Ctx, role: Role, mode: HandleMode) -> Result<(), FsError> {
     // A metadata handle conflicts only with handles, and all requests wait for the heads to reclaim those.
     if role == Role::MetadataHandle {
-        return fe.note_holds(ctx.client, Holds::open(Rights::NONE.data())).await;
+        return fe.reclaim().note_holds(ctx.client, Holds::open(Rights::NONE.data())).await;
     }
-    fe.0.clients.may_open(ctx.client, false, mode.deny.data())?;
-    fe.note_holds(ctx.client, Holds::open(mode.deny.data())).await
+    fe.reclaim().clients.may_open(ctx.client, false, mode.deny.data())?;
+    fe.reclaim().note_holds(ctx.client, Holds::open(mode.deny.data())).await
 }
 
 fn may_open(cred: &Cred, inode: &Inode, access: Rights, for_execution: bool) -> Result<(), FsError> {
@@ -291,9 +291,9 @@ enum Origin<'a> {
 /// inode's gate.
 fn register(fe: &Frontend, ctx: &Ctx, grant: Grant<'_>) -> Result<Attempt<OpenId>, FsError> {
     let Grant { file, role, handle, mut cache, mut name, origin } = grant;
-    let (client, new, rights) = (Client(ctx.client.0), fe.0.opens.next(), handle.mode.access);
-    let now = fe.0.locks.breaks(|breaks| breaks.now());
-    let attempt = fe.0.locks.edit(file, |locks| -> Result<Attempt<OpenId>, FsError> {
+    let (client, new, rights) = (Client(ctx.client.0), fe.opens.next(), handle.mode.access);
+    let now = fe.locks.breaks(|breaks| breaks.now());
+    let attempt = fe.locks.edit(file, |locks| -> Result<Attempt<OpenId>, FsError> {
         if let Some(open) = locks.find_handle(client, handle.id) {
             return Ok(Attempt::Done(OpenId(open.0)));
         }
@@ -330,9 +330,9 @@ fn register(fe: &Frontend, ctx: &Ctx, grant: Grant<'_>) -> Result<Attempt<OpenId
         let mut access = OpenAccess::default();
         if role == Role::Handle {
             access = OpenAccess { read: rights.read, write: rights.write };
-            fe.0.nodes.get(file).state.lock().opens += 1;
+            fe.inodes.get(file).state.lock().opens += 1;
         }
-        fe.0.opens.add(open, Opened { file, client: ctx.client, access, role });
+        fe.opens.add(open, Opened { file, client: ctx.client, access, role });
     }
     Ok(Attempt::Done(open))
 }

@@ -10,8 +10,8 @@ use super::name_handle::TARGET_DIRECTORY;
 use super::remove::Victim;
 use super::use_handle::check_locks;
 use crate::Frontend;
-use crate::holds::files::FileCall;
-use crate::holds::{Outcome, Ticket};
+use crate::owners::holds::files::FileCall;
+use crate::owners::holds::{Outcome, Ticket};
 use futures_util::future::try_join_all;
 use locking::{CacheConflict, Locks, OpenKey};
 use namespace::Removed;
@@ -28,10 +28,10 @@ pub(crate) async fn keep_inode(
     keeps_opens_out: bool,
 ) {
     // Held, so that the change attribute that readers have seen is still known afterwards.
-    let _node = fe.0.nodes.get(file);
+    let _node = fe.inodes.get(file);
     let victim = if keeps_opens_out { Victim::own(fe, file).await } else { Victim::default() };
-    let denies_removal = fe.0.locks.check_removal(Some(file), dir, &name).is_err();
-    match fe.0.holds.keep(ticket, denies_removal).await {
+    let denies_removal = fe.locks.check_removal(Some(file), dir, &name).is_err();
+    match fe.holds.keep(ticket, denies_removal).await {
         Outcome::Released | Outcome::Unknown => {}
         Outcome::Changed => fe.note_some_change(file),
         Outcome::Removed(removed) => victim.gone(fe, &removed).await,
@@ -51,7 +51,7 @@ pub(crate) async fn clone_source(
     open: Option<OpenId>,
 ) -> FsResult<()> {
     may_use(fe, ctx, file, open, OpenAccess { read: true, write: false }).await?;
-    fe.flush_at_owner(file).await
+    fe.peers().flush_at_owner(file).await
 }
 
 pub(crate) fn check_read(fe: &Frontend, file: FileId, open: OpenId, range: ByteRange) -> FsResult<()> {
@@ -78,16 +78,16 @@ impl HandleFacts {
 }
 
 pub(super) async fn handle_facts(fe: &Frontend, file: FileId) -> FsResult<HandleFacts> {
-    match fe.0.holds.foreign(file) {
-        Some(owner) => fe.0.holds.ask(owner, FileCall::Handles(file)).await,
-        None => Ok(fe.0.locks.read(file, HandleFacts::of)),
+    match fe.holds.foreign(file) {
+        Some(owner) => fe.holds.ask(owner, FileCall::Handles(file)).await,
+        None => Ok(fe.locks.read(file, HandleFacts::of)),
     }
 }
 
 /// Whether any owner has a handle that was opened by a path through `dir`.
 pub(super) async fn has_handles_below(fe: &Frontend, dir: FileId) -> FsResult<bool> {
-    Ok(fe.0.locks.has_handles_below(dir)
-        || fe.0.holds.ask_others::<bool>(FileCall::HasHandlesBelow(dir)).await?.contains(&true))
+    Ok(fe.locks.has_handles_below(dir)
+        || fe.holds.ask_others::<bool>(FileCall::HasHandlesBelow(dir)).await?.contains(&true))
 }
 
 /// Has clients close the handles that they only cache, at all owners: those of `files` except `spared`, and those
@@ -100,7 +100,7 @@ pub(super) async fn close_cached(
     spared: Option<OpenId>,
 ) -> FsResult<()> {
     close_cached_here(fe, ctx, files, below, spared).await?;
-    let holds = &fe.0.holds;
+    let holds = &fe.holds;
     let is_concerned =
         |owner: &_| below.is_some() || files.iter().any(|file| holds.foreign(*file) == Some(*owner));
     let call = || FileCall::CloseCached { ctx: ctx.clone(), files: files.to_vec(), below, spared };
@@ -117,7 +117,7 @@ pub(crate) async fn close_cached_here(
     below: Option<FileId>,
     spared: Option<OpenId>,
 ) -> FsResult<()> {
-    let (locks, conflict) = (&fe.0.locks, CacheConflict::Unlink(spared.map(|open| OpenKey(open.0))));
+    let (locks, conflict) = (&fe.locks, CacheConflict::Unlink(spared.map(|open| OpenKey(open.0))));
     let attempt = |_| {
         let below = below.and_then(|dir| locks.break_handles_below(dir));
         let deadlines = files.iter().filter_map(|file| locks.break_caching(*file, conflict));

@@ -4,8 +4,8 @@ use super::close::close_open;
 use super::remove::Victim;
 use super::stage;
 use crate::Frontend;
-use crate::holds::files::FileCall;
 use crate::inode::active::Held;
+use crate::owners::holds::files::FileCall;
 use crate::propose::{TRIES, unexpected};
 use bytes::Bytes;
 use namespace::queries::inode::attr_of;
@@ -20,7 +20,8 @@ pub(crate) async fn put(fe: &Frontend, ctx: &Ctx, request: Put) -> Result<PutRep
     if request.keep.as_ref().is_some_and(|(keep, _)| keep.fs != request.dir.fs) {
         return Err(FsError::CrossFilesystem);
     }
-    let inline_max = if fe.is_encrypted(request.dir.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
+    let inline_max =
+        if fe.encodings().is_encrypted(request.dir.fs).await? { 0 } else { INLINE_FILE_BYTES_MAX };
     match request.source.clone() {
         PutSource::Staged(file) => put_staged(fe, ctx, request, file).await,
         PutSource::Content { data, mode } if data.len() <= inline_max => {
@@ -35,15 +36,15 @@ async fn put_staged(fe: &Frontend, ctx: &Ctx, request: Put, file: FileId) -> Res
     if file.fs != request.dir.fs {
         return Err(FsError::CrossFilesystem);
     }
-    if let Some(owner) = fe.0.holds.foreign(file) {
+    if let Some(owner) = fe.holds.foreign(file) {
         return forward(fe, owner, ctx, Put { source: PutSource::Staged(file), ..request }, None).await;
     }
-    let node = fe.0.nodes.get(file);
+    let active = fe.inodes.get(file);
     // All its data is flushed, and cannot change, by the time it gets its name.
-    let _gate = node.gate.write().await;
-    let _flushing = node.flushing.lock().await;
-    fe.flush_held(&node).await?;
-    put_source(fe, ctx, request, namespace::PutSource::Staged(file.ino), Some(&node)).await
+    let _gate = active.gate.write().await;
+    let _flushing = active.flushing.lock().await;
+    fe.write_back().flush_held(&active).await?;
+    put_source(fe, ctx, request, namespace::PutSource::Staged(file.ino), Some(&active)).await
 }
 
 /// Makes content that is too large to inline durable, and then puts it in one command.
@@ -59,10 +60,10 @@ async fn put_content(
     }
     // If this read fails, the command reports the same error.
     let near = fe
-        .past(|map| route::near(&namespace::clones::CloneView::new(map), request.dir, &request.name))
+        .query_stale(|map| route::near(&namespace::clones::CloneView::new(map), request.dir, &request.name))
         .await
         .unwrap_or(request.dir);
-    match fe.0.holds.foreign(near) {
+    match fe.holds.foreign(near) {
         Some(owner) => forward(fe, owner, ctx, request, Some(near)).await,
         None => put_near(fe, ctx, request, near, (data, mode)).await,
     }
@@ -75,8 +76,7 @@ async fn forward(
     request: Put,
     near: Option<FileId>,
 ) -> Result<PutReply, FsError> {
-    Box::pin(fe.0.holds.ask(owner, FileCall::Put { ctx: ctx.clone(), request: Box::new(request), near }))
-        .await
+    Box::pin(fe.holds.ask(owner, FileCall::Put { ctx: ctx.clone(), request: Box::new(request), near })).await
 }
 
 /// Continues another owner's put whose data belong to this one.
@@ -103,15 +103,15 @@ async fn put_near(
     near: FileId,
     (data, mode): (Bytes, Mode),
 ) -> Result<PutReply, FsError> {
-    let Some(whole) = fe.lay_out(near, data.clone()).await? else {
+    let Some(whole) = fe.write_back().write_whole_file(near, data.clone()).await? else {
         return put_in_steps(fe, ctx, request, data, mode).await;
     };
     let put = put_source(fe, ctx, request, whole.source(mode), None).await;
     match &put {
-        Ok(_) => fe.laid_down(&whole),
+        Ok(_) => fe.write_back().whole_file_committed(&whole),
         // It may yet take effect: its stripes must stay.
         Err(FsError::Delay | FsError::Uncertain) => {}
-        Err(_) => fe.take_up(&whole).await,
+        Err(_) => fe.write_back().free_whole_file(&whole).await,
     }
     put
 }
@@ -124,7 +124,7 @@ async fn put_in_steps(
     data: Bytes,
     mode: Mode,
 ) -> Result<PutReply, FsError> {
-    if let Some(owner) = fe.0.holds.foreign(request.dir) {
+    if let Some(owner) = fe.holds.foreign(request.dir) {
         return forward(fe, owner, ctx, request, None).await;
     }
     let OpenReply { open, attr, .. } = stage(fe, ctx, Stage { near: request.dir, mode }).await?;
@@ -154,12 +154,12 @@ async fn put_source(
     };
     for _ in 0..TRIES {
         // If this lookup fails, the command reports the same error.
-        let look = || fe.look_far(|map| directory::lookup(map, &ctx.cred, dir, &name));
+        let look = || fe.query_across(|map| directory::lookup(map, &ctx.cred, dir, &name));
         let seen = fe.unlocked(look).await.ok();
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..dir }, &inode));
         // Dirty data counts as content of the file that the condition names.
         if let Some(file) = of {
-            fe.flush_at_owner(file).await?;
+            fe.peers().flush_at_owner(file).await?;
         }
         let victim = Victim::hold(fe, (dir, &name), seen.as_ref()).await?;
         let action = Action::Put(namespace::Put {
@@ -175,8 +175,8 @@ async fn put_source(
         });
         match fe.outcome(ctx, dir.fs, action).await? {
             Ok(Reply::Put { attr, removed }) => {
-                if let Some(node) = staged {
-                    let mut state = node.state.lock();
+                if let Some(active) = staged {
+                    let mut state = active.state.lock();
                     state.orphan = false;
                     state.note_change(attr.change);
                 }
@@ -185,7 +185,7 @@ async fn put_source(
                     (None, Some(seen)) => victim.moved(fe, seen.file).await,
                     (None, None) => {}
                 }
-                return Ok(PutReply { attr: fe.laid_over(attr) });
+                return Ok(PutReply { attr: fe.with_dirty_data(attr) });
             }
             Ok(reply) => return Err(unexpected(&reply)),
             Err(Failure::Moved) => {}

@@ -24,7 +24,7 @@ const TRIES: usize = 4;
 
 pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<ReadReply, FsError> {
     let file = request.file;
-    fe.0.users.reads.fetch_add(1, Ordering::Relaxed);
+    fe.maintenance().activity.reads.fetch_add(1, Ordering::Relaxed);
     may_use(fe, ctx, file, request.open, OpenAccess { read: true, write: false }).await?;
     let range = ByteRange::new(request.offset, u64::from(request.length).min(IO_BYTES_MAX as u64));
     check_locks(fe, file, request.open, range, false)?;
@@ -42,7 +42,7 @@ pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<Read
     }
     parts.retain(|part| !part.is_empty());
     let data = joined(parts);
-    fe.count_relayed(&direct::metrics::OWNER_READ, data.len());
+    fe.write_back().count_relayed(&direct::metrics::OWNER_READ, data.len());
     Ok(ReadReply { data, end: at >= size })
 }
 
@@ -68,13 +68,13 @@ pub(super) async fn look(fe: &Frontend, file: FileId, range: ByteRange) -> Resul
         let range = ByteRange { end: range.end.min(told), ..range };
         Ok(Looked { size, range, located, over: Vec::new() })
     };
-    let Some(node) = fe.0.nodes.find(file) else { return fe.look(|map| look(map, 0)).await };
+    let Some(active) = fe.inodes.find(file) else { return fe.query(|map| look(map, 0)).await };
     let lay_over = |mut looked: Looked, state: &mut State| {
         looked.over.extend(state.in_flight.iter().flat_map(|dirty| dirty.within(looked.range)));
         looked.over.extend(state.dirty.within(looked.range));
         Ok(looked)
     };
-    fe.look_with(&node, State::turn, |map, state| look(map, state.end()), lay_over).await
+    fe.query_with_dirty(&active, State::turn, |map, state| look(map, state.end()), lay_over).await
 }
 
 async fn read_part(fe: &Frontend, file: FileId, range: ByteRange) -> Result<Part, FsError> {
@@ -147,18 +147,20 @@ async fn fetch(fe: &Frontend, fs: FsId, run: &Located) -> Result<Option<Bytes>, 
     match &run.place {
         Place::Unwritten => Ok(None),
         Place::Inline(data) => Ok(Some(data.clone())),
-        Place::Archived(origin) => Box::pin(fe.read_archived(fs, *origin, run.range)).await.map(Some),
+        Place::Archived(origin) => {
+            Box::pin(fe.archive_restore().read_archived(fs, *origin, run.range)).await.map(Some)
+        }
         Place::Stripe { stripe, record, at } => {
             let length = u32::try_from(run.range.len())
                 .map_err(|_| StripeError::Failed("an extent is longer than its stripe".into()))?;
             let end = at.checked_add(length).filter(|end| *end <= record.length);
             let end = end.ok_or_else(|| StripeError::Failed("an extent reaches beyond its stripe".into()))?;
-            fe.note_read(*stripe);
-            if let Some(data) = fe.0.read_cache.get(*stripe, *at..end) {
+            fe.tier().note_read(*stripe);
+            if let Some(data) = fe.read_cache.get(*stripe, *at..end) {
                 return Ok(Some(data));
             }
-            let data = fe.read_plain(*stripe, record, *at..end).await?;
-            fe.0.read_cache.put(*stripe, record.length, *at, &data);
+            let data = fe.encodings().read_plain(*stripe, record, *at..end).await?;
+            fe.read_cache.put(*stripe, record.length, *at, &data);
             Ok(Some(data))
         }
     }

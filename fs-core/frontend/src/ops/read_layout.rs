@@ -20,12 +20,12 @@ pub(crate) async fn read_layout(
     request: ReadLayout,
 ) -> Result<ReadLayoutReply, FsError> {
     let ReadLayout { file, open, offset, length, unshared_only } = request;
-    if let Some(plane) = fe.granting() {
+    if let Some(plane) = fe.write_back().granting() {
         may_use(fe, ctx, file, open, OpenAccess { read: true, write: false }).await?;
         let range = ByteRange::new(offset, u64::from(length).min(IO_BYTES_MAX as u64));
         check_locks(fe, file, open, range, false)?;
         if let Some(layout) = layout(fe, plane, file, range, unshared_only).await? {
-            fe.0.users.reads.fetch_add(1, Ordering::Relaxed);
+            fe.maintenance().activity.reads.fetch_add(1, Ordering::Relaxed);
             metrics::READ.add(layout.length.into());
             return Ok(ReadLayoutReply::Layout(layout));
         }
@@ -59,7 +59,7 @@ async fn layout(
             return Ok(None);
         }
         let Some(grant) = plane.grant_read(PlacedStripe::of(stripe, record)) else { return Ok(None) };
-        fe.note_read(stripe);
+        fe.tier().note_read(stripe);
         // The range is at most 1 MiB long.
         let (position, length) = ((run.range.offset - range.offset) as u32, run.range.len() as u32);
         runs.push(LayoutRun { position, at, length, grant });

@@ -11,7 +11,7 @@ use vfs::{Ctx, DirEntry, ReadDir, ReadDirReply};
 
 pub(crate) async fn readdir(fe: &Frontend, ctx: &Ctx, request: ReadDir) -> Result<ReadDirReply, FsError> {
     if request.dir.fs.listed().is_some() {
-        return Box::pin(fe.readdir_snapshots(ctx, request)).await;
+        return Box::pin(fe.snapshots().readdir_snapshots(ctx, request)).await;
     }
     let limit = (request.limit as usize).clamp(1, READDIR_ENTRIES_MAX);
     let mut after = request.after;
@@ -20,13 +20,13 @@ pub(crate) async fn readdir(fe: &Frontend, ctx: &Ctx, request: ReadDir) -> Resul
         let list = || async {
             let look =
                 |map: &dyn OrderedMap| directory::list(map, &ctx.cred, request.dir, after, limit, near);
-            let (mut listed, end) = fe.look_at_page(look).await?;
+            let (mut listed, end) = fe.query_page(look).await?;
             for entry in &mut listed {
-                entry.attr = entry.attr.take().map(|attr| fe.laid_over(attr));
+                entry.attr = entry.attr.take().map(|attr| fe.with_dirty_data(attr));
             }
             Ok((listed, end))
         };
-        let (listed, end) = fe.steady(list).await?;
+        let (listed, end) = fe.read_stable(list).await?;
         after = listed.last().map_or(after, |last| last.cookie);
         let entries = with_attributes(fe, request.dir, listed, request.attrs).await?;
         // A page whose entries have all been removed meanwhile must not look like the end.
@@ -65,12 +65,12 @@ async fn with_attributes(
 /// The attributes of the file that `name` resolves to now, for a caller that may list the directory.
 async fn named_now(fe: &Frontend, dir: FileId, name: &Name) -> Result<Option<Attr>, FsError> {
     let look = || async {
-        let found = fe.look_far(|map| directory::named(map, dir, name)).await?;
-        Ok(found.map(|(ino, inode)| fe.laid_over(attr_of(FileId { fs: dir.fs, ino }, &inode))))
+        let found = fe.query_across(|map| directory::named(map, dir, name)).await?;
+        Ok(found.map(|(ino, inode)| fe.with_dirty_data(attr_of(FileId { fs: dir.fs, ino }, &inode))))
     };
-    fe.steady(look).await
+    fe.read_stable(look).await
 }
 
 async fn far_attributes(fe: &Frontend, file: FileId) -> Result<Attr, FsError> {
-    fe.steady(|| async { Ok(fe.laid_over(attr_of(file, &fe.seen_inode(file).await?))) }).await
+    fe.read_stable(|| async { Ok(fe.with_dirty_data(attr_of(file, &fe.stored_inode_of(file).await?))) }).await
 }

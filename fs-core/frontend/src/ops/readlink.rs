@@ -6,6 +6,6 @@ use types::FsError;
 use vfs::{Ctx, ReadLink, ReadLinkReply};
 
 pub(crate) async fn readlink(fe: &Frontend, _: &Ctx, request: ReadLink) -> Result<ReadLinkReply, FsError> {
-    let target = fe.unlocked(|| fe.look(|map| inode::readlink(map, request.file))).await?;
+    let target = fe.unlocked(|| fe.query(|map| inode::readlink(map, request.file))).await?;
     Ok(ReadLinkReply { target })
 }

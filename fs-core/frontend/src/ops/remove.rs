@@ -3,10 +3,10 @@
 use super::create::change;
 use super::refusal::Checked;
 use crate::Frontend;
-use crate::holds::Outcome;
-use crate::holds::files::{FileCall, ForeignInode};
 use crate::inode::active::Held;
 use crate::maintenance::Work;
+use crate::owners::holds::Outcome;
+use crate::owners::holds::files::{FileCall, ForeignInode};
 use crate::propose::{TRIES, unexpected};
 use crate::writeback::flush::NO_INODE;
 use namespace::queries::directory;
@@ -48,7 +48,7 @@ async fn remove(
 ) -> Result<RemoveReply, FsError> {
     for _ in 0..TRIES {
         // A retry of a completed remove finds no entry here, and gets its cached reply from the shard.
-        let look = || fe.look(|map| directory::lookup(map, &ctx.cred, dir, &name));
+        let look = || fe.query(|map| directory::lookup(map, &ctx.cred, dir, &name));
         let seen = match fe.unlocked(look).await {
             Ok((ino, inode)) => Some(attr_of(FileId { ino, ..dir }, &inode)),
             Err(FsError::NotFound | FsError::Stale | FsError::AccessDenied) if ctx.request.is_some() => None,
@@ -68,7 +68,7 @@ async fn remove(
         // Handles do not bind the conditional removal, which only heads use.
         let guarded = seen.as_ref().filter(|_| !matches!(expected, Expected::Inode(_)));
         let check = guarded.map_or(Ok(()), |attr| {
-            fe.0.locks.check_removal(Some(attr.file), dir, &name).and(victim.check_foreign_removal())
+            fe.locks.check_removal(Some(attr.file), dir, &name).and(victim.check_foreign_removal())
         });
         let checked = Checked::new(ctx, check)?;
         match checked.result(fe.outcome(&checked.ctx, dir.fs, action).await)? {
@@ -119,9 +119,9 @@ impl Victim {
 
     /// Holds a regular file of this owner.
     pub(super) async fn own(fe: &Frontend, file: FileId) -> Victim {
-        let node = fe.0.nodes.get(file);
-        let guard = node.gate.clone().write_owned().await;
-        Victim { own: Some((guard, node)), ..Victim::default() }
+        let active = fe.inodes.get(file);
+        let guard = active.gate.clone().write_owned().await;
+        Victim { own: Some((guard, active)), ..Victim::default() }
     }
 
     /// Fails if a handle at another owner denies the removal.
@@ -139,56 +139,57 @@ impl Victim {
 
     /// Whether the inode must be kept as an orphan: a client has it open or may reclaim it.
     pub(crate) fn keeps(&self, fe: &Frontend) -> bool {
-        let open = |node: &Held| node.state.lock().opens > 0;
+        let open = |active: &Held| active.state.lock().opens > 0;
         self.is_foreign_file
-            || self.own.as_ref().is_some_and(|(_, node)| open(node) || fe.0.clients.keep_orphans())
+            || self
+                .own
+                .as_ref()
+                .is_some_and(|(_, active)| open(active) || fe.reclaim().clients.keep_orphans())
     }
 
     /// The command took effect.
     pub(crate) async fn gone(self, fe: &Frontend, removed: &Removed) {
-        if let Some(owner) = fe.0.holds.foreign(removed.file) {
+        if let Some(owner) = fe.holds.foreign(removed.file) {
             match self.foreign.filter(|held| held.file == removed.file) {
                 Some(held) => held.end(Outcome::Removed(removed.clone())).await,
                 // If this fails the tenure ends, and the next one begins with a scan.
-                None => {
-                    Box::pin(fe.0.holds.ask(owner, FileCall::Removed(removed.clone()))).await.unwrap_or(())
-                }
+                None => Box::pin(fe.holds.ask(owner, FileCall::Removed(removed.clone()))).await.unwrap_or(()),
             }
             return;
         }
         if removed.drain {
-            fe.later(Work::Drain(removed.file));
+            fe.maintenance().enqueue(Work::Drain(removed.file));
         }
         if removed.links > 0 {
             fe.note_some_change(removed.file);
         } else if !removed.kept {
-            fe.0.locks.forget(removed.file);
+            fe.locks.forget(removed.file);
         }
-        let Some((_guard, node)) = self.own.filter(|(_, node)| node.file == removed.file) else {
+        let Some((_guard, active)) = self.own.filter(|(_, active)| active.file == removed.file) else {
             // A cached reply: the orphan has not been noted, so a scan must find it.
-            fe.0.missed.fetch_or(removed.kept, Ordering::Relaxed);
+            fe.maintenance().needs_scan.fetch_or(removed.kept, Ordering::Relaxed);
             return;
         };
         if removed.links > 0 {
             return;
         }
         if !removed.kept {
-            return fe.discard(&node);
+            return fe.write_back().discard(&active);
         }
-        if fe.0.clients.keep_orphans() {
+        if fe.reclaim().clients.keep_orphans() {
             // The scan at the end of the grace period finds it, so it need not be tracked until then.
-            node.state.lock().note_change_before(fe.next_change());
+            active.state.lock().note_change_before(fe.next_change());
             return;
         }
         let open = {
-            let mut state = node.state.lock();
+            let mut state = active.state.lock();
             state.orphan = true;
             state.note_change_before(fe.next_change());
             state.opens > 0
         };
         // The last close may have come between the command and this.
         if !open {
-            Box::pin(fe.drop_orphan_held(&node)).await;
+            Box::pin(fe.maintenance().drop_orphan_held(&active)).await;
         }
     }
 }

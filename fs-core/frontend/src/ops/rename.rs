@@ -4,8 +4,8 @@ use super::create::change;
 use super::refusal::Checked;
 use super::remove::{Victim, gone_directory};
 use crate::Frontend;
-use crate::holds::Outcome;
-use crate::holds::files::ForeignInode;
+use crate::owners::holds::Outcome;
+use crate::owners::holds::files::ForeignInode;
 use crate::propose::{TRIES, unexpected};
 use namespace::queries::directory;
 use namespace::queries::inode::attr_of;
@@ -48,20 +48,20 @@ pub(super) async fn move_entry(
     if how == RenameHow::Exchange {
         fe.creates_settled(to_dir, &to_name).await?;
     }
-    let source = || fe.look(|map| directory::lookup(map, &ctx.cred, from_dir, &from_name));
+    let source = || fe.query(|map| directory::lookup(map, &ctx.cred, from_dir, &from_name));
     let source = fe.unlocked(source).await.ok().map(|(ino, _)| FileId { ino, ..from_dir });
     // Held, so that the change attribute that readers have seen of the moved file is still known afterwards.
-    let _source = source.map(|file| fe.0.nodes.get(file));
+    let _source = source.map(|file| fe.inodes.get(file));
     for _ in 0..TRIES {
         // If this lookup fails the command fails too, and it reports errors in the right order.
-        let look = || fe.look(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
+        let look = || fe.query(|map| directory::lookup(map, &ctx.cred, to_dir, &to_name));
         let seen = fe.unlocked(look).await.ok();
         let seen = seen.map(|(ino, inode)| attr_of(FileId { ino, ..to_dir }, &inode));
         let _other =
-            seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| fe.0.nodes.get(attr.file));
+            seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| fe.inodes.get(attr.file));
         let exchanged = seen.as_ref().filter(|_| how == RenameHow::Exchange).map(|attr| attr.file);
         let (moves, admitted) = if from_dir != to_dir && how != RenameHow::Restore {
-            fe.admit_moves(ctx, [(source, from_dir), (exchanged, to_dir)]).await
+            fe.quotas().admit_moves(ctx, [(source, from_dir), (exchanged, to_dir)]).await
         } else {
             (Vec::new(), Ok(()))
         };
@@ -84,10 +84,10 @@ pub(super) async fn move_entry(
             Ok(())
         } else {
             let displaced = seen.as_ref().filter(|_| how != RenameHow::NoReplace);
-            let target = fe.0.locks.check_removal(displaced.map(|attr| attr.file), to_dir, &to_name);
+            let target = fe.locks.check_removal(displaced.map(|attr| attr.file), to_dir, &to_name);
             let elsewhere = foreign.iter().try_for_each(|inode| ForeignInode::check_removal(inode.as_ref()));
             let elsewhere = elsewhere.and(victim.check_foreign_removal());
-            fe.0.locks.check_removal(source, from_dir, &from_name).and(target).and(elsewhere)
+            fe.locks.check_removal(source, from_dir, &from_name).and(target).and(elsewhere)
         };
         let checked = Checked::new(ctx, check.and(admitted))?;
         match checked.result(fe.outcome(&checked.ctx, from_dir.fs, action).await)? {

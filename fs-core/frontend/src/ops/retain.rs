@@ -7,11 +7,11 @@ use vfs::{Ctx, GetAttrReply, Retain, SetGuard};
 
 pub(crate) async fn retain(fe: &Frontend, ctx: &Ctx, request: Retain) -> Result<GetAttrReply, FsError> {
     let Retain { file, retention, bypass, seen } = request;
-    let node = fe.0.nodes.get(file);
+    let active = fe.inodes.get(file);
     // Earlier writes are flushed, and no more are accepted until the retention is set.
-    let _still = node.gate.write().await;
-    let _one = node.flushing.lock().await;
-    fe.flush_held(&node).await?;
+    let _still = active.gate.write().await;
+    let _one = active.flushing.lock().await;
+    fe.write_back().flush_held(&active).await?;
     fe.propose_change(ctx, file, Action::Retain { ino: file.ino, retention, bypass, seen }).await
 }
 

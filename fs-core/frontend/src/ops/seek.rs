@@ -11,13 +11,13 @@ use vfs::{Ctx, Seek, SeekReply, SeekWhat};
 const RUNS_MAX: usize = 256;
 
 pub(crate) async fn seek(fe: &Frontend, _: &Ctx, request: Seek) -> Result<SeekReply, FsError> {
-    if let Some(node) = fe.0.nodes.find(request.file) {
-        fe.flush(&node).await?;
+    if let Some(active) = fe.inodes.find(request.file) {
+        fe.write_back().flush(&active).await?;
     }
     let mut at = request.offset;
     let size = loop {
         let look = || {
-            fe.look(|map| {
+            fe.query(|map| {
                 let found = inode::inode(map, request.file)?;
                 let range = ByteRange { offset: at, end: found.size.max(at) };
                 let located = match found.kind {

@@ -20,12 +20,12 @@ pub(crate) async fn setattr(fe: &Frontend, ctx: &Ctx, request: SetAttrOf) -> Res
         may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
     }
     // Directory quotas own the projects of files with names. S3 sets that of a staged file.
-    if set.project.is_some() && fe.has_directory_quotas(file.fs) && fe.inode(file).await?.links > 0 {
+    if set.project.is_some() && fe.quotas().has_directory_quotas(file.fs) && fe.inode(file).await?.links > 0 {
         return Err(FsError::NotPermitted);
     }
     let may_write = set.size.is_some() && open.is_some();
-    let node = fe.0.nodes.get(file);
-    let attr = change(fe, ctx, &node, set, may_write, if_ctime).await?;
+    let active = fe.inodes.get(file);
+    let attr = change(fe, ctx, &active, set, may_write, if_ctime).await?;
     Ok(GetAttrReply::untrusted(attr))
 }
 
@@ -39,16 +39,16 @@ async fn first_answer(fe: &Frontend, ctx: &Ctx, file: FileId, set: SetAttr) -> R
 }
 
 /// Truncates or extends a file during an open whose permissions have been checked.
-pub(crate) async fn resize(fe: &Frontend, ctx: &Ctx, node: &Held, size: u64) -> Result<(), FsError> {
+pub(crate) async fn resize(fe: &Frontend, ctx: &Ctx, active: &Held, size: u64) -> Result<(), FsError> {
     let ctx = Ctx { request: ctx.request.map(RequestId::second), ..ctx.clone() };
     let set = SetAttr { size: Some(size), ..SetAttr::default() };
-    change(fe, &ctx, node, set, true, None).await.map(drop)
+    change(fe, &ctx, active, set, true, None).await.map(drop)
 }
 
 async fn change(
     fe: &Frontend,
     ctx: &Ctx,
-    node: &Held,
+    active: &Held,
     set: SetAttr,
     may_write: bool,
     if_ctime: Option<Time>,
@@ -58,59 +58,59 @@ async fn change(
     // Accepted writes are flushed before a flag protects the file, or marks it as backed up.
     let settles =
         set.flags.is_some_and(|change| change.values.has(Flags::PROTECTING.union(Flags::BACKED_UP)));
-    let _still = if orders_writes || settles { Some(node.gate.write().await) } else { None };
-    let _one = node.flushing.lock().await;
+    let _still = if orders_writes || settles { Some(active.gate.write().await) } else { None };
+    let _one = active.flushing.lock().await;
     if if_ctime.is_some() || settles {
-        fe.flush_held(node).await?;
+        fe.write_back().flush_held(active).await?;
     }
-    if if_ctime.is_none() && has_already(fe, ctx, node, &set).await? {
-        return fe.attr(node.file).await;
+    if if_ctime.is_none() && has_already(fe, ctx, active, &set).await? {
+        return fe.attr(active.file).await;
     }
     // Dirty data is reserved in the quotas of the old owners.
-    if (set.uid.is_some() || set.gid.is_some()) && fe.0.quotas.apply_to(node.file.fs) {
-        fe.flush_held(node).await?;
+    if (set.uid.is_some() || set.gid.is_some()) && fe.quotas().apply_to(active.file.fs) {
+        fe.write_back().flush_held(active).await?;
     }
     let mut ctx = ctx.clone();
     let meets_writes = |request: &RequestId| {
-        let state = node.state.lock();
+        let state = active.state.lock();
         !state.dirty.is_empty() || state.doubted.contains(request)
     };
     let over_writes = ctx.request.filter(|request| orders_writes && meets_writes(request));
     if let Some(request) = over_writes {
-        match first_answer(fe, &ctx, node.file, set.clone()).await {
+        match first_answer(fe, &ctx, active.file, set.clone()).await {
             Err(FsError::NotDone) => {}
             // Data that was dirty at the first attempt is still dirty or has been flushed: apply again.
-            Ok(_) if node.state.lock().doubted.contains(&request) => ctx.request = None,
+            Ok(_) if active.state.lock().doubted.contains(&request) => ctx.request = None,
             // The dirty data was written after the first attempt.
-            first => return first.map(|first| fe.laid_over(first.attr)),
+            first => return first.map(|first| fe.with_dirty_data(first.attr)),
         }
     }
     let changes = set != SetAttr::default();
-    let action = Action::SetAttr { ino: node.file.ino, set, may_write, if_ctime };
-    let outcome = fe.propose(&ctx, node.file.fs, || Ok(action.clone())).await;
+    let action = Action::SetAttr { ino: active.file.ino, set, may_write, if_ctime };
+    let outcome = fe.propose(&ctx, active.file.fs, || Ok(action.clone())).await;
     if let Some(request) = over_writes
         && matches!(outcome, Ok(_) | Err(FsError::Uncertain))
     {
-        node.state.lock().doubt(request, outcome.is_err());
+        active.state.lock().doubt(request, outcome.is_err());
     }
     match outcome? {
         Reply::Attr { mut attr, drain, .. } => {
             if drain {
-                fe.later(Work::Drain(node.file));
+                fe.maintenance().enqueue(Work::Drain(active.file));
             }
-            let mut state = node.state.lock();
+            let mut state = active.state.lock();
             if changes {
                 // A cached reply may be older than `touched`.
                 if state.dirty.touched.take_if(|touched| *touched <= attr.ctime).is_some() {
                     // A reader that has already read the metadata store has neither ctime, and must retry.
-                    fe.has_left(&mut state);
+                    fe.write_back().note_written(&mut state);
                 }
                 // Before dirty data is truncated: it may have been seen with the new change attribute.
                 state.note_change(attr.change);
             }
             // Dirty data is not flushed first, so that a truncate can free space on a full drive.
             if let Some(size) = size {
-                fe.resize_waiting(&mut state, size);
+                fe.write_back().resize_dirty(&mut state, size);
             }
             if orders_writes {
                 state.dirty.written = None;
@@ -125,15 +125,15 @@ async fn change(
 /// Whether a file with dirty data already has the attributes in `set`, as when tar changes the owner to the
 /// file's creator. If so, ctime advances in memory and is written back with the data, as for a write, so the
 /// request does not wait for the disk. The caller holds `flushing`.
-async fn has_already(fe: &Frontend, ctx: &Ctx, node: &Held, set: &SetAttr) -> Result<bool, FsError> {
-    if !set.is_of_rights() || node.state.lock().dirty.bytes() == 0 {
+async fn has_already(fe: &Frontend, ctx: &Ctx, active: &Held, set: &SetAttr) -> Result<bool, FsError> {
+    if !set.is_of_rights() || active.state.lock().dirty.bytes() == 0 {
         return Ok(false);
     }
-    let (inode, now) = (fe.inode(node.file).await?, fe.0.clock.now());
+    let (inode, now) = (fe.inode(active.file).await?, fe.clock.now());
     if !changes_nothing(&ctx.cred, &inode, set, now) {
         return Ok(false);
     }
-    let mut state = node.state.lock();
+    let mut state = active.state.lock();
     // The dirty data may have been truncated meanwhile.
     if state.dirty.bytes() == 0 {
         return Ok(false);

@@ -30,17 +30,17 @@ async fn open_unnamed(fe: &Frontend, ctx: &Ctx, fs: FsId, action: Action) -> Res
             Reply::Created { attr, .. } => attr.file,
             reply => return Err(unexpected(&reply)),
         };
-        let node = fe.0.nodes.get(file);
-        let _pass = node.gate.read().await;
+        let active = fe.inodes.get(file);
+        let _pass = active.gate.read().await;
         // The grace period may end right now and delete all orphans that are not open.
         if let Err(FsError::Stale) = fe.inode(file).await {
             continue;
         }
-        let open = fe.0.opens.next();
-        fe.0.locks.open(file, open, ctx.client, READ_WRITE, NOTHING)?;
-        fe.0.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
+        let open = fe.opens.next();
+        fe.locks.open(file, open, ctx.client, READ_WRITE, NOTHING)?;
+        fe.opens.add(open, Opened { file, client: ctx.client, access: READ_WRITE, role: Role::Posix });
         {
-            let mut state = node.state.lock();
+            let mut state = active.state.lock();
             state.opens += 1;
             state.orphan = true;
         }

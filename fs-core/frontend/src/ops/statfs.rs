@@ -28,14 +28,14 @@ const KEPT_MIN: Duration = Duration::from_millis(100);
 const KEPT_TIMES: u32 = 100;
 
 pub(crate) async fn statfs(fe: &Frontend, ctx: &Ctx, request: StatFs) -> Result<StatFsReply, FsError> {
-    let fs = fe.0.snapshots.live_of(request.fs)?;
-    let Space { total, free, available } = fe.space_with_tier(fs);
+    let fs = fe.snapshots().live_of(request.fs)?;
+    let Space { total, free, available } = fe.tier().space_with_tier(fs);
     let files = fe.usage_of(fs).await?.inodes;
     let files_free = (1u64 << InodeId::SEQUENCE_BITS).saturating_sub(files);
-    let key_server = fe.key_server_of(fs).await?;
+    let key_server = fe.encodings().key_server_of(fs).await?;
     let mut reply = StatFsReply { total, free, available, files, files_free, has_quotas: false, key_server };
-    if fe.0.quotas.apply_to(fs) {
-        Box::pin(fe.show_quotas(&ctx.cred, fs, request.at, &mut reply)).await;
+    if fe.quotas().apply_to(fs) {
+        Box::pin(fe.quotas().show_quotas(&ctx.cred, fs, request.at, &mut reply)).await;
     }
     Ok(reply)
 }
@@ -55,11 +55,12 @@ impl Frontend {
     /// The space that `statfs` reports.
     #[must_use]
     pub fn space(&self) -> Space {
-        let usage = self.0.stripes.usage();
-        let has_room = self.0.stripes.metadata_room() == Room::Ample;
-        let free = if has_room { usage.free.saturating_sub(self.reserved()) } else { 0 };
-        let dirty = self.0.dirty_bytes.load(Ordering::Relaxed);
-        let pending = self.with_reports(dirty, |sum, report| sum + report.dirty_bytes) + self.unfolded();
+        let usage = self.stripes.usage();
+        let has_room = self.stripes.metadata_room() == Room::Ample;
+        let free = if has_room { usage.free.saturating_sub(self.preallocated_bytes()) } else { 0 };
+        let dirty = self.write_back().dirty_bytes.load(Ordering::Relaxed);
+        let pending =
+            self.peers().with_reports(dirty, |sum, report| sum + report.dirty_bytes) + self.inline_bytes();
         Space { total: usage.total, free, available: free.saturating_sub(pending) }
     }
 
@@ -69,7 +70,7 @@ impl Frontend {
     /// [`FsError::Stale`] when there is no such filesystem; any error from reading the metadata.
     #[env::boxed]
     pub async fn usage_of(&self, fs: FsId) -> Result<FilesystemUsage, FsError> {
-        if !self.0.removals.has_files(fs) {
+        if !self.removals().has_files(fs) {
             return Err(FsError::Stale);
         }
         let (usage, _) = self.counted(fs).await?.ok_or(FsError::Stale)?;
@@ -82,16 +83,16 @@ impl Frontend {
     }
 
     async fn counted(&self, fs: FsId) -> Result<Option<(FilesystemUsage, u64)>, FsError> {
-        let mut counted = self.0.counted.lock().await;
-        let begin = self.0.clock.monotonic();
+        let mut counted = self.counted.lock().await;
+        let begin = self.clock.monotonic();
         if counted.as_ref().is_none_or(|counted| begin >= counted.until) {
             let mut usage = BTreeMap::new();
-            for (fs, (inodes, account)) in self.usage_by_filesystem().await? {
+            for (fs, (inodes, account)) in self.peers().usage_by_filesystem().await? {
                 let stored = account.stored.saturating_add(account.garbage_stored);
                 usage.insert(fs, (FilesystemUsage { inodes, used: account.used }, stored));
             }
-            self.add_inherited(&mut usage).await?;
-            let end = self.0.clock.monotonic();
+            self.snapshots().add_inherited(&mut usage).await?;
+            let end = self.clock.monotonic();
             *counted = Some(Counted { usage, until: end + KEPT_MIN.max((end - begin) * KEPT_TIMES) });
         }
         Ok(counted.as_ref().and_then(|counted| counted.usage.get(&fs)).copied())

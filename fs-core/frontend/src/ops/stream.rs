@@ -33,11 +33,12 @@ pub(crate) async fn list_streams(
 ) -> Result<Vec<NamedStream>, FsError> {
     fe.require_version(namespace::VERSION_2)?;
     let look = || async {
-        let streams = fe.look(|map| stream::list(map, request.file, request.only.as_ref())).await?;
-        let named = |(name, file, inode)| NamedStream { name, attr: fe.laid_over(attr_of(file, &inode)) };
+        let streams = fe.query(|map| stream::list(map, request.file, request.only.as_ref())).await?;
+        let named =
+            |(name, file, inode)| NamedStream { name, attr: fe.with_dirty_data(attr_of(file, &inode)) };
         Ok(streams.into_iter().map(named).collect())
     };
-    fe.steady(look).await
+    fe.read_stable(look).await
 }
 
 /// Whether `hidden` holds the stream `name` of `file`.
@@ -49,7 +50,7 @@ pub(super) async fn is_stream(
     if file.ino.slot() != hidden.ino.slot() {
         return Ok(false);
     }
-    fe.unlocked(|| fe.look(|map| stream::leads_to(map, file, name, hidden))).await
+    fe.unlocked(|| fe.query(|map| stream::leads_to(map, file, name, hidden))).await
 }
 
 /// Removes a stream. Its data stay for as long as it is open.
@@ -84,7 +85,7 @@ pub(super) async fn rename(
         if !replace {
             return Err(FsError::Exists);
         }
-        if attr.size > 0 || fe.0.locks.read(attr.file, Locks::has_handles) {
+        if attr.size > 0 || fe.locks.read(attr.file, Locks::has_handles) {
             return Err(FsError::Invalid);
         }
         let replaced = RemoveIf { dir: file, name, file: attr.file };
@@ -94,12 +95,12 @@ pub(super) async fn rename(
         Action::RenameStream { ino: file.ino, from: from.clone(), to: to.name.clone(), seen: hidden.ino };
     fe.propose(ctx, file.fs, || Ok(action.clone())).await?;
     fe.note_some_change(file);
-    fe.0.locks.edit(*hidden, |locks| locks.rename_handle(OpenKey(open.0), to.clone()));
-    Ok(HandleState { name: fe.0.locks.handle_name(*hidden, *open), ..HandleState::default() })
+    fe.locks.edit(*hidden, |locks| locks.rename_handle(OpenKey(open.0), to.clone()));
+    Ok(HandleState { name: fe.locks.handle_name(*hidden, *open), ..HandleState::default() })
 }
 
 /// Whether any stream of `file` is open.
 pub(super) async fn has_open_streams(fe: &Frontend, file: FileId) -> Result<bool, FsError> {
-    let streams = fe.unlocked(|| fe.look(|map| stream::list(map, file, None))).await?;
-    Ok(streams.iter().any(|(_, hidden, _)| fe.0.locks.read(*hidden, Locks::has_handles)))
+    let streams = fe.unlocked(|| fe.query(|map| stream::list(map, file, None))).await?;
+    Ok(streams.iter().any(|(_, hidden, _)| fe.locks.read(*hidden, Locks::has_handles)))
 }

@@ -10,7 +10,7 @@ use types::{Cred, FsError};
 use vfs::{Ctx, GetAttrReply, GetSystem, GetSystemReply, SetSystem, System, SystemReply};
 
 pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<SystemReply, FsError> {
-    let look = || fe.look_far(|map| queries::directory(map, request.fs));
+    let look = || fe.query_across(|map| queries::directory(map, request.fs));
     if let Some(dir) = fe.unlocked(look).await? {
         return Ok(SystemReply { dir });
     }
@@ -22,20 +22,20 @@ pub(crate) async fn system(fe: &Frontend, _: &Ctx, request: System) -> Result<Sy
 
 pub(crate) async fn getsystem(fe: &Frontend, _: &Ctx, request: GetSystem) -> Result<GetSystemReply, FsError> {
     let look = || async {
-        let (inode, values) = fe.look(|map| queries::all(map, request.file)).await?;
-        let attr = fe.laid_over(attr_of(request.file, &inode));
+        let (inode, values) = fe.query(|map| queries::all(map, request.file)).await?;
+        let attr = fe.with_dirty_data(attr_of(request.file, &inode));
         let seen = |(name, value)| (name, seen_value(value, attr.content));
         let values = values.into_iter().map(seen).collect();
         Ok(GetSystemReply { values, attr, retention: inode.retention(), guard: inode.guard() })
     };
-    fe.steady(look).await
+    fe.read_stable(look).await
 }
 
 pub(crate) async fn setsystem(fe: &Frontend, ctx: &Ctx, request: SetSystem) -> Result<GetAttrReply, FsError> {
     let SetSystem { file, name, value, if_content, if_value } = request;
-    if let Some(node) = fe.0.nodes.find(file) {
+    if let Some(active) = fe.inodes.find(file) {
         // The content that the attribute describes must be in the metadata store.
-        fe.flush(&node).await?;
+        fe.write_back().flush(&active).await?;
     }
     let action = Action::SetSystem { ino: file.ino, name, value, if_content, if_value };
     fe.propose_change(ctx, file, action).await

@@ -7,7 +7,7 @@ use crate::inode::active::{Held, State};
 use crate::maintenance::Work;
 use crate::metadata_read::{Stop, answer};
 use crate::propose::TRIES;
-use crate::quotas::{Growth, Patience, Refusal, growth};
+use crate::quotas::{Growth, Refusal, Timeout, growth};
 use crate::writeback::reservation::{CounterGuard, GarbageWait};
 use map::OrderedMap;
 use namespace::queries::Answer;
@@ -27,32 +27,32 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
         may_use(fe, ctx, file, request.open, WRITE).await?;
         return Err(FsError::Invalid);
     }
-    fe.require_unlocked(file.fs).await?;
-    let node = fe.0.nodes.get(file);
-    let room = match make_room(fe, &node, &request).await {
+    fe.encodings().require_unlocked(file.fs).await?;
+    let active = fe.inodes.get(file);
+    let room = match make_room(fe, &active, &request).await {
         Ok(room) => room,
         // A retried append that completed before space ran out still succeeds.
-        Err(error) => match Box::pin(known(fe, &node, append_of(ctx, &request))).await? {
+        Err(error) => match Box::pin(known(fe, &active, append_of(ctx, &request))).await? {
             Some(Appended { offset, whole: true, .. }) => {
-                return Box::pin(done_before(fe, &node, offset)).await;
+                return Box::pin(done_before(fe, &active, offset)).await;
             }
             _ => return Err(error),
         },
     };
-    let mut taken = take(fe, ctx, &node, &request).await?;
+    let mut taken = take(fe, ctx, &active, &request).await?;
     for _ in 0..TRIES {
         let Taken::HasPrivileges = taken else { break };
         Box::pin(drop_privileges(fe, ctx, file)).await?;
-        taken = take(fe, ctx, &node, &request).await?;
+        taken = take(fe, ctx, &active, &request).await?;
     }
     drop(room);
     let offset = match taken {
         Taken::At(offset) => offset,
-        Taken::Before(offset) => return Box::pin(done_before(fe, &node, offset)).await,
+        Taken::Before(offset) => return Box::pin(done_before(fe, &active, offset)).await,
         Taken::HasPrivileges | Taken::OverQuota(_) => return Err(FsError::Delay),
     };
-    let durability = settle(fe, &node, request.durability).await?;
-    Ok(WriteReply { offset, durability, verifier: fe.0.verifier })
+    let durability = settle(fe, &active, request.durability).await?;
+    Ok(WriteReply { offset, durability, verifier: fe.verifier })
 }
 
 /// The request ID, if this is an append that may be retried.
@@ -61,12 +61,12 @@ fn append_of(ctx: &Ctx, request: &Write) -> Option<RequestId> {
 }
 
 /// How far an earlier attempt of an append got.
-async fn known(fe: &Frontend, node: &Held, append: Option<RequestId>) -> Result<Option<Appended>, FsError> {
+async fn known(fe: &Frontend, active: &Held, append: Option<RequestId>) -> Result<Option<Appended>, FsError> {
     if append.is_none() {
         return Ok(None);
     }
-    let look = |map: &dyn OrderedMap, state: &State| known_now(map, state, node.file, append);
-    fe.unlocked(|| fe.look_with(node, State::turn_of_write_backs, look, |known, _| Ok(known))).await
+    let look = |map: &dyn OrderedMap, state: &State| known_now(map, state, active.file, append);
+    fe.unlocked(|| fe.query_with_dirty(active, State::turn_of_write_backs, look, |known, _| Ok(known))).await
 }
 
 fn known_now(
@@ -85,9 +85,9 @@ fn known_now(
 
 /// Replies to an append that an earlier attempt completed. Flushes first, so that the client does not treat
 /// it as newer than the writes made since.
-async fn done_before(fe: &Frontend, node: &Held, offset: u64) -> Result<WriteReply, FsError> {
-    fe.flush(node).await?;
-    Ok(WriteReply { offset, durability: Durability::File, verifier: fe.0.verifier })
+async fn done_before(fe: &Frontend, active: &Held, offset: u64) -> Result<WriteReply, FsError> {
+    fe.write_back().flush(active).await?;
+    Ok(WriteReply { offset, durability: Durability::File, verifier: fe.verifier })
 }
 
 /// Maximum number of extents checked in a preallocated range.
@@ -98,10 +98,10 @@ const WRITE: OpenAccess = OpenAccess { read: false, write: true };
 type Room<'a> = (CounterGuard<'a>, CounterGuard<'a>);
 
 /// Reserves memory for the write, and drive space for its later write-back, waiting if necessary.
-async fn make_room<'a>(fe: &'a Frontend, node: &Held, request: &Write) -> Result<Room<'a>, FsError> {
+async fn make_room<'a>(fe: &'a Frontend, active: &Held, request: &Write) -> Result<Room<'a>, FsError> {
     let bytes = request.data.len() as u64;
-    let counter = &fe.0.dirty_bytes;
-    let max = fe.0.options.dirty_bytes_max;
+    let counter = &fe.write_back().state.dirty_bytes;
+    let max = fe.options.dirty_bytes_max;
     let reserve = || {
         // With no other dirty data one write is always admitted, however small the limit is.
         let grown = |now: u64| (now == 0 || now + bytes <= max).then_some(now + bytes);
@@ -109,41 +109,41 @@ async fn make_room<'a>(fe: &'a Frontend, node: &Held, request: &Write) -> Result
     };
     let (mut result, mut refused, mut garbage) = (Ok(()), false, GarbageWait::default());
     for attempt in 0.. {
-        let ended = fe.0.write_back_ended.notified();
+        let ended = fe.write_back().state.ended.notified();
         if reserve() {
             let memory = CounterGuard { counter, bytes };
-            let mut drives = fe.room_for(&node.state.lock(), bytes, false);
+            let mut drives = fe.write_back().try_reserve(&active.state.lock(), bytes, false);
             if drives.is_none() && Box::pin(is_reserved(fe, request)).await {
-                drives = fe.room_for(&node.state.lock(), bytes, true);
+                drives = fe.write_back().try_reserve(&active.state.lock(), bytes, true);
             }
             if let Some(drives) = drives {
                 return Ok((memory, drives));
             }
             drop(memory);
             if refused {
-                Box::pin(fe.wait_for_garbage(&mut garbage)).await?;
+                Box::pin(fe.write_back().wait_for_garbage(&mut garbage)).await?;
                 continue;
             }
             refused = true;
-            Box::pin(fe.look_for_room()).await?;
+            Box::pin(fe.write_back().find_space()).await?;
             continue;
         }
         result?;
-        let is_under_way = || node.state.lock().in_flight.is_some();
+        let is_under_way = || active.state.lock().in_flight.is_some();
         result = if attempt == 0 && is_under_way() {
             // Wait instead of flushing: data written since keeps accumulating for the next write-back.
             ended.await;
             Ok(())
         } else if attempt <= 1 {
-            Box::pin(fe.flush(node)).await
+            Box::pin(fe.write_back().flush(active)).await
         } else {
-            let _one = fe.0.making_room.lock().await;
+            let _one = fe.write_back().state.finding_space.lock().await;
             // Another writer may have freed memory meanwhile.
             if reserve() {
                 counter.fetch_sub(bytes, Ordering::Relaxed);
                 Ok(())
             } else {
-                Box::pin(fe.flush_all()).await
+                Box::pin(fe.write_back().flush_all()).await
             }
         };
         if attempt > 1 {
@@ -157,7 +157,7 @@ async fn make_room<'a>(fe: &'a Frontend, node: &Held, request: &Write) -> Result
 async fn is_reserved(fe: &Frontend, request: &Write) -> bool {
     let WriteOffset::At(offset) = request.offset else { return false };
     let range = ByteRange::new(offset, request.data.len() as u64);
-    let look = || fe.look(|map| held(map, request.file, range, EXTENTS));
+    let look = || fe.query(|map| held(map, request.file, range, EXTENTS));
     // The write itself reports any other error.
     fe.unlocked(look).await.is_ok_and(|held| held.reserved == range.len())
 }
@@ -174,30 +174,30 @@ enum Taken {
 }
 
 /// Buffers the bytes in memory.
-async fn take(fe: &Frontend, ctx: &Ctx, node: &Held, request: &Write) -> Result<Taken, FsError> {
-    let mut patience = Patience::default();
+async fn take(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, FsError> {
+    let mut patience = Timeout::default();
     loop {
-        let pass = node.gate.read().await;
-        match fe.unlocked(|| take_now(fe, ctx, node, request)).await? {
+        let pass = active.gate.read().await;
+        match fe.unlocked(|| take_now(fe, ctx, active, request)).await? {
             Taken::OverQuota(refusal) => {
                 drop(pass);
-                Box::pin(fe.wait_for_quota(refusal, &mut patience)).await?;
+                Box::pin(fe.quotas().wait_for_quota(refusal, &mut patience)).await?;
             }
             taken => return Ok(taken),
         }
     }
 }
 
-async fn take_now(fe: &Frontend, ctx: &Ctx, node: &Held, request: &Write) -> Result<Taken, Stop> {
+async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, Stop> {
     let append = append_of(ctx, request);
     if let Some(append) = &append {
-        fe.settled(append).await?;
+        fe.reclaim().settled(append).await?;
     }
     let look = |map: &dyn OrderedMap, state: &State| {
         let inode = inode::inode(map, request.file)?;
         let has_privileges = xattr::has_privileges(map, &ctx.cred, request.file, &inode)?;
         let appended = known_now(map, state, request.file, append)?;
-        let growth = if fe.0.quotas.apply_to(request.file.fs) {
+        let growth = if fe.quotas().apply_to(request.file.fs) {
             let offset = offset_of(request, appended, inode.size.max(state.end()));
             growth(map, (request.file, &inode), state, ByteRange::new(offset, request.data.len() as u64))?
         } else {
@@ -207,7 +207,7 @@ async fn take_now(fe: &Frontend, ctx: &Ctx, node: &Held, request: &Write) -> Res
     };
     let take = |seen, state: &mut State| take_seen(fe, ctx, request, seen, state);
     // Concurrent writes do no harm, and the gate excludes truncation.
-    fe.look_with(node, State::turn_of_write_backs, look, take).await
+    fe.query_with_dirty(active, State::turn_of_write_backs, look, take).await
 }
 
 /// The state of the file when the bytes are buffered.
@@ -243,7 +243,7 @@ fn take_seen(
         return Ok(Taken::Before(offset));
     }
     may_use_inode(fe, ctx, (request.file, &inode), request.open, WRITE)?;
-    answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
+    answer(inode::refuse_retained(&inode, fe.clock.now()))?;
     let at_end = inode.size.max(state.end());
     let offset = offset_of(request, appended, at_end);
     if offset < at_end && appended.is_none() && inode.extension.flags.has(types::Flags::APPEND_ONLY) {
@@ -260,7 +260,8 @@ fn take_seen(
     if has_privileges {
         return Ok(Taken::HasPrivileges);
     }
-    if let Some(Err(refusal)) = growth.map(|growth| fe.admit_write(ctx, request.file, growth, state)) {
+    if let Some(Err(refusal)) = growth.map(|growth| fe.quotas().admit_write(ctx, request.file, growth, state))
+    {
         return Ok(Taken::OverQuota(refusal));
     }
     if let Some(append) = append {
@@ -269,14 +270,14 @@ fn take_seen(
     let before = state.dirty.cost();
     state.dirty.insert(offset, request.data.clone());
     // An overwrite may also lower the cost: the wrapping add then subtracts.
-    fe.0.dirty_bytes.fetch_add(state.dirty.cost().wrapping_sub(before), Ordering::Relaxed);
-    fe.0.users.written.fetch_add(request.data.len() as u64, Ordering::Relaxed);
-    fe.count_relayed(&direct::metrics::OWNER_WRITTEN, request.data.len());
-    fe.promise(state);
-    let now = fe.0.clock.now();
+    fe.write_back().dirty_bytes.fetch_add(state.dirty.cost().wrapping_sub(before), Ordering::Relaxed);
+    fe.maintenance().activity.written.fetch_add(request.data.len() as u64, Ordering::Relaxed);
+    fe.write_back().count_relayed(&direct::metrics::OWNER_WRITTEN, request.data.len());
+    fe.write_back().update_reservation(state);
+    let now = fe.clock.now();
     state.dirty.written = Some(now);
     state.changes_at(now, inode.change);
-    state.dirty_since.get_or_insert_with(|| fe.0.clock.monotonic());
+    state.dirty_since.get_or_insert_with(|| fe.clock.monotonic());
     Ok(Taken::At(offset))
 }
 
@@ -297,19 +298,19 @@ async fn drop_privileges(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<(), F
     Ok(())
 }
 
-async fn settle(fe: &Frontend, node: &Held, asked: Durability) -> Result<Durability, FsError> {
+async fn settle(fe: &Frontend, active: &Held, asked: Durability) -> Result<Durability, FsError> {
     if asked != Durability::Unstable {
-        fe.flush(node).await?;
+        fe.write_back().flush(active).await?;
         return Ok(Durability::File);
     }
     let full = {
-        let mut state = node.state.lock();
-        let full = !state.queued && state.dirty.bytes() >= fe.0.options.dirty_file_bytes;
+        let mut state = active.state.lock();
+        let full = !state.queued && state.dirty.bytes() >= fe.options.dirty_file_bytes;
         state.queued |= full;
         full
     };
     if full {
-        fe.later(Work::Flush(vec![node.clone()]));
+        fe.maintenance().enqueue(Work::Flush(vec![active.clone()]));
     }
     Ok(Durability::Unstable)
 }

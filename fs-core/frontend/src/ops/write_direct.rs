@@ -30,24 +30,24 @@ pub(crate) async fn grant_write(
     ctx: &Ctx,
     GrantWrite { file, open, range }: GrantWrite,
 ) -> Result<GrantWriteReply, FsError> {
-    let plane = fe.granting().ok_or(REFUSED)?;
+    let plane = fe.write_back().granting().ok_or(REFUSED)?;
     let bytes = range.end.checked_sub(range.offset).filter(|_| range.end <= FILE_BYTES_MAX);
     let sizes = WRITE_BYTES_MIN as u64..=WRITE_BYTES_MAX as u64;
     let bytes = bytes.filter(|bytes| sizes.contains(bytes)).ok_or(FsError::Invalid)?;
     crate::snapshots::writable(file.fs)?;
-    let node = fe.0.nodes.get(file);
-    drop(fe.unlocked(|| admit(fe, ctx, &node, open, range, MARGIN_BYTES)).await?);
+    let active = fe.inodes.get(file);
+    drop(fe.unlocked(|| admit(fe, ctx, &active, open, range, MARGIN_BYTES)).await?);
     let scope = WriteScope { client: ctx.client, file, range };
-    if !fe.stores_plain(file.fs).await? || !fe.0.grants.has_room(&scope) {
+    if !fe.encodings().stores_plain(file.fs).await? || !fe.write_back().grants.has_room(&scope) {
         return Err(REFUSED);
     }
-    let room = |bytes| fe.room_for(&State::default(), bytes, false).ok_or(REFUSED);
+    let room = |bytes| fe.write_back().try_reserve(&State::default(), bytes, false).ok_or(REFUSED);
     drop(room(bytes + MARGIN_BYTES)?);
     let _room = room(bytes)?;
     // At most 16 MiB.
     let (mut stripes, mut laid, mut rest) = (Vec::new(), Vec::new(), bytes as u32);
     while rest > 0 {
-        let id = fe.stripe_id(file).await?;
+        let id = fe.write_back().stripe_id(file).await?;
         let granted = plane.grant_write(id.stripe, rest).filter(|_| stripes.len() < STRIPES_PER_COMMAND);
         let granted = granted.ok_or(REFUSED)?;
         rest -= granted.place.length;
@@ -55,7 +55,7 @@ pub(crate) async fn grant_write(
         laid.push(id);
     }
     let grants = stripes.iter().map(|stripe| stripe.grant.clone()).collect();
-    let id = fe.keep_grant(scope, WriteGrant { stripes, laid }).ok_or(REFUSED)?;
+    let id = fe.write_back().keep_grant(scope, WriteGrant { stripes, laid }).ok_or(REFUSED)?;
     Ok(GrantWriteReply { id, stripes: grants })
 }
 
@@ -65,8 +65,8 @@ pub(crate) async fn write_direct(
     request: WriteDirect,
 ) -> Result<WriteReply, FsError> {
     let range = request.range;
-    let plane = fe.granting().ok_or(REFUSED)?;
-    let entry = fe.0.grants.find(ctx.client, &request).ok_or(REFUSED)?;
+    let plane = fe.write_back().granting().ok_or(REFUSED)?;
+    let entry = fe.write_back().grants.find(ctx.client, &request).ok_or(REFUSED)?;
     // A resent request waits for the first, so that the client's next write cannot overtake it.
     let mut grant = entry.grant.lock().await;
     let Some(WriteGrant { stripes, .. }) = grant.as_ref() else {
@@ -82,9 +82,9 @@ pub(crate) async fn write_direct(
         (None, _) => entry.used.notify_one(),
     }
     committed?;
-    fe.0.users.written.fetch_add(range.len(), Ordering::Relaxed);
+    fe.maintenance().activity.written.fetch_add(range.len(), Ordering::Relaxed);
     metrics::WRITTEN.add(range.len());
-    Ok(WriteReply { offset: range.offset, durability: Durability::File, verifier: fe.0.verifier })
+    Ok(WriteReply { offset: range.offset, durability: Durability::File, verifier: fe.verifier })
 }
 
 /// Takes the grant once its command is to be proposed. Until then a failure leaves it to expire.
@@ -96,17 +96,18 @@ async fn commit(
     grant: &mut Option<WriteGrant>,
 ) -> Result<(), FsError> {
     let &WriteDirect { file, open, range, .. } = request;
-    let node = fe.0.nodes.get(file);
-    let _turn = fe.direct_turn(&node).await?;
-    let _quota = fe.unlocked(|| admit(fe, ctx, &node, open, range, 0)).await?;
+    let active = fe.inodes.get(file);
+    let _turn = fe.write_back().direct_turn(&active).await?;
+    let _quota = fe.unlocked(|| admit(fe, ctx, &active, open, range, 0)).await?;
     let stripes = &grant.as_ref().ok_or(REFUSED)?.stripes;
     // The conversion of a filesystem that has been given a key waits for the stripes in flight.
-    if !fe.stores_plain(file.fs).await? || !plane.adopt(stripes, &request.receipts).await {
+    if !fe.encodings().stores_plain(file.fs).await? || !plane.adopt(stripes, &request.receipts).await {
         return Err(REFUSED);
     }
-    let change_seen = node.state.lock().change_seen;
-    let change = fe.commit_granted(file, range.offset, grant.take().ok_or(REFUSED)?, change_seen).await?;
-    node.state.lock().note_change(change);
+    let change_seen = active.state.lock().change_seen;
+    let change =
+        fe.write_back().commit_granted(file, range.offset, grant.take().ok_or(REFUSED)?, change_seen).await?;
+    active.state.lock().note_change(change);
     Ok(())
 }
 
@@ -114,33 +115,33 @@ async fn commit(
 async fn admit(
     fe: &Frontend,
     ctx: &Ctx,
-    node: &Held,
+    active: &Held,
     open: Option<OpenId>,
     range: ByteRange,
     margin: u64,
 ) -> Result<State, Stop> {
-    let file = node.file;
+    let file = active.file;
     let look = |map: &dyn OrderedMap, state: &State| {
         let inode = inode::inode(map, file)?;
         let has_privileges = xattr::has_privileges(map, &ctx.cred, file, &inode)?;
         let charged = ByteRange { end: range.end.saturating_add(margin), ..range };
         let growth =
-            if fe.0.quotas.apply_to(file.fs) { growth(map, (file, &inode), state, charged)? } else { None };
+            if fe.quotas().apply_to(file.fs) { growth(map, (file, &inode), state, charged)? } else { None };
         Ok((inode, has_privileges, growth))
     };
     let check =
         |(inode, has_privileges, growth): (Inode, bool, Option<_>), _: &mut State| -> Result<State, Stop> {
             may_use_inode(fe, ctx, (file, &inode), open, OpenAccess { read: false, write: true })?;
-            answer(inode::refuse_retained(&inode, fe.0.clock.now()))?;
+            answer(inode::refuse_retained(&inode, fe.clock.now()))?;
             check_locks(fe, file, open, range, true)?;
             if has_privileges || inode.extension.flags.has(Flags::APPEND_ONLY) {
                 return Err(REFUSED.into());
             }
             let mut holder = State::default();
             if let Some(growth) = growth {
-                fe.admit_write(ctx, file, growth, &mut holder).map_err(|_| REFUSED)?;
+                fe.quotas().admit_write(ctx, file, growth, &mut holder).map_err(|_| REFUSED)?;
             }
             Ok(holder)
         };
-    fe.look_with(node, State::turn_of_write_backs, look, check).await
+    fe.query_with_dirty(active, State::turn_of_write_backs, look, check).await
 }

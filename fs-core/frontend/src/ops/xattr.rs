@@ -12,7 +12,7 @@ use vfs::{
 };
 
 pub(crate) async fn getxattr(fe: &Frontend, ctx: &Ctx, request: GetXattr) -> Result<GetXattrReply, FsError> {
-    let look = || fe.look(|map| xattr::get(map, &ctx.cred, request.file, &request.name));
+    let look = || fe.query(|map| xattr::get(map, &ctx.cred, request.file, &request.name));
     Ok(GetXattrReply { value: fe.unlocked(look).await? })
 }
 
@@ -21,7 +21,7 @@ pub(crate) async fn listxattr(
     ctx: &Ctx,
     request: ListXattr,
 ) -> Result<ListXattrReply, FsError> {
-    let look = || fe.look(|map| xattr::list(map, &ctx.cred, request.file));
+    let look = || fe.query(|map| xattr::list(map, &ctx.cred, request.file));
     Ok(ListXattrReply { names: fe.unlocked(look).await? })
 }
 
@@ -52,10 +52,10 @@ async fn change(
 ) -> Result<SetXattrReply, FsError> {
     let action = Action::SetXattr { ino: file.ino, name, value, must_exist };
     // Held, so that the change attribute that readers have seen is still known afterwards.
-    let node = fe.0.nodes.get(file);
+    let active = fe.inodes.get(file);
     match fe.propose(ctx, file.fs, || Ok(action.clone())).await? {
         Reply::Attr { attr, before, .. } => {
-            let (seen_before, seen_after) = node.state.lock().note_change(attr.change);
+            let (seen_before, seen_after) = active.state.lock().note_change(attr.change);
             let change = DirChange {
                 before: before.max(seen_before),
                 after: attr.change.max(seen_after),

@@ -5,11 +5,11 @@
 //! [`Outcome`], and releases the hold. So the guards live on the stack of a call, and end with it if the tenure does.
 //! The locks and their order are those of a single owner, so holds add no deadlock.
 //!
-//! `files` has the calls that a frontend answers, and `recall::coherent::foreign` those of the coherence layer.
+//! `files` has the calls that a frontend answers, and the coherence layer has its own.
 
 pub(crate) mod files;
 
-use crate::recall::name_locks::{NameGuard, NameLocks};
+use crate::inode::name_locks::{NameGuard, NameLocks};
 use crate::{OwnerCall, Owners};
 use files::FileCall;
 use namespace::Removed;
@@ -24,20 +24,20 @@ use types::{FileId, FsError, Leased};
 use vfs::{FsResult, OwnerId};
 
 /// The first of the numbers that an owner gives to opens, leases, delegations and callbacks.
-pub(crate) fn first_id(owner: OwnerId) -> u64 {
+pub fn first_id(owner: OwnerId) -> u64 {
     u64::from(owner.0) << 56
 }
 
 /// Names a hold at its coordinator.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     coordinator: OwnerId,
     number: u64,
 }
 
 /// What the operation did to the inodes that it held.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// Nothing that their owner has to act on.
     Released,
     /// The command may yet take effect.
@@ -56,7 +56,7 @@ struct Pending {
 
 /// The holds of one owner. Cheap to clone. The default is that of the only owner.
 #[derive(Clone, Default)]
-pub(crate) struct Holds(Arc<Inner>);
+pub struct Holds(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -68,7 +68,7 @@ struct Inner {
 }
 
 /// Guards at another owner. Dropping this releases them, without waiting for that.
-pub(crate) struct Hold {
+pub struct Hold {
     outcome: oneshot::Sender<Outcome>,
     ended: oneshot::Receiver<FsResult<()>>,
     /// An SMB handle denies removing the entry that the hold named.
@@ -77,7 +77,7 @@ pub(crate) struct Hold {
 
 impl Hold {
     /// Releases the hold now. The result completes once the inode's owner has acted on the outcome.
-    pub(crate) fn end(self, outcome: Outcome) -> impl Future<Output = ()> + Send {
+    pub fn end(self, outcome: Outcome) -> impl Future<Output = ()> + Send {
         // Either fails only at the end of the tenure, which drops the state that the hold was about.
         let _ = self.outcome.send(outcome);
         async move {
@@ -88,7 +88,7 @@ impl Hold {
 
 /// Name locks, here and at other owners.
 #[derive(Default)]
-pub(crate) struct HeldNames<'a> {
+pub struct HeldNames<'a> {
     own: Vec<NameGuard<'a>>,
     foreign: Vec<Hold>,
 }
@@ -98,12 +98,13 @@ impl Holds {
         Holds(Arc::new(Inner { owners, ..Inner::default() }))
     }
 
-    pub(crate) fn owners(&self) -> &Owners {
+    /// The owners among which the holds are taken.
+    pub fn owners(&self) -> &Owners {
         &self.0.owners
     }
 
     /// The owner of `file`, unless that is this one.
-    pub(crate) fn foreign(&self, file: FileId) -> Option<OwnerId> {
+    pub fn foreign(&self, file: FileId) -> Option<OwnerId> {
         let owners = self.owners();
         if owners.is_alone() {
             return None;
@@ -124,11 +125,7 @@ impl Holds {
 
     /// Takes a hold at `owner`, whose handler for the call passes the ticket to [`Self::keep`]. If the caller is
     /// cancelled, the hold is released as soon as it is granted.
-    pub(crate) async fn take<C: OwnerCall>(
-        &self,
-        owner: OwnerId,
-        call: impl FnOnce(Ticket) -> C,
-    ) -> FsResult<Hold> {
+    pub async fn take<C: OwnerCall>(&self, owner: OwnerId, call: impl FnOnce(Ticket) -> C) -> FsResult<Hold> {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         let call = call(Ticket { coordinator: self.owners().own(), number });
         let ((granted, is_granted), (outcome, awaited)) = (oneshot::channel(), oneshot::channel());
@@ -146,7 +143,7 @@ impl Holds {
     }
 
     /// Tells the coordinator that the caller has the guards of a hold, and waits for its release.
-    pub(crate) async fn keep(&self, ticket: Ticket, denies_removal: bool) -> Outcome {
+    pub async fn keep(&self, ticket: Ticket, denies_removal: bool) -> Outcome {
         let granted = FileCall::Granted { number: ticket.number, denies_removal };
         self.ask(ticket.coordinator, granted).await.unwrap_or(Outcome::Unknown)
     }
@@ -166,7 +163,7 @@ impl Holds {
     }
 
     /// Locks each name at the owner of its directory: in `locks` here, through `call` elsewhere.
-    pub(crate) async fn lock_names<'a, C: OwnerCall>(
+    pub async fn lock_names<'a, C: OwnerCall>(
         &self,
         locks: &'a NameLocks,
         names: Vec<Leased>,

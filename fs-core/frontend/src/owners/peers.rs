@@ -14,11 +14,11 @@ mod owned;
 mod report;
 
 pub(crate) use loans::Loan;
-pub(crate) use news::Peers;
+pub(crate) use news::PeerState;
 pub(crate) use report::{Counters, Report};
 
 use crate::maintenance::Check;
-use crate::propose::whole;
+use crate::propose::run_to_completion;
 use crate::quotas::QuotaCall;
 use crate::removals::RemovalProgress;
 use crate::{Frontend, OwnerCall, PlacedStripe, Topic};
@@ -27,6 +27,11 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use types::{FileId, FsError, FsId};
+
+crate::core::service! {
+    /// Background work, space and administration across several owners.
+    pub Peers(Arc<PeerState>)
+}
 
 /// A request to one owner. It concerns that owner's slots and memory only.
 #[derive(Clone, Serialize, Deserialize)]
@@ -103,20 +108,20 @@ pub(crate) fn start(frontend: &Frontend) {
     if frontend.owners().is_alone() {
         return;
     }
-    frontend.withhold_space();
+    frontend.write_back().withhold_space();
     let weak = Arc::downgrade(&frontend.0);
-    tokio::spawn(news::run(weak.clone(), frontend.0.peers.clone()));
+    tokio::spawn(news::run(weak.clone(), frontend.peers().state.clone()));
     frontend.owners().handle(move |call: Upkeep| {
         let this = weak.upgrade().map(Frontend);
-        async move { this.ok_or(FsError::Uncertain)?.answer_upkeep(call).await }
+        async move { this.ok_or(FsError::Uncertain)?.peers().answer_upkeep(call).await }
     });
 }
 
-impl Frontend {
+impl Peers<'_> {
     /// Runs a request at all owners, including this one, and waits for all of them.
-    pub(crate) async fn on_all_owners(&self, call: Upkeep) -> Result<Vec<Answer>, FsError> {
+    pub(crate) async fn on_all_owners(self, call: Upkeep) -> Result<Vec<Answer>, FsError> {
         let own = Box::pin(self.answer_upkeep(call.clone()));
-        let (own, others) = join(own, self.owners().call_others(call)).await;
+        let (own, others) = join(own, self.core.owners().call_others(call)).await;
         // An error after which a change may still take effect comes first.
         if let Err(error @ (FsError::Delay | FsError::Uncertain)) = others {
             return Err(error);
@@ -127,62 +132,74 @@ impl Frontend {
     }
 
     /// Like [`Self::on_all_owners`], and adds up the numbers that they reply.
-    pub(crate) async fn sum_over_owners(&self, call: Upkeep) -> Result<u64, FsError> {
+    pub(crate) async fn sum_over_owners(self, call: Upkeep) -> Result<u64, FsError> {
         self.on_all_owners(call).await?.iter().map(Answer::number).sum()
     }
 
     /// Runs a request at the other owners, even if this is cancelled.
-    pub(crate) async fn tell_others(&self, call: Upkeep) -> Result<(), FsError> {
-        if self.owners().is_alone() {
+    pub(crate) async fn notify_others(self, call: Upkeep) -> Result<(), FsError> {
+        if self.core.owners().is_alone() {
             return Ok(());
         }
-        let owners = self.owners().clone();
-        whole(async move { owners.call_others(call).await.map(drop) }).await
+        let owners = self.core.owners().clone();
+        run_to_completion(async move { owners.call_others(call).await.map(drop) }).await
     }
 
     /// Writes back a file's dirty data, wherever it is.
-    pub(crate) async fn flush_at_owner(&self, file: FileId) -> Result<(), FsError> {
-        if self.owners().owns(file) {
+    pub(crate) async fn flush_at_owner(self, file: FileId) -> Result<(), FsError> {
+        if self.core.owners().owns(file) {
             return self.flush_own_file(file).await;
         }
-        self.owners().call(self.owners().map().of_file(file), Upkeep::FlushFile(file)).await.map(drop)
+        self.core
+            .owners()
+            .call(self.core.owners().map().of_file(file), Upkeep::FlushFile(file))
+            .await
+            .map(drop)
     }
 
-    async fn flush_own_file(&self, file: FileId) -> Result<(), FsError> {
-        let Some(node) = self.0.nodes.find(file) else { return Ok(()) };
-        self.flush(&node).await
+    async fn flush_own_file(self, file: FileId) -> Result<(), FsError> {
+        let Some(active) = self.core.inodes.find(file) else { return Ok(()) };
+        self.core.write_back().flush(&active).await
     }
 
-    async fn answer_upkeep(&self, call: Upkeep) -> Result<Answer, FsError> {
+    async fn answer_upkeep(self, call: Upkeep) -> Result<Answer, FsError> {
         match call {
             Upkeep::News(news) => self.enter_news(*news).await,
             Upkeep::SendNews { counts } => self.send_counted_news(counts).await?,
             Upkeep::LendStripe(file) => return Ok(Answer::Number(self.lend_stripe(file).await?.0)),
-            Upkeep::LandStripes => self.own_stripes_landed().await?,
-            Upkeep::FlushFilesystem(fs) => self.flush_own_files(fs).await?,
+            Upkeep::LandStripes => self.core.write_back().own_stripes_landed().await?,
+            Upkeep::FlushFilesystem(fs) => self.core.snapshots().flush_own_files(fs).await?,
             Upkeep::FlushFile(file) => self.flush_own_file(file).await?,
-            Upkeep::FlushAll => self.flush_all().await?,
-            Upkeep::SetRemoval(fs, state) => return Ok(Answer::Number(self.enter_removal(fs, state) as u64)),
-            Upkeep::DropCachedFiles(fs) => self.drop_cached_files(fs).await,
-            Upkeep::ReloadCatalog(fs) => match self.reload_own_catalog(fs).await {
+            Upkeep::FlushAll => self.core.write_back().flush_all().await?,
+            Upkeep::SetRemoval(fs, state) => {
+                return Ok(Answer::Number(self.core.removals().enter_removal(fs, state) as u64));
+            }
+            Upkeep::DropCachedFiles(fs) => self.core.snapshots().drop_cached_files(fs).await,
+            Upkeep::ReloadCatalog(fs) => match self.core.snapshots().reload_own_catalog(fs).await {
                 Ok(_) | Err(FsError::Stale) => {}
                 Err(error) => return Err(error),
             },
-            Upkeep::ForgetUsage => *self.0.counted.lock().await = None,
+            Upkeep::ForgetUsage => *self.core.counted.lock().await = None,
             Upkeep::SumFilesystems => return self.sum_own_filesystems().await.map(Answer::Filesystems),
-            Upkeep::ExpectEncoding { has_key } => self.0.encodings.expect_any(has_key),
-            Upkeep::ReloadEncoding(fs) => self.reload_encoding(fs).await,
-            Upkeep::CountUnencrypted(fs) => return self.own_unencrypted(fs).await.map(Answer::Number),
-            Upkeep::Encrypt(fs) => return self.convert_own(fs).await.map(Answer::Number),
-            Upkeep::ReloadTierPolicies => self.reload_tier_policies().await?,
-            Upkeep::Release(fs, stripes) => {
-                return Ok(Answer::Released(self.release_for_job(fs, stripes).await));
+            Upkeep::ExpectEncoding { has_key } => self.core.encodings().expect_any(has_key),
+            Upkeep::ReloadEncoding(fs) => self.core.encodings().reload_encoding(fs).await,
+            Upkeep::CountUnencrypted(fs) => {
+                return self.core.maintenance().own_unencrypted(fs).await.map(Answer::Number);
             }
-            Upkeep::Destage(age) => self.fold_own(age).await?,
-            Upkeep::Compact => self.clean_own().await?,
-            Upkeep::Scrub => self.scrub_own().await?,
-            Upkeep::AuditUsage => return self.check_own_accounts().await.map(Answer::Audited),
-            Upkeep::Quota(call) => return Ok(Answer::Number(self.answer_quota_call(call).into())),
+            Upkeep::Encrypt(fs) => return self.core.maintenance().convert_own(fs).await.map(Answer::Number),
+            Upkeep::ReloadTierPolicies => self.core.tier().reload_tier_policies().await?,
+            Upkeep::Release(fs, stripes) => {
+                return Ok(Answer::Released(self.core.tier().release_for_job(fs, stripes).await));
+            }
+            Upkeep::Destage(age) => self.core.maintenance().destage_own(age).await?,
+            Upkeep::Compact => self.core.maintenance().compact_own().await?,
+            Upkeep::Scrub => self.core.maintenance().scrub_own().await?,
+            Upkeep::AuditUsage => {
+                return self.core.maintenance().audit_own_usage().await.map(Answer::Audited);
+            }
+            Upkeep::Quota(call) => {
+                return Ok(Answer::Number(self.core.quotas().answer_quota_call(call).into()));
+            }
         }
         Ok(Answer::Done)
     }

@@ -1,12 +1,12 @@
 //! Checks commands and writes against the quotas, and reserves what they will add.
 
+use super::Quotas;
 use super::Reservation;
 use super::books::{Key, Need, Refusal};
-use super::sharing::{Claim, QuotaCall};
-use crate::Frontend;
+use super::owners::{Claim, QuotaCall};
 use crate::inode::active::State;
 use crate::maintenance::Work;
-use crate::peers::Upkeep;
+use crate::owners::peers::Upkeep;
 use bytes::Bytes;
 use map::{MapError, OrderedMap};
 use namespace::arrival::ArrivalAction;
@@ -24,7 +24,7 @@ use types::{ByteRange, FileId, FsError, InodeId, Name};
 use vfs::Ctx;
 
 /// How long a request waits for other changes to show what they need, and how often it checks.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 /// For how long after the grace period clients may still replay writes that an earlier run acknowledged.
 const REPLAY_TIME: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ pub(crate) fn growth(
 
 /// The state of one request's wait for other changes.
 #[derive(Default)]
-pub(crate) struct Patience {
+pub(crate) struct Timeout {
     end: Option<Instant>,
     has_flushed: bool,
     claims: Vec<Claim>,
@@ -95,21 +95,21 @@ fn may_grow(action: &Action) -> bool {
     }
 }
 
-impl Frontend {
+impl Quotas<'_> {
     /// Reserves the growth of a write with the file's dirty data.
     pub(crate) fn admit_write(
-        &self,
+        self,
         ctx: &Ctx,
         file: FileId,
         Growth { owners, bytes }: Growth,
         state: &mut State,
     ) -> Result<(), Refusal> {
-        let quotas = &self.0.quotas;
+        let quotas = self.state;
         let keys = quotas.books.lock().quotas_over(file.fs, owners);
         let need = keys.into_iter().map(|key| (key, Amount { bytes, files: 0 })).collect();
-        let uptime = self.0.clock.monotonic().saturating_sub(quotas.started);
-        let is_replay = ctx.restores && uptime < self.0.options.grace + REPLAY_TIME;
-        let reservation = quotas.reserve(need, self.0.clock.now(), is_replay)?;
+        let uptime = self.core.clock.monotonic().saturating_sub(quotas.started);
+        let is_replay = ctx.restores && uptime < self.core.options.grace + REPLAY_TIME;
+        let reservation = quotas.reserve(need, self.core.clock.now(), is_replay)?;
         match &mut state.quota {
             Some(earlier) => earlier.merge(reservation),
             none => *none = Some(reservation),
@@ -119,10 +119,10 @@ impl Frontend {
 
     /// Call after a refusal, and try again if this succeeds. It flushes nothing itself, since the caller may
     /// hold a file's locks.
-    pub(crate) async fn wait_for_quota(&self, refusal: Refusal, wait: &mut Patience) -> Result<(), FsError> {
-        let end = *wait.end.get_or_insert_with(|| Instant::now() + PATIENCE);
+    pub(crate) async fn wait_for_quota(self, refusal: Refusal, wait: &mut Timeout) -> Result<(), FsError> {
+        let end = *wait.end.get_or_insert_with(|| Instant::now() + TIMEOUT);
         match refusal {
-            Refusal::Unclaimed(_, _) if Instant::now() > end + PATIENCE => Err(FsError::Delay),
+            Refusal::Unclaimed(_, _) if Instant::now() > end + TIMEOUT => Err(FsError::Delay),
             Refusal::Unclaimed(key, amount) => {
                 wait.claims.retain(|claim| claim.key != key);
                 wait.claims.push(self.claim_quota(key, amount).await?);
@@ -132,31 +132,31 @@ impl Frontend {
                 wait.claims.clear();
                 if !std::mem::replace(&mut wait.has_flushed, true) {
                     self.flush_soon(key);
-                    self.tell_others(Upkeep::Quota(QuotaCall::Flush(key))).await?;
+                    self.core.peers().notify_others(Upkeep::Quota(QuotaCall::Flush(key))).await?;
                 }
                 // Owners whose claims have met try again at different times.
-                tokio::time::sleep(POLL * (1 + u32::from(self.owners().own().0))).await;
+                tokio::time::sleep(POLL * (1 + u32::from(self.core.owners().own().0))).await;
                 Ok(())
             }
             _ => {
-                self.0.quotas.refused.fetch_add(1, Ordering::Relaxed);
+                self.state.refused.fetch_add(1, Ordering::Relaxed);
                 Err(FsError::QuotaExceeded)
             }
         }
     }
 
-    pub(super) fn flush_soon(&self, key: Key) {
+    pub(super) fn flush_soon(self, key: Key) {
         let holds = |state: &State| !state.queued && state.quota.as_ref().is_some_and(|it| it.holds(key));
-        for party in self.parties(self.0.nodes.chosen(holds)) {
-            party.iter().for_each(|node| node.state.lock().queued = true);
-            self.later(Work::Flush(party));
+        for group in self.core.write_back().flush_groups(self.core.inodes.chosen(holds)) {
+            group.iter().for_each(|active| active.state.lock().queued = true);
+            self.core.maintenance().enqueue(Work::Flush(group));
         }
     }
 
-    pub(super) async fn reserve_quota(&self, need: Need) -> Result<Reservation, FsError> {
-        let mut patience = Patience::default();
+    pub(super) async fn reserve_quota(self, need: Need) -> Result<Reservation, FsError> {
+        let mut patience = Timeout::default();
         loop {
-            match self.0.quotas.reserve(need.clone(), self.0.clock.now(), false) {
+            match self.state.reserve(need.clone(), self.core.clock.now(), false) {
                 Ok(reservation) => return Ok(reservation),
                 Err(refusal) => self.wait_for_quota(refusal, &mut patience).await?,
             }
@@ -164,18 +164,18 @@ impl Frontend {
     }
 
     /// Reserves what a command will add. Drop the reservation once the notes of its reply are entered.
-    pub(crate) async fn admit(&self, command: &Command) -> Result<Option<Reservation>, FsError> {
-        if !may_grow(&command.action) || !self.0.quotas.apply_to(command.fs) {
+    pub(crate) async fn admit(self, command: &Command) -> Result<Option<Reservation>, FsError> {
+        if !may_grow(&command.action) || !self.state.apply_to(command.fs) {
             return Ok(None);
         }
         Box::pin(self.admit_growing(command)).await
     }
 
-    async fn admit_growing(&self, command: &Command) -> Result<Option<Reservation>, FsError> {
+    async fn admit_growing(self, command: &Command) -> Result<Option<Reservation>, FsError> {
         let encoded = command.encode()?;
         let run = |map: &dyn OrderedMap| dry_run(map, &encoded);
         // First without waiting for transactions. The command may fail there because one has not finished.
-        let notes = match self.past(run).await? {
+        let notes = match self.core.query_stale(run).await? {
             Some(Applied { outcome: Ok(_), notes, .. }) => notes,
             _ => self.read_quotas(run).await?.map(|applied| applied.notes).unwrap_or_default(),
         };
@@ -183,11 +183,11 @@ impl Frontend {
             Note::Usage { owner, before, after, .. } => Some((owner, before, after.amount)),
             Note::Quota(_) | Note::Relabel(_) => None,
         });
-        let mut need = self.0.quotas.books.lock().need(command.fs, changes);
+        let mut need = self.state.books.lock().need(command.fs, changes);
         if need.is_empty() {
             return Ok(None);
         }
-        if let Ok(reservation) = self.0.quotas.reserve(need.clone(), self.0.clock.now(), false) {
+        if let Ok(reservation) = self.state.reserve(need.clone(), self.core.clock.now(), false) {
             return Ok(Some(reservation));
         }
         self.exempt(command, &mut need).await?;
@@ -195,15 +195,15 @@ impl Frontend {
     }
 
     /// Takes out of a need what must be possible in a full filesystem.
-    async fn exempt(&self, command: &Command, need: &mut Need) -> Result<(), FsError> {
+    async fn exempt(self, command: &Command, need: &mut Need) -> Result<(), FsError> {
         let file = |ino| FileId { fs: command.fs, ino };
         match &command.action {
             // The parts of an upload are deleted once they are joined.
             Action::CloneRange { from, .. } if command.cred.uid == 0 => {
                 let name = Name::new(UPLOAD_PART).map_err(|_| FsError::Io)?;
-                let part = || self.look(|map| system::of(map, file(*from), Some(&name)));
-                if let (inode, Some(_)) = self.unlocked(part).await? {
-                    let charged = self.0.quotas.books.lock().quotas_over(command.fs, Owners::of(&inode));
+                let part = || self.core.query(|map| system::of(map, file(*from), Some(&name)));
+                if let (inode, Some(_)) = self.core.unlocked(part).await? {
+                    let charged = self.state.books.lock().quotas_over(command.fs, Owners::of(&inode));
                     need.retain(|(key, _)| !charged.contains(key));
                 }
             }
@@ -232,16 +232,17 @@ impl Frontend {
         Ok(())
     }
 
-    async fn is_in_system_directory(&self, mut dir: FileId) -> Result<bool, FsError> {
+    async fn is_in_system_directory(self, mut dir: FileId) -> Result<bool, FsError> {
         let fs = dir.fs;
-        let Some(top) = self.unlocked(|| self.look(|map| system::directory(map, fs))).await? else {
+        let Some(top) = self.core.unlocked(|| self.core.query(|map| system::directory(map, fs))).await?
+        else {
             return Ok(false);
         };
         for _ in 0..SYSTEM_DEPTH_MAX {
             if dir == top || dir.ino == InodeId::ROOT {
                 break;
             }
-            let inode = self.unlocked(|| self.look(|map| inode::inode(map, dir))).await?;
+            let inode = self.core.unlocked(|| self.core.query(|map| inode::inode(map, dir))).await?;
             dir.ino = inode.parent().unwrap_or(InodeId::ROOT);
         }
         Ok(dir == top)

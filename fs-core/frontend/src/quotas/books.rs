@@ -1,7 +1,7 @@
 //! Limits, usage and reservations in memory. There is no I/O here.
 
 use super::TENANT_QUOTAS;
-use super::sharing::{Amounts, Sharing};
+use super::owners::{Amounts, Sharing};
 use namespace::quotas::records::{Amount, Owner, Owners, Quota, Target, Usage};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use types::{FsId, InodeId, Name, Slot};

@@ -1,7 +1,7 @@
 //! Fills the books from the metadata store, and keeps them up to date from the notes in replies.
 
-use super::{Quotas, TENANT_QUOTAS};
-use crate::Frontend;
+use super::Quotas;
+use super::{QuotaState, TENANT_QUOTAS};
 use futures_util::future::try_join_all;
 use map::OrderedMap;
 use namespace::queries::{Answer, accounts};
@@ -20,7 +20,7 @@ const RANGE_SLOTS: u16 = 4096;
 
 /// A command whose reply is awaited. If this is dropped, the command's notes are taken to be lost.
 pub(crate) struct Awaited<'a> {
-    quotas: &'a Quotas,
+    quotas: &'a QuotaState,
     fs: Option<FsId>,
 }
 
@@ -39,7 +39,7 @@ impl Drop for Awaited<'_> {
     }
 }
 
-impl Quotas {
+impl QuotaState {
     /// Has the background task read all records of a filesystem again.
     pub(super) fn reload(&self, fs: FsId) {
         self.edit(fs, |book| book.reloads = RELOADS);
@@ -51,7 +51,7 @@ impl Quotas {
     }
 
     /// A filesystem may have been created or removed.
-    pub(crate) fn review_filesystems(&self) {
+    pub(crate) fn request_review(&self) {
         if self.has_book(TENANT_QUOTAS) {
             self.filesystems_changed.store(true, Ordering::Release);
             self.more.notify_one();
@@ -59,29 +59,29 @@ impl Quotas {
     }
 }
 
-impl Frontend {
+impl Quotas<'_> {
     /// Loads the quotas and usage of all metered filesystems, at startup.
-    pub(crate) async fn load_quotas(&self) -> Result<(), FsError> {
-        self.0.quotas.books.lock().sharing.others = self.owners().others().count() as u64;
-        if self.cluster_version() < namespace::VERSION_3 {
+    pub(crate) async fn load_quotas(self) -> Result<(), FsError> {
+        self.state.books.lock().sharing.others = self.core.owners().others().count() as u64;
+        if self.core.cluster_version() < namespace::VERSION_3 {
             return Ok(());
         }
-        let (now, mut slots, mut tenants) = (self.0.clock.now().seconds, None, Vec::new());
-        for (name, fs) in self.filesystems().await? {
+        let (now, mut slots, mut tenants) = (self.core.clock.now().seconds, None, Vec::new());
+        for (name, fs) in self.core.filesystems().await? {
             if self.read_quotas(|map| queries::state(map, fs)).await?.is_some() {
                 if slots.is_none() {
                     slots = Some(self.slots_in_use().await?);
                 }
-                self.0
-                    .quotas
-                    .edit(fs, |book| (book.is_metered, book.counting) = (true, self.owners().is_first()));
+                self.state.edit(fs, |book| {
+                    (book.is_metered, book.counting) = (true, self.core.owners().is_first())
+                });
                 self.load_book(fs, slots.as_deref().unwrap_or_default()).await?;
                 tenants.push((fs, Target::tenant(vfs::tenant::of(&name))));
             }
         }
         // The tenants' quotas come last, so that no grace time ends on partial usage.
         for (fs, tenant) in tenants {
-            self.0.quotas.books.lock().set_tenant(fs, tenant, now);
+            self.state.books.lock().set_tenant(fs, tenant, now);
         }
         if !self.read_quotas(|map| queries::quotas_in(map, TENANT_QUOTAS, Slot(0))).await?.is_empty() {
             self.load_book(TENANT_QUOTAS, &[Slot(0)]).await?;
@@ -91,15 +91,15 @@ impl Frontend {
 
     /// Reads records of quotas, which stay readable while a restore hides the files.
     pub(super) async fn read_quotas<T>(
-        &self,
+        self,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, FsError> {
-        self.unlocked(|| self.look_behind(&query)).await
+        self.core.unlocked(|| self.core.query_with_removed(&query)).await
     }
 
     /// The slots that have any record, or are about to get one.
-    pub(super) async fn slots_in_use(&self) -> Result<Vec<Slot>, FsError> {
-        let mut slots = self.0.shards.held().await.map_err(|_| FsError::Delay)?;
+    pub(super) async fn slots_in_use(self) -> Result<Vec<Slot>, FsError> {
+        let mut slots = self.core.shards.held().await.map_err(|_| FsError::Delay)?;
         // Each read of another owner's shard takes a round trip.
         let firsts = (0..=u16::MAX).step_by(RANGE_SLOTS.into());
         let ranges: Vec<_> = firsts.map(|first| self.slots_in_range(first)).collect();
@@ -109,10 +109,10 @@ impl Frontend {
         Ok(slots)
     }
 
-    async fn slots_in_range(&self, first: u16) -> Result<Vec<Slot>, FsError> {
+    async fn slots_in_range(self, first: u16) -> Result<Vec<Slot>, FsError> {
         let (mut slots, mut from) = (Vec::new(), Some(Slot(first)));
         while let Some(next) = from
-            && let Some(slot) = self.past(|map| accounts::used_slot(map, next)).await?
+            && let Some(slot) = self.core.query_stale(|map| accounts::used_slot(map, next)).await?
             && slot.0 - first < RANGE_SLOTS
         {
             slots.push(slot);
@@ -122,8 +122,8 @@ impl Frontend {
     }
 
     /// Enters a slot's usage and its need of relabelling. Returns its quota records.
-    async fn load_slot(&self, fs: FsId, slot: Slot, now: i64) -> Result<Vec<(Target, Quota)>, FsError> {
-        let quotas = &self.0.quotas;
+    async fn load_slot(self, fs: FsId, slot: Slot, now: i64) -> Result<Vec<(Target, Quota)>, FsError> {
+        let quotas = self.state;
         for (owner, usage) in self.read_quotas(|map| queries::usage_in(map, fs, slot)).await? {
             quotas.books.lock().set_usage(fs, (slot, owner), usage, now);
         }
@@ -135,8 +135,8 @@ impl Frontend {
     }
 
     /// Reads all records of a filesystem into its book. Commands may run meanwhile.
-    pub(super) async fn load_book(&self, fs: FsId, slots: &[Slot]) -> Result<(), FsError> {
-        let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
+    pub(super) async fn load_book(self, fs: FsId, slots: &[Slot]) -> Result<(), FsError> {
+        let (quotas, now) = (&self.state, self.core.clock.now().seconds);
         let _alone = quotas.loading.lock().await;
         let mut records: BTreeMap<_, _> =
             quotas.edit(fs, |book| book.quotas.keys().map(|target| (*target, None)).collect());
@@ -156,8 +156,8 @@ impl Frontend {
     }
 
     /// Enters the notes of a reply.
-    pub(crate) async fn enter_notes(&self, fs: FsId, notes: &[Note]) -> Result<(), FsError> {
-        let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
+    pub(crate) async fn enter_notes(self, fs: FsId, notes: &[Note]) -> Result<(), FsError> {
+        let (quotas, now) = (&self.state, self.core.clock.now().seconds);
         let (mut targets, mut has_work) = (Vec::new(), false);
         {
             let mut books = quotas.books.lock();
@@ -178,19 +178,19 @@ impl Frontend {
         }
         if has_work || !targets.is_empty() {
             // All owners apply new limits and projects before the command is acknowledged.
-            self.send_news().await?;
+            self.core.peers().send_news().await?;
         }
         if targets.is_empty() { Ok(()) } else { Box::pin(self.load_records(fs, targets)).await }
     }
 
-    pub(super) async fn load_records(&self, fs: FsId, targets: Vec<Target>) -> Result<(), FsError> {
-        let _alone = self.0.quotas.loading.lock().await;
+    pub(super) async fn load_records(self, fs: FsId, targets: Vec<Target>) -> Result<(), FsError> {
+        let _alone = self.state.loading.lock().await;
         let mut records = Vec::new();
         for target in targets {
             records.push((target, self.read_quotas(|map| queries::quota(map, fs, target)).await?));
         }
-        self.0.quotas.edit(fs, |book| book.enter(records));
-        self.0.quotas.books.lock().review(fs, self.0.clock.now().seconds);
+        self.state.edit(fs, |book| book.enter(records));
+        self.state.books.lock().review(fs, self.core.clock.now().seconds);
         Ok(())
     }
 }

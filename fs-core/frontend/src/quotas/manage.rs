@@ -1,10 +1,10 @@
 //! Setting, removing and listing quotas, and their effect on `statfs`.
 
 use super::QuotaCall;
+use super::Quotas;
 use super::books::ceilings;
-use crate::Frontend;
-use crate::peers::Upkeep;
-use crate::propose::whole;
+use crate::owners::peers::Upkeep;
+use crate::propose::run_to_completion;
 use namespace::Action;
 use namespace::queries::directory;
 use namespace::quotas::QuotaAction;
@@ -48,24 +48,24 @@ pub struct QuotaList {
 /// The names of the subdirectories of the directories that one listing has searched.
 type Subdirectories = HashMap<InodeId, HashMap<InodeId, Name>>;
 
-impl Frontend {
+impl Quotas<'_> {
     pub(super) async fn change_quotas(
-        &self,
+        self,
         fs: FsId,
         action: QuotaAction,
     ) -> Result<namespace::Reply, FsError> {
-        self.propose_as(Cred::root(), fs, Action::Quota(action)).await
+        self.core.propose_as(Cred::root(), fs, Action::Quota(action)).await
     }
 
     /// Turns metering on, and has the existing files counted.
-    pub(super) async fn meter(&self, fs: FsId, name: &str, projects: bool) -> Result<(), FsError> {
-        let quotas = &self.0.quotas;
+    pub(super) async fn meter(self, fs: FsId, name: &str, projects: bool) -> Result<(), FsError> {
+        let quotas = self.state;
         // The book comes first, so that it gets all notes. The count comes after the command, or it would
         // miss the slots that come into use in between.
         let tenant = Target::tenant(vfs::tenant::of(name));
         let is_new = quotas.edit(fs, |book| !book.is_metered);
-        quotas.books.lock().set_tenant(fs, tenant, self.0.clock.now().seconds);
-        self.tell_others(Upkeep::Quota(QuotaCall::OpenBook(fs, tenant))).await?;
+        quotas.books.lock().set_tenant(fs, tenant, self.core.clock.now().seconds);
+        self.core.peers().notify_others(Upkeep::Quota(QuotaCall::OpenBook(fs, tenant))).await?;
         self.change_quotas(fs, QuotaAction::Enable { projects }).await?;
         quotas.edit(fs, |book| (book.is_metered, book.counting) = (true, book.counting || is_new));
         quotas.more.notify_one();
@@ -73,12 +73,12 @@ impl Frontend {
     }
 
     /// Meters the filesystems of all tenants that have a quota.
-    pub(crate) async fn meter_tenants(&self) -> Result<(), FsError> {
-        let quotas = &self.0.quotas;
-        if !quotas.has_book(TENANT_QUOTAS) || !self.owners().is_first() {
+    pub(crate) async fn meter_tenants(self) -> Result<(), FsError> {
+        let quotas = self.state;
+        if !quotas.has_book(TENANT_QUOTAS) || !self.core.owners().is_first() {
             return Ok(());
         }
-        for (name, fs) in self.filesystems().await? {
+        for (name, fs) in self.core.filesystems().await? {
             let is_due = {
                 let books = quotas.books.lock();
                 books.quota((TENANT_QUOTAS, Target::tenant(vfs::tenant::of(&name)))).is_some()
@@ -94,9 +94,9 @@ impl Frontend {
         Ok(())
     }
 
-    fn check_new_quota(&self, fs: FsId, target: Target) -> Result<(), FsError> {
-        self.require_version(namespace::VERSION_3)?;
-        let books = self.0.quotas.books.lock();
+    fn check_new_quota(self, fs: FsId, target: Target) -> Result<(), FsError> {
+        self.core.require_version(namespace::VERSION_3)?;
+        let books = self.state.books.lock();
         let quotas = books.get(fs).map(|book| &book.quotas);
         let is_full = quotas.is_some_and(|all| all.len() >= QUOTAS_MAX && !all.contains_key(&target));
         if is_full { Err(FsError::QuotaExceeded) } else { Ok(()) }
@@ -110,22 +110,24 @@ impl Frontend {
     #[env::boxed]
     pub async fn set_quota(&self, fs: FsId, target: Target, limits: Limits) -> Result<(), FsError> {
         self.check_new_quota(fs, target)?;
-        let this = self.clone();
-        whole(async move {
+        let this = self.core.clone();
+        run_to_completion(async move {
             let found = this.filesystems().await?.into_iter().find(|(_, other)| *other == fs);
-            this.meter(fs, &found.ok_or(FsError::Stale)?.0, matches!(target, Target::Directory(_))).await?;
-            this.change_quotas(fs, QuotaAction::Set { target, limits, name: String::new() }).await?;
-            this.count_dirty().await;
+            this.quotas()
+                .meter(fs, &found.ok_or(FsError::Stale)?.0, matches!(target, Target::Directory(_)))
+                .await?;
+            this.quotas().change_quotas(fs, QuotaAction::Set { target, limits, name: String::new() }).await?;
+            this.quotas().count_dirty().await;
             Ok(())
         })
         .await
     }
 
     /// Data that was dirty before a quota was set has no reservation in it, and counts once it is written back.
-    async fn count_dirty(&self) {
+    async fn count_dirty(self) {
         // Data that fails to flush is kept and retried.
-        let _ = self.on_all_owners(Upkeep::FlushAll).await;
-        let _ = self.exchange_news(false).await;
+        let _ = self.core.peers().on_all_owners(Upkeep::FlushAll).await;
+        let _ = self.core.peers().exchange_news(false).await;
     }
 
     /// Like [`Self::set_quota`], over all present and future filesystems of a tenant.
@@ -134,14 +136,14 @@ impl Frontend {
     /// As [`Self::set_quota`].
     #[env::boxed]
     pub async fn set_tenant_quota(&self, name: &str, limits: Limits) -> Result<(), FsError> {
-        let (this, target, name) = (self.clone(), Target::tenant(name), name.to_owned());
+        let (this, target, name) = (self.core.clone(), Target::tenant(name), name.to_owned());
         self.check_new_quota(TENANT_QUOTAS, target)?;
-        self.0.quotas.edit(TENANT_QUOTAS, |_| ());
-        self.0.quotas.more.notify_one();
-        whole(async move {
-            this.change_quotas(TENANT_QUOTAS, QuotaAction::Set { target, limits, name }).await?;
-            this.meter_tenants().await?;
-            this.count_dirty().await;
+        self.state.edit(TENANT_QUOTAS, |_| ());
+        self.state.more.notify_one();
+        run_to_completion(async move {
+            this.quotas().change_quotas(TENANT_QUOTAS, QuotaAction::Set { target, limits, name }).await?;
+            this.quotas().meter_tenants().await?;
+            this.quotas().count_dirty().await;
             Ok(())
         })
         .await
@@ -153,7 +155,7 @@ impl Frontend {
     /// [`FsError::NotFound`]; any error from the shards.
     #[env::boxed]
     pub async fn remove_quota(&self, fs: FsId, target: Target) -> Result<(), FsError> {
-        if !self.0.quotas.has_book(fs) {
+        if !self.state.has_book(fs) {
             return Err(FsError::NotFound);
         }
         self.change_quotas(fs, QuotaAction::Remove { target }).await.map(drop)
@@ -164,13 +166,13 @@ impl Frontend {
     /// # Errors
     /// Any error from reading the paths of directories.
     #[env::boxed]
-    pub async fn quotas(&self, fs: FsId, only: Option<Target>) -> Result<QuotaList, FsError> {
+    pub async fn list(&self, fs: FsId, only: Option<Target>) -> Result<QuotaList, FsError> {
         let mut list = QuotaList::default();
-        if self.0.quotas.has_book(fs) {
-            self.exchange_news(false).await?;
+        if self.state.has_book(fs) {
+            self.core.peers().exchange_news(false).await?;
         }
         {
-            let books = self.0.quotas.books.lock();
+            let books = self.state.books.lock();
             let Some(book) = books.get(fs) else { return Ok(list) };
             list.counting = !book.is_settled();
             for (&target, quota) in book.quotas.iter().filter(|(it, _)| only.is_none_or(|only| only == **it))
@@ -186,7 +188,7 @@ impl Frontend {
                 });
             }
         }
-        let (mut searched, is_hidden) = (Subdirectories::new(), self.0.removals.of(fs).is_some());
+        let (mut searched, is_hidden) = (Subdirectories::new(), self.core.removals().of(fs).is_some());
         for quota in &mut list.quotas {
             let Target::Directory(ino) = quota.target else { continue };
             let dir = FileId { fs, ino };
@@ -206,16 +208,16 @@ impl Frontend {
 
     /// The requests that quotas have refused since startup.
     #[must_use]
-    pub fn quota_refusals(&self) -> u64 {
-        self.with_reports(self.0.quotas.refusals(), |sum, report| sum + report.quota_refusals)
+    pub fn quota_refusals(self) -> u64 {
+        self.core.peers().with_reports(self.state.refusals(), |sum, report| sum + report.quota_refusals)
     }
 
-    fn last_path(&self, dir: FileId) -> Option<Vec<Name>> {
-        self.0.quotas.books.lock().get(dir.fs)?.paths.get(&dir.ino).cloned()
+    fn last_path(self, dir: FileId) -> Option<Vec<Name>> {
+        self.state.books.lock().get(dir.fs)?.paths.get(&dir.ino).cloned()
     }
 
     /// A directory records its parent but not its name, so a path is searched only when the last one is wrong.
-    async fn path_of_quota(&self, dir: FileId, searched: &mut Subdirectories) -> Result<Vec<Name>, FsError> {
+    async fn path_of_quota(self, dir: FileId, searched: &mut Subdirectories) -> Result<Vec<Name>, FsError> {
         if let Some(path) = self.last_path(dir)
             && self.resolve(dir.fs, &path).await == Some(dir.ino)
         {
@@ -223,7 +225,7 @@ impl Frontend {
         }
         let (mut path, mut at) = (Vec::new(), dir);
         while at.ino != InodeId::ROOT && path.len() < DEPTH_MAX {
-            let parent = FileId { ino: self.inode(at).await?.parent().ok_or(FsError::Stale)?, ..dir };
+            let parent = FileId { ino: self.core.inode(at).await?.parent().ok_or(FsError::Stale)?, ..dir };
             if !searched.get(&parent.ino).is_some_and(|names| names.contains_key(&at.ino)) {
                 searched.insert(parent.ino, self.subdirectories(parent).await?);
             }
@@ -233,25 +235,26 @@ impl Frontend {
             at = parent;
         }
         path.reverse();
-        if let Some(book) = self.0.quotas.books.lock().get_mut(dir.fs) {
+        if let Some(book) = self.state.books.lock().get_mut(dir.fs) {
             book.paths.insert(dir.ino, path.clone());
         }
         Ok(path)
     }
 
-    async fn resolve(&self, fs: FsId, path: &[Name]) -> Option<InodeId> {
+    async fn resolve(self, fs: FsId, path: &[Name]) -> Option<InodeId> {
         let mut at = FileId::root(fs);
         for name in path {
-            at.ino = self.unlocked(|| self.look(|map| directory::named(map, at, name))).await.ok()??.0;
+            at.ino =
+                self.core.unlocked(|| self.core.query(|map| directory::named(map, at, name))).await.ok()??.0;
         }
         Some(at.ino)
     }
 
-    async fn subdirectories(&self, dir: FileId) -> Result<HashMap<InodeId, Name>, FsError> {
+    async fn subdirectories(self, dir: FileId) -> Result<HashMap<InodeId, Name>, FsError> {
         let (root, mut names, mut next) = (Cred::root(), HashMap::new(), Some(Cookie::START));
         while let Some(after) = next {
-            let list = || self.look(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
-            let (page, is_all) = self.unlocked(list).await?;
+            let list = || self.core.query(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
+            let (page, is_all) = self.core.unlocked(list).await?;
             next = page.last().filter(|_| !is_all).map(|last| last.cookie);
             let found = page.into_iter().filter(|entry| entry.kind == FileKind::Directory);
             names.extend(found.map(|entry| (entry.file.ino, entry.name)));
@@ -262,7 +265,7 @@ impl Frontend {
 
     /// Makes a reply to `statfs` show the quota that leaves the least for the caller's files in or beside `at`.
     pub(crate) async fn show_quotas(
-        &self,
+        self,
         cred: &Cred,
         fs: FsId,
         at: Option<FileId>,
@@ -271,14 +274,14 @@ impl Frontend {
         let mut owners = Owners { uid: cred.uid, gid: cred.gid, project: 0 };
         // A file that is gone, or in a snapshot, shows the filesystem.
         if let Some(at) = at.filter(|at| at.fs == fs)
-            && let Ok(inode) = self.inode(at).await
+            && let Ok(inode) = self.core.inode(at).await
         {
             owners.project = inode.extension.project;
             if inode.kind == FileKind::Directory && inode.mode.0 & access::SETGID != 0 {
                 owners.gid = inode.gid;
             }
         }
-        let (books, now) = (self.0.quotas.books.lock(), self.0.clock.now().seconds);
+        let (books, now) = (self.state.books.lock(), self.core.clock.now().seconds);
         let keys = books.quotas_over(fs, owners);
         // What is left, and the size.
         let tightest = |at: usize| {

@@ -4,9 +4,9 @@
 //! follow in the background, so their usage is added up and reserved here. Where that cannot be done the answer is
 //! [`FsError::CrossFilesystem`], on which `mv` and Explorer copy the files.
 
+use super::Quotas;
 use super::Reservation;
-use crate::Frontend;
-use crate::peers::Upkeep;
+use crate::owners::peers::Upkeep;
 use namespace::queries::{directory, stream};
 use namespace::quotas::records::{Amount, Target};
 use namespace::records::Inode;
@@ -39,19 +39,19 @@ enum Tree {
     Linked,
 }
 
-impl Frontend {
-    pub(crate) fn has_directory_quotas(&self, fs: types::FsId) -> bool {
-        let quotas = &self.0.quotas;
+impl Quotas<'_> {
+    pub(crate) fn has_directory_quotas(self, fs: types::FsId) -> bool {
+        let quotas = self.state;
         quotas.apply_to(fs) && quotas.books.lock().get(fs).is_some_and(|book| book.has_projects())
     }
 
     /// The directory quotas that an inode belongs in, from the inside out. While trees are relabelled its project
     /// may be out of date, so its ancestors decide. `None` if it is gone, or its parent is unknown.
-    pub(super) async fn directory_quotas(&self, file: FileId) -> Result<Option<Vec<Target>>, FsError> {
-        let (books, mut at, mut above) = (&self.0.quotas.books, file, Vec::new());
+    pub(super) async fn directory_quotas(self, file: FileId) -> Result<Option<Vec<Target>>, FsError> {
+        let (books, mut at, mut above) = (&self.state.books, file, Vec::new());
         let is_settled = books.lock().get(file.fs).is_none_or(|book| book.relabels.is_empty());
         while at.ino != InodeId::ROOT && above.len() < DEPTH_MAX {
-            let Some(inode) = unless_gone(self.inode(at).await)? else { return Ok(None) };
+            let Some(inode) = unless_gone(self.core.inode(at).await)? else { return Ok(None) };
             if is_settled {
                 return Ok(books.lock().get(file.fs).map(|book| book.chain(inode.extension.project)));
             }
@@ -63,9 +63,9 @@ impl Frontend {
     }
 
     /// Refuses a link that would give a file names in different directory quotas.
-    pub(crate) async fn check_link(&self, file: FileId, dir: FileId) -> Result<(), FsError> {
+    pub(crate) async fn check_link(self, file: FileId, dir: FileId) -> Result<(), FsError> {
         // The command reports any error.
-        let Some(inode) = unless_gone(self.inode(file).await)? else { return Ok(()) };
+        let Some(inode) = unless_gone(self.core.inode(file).await)? else { return Ok(()) };
         if inode.kind == FileKind::Directory || inode.parent() == Some(dir.ino) {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Frontend {
 
     /// Prepares a rename in which the file of each side, if it has one, moves to the other side's directory.
     pub(crate) async fn admit_moves(
-        &self,
+        self,
         ctx: &Ctx,
         sides: [(Option<FileId>, FileId); 2],
     ) -> (Vec<Move>, Result<(), FsError>) {
@@ -94,32 +94,32 @@ impl Frontend {
         (moves, Ok(()))
     }
 
-    async fn admit_move(&self, file: FileId, from: FileId, to: FileId) -> Result<Option<Move>, FsError> {
+    async fn admit_move(self, file: FileId, from: FileId, to: FileId) -> Result<Option<Move>, FsError> {
         let (old, new) = (self.directory_quotas(from).await?, self.directory_quotas(to).await?);
         let Some((old, mut gaining)) = old.zip(new).filter(|(old, new)| old != new) else { return Ok(None) };
-        let Some(inode) = unless_gone(self.inode(file).await)? else { return Ok(None) };
+        let Some(inode) = unless_gone(self.core.inode(file).await)? else { return Ok(None) };
         let own = Target::Directory(file.ino);
-        let has_quota = self.0.quotas.books.lock().quota((file.fs, own)).is_some();
+        let has_quota = self.state.books.lock().quota((file.fs, own)).is_some();
         gaining.retain(|other| !old.contains(other) && *other != own);
         if inode.kind != FileKind::Directory {
             if inode.links > 1 {
                 return Err(FsError::CrossFilesystem);
             }
             // Its dirty data is reserved in the old quotas.
-            self.flush_at_owner(file).await?;
+            self.core.peers().flush_at_owner(file).await?;
             return Ok(None);
         }
-        let dirty = self.0.nodes.chosen(|state| state.dirty.bytes() > 0 || state.in_flight.is_some());
-        for node in dirty.iter().filter(|node| node.file.fs == file.fs && !gaining.is_empty()) {
+        let dirty = self.core.inodes.chosen(|state| state.dirty.bytes() > 0 || state.in_flight.is_some());
+        for active in dirty.iter().filter(|active| active.file.fs == file.fs && !gaining.is_empty()) {
             // Data that cannot be written now stays dirty, and is no reason to refuse the rename.
-            let _ = self.flush(node).await;
+            let _ = self.core.write_back().flush(active).await;
         }
         if !gaining.is_empty() {
-            let _ = self.tell_others(Upkeep::FlushFilesystem(file.fs)).await;
-            self.exchange_news(false).await?;
+            let _ = self.core.peers().notify_others(Upkeep::FlushFilesystem(file.fs)).await;
+            self.core.peers().exchange_news(false).await?;
         }
         let tree = if has_quota {
-            Tree::Uses(self.0.quotas.books.lock().used((file.fs, own)))
+            Tree::Uses(self.state.books.lock().used((file.fs, own)))
         } else {
             self.add_up(file).await?
         };
@@ -138,21 +138,21 @@ impl Frontend {
     }
 
     /// The usage of all that is below a directory.
-    async fn add_up(&self, top: FileId) -> Result<Tree, FsError> {
+    async fn add_up(self, top: FileId) -> Result<Tree, FsError> {
         let (root, mut sum, mut entries) = (Cred::root(), Amount::default(), 0);
         // The names that have not been seen yet, of the files that have several.
         let mut unseen: HashMap<InodeId, u32> = HashMap::new();
         let mut pages = vec![(top, Cookie::START)];
         while let Some((dir, after)) = pages.pop() {
-            let list = || self.look(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
-            let Some((page, is_all)) = unless_gone(self.unlocked(list).await)? else { continue };
+            let list = || self.core.query(|map| directory::list(map, &root, dir, after, PAGE, |_, _| false));
+            let Some((page, is_all)) = unless_gone(self.core.unlocked(list).await)? else { continue };
             pages.extend(page.last().filter(|_| !is_all).map(|last| (dir, last.cookie)));
             entries += page.len() as u64;
             if entries > TREE_ENTRIES_MAX {
                 return Ok(Tree::TooLarge);
             }
             for entry in page {
-                let Some(inode) = unless_gone(self.inode(entry.file).await)? else { continue };
+                let Some(inode) = unless_gone(self.core.inode(entry.file).await)? else { continue };
                 if inode.kind == FileKind::Directory {
                     pages.push((entry.file, Cookie::START));
                 } else if inode.links > 1 {
@@ -170,11 +170,12 @@ impl Frontend {
         Ok(if unseen.values().any(|names| *names > 0) { Tree::Linked } else { Tree::Uses(sum) })
     }
 
-    async fn bytes_with_streams(&self, file: FileId, inode: &Inode) -> Result<u64, FsError> {
+    async fn bytes_with_streams(self, file: FileId, inode: &Inode) -> Result<u64, FsError> {
         if inode.xattrs == 0 {
             return Ok(inode.used);
         }
-        let streams = unless_gone(self.unlocked(|| self.look(|map| stream::list(map, file, None))).await)?;
+        let streams =
+            unless_gone(self.core.unlocked(|| self.core.query(|map| stream::list(map, file, None))).await)?;
         Ok(streams.iter().flatten().fold(inode.used, |sum, (_, _, hidden)| sum.saturating_add(hidden.used)))
     }
 }

@@ -4,10 +4,10 @@
 //! batches it admits changes alone, up to a share of what a quota has left. For more it first announces a claim and
 //! has all owners send their news, so of two owners that want the same space at least one sees the other.
 
+use super::Quotas;
 use super::books::Key;
-use super::{Quotas, TENANT_QUOTAS};
-use crate::Frontend;
-use crate::peers::Upkeep;
+use super::{QuotaState, TENANT_QUOTAS};
+use crate::owners::peers::Upkeep;
 use namespace::quotas::Note;
 use namespace::quotas::records::{Amount, Owner, Target, Usage};
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ impl Sharing {
 
 /// Growth that all owners have been told of. It ends when this is dropped.
 pub(super) struct Claim {
-    quotas: Arc<Quotas>,
+    quotas: Arc<QuotaState>,
     pub(super) key: Key,
     amount: Amount,
     is_confirmed: bool,
@@ -150,7 +150,7 @@ impl Drop for Claim {
     }
 }
 
-impl Quotas {
+impl QuotaState {
     /// Takes what the other owners do not know yet. Usage and reservations are of one moment.
     pub(crate) fn take_news(&self) -> Option<QuotaNews> {
         let mut books = self.books.lock();
@@ -168,9 +168,9 @@ impl Quotas {
     }
 }
 
-impl Frontend {
-    pub(crate) async fn enter_quota_news(&self, from: OwnerId, QuotaNews { changes, reserved }: QuotaNews) {
-        let (quotas, now) = (&self.0.quotas, self.0.clock.now().seconds);
+impl Quotas<'_> {
+    pub(crate) async fn enter_quota_news(self, from: OwnerId, QuotaNews { changes, reserved }: QuotaNews) {
+        let (quotas, now) = (&self.state, self.core.clock.now().seconds);
         let Changes { usage, quotas: changed, relabels, mut lost } = changes;
         {
             let mut books = quotas.books.lock();
@@ -194,22 +194,22 @@ impl Frontend {
     }
 
     /// Tells all owners that `amount` is wanted, and learns what they have admitted and want.
-    pub(super) async fn claim_quota(&self, key: Key, amount: Amount) -> Result<Claim, FsError> {
-        let quotas = &self.0.quotas;
+    pub(super) async fn claim_quota(self, key: Key, amount: Amount) -> Result<Claim, FsError> {
+        let quotas = self.state;
         add(&mut quotas.books.lock().sharing.claimed, key, amount);
         let mut claim = Claim { quotas: quotas.clone(), key, amount, is_confirmed: false };
-        self.exchange_news(false).await?;
+        self.core.peers().exchange_news(false).await?;
         add(&mut quotas.books.lock().sharing.confirmed, key, amount);
         claim.is_confirmed = true;
         Ok(claim)
     }
 
-    pub(crate) fn answer_quota_call(&self, call: QuotaCall) -> bool {
-        let quotas = &self.0.quotas;
+    pub(crate) fn answer_quota_call(self, call: QuotaCall) -> bool {
+        let quotas = self.state;
         match call {
             QuotaCall::OpenBook(fs, tenant) => {
                 quotas.edit(TENANT_QUOTAS, |_| ());
-                quotas.books.lock().set_tenant(fs, tenant, self.0.clock.now().seconds);
+                quotas.books.lock().set_tenant(fs, tenant, self.core.clock.now().seconds);
                 quotas.more.notify_one();
             }
             QuotaCall::Flush(key) => self.flush_soon(key),
@@ -221,8 +221,8 @@ impl Frontend {
     }
 
     /// The background work of an owner other than the first, which alone stores grace times and relabels.
-    pub(super) async fn follow_quotas(&self, fs: FsId) -> Result<(), FsError> {
-        let quotas = &self.0.quotas;
+    pub(super) async fn follow_quotas(self, fs: FsId) -> Result<(), FsError> {
+        let quotas = self.state;
         let seen = quotas.edit(fs, |book| {
             book.unsaved.clear();
             book.relabels.clone()
@@ -230,8 +230,9 @@ impl Frontend {
         if seen.is_empty() {
             return Ok(());
         }
-        self.exchange_news(false).await?;
-        let asked = self.owners().call(OwnerId::FIRST, Upkeep::Quota(QuotaCall::IsRelabelling(fs))).await?;
+        self.core.peers().exchange_news(false).await?;
+        let asked =
+            self.core.owners().call(OwnerId::FIRST, Upkeep::Quota(QuotaCall::IsRelabelling(fs))).await?;
         if asked.number()? == 0 {
             let mut books = quotas.books.lock();
             books.open(fs).relabels.retain(|slot, number| seen.get(slot) != Some(number));

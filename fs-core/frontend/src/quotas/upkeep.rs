@@ -1,8 +1,9 @@
 //! The background work of quotas: counts existing files, relabels trees, and stores grace times.
 
+use super::Quotas;
 use super::TENANT_QUOTAS;
 use crate::maintenance::{CONCURRENT_FILES, ended};
-use crate::{Frontend, Inner};
+use crate::{Core, Frontend};
 use namespace::Reply;
 use namespace::quotas::{QuotaAction, queries};
 use std::sync::Weak;
@@ -23,22 +24,22 @@ const REVIEW: Duration = Duration::from_secs(10);
 /// Directories of one slot in one round.
 const DIRECTORIES: usize = 64;
 
-pub(crate) async fn run(weak: Weak<Inner>) {
+pub(crate) async fn run(weak: Weak<Core>) {
     let (mut reload, mut review) = (Instant::now(), Instant::now());
     // The filesystems whose slots are being counted, in a task each: a large one takes hours.
     let mut counts: Vec<(FsId, tokio::task::JoinHandle<()>)> = Vec::new();
-    while let Some(inner) = weak.upgrade() {
-        let (quotas, this, now) = (inner.quotas.clone(), Frontend(inner), Instant::now());
+    while let Some(this) = weak.upgrade().map(Frontend) {
+        let (quotas, now) = (this.quotas().state.clone(), Instant::now());
         let mut wait = if quotas.any.load(Ordering::Acquire) { TICK } else { IDLE };
         if quotas.filesystems_changed.swap(false, Ordering::AcqRel) || now >= review {
             review = now + REVIEW;
-            if let Err(error) = this.review_filesystems().await {
+            if let Err(error) = this.quotas().review_filesystems().await {
                 tracing::warn!(%error, "cannot bring quotas in line with the filesystems; will retry");
             }
         }
         counts.retain(|(_, task)| !task.is_finished());
         let (filesystems, may_reload) = (quotas.books.lock().filesystems(), now >= reload);
-        for fs in filesystems.into_iter().filter(|fs| this.0.removals.of(*fs).is_none()) {
+        for fs in filesystems.into_iter().filter(|fs| this.removals().of(*fs).is_none()) {
             let (counting, reloads) = quotas.edit(fs, |book| (book.counting, book.reloads > 0));
             if counting && counts.iter().all(|(other, _)| *other != fs) {
                 counts.push((fs, tokio::spawn(count(weak.clone(), fs))));
@@ -46,7 +47,7 @@ pub(crate) async fn run(weak: Weak<Inner>) {
             if reloads && may_reload {
                 reload = now + RELOAD;
             }
-            match this.maintain_quotas(fs, reloads && may_reload).await {
+            match this.quotas().maintain_quotas(fs, reloads && may_reload).await {
                 Ok(true) => wait = Duration::ZERO,
                 Ok(false) => {}
                 Err(error) => {
@@ -60,14 +61,14 @@ pub(crate) async fn run(weak: Weak<Inner>) {
 }
 
 /// Counts a filesystem. It holds the frontend only for one step at a time, so that the frontend can end.
-async fn count(weak: Weak<Inner>, fs: FsId) {
+async fn count(weak: Weak<Core>, fs: FsId) {
     let frontend = || weak.upgrade().map(Frontend).ok_or(FsError::Stale);
     let counted = async {
-        let slots = frontend()?.slots_in_use().await?;
+        let slots = frontend()?.quotas().slots_in_use().await?;
         for slot in slots {
-            while frontend()?.count_some(fs, slot).await? {}
+            while frontend()?.quotas().count_some(fs, slot).await? {}
         }
-        frontend()?.0.quotas.books.lock().get_mut(fs).ok_or(FsError::Stale)?.counting = false;
+        frontend()?.quotas().books.lock().get_mut(fs).ok_or(FsError::Stale)?.counting = false;
         Ok(())
     };
     match counted.await {
@@ -79,37 +80,37 @@ async fn count(weak: Weak<Inner>, fs: FsId) {
     }
 }
 
-impl Frontend {
+impl Quotas<'_> {
     /// Drops the books of removed filesystems, and meters the new ones of tenants that have a quota.
-    async fn review_filesystems(&self) -> Result<(), FsError> {
-        let mut gone = self.0.quotas.books.lock().filesystems();
+    async fn review_filesystems(self) -> Result<(), FsError> {
+        let mut gone = self.state.books.lock().filesystems();
         if gone.is_empty() {
             return Ok(());
         }
-        let existing = self.filesystems().await?;
+        let existing = self.core.filesystems().await?;
         gone.retain(|fs| *fs != TENANT_QUOTAS && existing.iter().all(|(_, other)| other != fs));
-        gone.into_iter().for_each(|fs| self.0.quotas.books.lock().close(fs, self.0.clock.now().seconds));
+        gone.into_iter().for_each(|fs| self.state.books.lock().close(fs, self.core.clock.now().seconds));
         self.meter_tenants().await
     }
 
     /// Returns whether the slot may have more to count.
-    async fn count_some(&self, fs: FsId, slot: Slot) -> Result<bool, FsError> {
-        self.0.removals.present(fs).await?;
-        if !self.unlocked(|| self.look(|map| queries::needs_count(map, fs, slot))).await? {
+    async fn count_some(self, fs: FsId, slot: Slot) -> Result<bool, FsError> {
+        self.core.removals().present(fs).await?;
+        if !self.core.unlocked(|| self.core.query(|map| queries::needs_count(map, fs, slot))).await? {
             return Ok(false);
         }
         Ok(self.change_quotas(fs, QuotaAction::Count { slot }).await? == Reply::Drained { more: true })
     }
 
     /// Does one round of work for a filesystem. Returns whether there was any to relabel.
-    async fn maintain_quotas(&self, fs: FsId, reload: bool) -> Result<bool, FsError> {
-        let quotas = &self.0.quotas;
+    async fn maintain_quotas(self, fs: FsId, reload: bool) -> Result<bool, FsError> {
+        let quotas = self.state;
         if reload {
             let slots = if fs == TENANT_QUOTAS { vec![Slot(0)] } else { self.slots_in_use().await? };
             self.load_book(fs, &slots).await?;
             quotas.edit(fs, |book| book.reloads = book.reloads.saturating_sub(1));
         }
-        if !self.owners().is_first() {
+        if !self.core.owners().is_first() {
             return self.follow_quotas(fs).await.map(|()| false);
         }
         while let Some(target) = quotas.edit(fs, |book| book.unsaved.pop_first()) {
@@ -129,8 +130,8 @@ impl Frontend {
             if steps.len() == CONCURRENT_FILES {
                 result = result.and(ended(steps.join_next().await));
             }
-            let this = self.clone();
-            steps.spawn(async move { this.relabel_some(fs, slot, number).await });
+            let this = self.core.clone();
+            steps.spawn(async move { this.quotas().relabel_some(fs, slot, number).await });
         }
         while !steps.is_empty() {
             result = result.and(ended(steps.join_next().await));
@@ -151,12 +152,10 @@ impl Frontend {
     }
 
     /// Takes a step in some directories of a slot. `number` is the slot's in the book before they are read.
-    async fn relabel_some(&self, fs: FsId, slot: Slot, number: u64) -> Result<(), FsError> {
+    async fn relabel_some(self, fs: FsId, slot: Slot, number: u64) -> Result<(), FsError> {
         let dirs = self.read_quotas(|map| queries::to_relabel(map, fs, slot, DIRECTORIES)).await?;
         if dirs.is_empty() {
-            self.0
-                .quotas
-                .edit(fs, |book| book.relabels.retain(|other, now| (*other, *now) != (slot, number)));
+            self.state.edit(fs, |book| book.relabels.retain(|other, now| (*other, *now) != (slot, number)));
         }
         let mut result = Ok(());
         for dir in dirs {

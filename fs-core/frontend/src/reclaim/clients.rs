@@ -2,19 +2,19 @@
 //! after a restart.
 
 mod adoption;
-pub(crate) mod among_owners;
+pub(crate) mod owners;
 
-use crate::Frontend;
+use super::Reclaim;
 use crate::View;
 use crate::metadata_read::read;
 use adoption::Adoption;
-use among_owners::ClientCall;
 use env::awake;
 use locking::{Client, Grace, Holds, ShareAccess};
 use map::OrderedMap;
 use namespace::Action;
 use namespace::queries::client;
 use namespace::records::Kept;
+use owners::ClientCall;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -189,39 +189,39 @@ impl Clients {
     }
 }
 
-impl Frontend {
+impl Reclaim<'_> {
     /// Records that a client is about to acquire `gets`. Durable on return.
-    pub(crate) async fn note_holds(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
+    pub(crate) async fn note_holds(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         if client == ClientId(0) || client.is_local_smb() {
             Ok(())
-        } else if self.owners().is_first() {
+        } else if self.core.owners().is_first() {
             self.record_holds(client, gets).await
         } else {
             self.note_holds_at_first(client, gets).await
         }
     }
 
-    async fn record_holds(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
-        let clients = &self.0.clients;
+    async fn record_holds(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
+        let clients = &self.state.clients;
         if clients.new_holds(client, gets)?.is_none() {
             return Ok(());
         }
-        self.0.forgetting.settled(client.0, u32::MAX).await?;
+        self.state.reply_expiry.settled(client.0, u32::MAX).await?;
         let _one = clients.changing(client).await;
         let Some(all) = clients.new_holds(client, gets)? else { return Ok(()) };
         let action = Action::KeepClient { client: client.0, holds: Some(all), kept: None };
-        self.propose_as(Cred::root(), CLUSTER, action).await?;
+        self.core.propose_as(Cred::root(), CLUSTER, action).await?;
         clients.table.lock().holds.insert(client, all);
         Ok(())
     }
 
-    pub(crate) async fn keep_client(&self, client: ClientId, kept: Kept) -> Result<(), FsError> {
-        let clients = &self.0.clients;
-        self.0.forgetting.settled(client.0, u32::MAX).await?;
+    pub(crate) async fn keep_client(self, client: ClientId, kept: Kept) -> Result<(), FsError> {
+        let clients = &self.state.clients;
+        self.state.reply_expiry.settled(client.0, u32::MAX).await?;
         let _one = clients.changing(client).await;
         clients.new_holds(client, Holds::NOTHING)?;
         let action = Action::KeepClient { client: client.0, holds: None, kept: Some(kept) };
-        self.propose_as(Cred::root(), CLUSTER, action).await?;
+        self.core.propose_as(Cred::root(), CLUSTER, action).await?;
         clients.table.lock().holds.entry(client).or_default();
         Ok(())
     }
@@ -229,14 +229,14 @@ impl Frontend {
     /// Ends the client's record, so that it can reclaim nothing after a restart. Returns whether it had a
     /// record; if so, it stays recorded as ended until its cached replies have been deleted. Another owner
     /// than the first is called after it, and changes no record.
-    pub(crate) async fn end_remembered(&self, client: ClientId) -> Result<bool, FsError> {
-        let clients = &self.0.clients;
+    pub(crate) async fn end_remembered(self, client: ClientId) -> Result<bool, FsError> {
+        let clients = &self.state.clients;
         let one = clients.changing(client).await;
         clients.forget_confirmed([client]);
-        let remembered = self.owners().is_first() && clients.table.lock().holds.contains_key(&client);
+        let remembered = self.core.owners().is_first() && clients.table.lock().holds.contains_key(&client);
         if remembered {
             let action = Action::EndClients { clients: vec![client.0] };
-            self.propose_as(Cred::root(), CLUSTER, action).await?;
+            self.core.propose_as(Cred::root(), CLUSTER, action).await?;
             let mut table = clients.table.lock();
             table.holds.remove(&client);
             table.regained.remove(&client);
@@ -249,8 +249,8 @@ impl Frontend {
 
     /// The client reports that it has finished reclaiming. If the grace period ended first, the client now
     /// knows what it lost, and is recorded again for the state that it regained.
-    pub(crate) async fn end_claims(&self, client: ClientId) -> Result<(), FsError> {
-        let clients = &self.0.clients;
+    pub(crate) async fn end_claims(self, client: ClientId) -> Result<(), FsError> {
+        let clients = &self.state.clients;
         let (previous_opens, regained) = {
             // Entirely before or entirely after the end of the grace period.
             let _one = clients.changing(client).await;
@@ -267,8 +267,8 @@ impl Frontend {
     }
 
     /// The client reclaims nothing more.
-    pub(crate) fn settle_client(&self, client: ClientId) {
-        if self.0.clients.settle(client) {
+    pub(crate) fn settle_client(self, client: ClientId) {
+        if self.state.clients.settle(client) {
             tracing::info!("all clients have finished reclaiming: grace period over");
         }
     }
@@ -276,8 +276,8 @@ impl Frontend {
     /// Ends the grace period. Clients that have not finished reclaiming lose the right to, even after a crash
     /// at any point here: that is persisted before other clients may take their state (RFC 8881 section
     /// 8.4.3).
-    pub(crate) async fn end_grace(&self) -> Result<(), FsError> {
-        let clients = &self.0.clients;
+    pub(crate) async fn end_grace(self) -> Result<(), FsError> {
+        let clients = &self.state.clients;
         let _all = clients.changing_all().await;
         let late = clients.owed();
         self.disown(&late).await?;
@@ -288,14 +288,14 @@ impl Frontend {
     }
 
     /// Records that these clients may reclaim nothing after a restart. The caller holds their `changing` locks.
-    async fn disown(&self, late: &[ClientId]) -> Result<(), FsError> {
-        let clients = &self.0.clients;
+    async fn disown(self, late: &[ClientId]) -> Result<(), FsError> {
+        let clients = &self.state.clients;
         for part in late.chunks(COMMAND_KEYS_MAX) {
             tracing::warn!(late = part.len(), "clients have not reclaimed in time");
             let action = Action::DisownClients { clients: part.iter().map(|client| client.0).collect() };
-            self.propose_as(Cred::root(), CLUSTER, action).await?;
+            self.core.propose_as(Cred::root(), CLUSTER, action).await?;
             clients.table.lock().holds.extend(part.iter().map(|client| (*client, Holds::NOTHING)));
-            self.tell_of_clients(ClientCall::Disowned(part.to_vec())).await?;
+            self.notify_of_clients(ClientCall::Disowned(part.to_vec())).await?;
         }
         Ok(())
     }

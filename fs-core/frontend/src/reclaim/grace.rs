@@ -1,9 +1,10 @@
 //! Ends the grace period, and deletes the orphan inodes that no client reclaimed during it.
 
+use super::Reclaim;
 use crate::metadata_read::read;
-use crate::sessions::clients::Clients;
-use crate::sessions::clients::among_owners::{self, ClientCall};
-use crate::{Frontend, Inner};
+use crate::reclaim::clients::Clients;
+use crate::reclaim::clients::owners::{self, ClientCall};
+use crate::{Core, Frontend};
 use env::awake;
 use namespace::queries::{inode, pending};
 use std::sync::atomic::Ordering;
@@ -21,42 +22,42 @@ const CONCURRENT_FILES: usize = 32;
 
 /// Ends the grace period after `limit`, extended to at most twice `limit` while clients keep reclaiming. Then
 /// deletes the unclaimed orphans. With several owners, the first ends it for all.
-pub(crate) async fn run(weak: Weak<Inner>, clients: Arc<Clients>, limit: Duration) {
-    among_owners::serve(&weak);
-    let is_first = weak.upgrade().is_some_and(|inner| inner.options.owners.is_first());
+pub(crate) async fn run(weak: Weak<Core>, clients: Arc<Clients>, limit: Duration) {
+    owners::serve(&weak);
+    let is_first = weak.upgrade().is_some_and(|core| core.options.owners.is_first());
     if !is_first {
         clients.grace_is_over().await;
     } else if !ends_by_itself(&weak, &clients, limit).await {
-        while let Some(inner) = weak.upgrade() {
-            let Err(error) = Frontend(inner).end_grace().await else { break };
+        while let Some(core) = weak.upgrade() {
+            let Err(error) = Frontend(core).reclaim().end_grace().await else { break };
             tracing::error!(%error, "cannot end the grace period: retrying");
             tokio::time::sleep(PAUSE).await;
         }
     }
-    let Some(inner) = weak.upgrade() else { return };
-    let this = Frontend(inner);
+    let Some(core) = weak.upgrade() else { return };
+    let this = Frontend(core);
     // An error means that the tenure is ending.
-    if is_first && this.tell_of_clients(ClientCall::GraceOver).await.is_err() {
+    if is_first && this.reclaim().notify_of_clients(ClientCall::GraceOver).await.is_err() {
         return;
     }
-    if let Err(error) = this.drop_unclaimed().await {
+    if let Err(error) = this.reclaim().drop_unclaimed().await {
         tracing::warn!(%error, "cannot delete unclaimed orphan inodes: will scan for them again");
-        this.0.missed.store(true, Ordering::Relaxed);
+        this.maintenance().needs_scan.store(true, Ordering::Relaxed);
     }
 }
 
 /// Waits, with a timeout, until all clients have finished reclaiming. Returns whether they have.
-async fn ends_by_itself(weak: &Weak<Inner>, clients: &Clients, limit: Duration) -> bool {
+async fn ends_by_itself(weak: &Weak<Core>, clients: &Clients, limit: Duration) -> bool {
     // No client can reclaim before all owners have started, which is when they answer.
-    if let Some(inner) = weak.upgrade() {
-        Frontend(inner).claiming_elsewhere().await;
+    if let Some(core) = weak.upgrade() {
+        Frontend(core).reclaim().claiming_elsewhere().await;
     }
     let begin = awake::now();
     let mut end = begin + limit;
     while awake::timeout_at(end, clients.grace_is_over()).await.is_err() {
         let mut claimed = clients.claimed();
-        if let Some(inner) = weak.upgrade()
-            && Frontend(inner).claiming_elsewhere().await.in_grace
+        if let Some(core) = weak.upgrade()
+            && Frontend(core).reclaim().claiming_elsewhere().await.in_grace
         {
             claimed = Some(awake::now());
         }
@@ -69,19 +70,20 @@ async fn ends_by_itself(weak: &Weak<Inner>, clients: &Clients, limit: Duration) 
     true
 }
 
-impl Frontend {
+impl Reclaim<'_> {
     /// Deletes the orphan inodes that are not open, once no client can reclaim them.
-    pub(crate) async fn drop_unclaimed(&self) -> Result<(), FsError> {
-        if self.0.clients.keep_orphans() {
+    pub(crate) async fn drop_unclaimed(self) -> Result<(), FsError> {
+        if self.state.clients.keep_orphans() {
             return Ok(());
         }
         let mut orphans: Vec<FileId> = Vec::new();
         // The command that removed the last link may still be in flight to the inode's shard.
-        self.settle_or_scan_again().await;
+        self.core.maintenance().settle_or_scan_again().await;
         {
-            let view = self.past_view();
+            let view = self.core.stale_view();
             for fs in read(&view, inode::filesystems).await? {
-                orphans.extend(self.read_owned(&view, |map| pending::orphans(map, fs.id)).await?);
+                orphans
+                    .extend(self.core.peers().read_owned(&view, |map| pending::orphans(map, fs.id)).await?);
             }
         }
         let mut dropping = JoinSet::new();
@@ -89,18 +91,18 @@ impl Frontend {
             if dropping.len() >= CONCURRENT_FILES {
                 dropping.join_next().await;
             }
-            let this = self.clone();
+            let this = self.core.clone();
             dropping.spawn(async move {
-                let node = this.0.nodes.get(file);
-                let _still = node.gate.write().await;
+                let active = this.inodes.get(file);
+                let _still = active.gate.write().await;
                 // With the gate held, no request is between removing the last link and recording that.
                 match this.inode(file).await {
-                    Ok(inode) if inode.links == 0 => node.state.lock().orphan = true,
+                    Ok(inode) if inode.links == 0 => active.state.lock().orphan = true,
                     // An upload has been linked since, or the inode is gone.
                     Ok(_) | Err(FsError::Stale) => return,
-                    Err(_) => return this.0.missed.store(true, Ordering::Relaxed),
+                    Err(_) => return this.maintenance().needs_scan.store(true, Ordering::Relaxed),
                 }
-                this.drop_orphan_held(&node).await;
+                this.maintenance().drop_orphan_held(&active).await;
             });
         }
         while dropping.join_next().await.is_some() {}

@@ -7,9 +7,10 @@
 //! With several owners the first runs the passes, and each deletes in its own slots. Requests wait at all of them
 //! until all have finished, because a request may leave its reply in another owner's slot.
 
+use super::Reclaim;
 use crate::metadata_read::read;
-use crate::sessions::clients::among_owners::ClientCall;
-use crate::{Frontend, Inner};
+use crate::reclaim::clients::owners::ClientCall;
+use crate::{Core, Frontend};
 use namespace::queries::{accounts, pending};
 use namespace::{Action, Channels, Reply};
 use parking_lot::Mutex;
@@ -155,8 +156,8 @@ impl ReplyExpiry {
 }
 
 /// Deletes the replies of queued ranges for as long as the frontend exists.
-pub(crate) async fn run(weak: Weak<Inner>, forgetting: Arc<ReplyExpiry>) {
-    let Some(owners) = weak.upgrade().map(|inner| inner.options.owners.clone()) else { return };
+pub(crate) async fn run(weak: Weak<Core>, forgetting: Arc<ReplyExpiry>) {
+    let Some(owners) = weak.upgrade().map(|core| core.options.owners.clone()) else { return };
     if !owners.is_first() {
         return;
     }
@@ -165,8 +166,8 @@ pub(crate) async fn run(weak: Weak<Inner>, forgetting: Arc<ReplyExpiry>) {
         tokio::time::sleep(GATHER).await;
         let all = forgetting.all();
         while !all.is_empty() {
-            let Some(inner) = weak.upgrade() else { return };
-            match Frontend(inner).forget_all(&all).await {
+            let Some(core) = weak.upgrade() else { return };
+            match Frontend(core).reclaim().forget_all(&all).await {
                 Ok(()) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot delete the cached replies of ended clients: retrying")
@@ -184,30 +185,30 @@ pub(crate) async fn run(weak: Weak<Inner>, forgetting: Arc<ReplyExpiry>) {
     }
 }
 
-impl Frontend {
+impl Reclaim<'_> {
     /// Waits until the replies to this client's requests from before it ended have been deleted.
-    pub(crate) async fn settled(&self, request: &RequestId) -> Result<(), FsError> {
-        self.0.forgetting.settled(request.client, request.channel).await
+    pub(crate) async fn settled(self, request: &RequestId) -> Result<(), FsError> {
+        self.state.reply_expiry.settled(request.client, request.channel).await
     }
 
     /// Queues the deletion of these channels' replies. `ended`: the client's record goes with them.
-    pub(crate) async fn expire_replies(&self, channels: Channels, ended: bool) -> Result<(), FsError> {
-        if self.owners().is_alone() {
-            self.0.forgetting.add(channels, ended).await;
+    pub(crate) async fn expire_replies(self, channels: Channels, ended: bool) -> Result<(), FsError> {
+        if self.core.owners().is_alone() {
+            self.state.reply_expiry.add(channels, ended).await;
             return Ok(());
         }
-        let this = self.clone();
+        let this = self.core.clone();
         // If only the others queued the range, they would wait for a pass that never comes.
-        crate::propose::whole(async move {
-            this.tell_of_clients(ClientCall::Expiring(channels)).await?;
-            this.0.forgetting.add(channels, ended).await;
+        crate::propose::run_to_completion(async move {
+            this.reclaim().notify_of_clients(ClientCall::Expiring(channels)).await?;
+            this.reclaim().reply_expiry.add(channels, ended).await;
             Ok(())
         })
         .await
     }
 
     /// Deletes the replies of these channels in this owner's slots.
-    pub(crate) async fn delete_replies(&self, wanted: &[Channels]) -> Result<(), FsError> {
+    pub(crate) async fn delete_replies(self, wanted: &[Channels]) -> Result<(), FsError> {
         let mut next = Some(Slot(0));
         while let Some(from) = next {
             let (found, after) = self.replays_in_slots(from, wanted).await?;
@@ -220,15 +221,17 @@ impl Frontend {
         Ok(())
     }
 
-    async fn forget_all(&self, all: &[(Channels, Waiting)]) -> Result<(), FsError> {
+    async fn forget_all(self, all: &[(Channels, Waiting)]) -> Result<(), FsError> {
         let wanted: Vec<Channels> = all.iter().map(|(channels, _)| *channels).collect();
-        let elsewhere = self.tell_of_clients(ClientCall::DeleteReplies(wanted.clone()));
+        let elsewhere = self.notify_of_clients(ClientCall::DeleteReplies(wanted.clone()));
         let (here, elsewhere) = tokio::join!(self.delete_replies(&wanted), elsewhere);
         here.and(elsewhere)?;
         let ended: Vec<u128> =
             all.iter().filter(|(_, waiting)| waiting.ended).map(|(channels, _)| channels.client).collect();
         for clients in ended.chunks(COMMAND_KEYS_MAX) {
-            self.propose_as(Cred::root(), CLUSTER, Action::DropClients { clients: clients.to_vec() }).await?;
+            self.core
+                .propose_as(Cred::root(), CLUSTER, Action::DropClients { clients: clients.to_vec() })
+                .await?;
         }
         Ok(())
     }
@@ -236,15 +239,15 @@ impl Frontend {
     /// Finds the channels with cached replies in a batch of slots starting at `from`, and the slot to resume
     /// at.
     async fn replays_in_slots(
-        &self,
+        self,
         from: Slot,
         wanted: &[Channels],
     ) -> Result<(Vec<(FsId, Slot, Vec<Channels>)>, Option<Slot>), FsError> {
-        let view = self.past_view();
+        let view = self.core.stale_view();
         let (mut found, mut next) = (Vec::new(), Some(from));
         for _ in 0..SLOTS_AT_ONCE {
             let Some(from) = next else { break };
-            let slot = self.read_owned(&view, |map| accounts::used_slot(map, from)).await?;
+            let slot = self.core.peers().read_owned(&view, |map| accounts::used_slot(map, from)).await?;
             let Some(slot) = slot else { return Ok((found, None)) };
             next = slot.0.checked_add(1).map(Slot);
             for fs in read(&view, |map| accounts::filesystems_in(map, slot)).await? {
@@ -257,11 +260,11 @@ impl Frontend {
         Ok((found, next))
     }
 
-    async fn forget_in(&self, fs: FsId, slot: Slot, channels: Vec<Channels>) -> Result<(), FsError> {
+    async fn forget_in(self, fs: FsId, slot: Slot, channels: Vec<Channels>) -> Result<(), FsError> {
         for part in channels.chunks(COMMAND_KEYS_MAX) {
             let action = Action::ForgetReplays { channels: part.to_vec(), near: InodeId::new(slot, 0) };
             while let Reply::Drained { more: true } =
-                self.propose_as(Cred::root(), fs, action.clone()).await?
+                self.core.propose_as(Cred::root(), fs, action.clone()).await?
             {}
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! What the `archive` crate needs beyond the VFS interface: its record, and a snapshot's inodes in order.
 
-use crate::Frontend;
+use super::Snapshots;
 use bytes::Bytes;
 use namespace::Action;
 use namespace::snapshots::archive::{self, Archive};
@@ -12,7 +12,7 @@ pub struct SnapshotHold {
     _held: Arc<FsId>,
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// The revision and the content of a filesystem's archive record.
     ///
     /// # Errors
@@ -20,7 +20,7 @@ impl Frontend {
     #[env::boxed]
     pub async fn archive_record(&self, fs: FsId) -> Result<(u64, Bytes), FsError> {
         let Archive { revision, value } =
-            self.unlocked(|| self.look_behind(|map| archive::archive(map, fs))).await?;
+            self.core.unlocked(|| self.core.query_with_removed(|map| archive::archive(map, fs))).await?;
         Ok((revision, value))
     }
 
@@ -31,20 +31,20 @@ impl Frontend {
     #[env::boxed]
     pub async fn set_archive_record(&self, fs: FsId, seen: u64, value: Bytes) -> Result<(), FsError> {
         let action = Action::SetArchive { revision: seen.saturating_add(1), value };
-        self.propose_as(Cred::root(), fs, action).await.map(drop)
+        self.core.propose_as(Cred::root(), fs, action).await.map(drop)
     }
 
     /// Keeps schedules from deleting a snapshot of `fs`. A filesystem has one such hold at a time.
     #[must_use]
-    pub fn hold_snapshot(&self, fs: FsId, snapshot: FsId) -> SnapshotHold {
+    pub fn hold_snapshot(self, fs: FsId, snapshot: FsId) -> SnapshotHold {
         let held = Arc::new(snapshot);
-        self.0.snapshots.edit(fs, |known| known.held = Arc::downgrade(&held));
+        self.state.edit(fs, |known| known.held = Arc::downgrade(&held));
         SnapshotHold { _held: held }
     }
 
     /// Whether the snapshot of this name has a hold.
-    pub(super) fn is_held(&self, fs: FsId, name: &str) -> bool {
-        let held = self.0.snapshots.edit(fs, |known| known.held.upgrade());
+    pub(super) fn is_held(self, fs: FsId, name: &str) -> bool {
+        let held = self.state.edit(fs, |known| known.held.upgrade());
         held.is_some_and(|held| self.snapshot(fs, name).is_ok_and(|(_, info)| info.id == *held))
     }
 
@@ -54,10 +54,10 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn snapshot_slots(&self) -> Result<Vec<Slot>, FsError> {
-        if !self.0.shards.settled().await {
+        if !self.core.shards.settled().await {
             return Err(FsError::Delay);
         }
-        self.used_slots(&self.view_of_all().await?).await
+        self.used_slots(&self.core.view_of_all().await?).await
     }
 
     /// Some of a snapshot's inodes in the slot of `from`, from `from` on, and the inode to go on with. Each has a
@@ -70,19 +70,21 @@ impl Frontend {
         &self,
         from: FileId,
     ) -> Result<(Vec<(Attr, [u8; 16])>, Option<InodeId>), FsError> {
-        let (page, next) = self.unlocked(|| self.look(|map| archive::inodes_from(map, from))).await?;
+        let (page, next) =
+            self.core.unlocked(|| self.core.query(|map| archive::inodes_from(map, from))).await?;
         let mut found = Vec::with_capacity(page.len());
         for attr in page {
             let (file, mut digest, mut position) = (attr.file, [0; 16], (attr.used > 0).then_some(0));
             while let Some(offset) = position {
-                let step = || self.look(move |map| archive::digest_extents(map, file, (digest, offset)));
-                (digest, position) = self.unlocked(step).await?;
+                let step =
+                    || self.core.query(move |map| archive::digest_extents(map, file, (digest, offset)));
+                (digest, position) = self.core.unlocked(step).await?;
                 tokio::task::consume_budget().await;
             }
             found.push((attr, digest));
         }
         // The records of a filesystem that is removed meanwhile read as missing.
-        self.0.removals.present(self.0.snapshots.live_of(from.fs)?).await?;
+        self.core.removals().present(self.state.live_of(from.fs)?).await?;
         Ok((found, next))
     }
 }

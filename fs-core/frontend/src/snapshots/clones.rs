@@ -2,10 +2,11 @@
 //!
 //! The background steps belong to the origin, and run in the task that sweeps its snapshots.
 
+use super::Snapshots;
+use crate::FilesystemUsage;
 use crate::metadata_read::read;
-use crate::peers::Upkeep;
+use crate::owners::peers::Upkeep;
 use crate::propose::unexpected;
-use crate::{FilesystemUsage, Frontend};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::clones::records::{Base, Usage};
@@ -30,7 +31,7 @@ pub struct CloneOrigin {
     pub snapshot: Option<String>,
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Creates the filesystem `name` with the files of a snapshot.
     ///
     /// # Errors
@@ -44,10 +45,10 @@ impl Frontend {
         let reply = self.change_catalog_by(origin, Action::Clone(action)).await?;
         let Reply::Filesystem(clone) = reply else { return Err(unexpected(&reply)) };
         // Reads that ignore locks must find the clone in all shards.
-        self.0.shards.settled().await;
-        self.on_all_owners(Upkeep::ForgetUsage).await?;
+        self.core.shards.settled().await;
+        self.core.peers().on_all_owners(Upkeep::ForgetUsage).await?;
         // The snapshot may have orphans and unfinished truncations.
-        self.0.missed.store(true, Ordering::Relaxed);
+        self.core.maintenance().needs_scan.store(true, Ordering::Relaxed);
         Ok(clone)
     }
 
@@ -62,8 +63,8 @@ impl Frontend {
             let record = map.get(&keys::filesystem(base.fs))?.map(|value| Filesystem::decode(&value));
             Ok(record.transpose()?.map(|record| (base, record)))
         };
-        let Some((base, record)) = self.past(look).await? else { return Ok(None) };
-        let catalog = self.0.snapshots.catalog(base.fs);
+        let Some((base, record)) = self.core.query_stale(look).await? else { return Ok(None) };
+        let catalog = self.state.catalog(base.fs);
         let snapshot = catalog.existing().find(|(number, _)| *number == base.number);
         Ok(Some(CloneOrigin {
             is_deleted: record.is_retired(),
@@ -78,13 +79,13 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn filesystems_with_stripes(&self) -> Result<Vec<FsId>, FsError> {
-        Ok(self.past(inode::filesystems).await?.into_iter().map(|record| record.id).collect())
+        Ok(self.core.query_stale(inode::filesystems).await?.into_iter().map(|record| record.id).collect())
     }
 
     /// Adds to the usage of each clone what it inherits. Until its snapshot has been measured, the origin's
     /// present usage stands in for that.
     pub(crate) async fn add_inherited(
-        &self,
+        self,
         all: &mut BTreeMap<FsId, (FilesystemUsage, u64)>,
     ) -> Result<(), FsError> {
         // An origin has a lower ID than its clones.
@@ -96,7 +97,7 @@ impl Frontend {
                     queries::replaced(map, fs)?,
                 ))
             };
-            let (bases, inherited, replaced) = self.past(look).await?;
+            let (bases, inherited, replaced) = self.core.query_stale(look).await?;
             let Some(base) = bases.first() else { continue };
             let of = |fs| all.get(&fs).map(|(it, _)| Usage { inodes: it.inodes, used: it.used });
             let inherited = inherited.or(of(base.fs)).unwrap_or_default();
@@ -107,12 +108,14 @@ impl Frontend {
     }
 
     /// Records the usage of the snapshots of `fs` for those of their clones that lack it.
-    pub(super) async fn measure_clones(&self, catalog: &Catalog, fs: FsId) -> Result<(), FsError> {
+    pub(super) async fn measure_clones(self, catalog: &Catalog, fs: FsId) -> Result<(), FsError> {
         for &(number, clone) in &catalog.clones {
-            if self.past(|map| queries::inherited(map, clone)).await?.is_none()
+            if self.core.query_stale(|map| queries::inherited(map, clone)).await?.is_none()
                 && let Some(usage) = self.measure(Base { fs, number }).await?
             {
-                self.propose_as(Cred::root(), clone, Action::Clone(CloneAction::Measured { usage })).await?;
+                self.core
+                    .propose_as(Cred::root(), clone, Action::Clone(CloneAction::Measured { usage }))
+                    .await?;
             }
         }
         Ok(())
@@ -120,11 +123,11 @@ impl Frontend {
 
     /// The usage of a snapshot: that of the live files, less what has changed since. `None` if the filesystem is
     /// a clone whose own snapshot has not been measured.
-    async fn measure(&self, base: Base) -> Result<Option<Usage>, FsError> {
-        if !self.0.shards.settled().await {
+    async fn measure(self, base: Base) -> Result<Option<Usage>, FsError> {
+        if !self.core.shards.settled().await {
             return Err(FsError::Delay);
         }
-        let view = self.view_of_all().await?;
+        let view = self.core.view_of_all().await?;
         let (mut more, mut less) = (Usage::default(), Usage::default());
         if base.fs.is_clone() {
             let Some(inherited) = read(&view, |map| queries::inherited(map, base.fs)).await? else {
@@ -148,10 +151,10 @@ impl Frontend {
 
     /// Deletes a snapshot or a filesystem that users have deleted and no clone needs. Returns whether there was
     /// one.
-    pub(super) async fn release_unused(&self, catalog: &Catalog, fs: FsId) -> Result<bool, FsError> {
+    pub(super) async fn release_unused(self, catalog: &Catalog, fs: FsId) -> Result<bool, FsError> {
         if catalog.state.retired && catalog.clones.is_empty() {
-            let _alone = self.0.removals.removing.lock().await;
-            return self.decide_removal(fs, true).await.map(|()| true);
+            let _alone = self.core.removals().state.removing.lock().await;
+            return self.core.removals().decide_removal(fs, true).await.map(|()| true);
         }
         let unreachable = catalog.kept().filter(|(_, it)| it.name.is_empty() || catalog.state.retired);
         let unused = unreachable.map(|(number, _)| number).find(|it| catalog.clones_of(*it).next().is_none());
@@ -160,7 +163,7 @@ impl Frontend {
     }
 
     /// Frees what a retired filesystem has changed since its newest snapshot. Returns whether there was anything.
-    pub(super) async fn trim_retired(&self, catalog: &Catalog, fs: FsId) -> Result<bool, FsError> {
+    pub(super) async fn trim_retired(self, catalog: &Catalog, fs: FsId) -> Result<bool, FsError> {
         if !catalog.state.retired {
             return Ok(false);
         }

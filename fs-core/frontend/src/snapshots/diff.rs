@@ -5,6 +5,7 @@
 //! it. A modified file with one name is searched for in its primary parent. An inode does not record other names,
 //! so these are searched for slot by slot, first in its own.
 
+use super::Snapshots;
 use crate::Frontend;
 use crate::View;
 use crate::metadata_read::read;
@@ -73,7 +74,7 @@ struct Diff<'a> {
     changes: BTreeSet<PathChange>,
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// The paths that differ between the snapshot `from` and the later snapshot `to`, or the live files, in order.
     ///
     /// # Errors
@@ -94,13 +95,13 @@ impl Frontend {
         if to.is_none() {
             self.flush_filesystem(fs).await?;
         }
-        self.0.shards.settled().await;
-        let view = self.view_of_all().await?;
-        if !self.0.removals.has_files(fs) {
+        self.core.shards.settled().await;
+        let view = self.core.view_of_all().await?;
+        if !self.core.removals().has_files(fs) {
             return Err(FsError::Busy);
         }
         let mut diff = Diff {
-            frontend: self,
+            frontend: self.core,
             slots: self.used_slots(&view).await?,
             view,
             live: fs,
@@ -115,7 +116,7 @@ impl Frontend {
         diff.run(first, end).await?;
         // Reads take the files of a snapshot that is deleted meanwhile for missing.
         for side in [diff.old, diff.new] {
-            self.0.snapshots.live_of(side).map_err(|_| FsError::NotFound)?;
+            self.state.live_of(side).map_err(|_| FsError::NotFound)?;
         }
         Ok(diff.changes.into_iter().collect())
     }
@@ -137,7 +138,7 @@ impl Diff<'_> {
         tokio::task::consume_budget().await;
         // A view of another owner's shard can keep only so much.
         self.view.forget();
-        match read(&self.view, |map| self.frontend.0.snapshots.query(&CloneView::new(map), &query)).await {
+        match read(&self.view, |map| self.frontend.snapshots().query(&CloneView::new(map), &query)).await {
             Err(FsError::Stale) => Ok(None),
             found => found.map(Some),
         }

@@ -3,7 +3,7 @@
 //! For a directory `(fs, ino)`, `.snapshots` is `(fs.listing(), ino)`, and its entries are `(snapshot, ino)`.
 //! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
 
-use crate::Frontend;
+use super::Snapshots;
 use map::OrderedMap;
 use namespace::queries::{directory, inode};
 use std::time::Duration;
@@ -44,11 +44,11 @@ pub(crate) fn without_changes(mut request: Access) -> Access {
     request
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Looks up `.snapshots` in a live directory, or a snapshot in `.snapshots`, and returns the name as it is
     /// spelled. `None` for all other lookups, and where a file has the name `.snapshots`.
     pub(crate) async fn lookup_snapshots(
-        &self,
+        self,
         ctx: &Ctx,
         dir: FileId,
         name: &Name,
@@ -60,49 +60,47 @@ impl Frontend {
         };
         if let Some(live) = dir.fs.listed() {
             Box::pin(self.may_use_directory(ctx, dir, AccessMask::EXECUTE)).await?;
-            let catalog = self.0.snapshots.catalog(live);
+            let catalog = self.state.catalog(live);
             let found = catalog.existing().find(|(_, snapshot)| matches(&snapshot.name));
             let (number, snapshot) = found.ok_or(FsError::NotFound)?;
             let attr = Box::pin(self.in_snapshot(number, dir.ino)).await?.ok_or(FsError::NotFound)?;
             return Ok(Some((name_of(&snapshot.name)?, attr)));
         }
-        if !matches(SNAPSHOTS_NAME) || self.0.snapshots.catalog(dir.fs).existing().next().is_none() {
+        if !matches(SNAPSHOTS_NAME) || self.state.catalog(dir.fs).existing().next().is_none() {
             return Ok(None);
         }
         let stored = |map: &dyn OrderedMap| match fold {
             true => directory::lookup_folded(map, &ctx.cred, dir, name).map(drop),
             false => directory::lookup(map, &ctx.cred, dir, name).map(drop),
         };
-        match Box::pin(self.unlocked(|| self.look_far(stored))).await {
+        match Box::pin(self.core.unlocked(|| self.core.query_across(stored))).await {
             Err(FsError::NotFound) => {}
             other => return other.map(|()| None),
         }
-        let attr = Box::pin(self.attr(FileId { fs: dir.fs.listing(), ..dir })).await?;
+        let attr = Box::pin(self.core.attr(FileId { fs: dir.fs.listing(), ..dir })).await?;
         Ok(Some((name_of(SNAPSHOTS_NAME)?, attr)))
     }
 
     /// The parent of `.snapshots`, or of a snapshot's root. `None` for other directories.
-    pub(crate) async fn parent_of_snapshots(&self, ctx: &Ctx, dir: FileId) -> Result<Option<Attr>, FsError> {
+    pub(crate) async fn parent_of_snapshots(self, ctx: &Ctx, dir: FileId) -> Result<Option<Attr>, FsError> {
         let fs = match dir.fs.listed() {
             Some(live) => live,
-            None if !dir.fs.is_live() && dir.ino == InodeId::ROOT => {
-                self.0.snapshots.live_of(dir.fs)?.listing()
-            }
+            None if !dir.fs.is_live() && dir.ino == InodeId::ROOT => self.state.live_of(dir.fs)?.listing(),
             None => return Ok(None),
         };
         Box::pin(self.may_use_directory(ctx, dir, AccessMask::EXECUTE)).await?;
-        Box::pin(self.attr(FileId { fs, ..dir })).await.map(Some)
+        Box::pin(self.core.attr(FileId { fs, ..dir })).await.map(Some)
     }
 
     /// Lists the snapshots in which a directory existed.
     pub(crate) async fn readdir_snapshots(
-        &self,
+        self,
         ctx: &Ctx,
         request: ReadDir,
     ) -> Result<ReadDirReply, FsError> {
         let ReadDir { dir, after, limit, attrs } = request;
         self.may_use_directory(ctx, dir, AccessMask::READ).await?;
-        let catalog = self.0.snapshots.catalog(self.0.snapshots.live_of(dir.fs)?);
+        let catalog = self.state.catalog(self.state.live_of(dir.fs)?);
         let mut later: Vec<_> = catalog
             .existing()
             .map(|(number, snapshot)| (Cookie::of_snapshot(snapshot.created, number), number, &snapshot.name))
@@ -123,7 +121,7 @@ impl Frontend {
     }
 
     /// Refuses to open a file of a snapshot for writing, and `.snapshots` or its entries as files.
-    pub(crate) async fn check_snapshot_open(&self, ctx: &Ctx, request: &Open) -> Result<(), FsError> {
+    pub(crate) async fn check_snapshot_open(self, ctx: &Ctx, request: &Open) -> Result<(), FsError> {
         let (OpenTarget::File(file) | OpenTarget::Entry { dir: file, .. }) = &request.target;
         writable_if(file.fs, request.access.write || request.truncate || request.create.is_some())?;
         if let (OpenTarget::Entry { dir, name }, None) = (&request.target, &request.create)
@@ -134,15 +132,15 @@ impl Frontend {
         Ok(())
     }
 
-    async fn may_use_directory(&self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
-        let granted = crate::ops::access(self, ctx, Access { file: dir, mask }).await?.granted;
+    async fn may_use_directory(self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
+        let granted = crate::ops::access(self.core, ctx, Access { file: dir, mask }).await?.granted;
         if granted.contains(mask) { Ok(()) } else { Err(FsError::AccessDenied) }
     }
 
     /// The attributes of a directory in a snapshot, if it existed then.
-    async fn in_snapshot(&self, number: u32, ino: InodeId) -> Result<Option<Attr>, FsError> {
+    async fn in_snapshot(self, number: u32, ino: InodeId) -> Result<Option<Attr>, FsError> {
         let file = FileId { fs: FsId::snapshot(number), ino };
-        match self.inode(file).await {
+        match self.core.inode(file).await {
             Ok(found) => Ok((found.kind == FileKind::Directory).then(|| inode::attr_of(file, &found))),
             Err(FsError::Stale) => Ok(None),
             Err(error) => Err(error),

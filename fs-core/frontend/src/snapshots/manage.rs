@@ -1,10 +1,11 @@
 //! Creating, locking, deleting and listing snapshots.
 
 use super::SnapshotSchedule;
-use crate::peers::Upkeep;
-use crate::propose::{unexpected, whole};
+use super::Snapshots;
+use crate::maintenance;
+use crate::owners::peers::Upkeep;
+use crate::propose::{run_to_completion, unexpected};
 use crate::writeback::flush::graver;
-use crate::{Frontend, maintenance};
 use futures_util::StreamExt;
 use namespace::snapshots::SnapshotAction;
 use namespace::snapshots::records::Snapshot;
@@ -51,34 +52,39 @@ impl SnapshotInfo {
     }
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Proposes a change of the catalog, and reads the catalog again whatever the outcome.
-    pub(super) async fn change_catalog(&self, fs: FsId, action: SnapshotAction) -> Result<Reply, FsError> {
+    pub(super) async fn change_catalog(self, fs: FsId, action: SnapshotAction) -> Result<Reply, FsError> {
         self.change_catalog_by(fs, Action::Snapshot(action)).await
     }
 
-    pub(super) async fn change_catalog_by(&self, fs: FsId, action: Action) -> Result<Reply, FsError> {
-        let this = self.clone();
-        whole(async move {
-            this.0.snapshots.edit(fs, |_| ());
+    pub(super) async fn change_catalog_by(self, fs: FsId, action: Action) -> Result<Reply, FsError> {
+        let this = self.core.clone();
+        run_to_completion(async move {
+            this.snapshots().edit(fs, |_| ());
             let reply = this.propose_as(Cred::root(), fs, action).await;
-            let reloaded = this.reload_catalog(fs).await;
-            this.0.snapshots.more.notify_one();
+            let reloaded = this.snapshots().reload_catalog(fs).await;
+            this.snapshots().more.notify_one();
             reply.and_then(|reply| reloaded.map(|_| reply).map_err(|_| FsError::Uncertain))
         })
         .await
     }
 
     /// Writes back the dirty data of one filesystem, at all owners.
-    pub(crate) async fn flush_filesystem(&self, fs: FsId) -> Result<(), FsError> {
-        self.on_all_owners(Upkeep::FlushFilesystem(fs)).await.map(drop)
+    pub(crate) async fn flush_filesystem(self, fs: FsId) -> Result<(), FsError> {
+        self.core.peers().on_all_owners(Upkeep::FlushFilesystem(fs)).await.map(drop)
     }
 
-    pub(crate) async fn flush_own_files(&self, fs: FsId) -> Result<(), FsError> {
-        let mut dirty = self.0.nodes.chosen(|state| !state.is_clean());
-        dirty.retain(|node| node.file.fs == fs);
-        let flushes: Vec<_> =
-            self.parties(dirty).into_iter().map(|party| self.flush_together(party)).collect();
+    pub(crate) async fn flush_own_files(self, fs: FsId) -> Result<(), FsError> {
+        let mut dirty = self.core.inodes.chosen(|state| !state.is_clean());
+        dirty.retain(|active| active.file.fs == fs);
+        let flushes: Vec<_> = self
+            .core
+            .write_back()
+            .flush_groups(dirty)
+            .into_iter()
+            .map(|group| self.core.write_back().flush_together(group))
+            .collect();
         let mut flushes = futures_util::stream::iter(flushes).buffer_unordered(maintenance::CONCURRENT_FILES);
         let mut result = Ok(());
         while let Some(flushed) = flushes.next().await {
@@ -88,7 +94,7 @@ impl Frontend {
     }
 
     /// Takes a snapshot with everything that any owner has acknowledged. For what clients have buffered,
-    /// see [`crate::Coherent::create_snapshot`].
+    /// see the server's `create_snapshot`.
     ///
     /// # Errors
     /// [`FsError::Invalid`] for a bad name, [`FsError::Exists`], [`FsError::QuotaExceeded`] if there are too
@@ -101,7 +107,7 @@ impl Frontend {
         locked_until: Option<i64>,
         schedule: Option<&str>,
     ) -> Result<SnapshotInfo, FsError> {
-        self.check_snapshot_space(fs).await?;
+        self.core.quotas().check_snapshot_space(fs).await?;
         self.flush_filesystem(fs).await?;
         let (locked_until, schedule) = (locked_until.unwrap_or(0), schedule.map(str::to_owned));
         let action = SnapshotAction::Create { name: name.to_owned(), locked_until, schedule };
@@ -112,8 +118,8 @@ impl Frontend {
     }
 
     /// A snapshot and its number, by name.
-    pub(super) fn snapshot(&self, fs: FsId, name: &str) -> Result<(u32, SnapshotInfo), FsError> {
-        let catalog = self.0.snapshots.catalog(fs);
+    pub(super) fn snapshot(self, fs: FsId, name: &str) -> Result<(u32, SnapshotInfo), FsError> {
+        let catalog = self.state.catalog(fs);
         let found = catalog.named(name.as_bytes()).ok_or(FsError::NotFound)?;
         Ok((found.0, SnapshotInfo::of(found)))
     }
@@ -157,11 +163,11 @@ impl Frontend {
 
     /// The snapshots of a filesystem, from memory.
     #[must_use]
-    pub fn snapshots(&self, fs: FsId) -> SnapshotList {
-        let catalog = self.0.snapshots.catalog(fs);
+    pub fn list(self, fs: FsId) -> SnapshotList {
+        let catalog = self.state.catalog(fs);
         let restored = catalog.state.restore.map(|restore| restore.number);
         let restored = catalog.existing().find(|(number, _)| Some(*number) == restored);
-        let table = self.0.snapshots.table.read();
+        let table = self.state.table.read();
         SnapshotList {
             snapshots: catalog.existing().map(SnapshotInfo::of).collect(),
             schedules: catalog.schedules.clone(),
@@ -179,6 +185,6 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn preserved_bytes(&self, fs: FsId) -> Result<u64, FsError> {
-        Ok(self.usage_by_filesystem().await?.get(&fs).map_or(0, |(_, account)| account.held))
+        Ok(self.core.peers().usage_by_filesystem().await?.get(&fs).map_or(0, |(_, account)| account.held))
     }
 }

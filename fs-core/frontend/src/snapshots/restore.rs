@@ -5,9 +5,9 @@
 //! completes it. Clients get [`FsError::Delay`] meanwhile, and never see a state in between.
 
 use super::SnapshotInfo;
-use crate::Frontend;
-use crate::peers::Upkeep;
-use crate::propose::whole;
+use super::Snapshots;
+use crate::owners::peers::Upkeep;
+use crate::propose::run_to_completion;
 use crate::removals::RemovalProgress;
 use bytes::Bytes;
 use map::OrderedMap;
@@ -40,9 +40,9 @@ pub enum RestoreError {
     Fs(#[from] FsError),
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Makes the live files equal to a snapshot. All snapshots stay, including newer ones. For clients' caches,
-    /// see [`crate::Coherent::restore_snapshot`].
+    /// see the server's `restore_snapshot`.
     ///
     /// # Errors
     /// [`RestoreError::Open`] unless `force`; [`RestoreError::Retained`]; any error from the shards.
@@ -54,29 +54,29 @@ impl Frontend {
         force: bool,
     ) -> Result<SnapshotInfo, RestoreError> {
         let (number, info) = self.snapshot(fs, name)?;
-        let this = self.clone();
-        let restoring = whole(async move {
-            let _alone = this.0.removals.removing.lock().await;
-            if !this.0.removals.has_files(fs) {
+        let this = self.core.clone();
+        let restoring = run_to_completion(async move {
+            let _alone = this.removals().state.removing.lock().await;
+            if !this.removals().has_files(fs) {
                 return Err(FsError::Busy);
             }
-            this.hide_for_restore(fs);
-            let decided = this.decide_restore(fs, number, force).await;
-            let settled = this.settle_restore(fs).await;
-            this.0.snapshots.more.notify_one();
+            this.snapshots().hide_for_restore(fs);
+            let decided = this.snapshots().decide_restore(fs, number, force).await;
+            let settled = this.snapshots().settle_restore(fs).await;
+            this.snapshots().more.notify_one();
             Ok(decided.and(settled.map_err(RestoreError::Fs)))
         });
         restoring.await?.map(|()| info)
     }
 
     /// Makes all operations on the live files wait, as they do while the removal of a filesystem is undecided.
-    pub(super) fn hide_for_restore(&self, fs: FsId) {
-        self.0.snapshots.edit(fs, |known| known.hidden = true);
-        self.0.removals.set(fs, Some(RemovalProgress::Deciding));
+    pub(super) fn hide_for_restore(self, fs: FsId) {
+        self.state.edit(fs, |known| known.hidden = true);
+        self.core.removals().set(fs, Some(RemovalProgress::Deciding));
     }
 
-    async fn decide_restore(&self, fs: FsId, number: u32, force: bool) -> Result<(), RestoreError> {
-        let open = self.set_removal(fs, Some(RemovalProgress::Deciding)).await?;
+    async fn decide_restore(self, fs: FsId, number: u32, force: bool) -> Result<(), RestoreError> {
+        let open = self.core.removals().set_removal(fs, Some(RemovalProgress::Deciding)).await?;
         if open > 0 && !force {
             return Err(RestoreError::Open(open));
         }
@@ -91,8 +91,8 @@ impl Frontend {
 
     /// Whether a file under retention has changed since the snapshot. Renaming it or retaining it is a change,
     /// and the directories above it cannot be moved.
-    async fn has_retained_changes(&self, fs: FsId, number: u32) -> Result<bool, FsError> {
-        let now = self.0.clock.now();
+    async fn has_retained_changes(self, fs: FsId, number: u32) -> Result<bool, FsError> {
+        let now = self.core.clock.now();
         for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
             let mut position = Some(Bytes::new());
             while let Some(from) = position {
@@ -107,7 +107,7 @@ impl Frontend {
                     }
                     Ok((is_retained, found.get(KEYS - 1).map(|last| last.next())))
                 };
-                let (is_retained, next) = self.unlocked(|| self.look_behind(step)).await?;
+                let (is_retained, next) = self.core.unlocked(|| self.core.query_with_removed(step)).await?;
                 if is_retained {
                     return Ok(true);
                 }
@@ -119,12 +119,12 @@ impl Frontend {
 
     /// Completes a decided restore or abandons an undecided one, then shows the filesystem again. The caller
     /// holds the lock of removals, so no restore is being decided.
-    pub(super) async fn settle_restore(&self, fs: FsId) -> Result<(), FsError> {
+    pub(super) async fn settle_restore(self, fs: FsId) -> Result<(), FsError> {
         if let Some(Restore { number, decided }) = self.reload_catalog(fs).await?.state.restore {
             self.hide_for_restore(fs);
             if decided {
-                self.set_removal(fs, Some(RemovalProgress::Deciding)).await?;
-                self.on_all_owners(Upkeep::DropCachedFiles(fs)).await?;
+                self.core.removals().set_removal(fs, Some(RemovalProgress::Deciding)).await?;
+                self.core.peers().on_all_owners(Upkeep::DropCachedFiles(fs)).await?;
                 for slot in self.slots_with_copies(fs, number..u32::MAX).await? {
                     self.in_steps(fs, false, |from| {
                         Action::Snapshot(SnapshotAction::Restore { slot, number, from })
@@ -135,21 +135,21 @@ impl Frontend {
             }
             self.change_catalog(fs, SnapshotAction::Thaw { number, complete: decided }).await?;
         }
-        if self.0.snapshots.edit(fs, |known| std::mem::take(&mut known.hidden)) {
-            self.set_removal(fs, None).await?;
+        if self.state.edit(fs, |known| std::mem::take(&mut known.hidden)) {
+            self.core.removals().set_removal(fs, None).await?;
             // The snapshot may have had orphans and unfinished truncations.
-            self.0.missed.store(true, Ordering::Relaxed);
+            self.core.maintenance().needs_scan.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Discards dirty data, which the restore replaces, and forgets which inodes have lost their names.
-    pub(crate) async fn drop_cached_files(&self, fs: FsId) {
-        for node in self.0.nodes.of(fs) {
+    pub(crate) async fn drop_cached_files(self, fs: FsId) {
+        for active in self.core.inodes.of(fs) {
             // A write-back in progress fails while the filesystem is frozen, and must not outlast that.
-            let _one = node.flushing.lock().await;
-            self.discard(&node);
-            node.state.lock().orphan = false;
+            let _one = active.flushing.lock().await;
+            self.core.write_back().discard(&active);
+            active.state.lock().orphan = false;
         }
     }
 }

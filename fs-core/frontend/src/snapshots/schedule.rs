@@ -1,7 +1,7 @@
 //! Schedules: which snapshots are due, and which have expired.
 
 use super::SnapshotSchedule;
-use crate::Frontend;
+use super::Snapshots;
 use namespace::snapshots::queries::Catalog;
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -35,21 +35,21 @@ fn due(catalog: &Catalog, schedule: &str, rule: SnapshotSchedule, now: Time) -> 
     due
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Takes the snapshots that are due and deletes those that have expired. `before` runs before a snapshot of
     /// a filesystem is taken. Returns the IDs of the deleted snapshots.
-    pub(crate) async fn follow_schedules<F>(&self, before: impl Fn(FsId) -> F) -> Vec<FsId>
+    pub async fn follow_schedules<F>(self, before: impl Fn(FsId) -> F) -> Vec<FsId>
     where
         F: Future<Output = Result<(), FsError>>,
     {
         let mut deleted = Vec::new();
-        for fs in self.0.snapshots.filesystems() {
-            let (catalog, mut failure) = (self.0.snapshots.catalog(fs), None);
+        for fs in self.state.filesystems() {
+            let (catalog, mut failure) = (self.state.catalog(fs), None);
             if catalog.state.restore.is_some() || catalog.state.retired {
                 continue;
             }
             for (schedule, rule) in &catalog.schedules {
-                for step in due(&catalog, schedule, *rule, self.0.clock.now()) {
+                for step in due(&catalog, schedule, *rule, self.core.clock.now()) {
                     let result = match step {
                         Due::Delete(name) if self.is_held(fs, &name) => Ok(()),
                         Due::Delete(name) => {
@@ -65,8 +65,7 @@ impl Frontend {
                     failure = failure.or(result.err());
                 }
             }
-            let previous =
-                self.0.snapshots.edit(fs, |known| std::mem::replace(&mut known.schedule_error, failure));
+            let previous = self.state.edit(fs, |known| std::mem::replace(&mut known.schedule_error, failure));
             if let Some(error) = failure.filter(|_| failure != previous) {
                 tracing::warn!(fs = fs.0, %error, "a snapshot schedule failed; will retry");
             }

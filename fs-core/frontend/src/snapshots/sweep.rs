@@ -2,10 +2,11 @@
 //!
 //! It keeps no state. After a restart it begins again and finds only what is left.
 
+use super::Snapshots;
 use crate::View;
 use crate::metadata_read::read;
 use crate::propose::unexpected;
-use crate::{Frontend, Inner};
+use crate::{Core, Frontend};
 use bytes::Bytes;
 use map::OrderedMap;
 use namespace::queries::accounts;
@@ -22,11 +23,11 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The interval otherwise. It finds commands that took effect after their outcome was reported as unknown.
 const IDLE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(weak: Weak<Inner>) {
-    while let Some(inner) = weak.upgrade() {
-        let (snapshots, this, mut wait) = (inner.snapshots.clone(), Frontend(inner), IDLE);
+pub(crate) async fn run(weak: Weak<Core>) {
+    while let Some(this) = weak.upgrade().map(Frontend) {
+        let (snapshots, mut wait) = (this.snapshots().state.clone(), IDLE);
         for fs in snapshots.filesystems() {
-            match this.maintain_snapshots(fs).await {
+            match this.snapshots().maintain_snapshots(fs).await {
                 Ok(true) => wait = Duration::ZERO,
                 Ok(false) | Err(FsError::Stale) => {}
                 Err(error) => {
@@ -40,13 +41,13 @@ pub(crate) async fn run(weak: Weak<Inner>) {
     }
 }
 
-impl Frontend {
+impl Snapshots<'_> {
     /// Does one piece of work for a filesystem. Returns whether there was any.
-    async fn maintain_snapshots(&self, fs: FsId) -> Result<bool, FsError> {
+    async fn maintain_snapshots(self, fs: FsId) -> Result<bool, FsError> {
         // From here on, reads refuse the snapshots that this catalog has as deleted.
         let catalog = self.reload_catalog(fs).await?;
-        if catalog.state.restore.is_some() || self.0.snapshots.edit(fs, |known| known.hidden) {
-            let _alone = self.0.removals.removing.lock().await;
+        if catalog.state.restore.is_some() || self.state.edit(fs, |known| known.hidden) {
+            let _alone = self.core.removals().state.removing.lock().await;
             return self.settle_restore(fs).await.map(|()| true);
         }
         if self.release_unused(&catalog, fs).await? {
@@ -75,45 +76,44 @@ impl Frontend {
 
     /// Repeats a command until its reply has no position to go on from. With `rests`, leaves time for clients.
     pub(super) async fn in_steps(
-        &self,
+        self,
         fs: FsId,
         rests: bool,
         step: impl Fn(Bytes) -> Action,
     ) -> Result<(), FsError> {
         let mut position = Some(Bytes::new());
         while let Some(from) = position {
-            let begin = self.0.clock.monotonic();
-            position = match self.propose_as(Cred::root(), fs, step(from)).await? {
+            let begin = self.core.clock.monotonic();
+            position = match self.core.propose_as(Cred::root(), fs, step(from)).await? {
                 Reply::Emptied { next } => next,
                 reply => return Err(unexpected(&reply)),
             };
             if rests {
-                self.rest(self.0.clock.monotonic().saturating_sub(begin)).await;
+                self.core
+                    .maintenance()
+                    .yield_to_clients(self.core.clock.monotonic().saturating_sub(begin))
+                    .await;
             }
         }
         Ok(())
     }
 
     /// The slots that have a copy with one of `numbers`, counting all commands that were decided before the call.
-    pub(super) async fn slots_with_copies(
-        &self,
-        fs: FsId,
-        numbers: Range<u32>,
-    ) -> Result<Vec<Slot>, FsError> {
+    pub(super) async fn slots_with_copies(self, fs: FsId, numbers: Range<u32>) -> Result<Vec<Slot>, FsError> {
         let has_any = |map: &dyn OrderedMap, slot| {
             Ok(!changed_keys(map, (fs, slot), numbers.clone(), &[], 1)?.is_empty())
         };
         // The view omits what a transaction has not written yet.
-        let held = self.0.shards.held().await.map_err(|error| {
+        let held = self.core.shards.held().await.map_err(|error| {
             tracing::warn!(%error, "a shard cannot be read");
             FsError::Delay
         })?;
         let mut slots = Vec::new();
         for slot in held {
-            let found = self.unlocked(|| self.look_behind(|map| has_any(map, slot))).await?;
+            let found = self.core.unlocked(|| self.core.query_with_removed(|map| has_any(map, slot))).await?;
             slots.extend(found.then_some(slot));
         }
-        let view = self.view_of_all().await?;
+        let view = self.core.view_of_all().await?;
         for slot in self.used_slots(&view).await? {
             slots.extend(read(&view, |map| has_any(map, slot)).await?.then_some(slot));
             view.forget();
@@ -125,7 +125,7 @@ impl Frontend {
     }
 
     /// The slots that have any record.
-    pub(super) async fn used_slots(&self, view: &View) -> Result<Vec<Slot>, FsError> {
+    pub(super) async fn used_slots(self, view: &View) -> Result<Vec<Slot>, FsError> {
         let (mut slots, mut from) = (Vec::new(), Some(Slot(0)));
         while let Some(at) = from {
             let Some(slot) = read(view, |map| accounts::used_slot(map, at)).await? else { break };

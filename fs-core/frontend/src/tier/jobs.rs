@@ -3,9 +3,10 @@
 //! Fetching writes new stripes and repoints the extents, as compaction does. A job lives in memory; after a restart
 //! the same request goes on with what is left.
 
+use super::Tier;
 use super::TierError;
 use crate::maintenance::Pace;
-use crate::peers::{Answer, Upkeep, unexpected};
+use crate::owners::peers::{Answer, Upkeep, unexpected};
 use crate::{Frontend, PlacedStripe, Purpose, StripeError};
 use bytes::BytesMut;
 use namespace::Move;
@@ -88,7 +89,7 @@ impl TreeWalk {
     async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(Part, Stripe)>>, FsError> {
         tokio::task::yield_now().await;
         if let Some((file, from)) = self.files.pop_front() {
-            let look = || frontend.look(|map| queries::parts(map, file, from, PAGE));
+            let look = || frontend.query(|map| queries::parts(map, file, from, PAGE));
             let (parts, next) = match frontend.unlocked(look).await {
                 Err(FsError::Stale) => (Vec::new(), None),
                 found => found?,
@@ -116,28 +117,28 @@ impl TreeWalk {
     }
 }
 
-impl Frontend {
+impl Tier<'_> {
     /// Starts a job on the file or directory `top`. `path` is only for reports.
     ///
     /// # Errors
     /// [`FsError::Busy`] if too many are running; [`FsError::ReadOnly`] for a fetch in a snapshot.
-    pub fn start_tier_job(&self, kind: TierJobKind, top: FileId, path: String) -> Result<TierJob, FsError> {
+    pub fn start_tier_job(self, kind: TierJobKind, top: FileId, path: String) -> Result<TierJob, FsError> {
         crate::snapshots::writable_if(top.fs, kind == TierJobKind::Fetch)?;
-        let Jobs(jobs) = &mut *self.0.tier.jobs.lock();
+        let Jobs(jobs) = &mut *self.state.jobs.lock();
         if jobs.iter().filter(|job| job.lock().result.is_none()).count() >= RUNNING_MAX {
             return Err(FsError::Busy);
         }
         // A client that polls across a restart must not find another job under its number.
-        let [a, b, c, ..] = namespace::digest(&self.0.fold_key, [&b"jobs"[..]]);
+        let [a, b, c, ..] = namespace::digest(&self.core.maintenance().digest_key, [&b"jobs"[..]]);
         let id = jobs.back().map_or(u32::from_le_bytes([a, b, c, 0]), |last| last.lock().id.wrapping_add(1));
         if jobs.len() >= REMEMBERED_MAX {
             jobs.remove(jobs.iter().position(|job| job.lock().result.is_some()).unwrap_or(0));
         }
         let report = TierJob { id, kind, path, on_drives: 0, tiered: 0, moved: 0, result: None };
-        let (this, job) = (self.clone(), Arc::new(Mutex::new(report.clone())));
+        let (this, job) = (self.core.clone(), Arc::new(Mutex::new(report.clone())));
         jobs.push_back(job.clone());
         tokio::spawn(async move {
-            let result = this.run_job(kind, top, &job).await;
+            let result = this.tier().run_job(kind, top, &job).await;
             job.lock().result = Some(result.map_err(|error| error.to_string()));
         });
         Ok(report)
@@ -145,18 +146,18 @@ impl Frontend {
 
     /// The running jobs and the last that have ended, the oldest first.
     #[must_use]
-    pub fn tier_jobs(&self) -> Vec<TierJob> {
-        self.0.tier.jobs.lock().0.iter().map(|job| job.lock().clone()).collect()
+    pub fn tier_jobs(self) -> Vec<TierJob> {
+        self.state.jobs.lock().0.iter().map(|job| job.lock().clone()).collect()
     }
 
-    async fn run_job(&self, kind: TierJobKind, top: FileId, job: &Shared) -> Result<(), TierError> {
+    async fn run_job(self, kind: TierJobKind, top: FileId, job: &Shared) -> Result<(), TierError> {
         if kind == TierJobKind::Release {
-            self.stripes_landed().await?;
+            self.core.write_back().stripes_landed().await?;
         }
-        let look = || self.look(|map| Ok(inode::attr_of(top, &inode::inode(map, top)?).kind));
-        let top_kind = self.unlocked(look).await?;
+        let look = || self.core.query(|map| Ok(inode::attr_of(top, &inode::inode(map, top)?).kind));
+        let top_kind = self.core.unlocked(look).await?;
         let mut walk = TreeWalk::new(top, top_kind);
-        while let Some(parts) = walk.next(self).await? {
+        while let Some(parts) = walk.next(self.core).await? {
             let mut job = job.lock();
             for (part, record) in parts {
                 *if record.is_tiered() { &mut job.tiered } else { &mut job.on_drives } +=
@@ -176,10 +177,10 @@ impl Frontend {
         }
     }
 
-    async fn release_tree(&self, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
+    async fn release_tree(self, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
         let (mut batch, mut bytes, mut result) = (BTreeMap::new(), 0, Ok(()));
         loop {
-            let parts = walk.next(self).await?;
+            let parts = walk.next(self.core).await?;
             for (part, record) in parts.iter().flatten().filter(|(_, record)| !record.is_tiered()) {
                 batch.insert(part.stripe, PlacedStripe::of(part.stripe, record));
                 bytes += u64::from(part.length);
@@ -198,10 +199,10 @@ impl Frontend {
 
     /// A stripe follows the policy of the filesystem that wrote it, which for a clone's files may be its origin.
     /// Returns whether all had a policy.
-    async fn release(&self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<bool, TierError> {
+    async fn release(self, stripes: BTreeMap<StripeId, PlacedStripe>) -> Result<bool, TierError> {
         let mut by_writer: BTreeMap<(OwnerId, FsId), Vec<PlacedStripe>> = BTreeMap::new();
         for (stripe, place) in stripes {
-            let writer = self.past(|map| {
+            let writer = self.core.query_stale(|map| {
                 for fs in accounts::filesystems_in(map, InodeId(stripe.0).slot())? {
                     if pending::knows_stripe(map, fs, stripe)? {
                         return Ok(Some(fs));
@@ -210,29 +211,29 @@ impl Frontend {
                 Ok(None)
             });
             if let Some(fs) = writer.await? {
-                let owner = self.owners().map().of_slot(InodeId(stripe.0).slot());
+                let owner = self.core.owners().map().of_slot(InodeId(stripe.0).slot());
                 by_writer.entry((owner, fs)).or_default().push(place);
             }
         }
         let mut is_complete = true;
         for ((owner, fs), stripes) in by_writer {
-            is_complete &= if owner == self.owners().own() {
+            is_complete &= if owner == self.core.owners().own() {
                 self.release_own(fs, stripes).await?
             } else {
-                match self.owners().call(owner, Upkeep::Release(fs, stripes)).await? {
+                match self.core.owners().call(owner, Upkeep::Release(fs, stripes)).await? {
                     Answer::Released(result) => result.map_err(TierError::OtherOwner)?,
                     _ => return Err(unexpected().into()),
                 }
             };
         }
         // The report shows them when the job has ended.
-        self.exchange_news(false).await?;
+        self.core.peers().exchange_news(false).await?;
         Ok(is_complete)
     }
 
     /// Returns whether the filesystem has a policy.
-    async fn release_own(&self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<bool, TierError> {
-        stripes.retain(|place| !self.0.laying.has(place.stripe));
+    async fn release_own(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<bool, TierError> {
+        stripes.retain(|place| !self.core.write_back().in_flight.has(place.stripe));
         match self.move_out(fs, stripes).await {
             Err(TierError::NoPolicy) => Ok(false),
             moved => moved.map(|()| true),
@@ -240,22 +241,22 @@ impl Frontend {
     }
 
     /// [`Self::release_own`] for another owner's job. A store that has just been added may not be open here yet.
-    pub(crate) async fn release_for_job(&self, fs: FsId, stripes: Vec<PlacedStripe>) -> Result<bool, String> {
-        let (tier, end) = (&self.0.tier, self.0.clock.monotonic() + self.0.options.tier_wait);
+    pub(crate) async fn release_for_job(self, fs: FsId, stripes: Vec<PlacedStripe>) -> Result<bool, String> {
+        let (tier, end) = (&self.state, self.core.clock.monotonic() + self.core.options.tier_wait);
         let lacks_store =
             || tier.policies.read().get(&fs).is_some_and(|it| tier.stores.get(&it.store).is_err());
-        while lacks_store() && self.0.clock.monotonic() < end {
+        while lacks_store() && self.core.clock.monotonic() < end {
             tokio::time::sleep(STORE_POLL).await;
         }
         self.release_own(fs, stripes).await.map_err(|error| error.to_string())
     }
 
-    async fn fetch_tree(&self, fs: FsId, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
+    async fn fetch_tree(self, fs: FsId, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
         let (mut batch, mut bytes): (Vec<(Part, Stripe)>, usize) = (Vec::new(), 0);
-        while let Some(parts) = walk.next(self).await? {
+        while let Some(parts) = walk.next(self.core).await? {
             for (part, record) in parts.into_iter().filter(|(_, record)| record.is_tiered()) {
                 let fits = batch.first().is_none_or(|(first, _)| first.ino.slot() == part.ino.slot())
-                    && bytes + part.length as usize <= self.0.stripes.stripe_bytes_max()
+                    && bytes + part.length as usize <= self.core.stripes.stripe_bytes_max()
                     && batch.len() < PAGE;
                 if !fits {
                     self.fetch_parts(fs, std::mem::take(&mut batch)).await?;
@@ -274,10 +275,12 @@ impl Frontend {
     }
 
     /// Copies extents of one slot into one new stripe. An extent that has changed meanwhile stays as it is.
-    async fn fetch_parts(&self, fs: FsId, parts: Vec<(Part, Stripe)>) -> Result<(), TierError> {
+    async fn fetch_parts(self, fs: FsId, parts: Vec<(Part, Stripe)>) -> Result<(), TierError> {
         let (mut data, mut moves) = (BytesMut::new(), Vec::new());
         for (part, record) in parts {
             match self
+                .core
+                .encodings()
                 .read_plain(part.stripe, &record, part.at()..part.at().saturating_add(part.length))
                 .await
             {
@@ -292,10 +295,15 @@ impl Frontend {
             }
         }
         let Some(first) = moves.first() else { return Ok(()) };
-        let reserved = self.room_to_fold(data.len()).ok_or(FsError::NoSpace)?;
-        let laid = self.stripe_id(FileId { fs, ino: first.ino }).await?;
-        let new = self.write_stripe(Purpose::Ordinary, fs, laid.stripe, data.freeze()).await?;
+        let reserved = self.core.write_back().reserve_for_destaging(data.len()).ok_or(FsError::NoSpace)?;
+        let laid = self.core.write_back().stripe_id(FileId { fs, ino: first.ino }).await?;
+        let new =
+            self.core.encodings().write_stripe(Purpose::Ordinary, fs, laid.stripe, data.freeze()).await?;
         drop(reserved);
-        Ok(self.relocate(fs, new, vec![moves], &AtomicU64::new(0), &mut Pace::awaited()).await?)
+        Ok(self
+            .core
+            .maintenance()
+            .relocate(fs, new, vec![moves], &AtomicU64::new(0), &mut Pace::awaited())
+            .await?)
     }
 }

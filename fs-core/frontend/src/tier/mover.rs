@@ -1,8 +1,9 @@
 //! Chooses the stripes that move: those that nobody has written or read for the policy's age, and the coldest while
 //! the drives are too full or a writer has no space.
 
+use super::Tier;
 use super::{TierError, TierPolicy};
-use crate::{Frontend, Inner, PlacedStripe, Usage};
+use crate::{Core, Frontend, PlacedStripe, Usage};
 use namespace::queries::pending::{self, StripeAt};
 use namespace::tier::{TierAction, queries};
 use std::collections::BTreeMap;
@@ -40,19 +41,19 @@ struct Schedule {
     failures: u32,
 }
 
-pub(super) async fn run(weak: Weak<Inner>) {
-    let Some(wake) = weak.upgrade().map(|inner| inner.tier.wake.clone()) else { return };
+pub(super) async fn run(weak: Weak<Core>) {
+    let Some(wake) = weak.upgrade().map(|core| Frontend(core).tier().wake.clone()) else { return };
     let mut schedule = Schedule::default();
     loop {
-        let Some(inner) = weak.upgrade() else { return };
-        let this = Frontend(inner);
-        let (tier, begun) = (&this.0.tier, this.0.clock.monotonic());
+        let Some(core) = weak.upgrade() else { return };
+        let this = Frontend(core);
+        let (tier, begun) = (&this.tier(), this.clock.monotonic());
         let is_starved = tier.is_starved.swap(false, Ordering::Relaxed);
         let uploaded = tier.uploaded.load(Ordering::Relaxed);
-        let result = this.move_due(&mut schedule, is_starved).await;
-        let (has_moved, now) = (tier.uploaded.load(Ordering::Relaxed) != uploaded, this.0.clock.monotonic());
+        let result = this.tier().move_due(&mut schedule, is_starved).await;
+        let (has_moved, now) = (tier.uploaded.load(Ordering::Relaxed) != uploaded, this.clock.monotonic());
         let may_recover = matches!(&result, Err(TierError::Store(name, _))
-            if tier.outages.lock().get(name).is_none_or(|outage| now < outage.since + this.0.options.tier_wait));
+            if tier.outages.lock().get(name).is_none_or(|outage| now < outage.since + this.options.tier_wait));
         if is_starved && !has_moved && !may_recover {
             tier.stuck_passes.fetch_add(1, Ordering::Relaxed);
         }
@@ -77,13 +78,13 @@ pub(super) async fn run(weak: Weak<Inner>) {
     }
 }
 
-impl Frontend {
+impl Tier<'_> {
     /// One pass. A filesystem whose store fails does not hold up the others.
-    async fn move_due(&self, schedule: &mut Schedule, is_starved: bool) -> Result<(), TierError> {
-        let policies = self.0.tier.policies.read().clone();
+    async fn move_due(self, schedule: &mut Schedule, is_starved: bool) -> Result<(), TierError> {
+        let policies = self.state.policies.read().clone();
         schedule.scans.retain(|fs, (policy, _)| policies.get(fs) == Some(policy));
-        let Usage { total, free, .. } = self.0.stripes.usage();
-        let (now, used) = (self.0.clock.monotonic(), total.saturating_sub(free));
+        let Usage { total, free, .. } = self.core.stripes.usage();
+        let (now, used) = (self.core.clock.monotonic(), total.saturating_sub(free));
         let mut excess = if is_starved { total / STARVED_PART } else { 0 };
         let (mut candidates, mut result) = (Candidates::new(), Ok(()));
         for (&fs, policy) in &policies {
@@ -110,7 +111,7 @@ impl Frontend {
             schedule.scans.clear();
         }
         // Every owner frees its part, in as many passes as it takes.
-        excess = excess.div_ceil(self.owners().map().count() as u64);
+        excess = excess.div_ceil(self.core.owners().map().count() as u64);
         let mut chosen: BTreeMap<FsId, Vec<PlacedStripe>> = BTreeMap::new();
         for (fs, place, is_old) in candidates.into_values() {
             if is_old || excess > 0 {
@@ -128,26 +129,26 @@ impl Frontend {
     }
 
     /// Stripes that cannot move must not take the place of those that can.
-    async fn may_move(&self, fs: FsId, policy: &TierPolicy) -> Result<(), TierError> {
-        if self.0.tier.outages.lock().contains_key(&policy.store) {
+    async fn may_move(self, fs: FsId, policy: &TierPolicy) -> Result<(), TierError> {
+        if self.state.outages.lock().contains_key(&policy.store) {
             self.probe(&policy.store).await.map_err(|error| TierError::Store(policy.store.clone(), error))?;
         }
-        let is_full = self.tier_room(fs, policy) < 2 * self.0.stripes.stripe_bytes_max() as u64;
+        let is_full = self.tier_room(fs, policy) < 2 * self.core.stripes.stripe_bytes_max() as u64;
         if is_full { Err(TierError::Full) } else { Ok(()) }
     }
 
     /// Adds a filesystem's stripes that are old, or all of them, and notes which exist by now.
     async fn find_candidates(
-        &self,
+        self,
         fs: FsId,
         policy: &TierPolicy,
         is_pressed: bool,
         candidates: &mut Candidates,
     ) -> Result<(), FsError> {
-        if self.0.removals.gone().contains(&fs) {
+        if self.core.removals().gone().contains(&fs) {
             return Ok(());
         }
-        let on_drives = self.with_ledger(|sums| {
+        let on_drives = self.core.with_ledger(|sums| {
             sums.slots
                 .iter()
                 .filter(|(_, account)| account.stored > 0)
@@ -155,21 +156,21 @@ impl Frontend {
                 .collect::<Vec<Slot>>()
         });
         for slot in on_drives.await? {
-            let mut ages = self.past(|map| queries::ages(map, slot)).await?;
+            let mut ages = self.core.query_stale(|map| queries::ages(map, slot)).await?;
             let (mut after, mut unmarked) =
                 (Some(StripeAt { fs, stripe: StripeId(InodeId::new(slot, 0).0) }), None);
             while after.is_some() {
-                let mut page = self.past(|map| pending::live_in(map, slot, after, PAGE)).await?;
+                let mut page = self.core.query_stale(|map| pending::live_in(map, slot, after, PAGE)).await?;
                 page.retain(|(at, _)| at.fs == fs);
                 after = page.get(PAGE - 1).map(|(at, _)| *at);
-                let now = self.0.clock.now().seconds;
+                let now = self.core.clock.now().seconds;
                 for (StripeAt { stripe, .. }, record) in page {
-                    if record.is_tiered() || self.0.laying.has(stripe) {
+                    if record.is_tiered() || self.core.write_back().in_flight.has(stripe) {
                         continue;
                     }
                     let written = ages.written(stripe);
                     unmarked = unmarked.max(written.is_none().then_some(stripe));
-                    let read = self.0.tier.reads.get().and_then(|reads| reads.peek(&stripe));
+                    let read = self.state.reads.get().and_then(|reads| reads.peek(&stripe));
                     let last_use = written.unwrap_or(now).max(read.unwrap_or(i64::MIN));
                     let idle = u64::try_from(now.saturating_sub(last_use)).unwrap_or(0);
                     let is_old = policy.age_seconds.is_some_and(|age| idle >= age);
@@ -184,7 +185,7 @@ impl Frontend {
                 tokio::task::yield_now().await;
             }
             if let Some(stripe) = unmarked {
-                ages.mark(stripe, self.0.clock.now().seconds);
+                ages.mark(stripe, self.core.clock.now().seconds);
                 self.propose_tier(TierAction::NoteAges { slot, ages }).await?;
             }
         }

@@ -1,8 +1,9 @@
 //! Reads stripes in objects. A read fetches only the blocks that it needs, until a client has read a stretch of the
 //! object in order; then the following windows are fetched ahead, in parallel.
 
+use super::Tier;
 use super::{Table, layout, table};
-use crate::{Frontend, StripeError};
+use crate::StripeError;
 use bytes::Bytes;
 use namespace::tier::queries;
 use namespace::tier::records::{Object, ObjectId};
@@ -68,11 +69,11 @@ impl ReadAhead {
     }
 }
 
-impl Frontend {
+impl Tier<'_> {
     /// Reads verified stored bytes of a stripe in the object `id`. Waits out an outage of the store for
     /// [`crate::Options::tier_wait`].
     pub(crate) async fn read_tiered(
-        &self,
+        self,
         id: ObjectId,
         stripe: StripeId,
         range: Range<u32>,
@@ -80,39 +81,39 @@ impl Frontend {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        let deadline = self.0.clock.monotonic() + self.0.options.tier_wait;
+        let deadline = self.core.clock.monotonic() + self.core.options.tier_wait;
         let object = self.object_record(id).await?.ok_or(StripeError::Gone(stripe))?;
         let failed = |why: &dyn std::fmt::Display| {
             StripeError::Failed(format!("object {} in store {}: {why}", layout::key(&object), object.store))
         };
         let at = layout::locate(&object, stripe, &range).ok_or_else(|| failed(&"it lacks the stripe"))?;
         let verified = |framed: Bytes| layout::unframe(&object.nonce, stripe, &range, &framed);
-        if self.0.tier.read_ahead.is_sequential(id, &at)
+        if self.state.read_ahead.is_sequential(id, &at)
             && let Some(data) = self.read_windows(id, &object, &at).await.and_then(verified)
         {
             return Ok(data);
         }
         let mut has_mismatched = false;
         loop {
-            let left = deadline.saturating_sub(self.0.clock.monotonic()).max(RETRY_PAUSE);
+            let left = deadline.saturating_sub(self.core.clock.monotonic()).max(RETRY_PAUSE);
             match self.download(&object, at.clone(), left).await.map(verified) {
                 Ok(Some(data)) => return Ok(data),
                 // The damage may have happened on the way.
                 Ok(None) if !has_mismatched => has_mismatched = true,
                 Ok(None) => {
-                    self.0.tier.note_damage(id, &object, "has a wrong checksum");
+                    self.state.note_damage(id, &object, "has a wrong checksum");
                     return Err(failed(&"a checksum is wrong"));
                 }
                 Err(StoreError::NotFound) => {
                     // An object is retired before it is deleted.
-                    let now = self.past(|map| queries::object(map, id)).await;
+                    let now = self.core.query_stale(|map| queries::object(map, id)).await;
                     if now.is_ok_and(|now| now.is_none_or(|now| now.state.is_retired())) {
                         return Err(StripeError::Gone(stripe));
                     }
-                    self.0.tier.note_damage(id, &object, "is missing");
+                    self.state.note_damage(id, &object, "is missing");
                     return Err(failed(&StoreError::NotFound));
                 }
-                Err(error) if self.0.clock.monotonic() + RETRY_PAUSE >= deadline => {
+                Err(error) if self.core.clock.monotonic() + RETRY_PAUSE >= deadline => {
                     return Err(failed(&error));
                 }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -121,17 +122,17 @@ impl Frontend {
     }
 
     /// The state in the record may be out of date.
-    async fn object_record(&self, id: ObjectId) -> Result<Option<Arc<Object>>, StripeError> {
-        if let Some(object) = self.0.tier.records.get(&id) {
+    async fn object_record(self, id: ObjectId) -> Result<Option<Arc<Object>>, StripeError> {
+        if let Some(object) = self.state.records.get(&id) {
             return Ok(Some(object));
         }
-        let found = self.unlocked(|| self.look_behind(|map| queries::object(map, id))).await;
+        let found = self.core.unlocked(|| self.core.query_with_removed(|map| queries::object(map, id))).await;
         let found = found.map_err(|error| StripeError::Failed(format!("an object's record: {error}")))?;
-        Ok(found.map(Arc::new).inspect(|object| self.0.tier.records.insert(id, object.clone())))
+        Ok(found.map(Arc::new).inspect(|object| self.state.records.insert(id, object.clone())))
     }
 
     pub(super) async fn download(
-        &self,
+        self,
         object: &Object,
         range: Range<u64>,
         timeout: Duration,
@@ -139,21 +140,21 @@ impl Frontend {
         let key = layout::key(object);
         let get = |store: objects::Store| async move { store.get_range(&key, range).await };
         let data = self.request(&object.store, (timeout, false), get).await?;
-        self.0.tier.downloaded.fetch_add(data.len() as u64, Ordering::Relaxed);
+        self.state.downloaded.fetch_add(data.len() as u64, Ordering::Relaxed);
         Ok(data)
     }
 
     /// Reads `range` through windows, and starts fetching those that follow.
-    async fn read_windows(&self, id: ObjectId, object: &Arc<Object>, range: &Range<u64>) -> Option<Bytes> {
+    async fn read_windows(self, id: ObjectId, object: &Arc<Object>, range: &Range<u64>) -> Option<Bytes> {
         let (first, last) = (range.start / WINDOW, (range.end - 1) / WINDOW);
-        let read_ahead = &self.0.tier.read_ahead;
+        let read_ahead = &self.state.read_ahead;
         let mut needed = Vec::new();
         for index in first..(last + 1 + AHEAD).min(layout::length(object).div_ceil(WINDOW)) {
             let (window, is_new) = read_ahead.window((id, index));
             if is_new && let Ok(permit) = read_ahead.fetches.clone().try_acquire_owned() {
-                let (this, object, window) = (self.clone(), object.clone(), window.clone());
+                let (this, object, window) = (self.core.clone(), object.clone(), window.clone());
                 tokio::spawn(async move {
-                    this.fill(&window, &object, index).await;
+                    this.tier().fill(&window, &object, index).await;
                     drop(permit);
                 });
             }
@@ -168,10 +169,10 @@ impl Frontend {
         Some(env::aligned::joined(parts))
     }
 
-    async fn fill(&self, window: &Window, object: &Object, index: u64) -> Option<Bytes> {
+    async fn fill(self, window: &Window, object: &Object, index: u64) -> Option<Bytes> {
         let range = index * WINDOW..((index + 1) * WINDOW).min(layout::length(object));
         // The rest of the time is for a read without windows.
-        let fetch = || async { self.download(object, range, self.0.options.tier_wait / 2).await.ok() };
+        let fetch = || async { self.download(object, range, self.core.options.tier_wait / 2).await.ok() };
         window.get_or_init(fetch).await.clone()
     }
 }

@@ -3,8 +3,9 @@
 //! It never lists a store. It deletes only an object whose record says that it is retired, which the shard decides
 //! and never takes back. So a deposed owner, a stale view or another cluster's objects in the bucket cannot cost data.
 
+use super::Tier;
 use super::{TierError, TierUsage, layout};
-use crate::{Frontend, Inner, Owners};
+use crate::{Core, Frontend, Owners};
 use namespace::keys;
 use namespace::tier::records::{Member, Object, ObjectId, ObjectState};
 use namespace::tier::{TierAction, queries};
@@ -47,7 +48,7 @@ impl ObjectWalk {
     async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(ObjectId, Object)>>, FsError> {
         tokio::task::yield_now().await;
         let Some(&after) = self.0.first() else { return Ok(None) };
-        let page = frontend.past(|map| queries::objects(map, after, PAGE)).await?;
+        let page = frontend.query_stale(|map| queries::objects(map, after, PAGE)).await?;
         match page.get(PAGE - 1) {
             Some((last, _)) => self.0[0] = *last,
             None => drop(self.0.remove(0)),
@@ -65,18 +66,18 @@ struct Pass {
     needs_revisit: bool,
 }
 
-pub(super) async fn run(weak: Weak<Inner>) {
+pub(super) async fn run(weak: Weak<Core>) {
     let mut revisit = None;
     loop {
-        let Some(inner) = weak.upgrade() else { return };
-        let this = Frontend(inner);
-        let (tier, begun) = (&this.0.tier, this.0.clock.monotonic());
+        let Some(core) = weak.upgrade() else { return };
+        let this = Frontend(core);
+        let (tier, begun) = (&this.tier(), this.clock.monotonic());
         if this.owners().is_first()
-            && let Err(error) = this.drop_dead_policies().await
+            && let Err(error) = this.tier().drop_dead_policies().await
         {
             tracing::debug!(%error, "cannot drop the tier policy of a deleted filesystem yet");
         }
-        this.probe_failing_stores().await;
+        this.tier().probe_failing_stores().await;
         if revisit.is_none() && !tier.damaged.lock().is_empty() {
             revisit = Some(begun + REVISIT);
         }
@@ -84,11 +85,11 @@ pub(super) async fn run(weak: Weak<Inner>) {
         if this.cluster_version() >= namespace::VERSION_3
             && (tier.needs_reclaim.swap(false, Ordering::Relaxed) || revisit.is_some_and(|at| begun >= at))
         {
-            let start = this.0.clock.monotonic();
-            let pass = this.reclaim().await.inspect_err(|error| {
+            let start = this.clock.monotonic();
+            let pass = this.tier().reclaim_objects().await.inspect_err(|error| {
                 tracing::warn!(%error, "objects not reclaimed; will retry");
             });
-            took = this.0.clock.monotonic().saturating_sub(start);
+            took = this.clock.monotonic().saturating_sub(start);
             revisit = match pass {
                 Ok(pass) if pass.failing.is_empty() => pass.needs_revisit.then_some(start + REVISIT),
                 _ => Some(start),
@@ -100,26 +101,26 @@ pub(super) async fn run(weak: Weak<Inner>) {
 }
 
 /// Asks for the length of each object once in each scrub period. Reading them would cost as much as storing them.
-pub(super) async fn scrub(weak: Weak<Inner>) {
-    let period = weak.upgrade().map_or(Duration::ZERO, |inner| inner.options.scrub_period);
+pub(super) async fn scrub(weak: Weak<Core>) {
+    let period = weak.upgrade().map_or(Duration::ZERO, |core| core.options.scrub_period);
     let mut pause = (period / 8).min(SCRUB_FIRST_MAX);
     while !period.is_zero() {
         tokio::time::sleep(pause).await;
         pause = period;
-        let Some(mut walk) = weak.upgrade().map(|inner| ObjectWalk::owned(&inner.options.owners)) else {
+        let Some(mut walk) = weak.upgrade().map(|core| ObjectWalk::owned(&core.options.owners)) else {
             return;
         };
         loop {
-            let Some(inner) = weak.upgrade() else { return };
-            let this = Frontend(inner);
-            if this.0.tier.usage.lock().is_empty() {
+            let Some(core) = weak.upgrade() else { return };
+            let this = Frontend(core);
+            if this.tier().usage.lock().is_empty() {
                 break;
             }
             let Ok(Some(page)) = walk.next(&this).await else { break };
             for (id, object) in page.iter().filter(|(_, object)| object.state == ObjectState::Stored) {
-                match this.has_object(object).await {
+                match this.tier().has_object(object).await {
                     Ok(true) => {}
-                    Ok(false) => this.note_missing(*id, object).await,
+                    Ok(false) => this.tier().note_missing(*id, object).await,
                     Err(_) => pause = (period / 16).min(SCRUB_FIRST_MAX),
                 }
                 tokio::time::sleep(SCRUB_PAUSE).await;
@@ -128,30 +129,30 @@ pub(super) async fn scrub(weak: Weak<Inner>) {
     }
 }
 
-impl Frontend {
+impl Tier<'_> {
     /// Whether a policy or an object's record names the store.
     ///
     /// # Errors
     /// Any error from reading or changing the metadata.
     #[env::boxed]
     pub async fn uses_object_store(&self, name: &str) -> Result<bool, FsError> {
-        if self.owners().is_first() {
+        if self.core.owners().is_first() {
             self.drop_dead_policies().await?;
         }
         // Policies first: an object is begun only under one.
-        let policies = self.unlocked(|| self.look_behind(queries::policies)).await?;
+        let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
         let mut is_used = policies.iter().any(|(_, policy)| policy.store == name);
         let mut walk = ObjectWalk::new();
-        while !is_used && let Some(page) = walk.next(self).await? {
+        while !is_used && let Some(page) = walk.next(self.core).await? {
             is_used = page.iter().any(|(_, it)| it.store == name && it.state != ObjectState::Abandoned);
         }
         Ok(is_used)
     }
 
-    async fn drop_dead_policies(&self) -> Result<(), FsError> {
-        let filesystems: Vec<FsId> = self.0.tier.policies.read().keys().copied().collect();
+    async fn drop_dead_policies(self) -> Result<(), FsError> {
+        let filesystems: Vec<FsId> = self.state.policies.read().keys().copied().collect();
         for fs in filesystems {
-            if self.past(|map| Ok(map.get(&keys::filesystem(fs))?)).await?.is_none() {
+            if self.core.query_stale(|map| Ok(map.get(&keys::filesystem(fs))?)).await?.is_none() {
                 self.set_tier_policy(fs, None).await?;
             }
         }
@@ -159,20 +160,20 @@ impl Frontend {
     }
 
     /// Ends the outage of a store that works again, or that has been removed and is not needed.
-    async fn probe_failing_stores(&self) {
-        let failing: Vec<String> = self.0.tier.outages.lock().keys().cloned().collect();
+    async fn probe_failing_stores(self) {
+        let failing: Vec<String> = self.state.outages.lock().keys().cloned().collect();
         for name in failing {
-            if self.0.tier.stores.get(&name).is_err() && self.uses_object_store(&name).await == Ok(false) {
-                self.0.tier.outages.lock().remove(&name);
+            if self.state.stores.get(&name).is_err() && self.uses_object_store(&name).await == Ok(false) {
+                self.state.outages.lock().remove(&name);
             } else {
                 let _ = self.probe(&name).await;
             }
         }
     }
 
-    async fn reclaim(&self) -> Result<Pass, FsError> {
-        let (mut pass, mut walk) = (Pass::default(), ObjectWalk::owned(self.owners()));
-        while let Some(page) = walk.next(self).await? {
+    async fn reclaim_objects(self) -> Result<Pass, FsError> {
+        let (mut pass, mut walk) = (Pass::default(), ObjectWalk::owned(self.core.owners()));
+        while let Some(page) = walk.next(self.core).await? {
             for (id, object) in page {
                 match self.reclaim_object(id, &object, &mut pass).await {
                     Ok(()) => {}
@@ -184,34 +185,34 @@ impl Frontend {
         }
         self.review_foreign_damage().await?;
         // An upload that this pass has missed has asked for another.
-        *self.0.tier.usage.lock() = std::mem::take(&mut pass.usage);
+        *self.state.usage.lock() = std::mem::take(&mut pass.usage);
         Ok(pass)
     }
 
     /// Forgets the damage that a read found in another owner's object, once that is whole or gone.
-    async fn review_foreign_damage(&self) -> Result<(), FsError> {
-        let mut suspects: Vec<ObjectId> = self.0.tier.damaged.lock().keys().copied().collect();
-        suspects.retain(|id| !self.owners().owns_slot(id.range));
+    async fn review_foreign_damage(self) -> Result<(), FsError> {
+        let mut suspects: Vec<ObjectId> = self.state.damaged.lock().keys().copied().collect();
+        suspects.retain(|id| !self.core.owners().owns_slot(id.range));
         for id in suspects {
-            if let Some(object) = self.past(|map| queries::object(map, id)).await? {
-                let contents = self.past(|map| Ok(queries::contents(map, id, &object)?)).await?;
+            if let Some(object) = self.core.query_stale(|map| queries::object(map, id)).await? {
+                let contents = self.core.query_stale(|map| Ok(queries::contents(map, id, &object)?)).await?;
                 let live: Vec<Member> = contents.into_iter().filter(|it| it.1).map(|it| it.0).collect();
                 if !live.is_empty() && self.is_intact(&object, &live).await != Ok(true) {
                     continue;
                 }
             }
-            self.0.tier.damaged.lock().remove(&id);
+            self.state.damaged.lock().remove(&id);
         }
         Ok(())
     }
 
-    async fn reclaim_object(&self, id: ObjectId, object: &Object, pass: &mut Pass) -> Result<(), TierError> {
-        let tier = &self.0.tier;
+    async fn reclaim_object(self, id: ObjectId, object: &Object, pass: &mut Pass) -> Result<(), TierError> {
+        let tier = self.state;
         let failed = |error| TierError::Store(object.store.clone(), error);
         if object.state == ObjectState::Uploading && tier.uploading.lock().contains(&id) {
             return Ok(());
         }
-        let contents = self.past(|map| Ok(queries::contents(map, id, object)?)).await?;
+        let contents = self.core.query_stale(|map| Ok(queries::contents(map, id, object)?)).await?;
         if !contents.is_empty() {
             let live: Vec<Member> =
                 contents.into_iter().filter(|(_, is_live)| *is_live).map(|it| it.0).collect();
@@ -232,7 +233,7 @@ impl Frontend {
         }
         tier.damaged.lock().remove(&id);
         let is_early = matches!(object.state, ObjectState::Uploading | ObjectState::Abandoned)
-            && self.0.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
+            && self.core.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
         // The store of an abandoned upload may have been removed.
         let is_unreachable =
             object.state == ObjectState::Abandoned && tier.stores.get(&object.store).is_err();
@@ -242,7 +243,9 @@ impl Frontend {
         if !is_unreachable {
             let key = layout::key(object);
             let delete = |store: objects::Store| async move { store.delete(&key).await };
-            self.request(&object.store, (self.0.options.tier_wait, false), delete).await.map_err(failed)?;
+            self.request(&object.store, (self.core.options.tier_wait, false), delete)
+                .await
+                .map_err(failed)?;
         }
         if is_early {
             pass.needs_revisit = true;
@@ -254,31 +257,31 @@ impl Frontend {
         Ok(())
     }
 
-    async fn has_object(&self, object: &Object) -> Result<bool, StoreError> {
+    async fn has_object(self, object: &Object) -> Result<bool, StoreError> {
         let key = layout::key(object);
         let size = |store: objects::Store| async move { store.size(&key).await };
-        match self.request(&object.store, (self.0.options.tier_wait, false), size).await {
+        match self.request(&object.store, (self.core.options.tier_wait, false), size).await {
             Err(StoreError::NotFound) => Ok(false),
             size => Ok(size? == layout::length(object)),
         }
     }
 
     /// An object that was retired since its record was read is not missing.
-    async fn note_missing(&self, id: ObjectId, object: &Object) {
-        let now = self.past(|map| queries::object(map, id)).await;
+    async fn note_missing(self, id: ObjectId, object: &Object) {
+        let now = self.core.query_stale(|map| queries::object(map, id)).await;
         if now.is_ok_and(|now| now.is_some_and(|now| now.state == ObjectState::Stored)) {
-            self.0.tier.note_damage(id, object, "is missing or has the wrong length");
+            self.state.note_damage(id, object, "is missing or has the wrong length");
         }
     }
 
     /// Reads and verifies `members`.
-    async fn is_intact(&self, object: &Object, members: &[Member]) -> Result<bool, StoreError> {
+    async fn is_intact(self, object: &Object, members: &[Member]) -> Result<bool, StoreError> {
         if !self.has_object(object).await? {
             return Ok(false);
         }
         for &Member { stripe, length } in members {
             let Some(at) = layout::locate(object, stripe, &(0..length)) else { return Ok(false) };
-            let framed = self.download(object, at, self.0.options.tier_wait).await?;
+            let framed = self.download(object, at, self.core.options.tier_wait).await?;
             if layout::unframe(&object.nonce, stripe, &(0..length), &framed).is_none() {
                 return Ok(false);
             }

@@ -1,7 +1,7 @@
 //! The usage and the outages of the tier, over all owners. Each owner knows the objects of its own slots.
 
+use super::Tier;
 use super::{Outage, TierPolicy, TierReport, TierUsage};
-use crate::Frontend;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -37,9 +37,9 @@ fn plus(mut sum: TierReport, share: &TierShare) -> TierReport {
     sum
 }
 
-impl Frontend {
-    pub(crate) fn own_tier_share(&self) -> TierShare {
-        let (tier, now) = (&self.0.tier, self.0.clock.monotonic());
+impl Tier<'_> {
+    pub(crate) fn own_tier_share(self) -> TierShare {
+        let (tier, now) = (&self.state, self.core.clock.monotonic());
         let outage =
             |(name, it): (&String, &Outage)| (name.clone(), (now.saturating_sub(it.since), it.error.clone()));
         let usage = tier.usage.lock().clone();
@@ -58,31 +58,36 @@ impl Frontend {
 
     /// The state of the tier. Cheap to call.
     #[must_use]
-    pub fn tier_report(&self) -> TierReport {
-        let policies = self.0.tier.policies.read().clone();
+    pub fn tier_report(self) -> TierReport {
+        let policies = self.state.policies.read().clone();
         let own = plus(TierReport { policies, ..TierReport::default() }, &self.own_tier_share());
-        self.with_reports(own, |sum, report| plus(sum, &report.tier))
+        self.core.peers().with_reports(own, |sum, report| plus(sum, &report.tier))
     }
 
     /// Over all filesystems, as of a moment ago.
-    pub(crate) fn tiered_total(&self) -> TierUsage {
+    pub(crate) fn tiered_total(self) -> TierUsage {
         let mut total = TierUsage::default();
         self.tier_report().usage.into_values().for_each(|usage| total += usage);
         total
     }
 
     /// Bytes that a filesystem's objects may still grow by.
-    pub(super) fn tier_room(&self, fs: FsId, policy: &TierPolicy) -> u64 {
+    pub(super) fn tier_room(self, fs: FsId, policy: &TierPolicy) -> u64 {
         let bytes = |usage: &BTreeMap<FsId, TierUsage>| usage.get(&fs).map_or(0, |usage| usage.bytes);
-        let own = bytes(&self.0.tier.usage.lock());
-        policy.capacity.saturating_sub(self.with_reports(own, |sum, report| sum + bytes(&report.tier.usage)))
+        let own = bytes(&self.state.usage.lock());
+        policy.capacity.saturating_sub(
+            self.core.peers().with_reports(own, |sum, report| sum + bytes(&report.tier.usage)),
+        )
     }
 
     /// For each owner, the passes of its mover that could not help a writer without space.
-    pub(super) fn stuck_passes(&self) -> Vec<u64> {
-        self.with_reports(vec![self.0.tier.stuck_passes.load(Ordering::Relaxed)], |mut all, report| {
-            all.push(report.tier.stuck_passes);
-            all
-        })
+    pub(super) fn stuck_passes(self) -> Vec<u64> {
+        self.core.peers().with_reports(
+            vec![self.state.stuck_passes.load(Ordering::Relaxed)],
+            |mut all, report| {
+                all.push(report.tier.stuck_passes);
+                all
+            },
+        )
     }
 }

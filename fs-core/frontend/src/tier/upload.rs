@@ -1,7 +1,8 @@
 //! Moves stripes of one filesystem into objects: record, upload, commit, and only then free the chunks.
 
-use super::{Tier, TierError, TierPolicy, TierUsage, layout};
-use crate::{Frontend, PlacedStripe, StripeError};
+use super::Tier;
+use super::{TierError, TierPolicy, TierState, TierUsage, layout};
+use crate::{PlacedStripe, StripeError};
 use bytes::Bytes;
 use namespace::queries::accounts;
 use namespace::records::Stripe;
@@ -26,7 +27,7 @@ const BUNDLES_MAX: usize = 32;
 
 /// Keeps the reclaimer from abandoning an upload.
 struct Uploading<'a> {
-    tier: &'a Tier,
+    tier: &'a TierState,
     id: ObjectId,
 }
 
@@ -59,18 +60,18 @@ fn bundles(mut stripes: Vec<PlacedStripe>) -> Vec<Vec<PlacedStripe>> {
     bundles
 }
 
-impl Frontend {
+impl Tier<'_> {
     /// Moves stripes whose records are in `fs`, as far as its capacity allows. Those that have died or moved since are
     /// left out. After an error no further object is begun.
-    pub(super) async fn move_out(&self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
-        let owners = self.owners().map().count() as u64;
+    pub(super) async fn move_out(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
+        let owners = self.core.owners().map().count() as u64;
         if owners == 1 {
             return self.move_share(fs, stripes).await;
         }
         // The other owners use the same capacity, so check it again after each share.
         stripes.sort_unstable_by_key(|place| place.stripe);
         loop {
-            let policy = self.0.tier.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
+            let policy = self.state.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
             let (share, mut bytes) = ((self.tier_room(fs, &policy) / (2 * owners)).max(OBJECT_BYTES), 0);
             let is_beyond = |place: &PlacedStripe| {
                 bytes += u64::from(place.length);
@@ -84,9 +85,9 @@ impl Frontend {
         }
     }
 
-    async fn move_share(&self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
-        let policy = self.0.tier.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
-        if self.0.tier.outages.lock().contains_key(&policy.store) {
+    async fn move_share(self, fs: FsId, mut stripes: Vec<PlacedStripe>) -> Result<(), TierError> {
+        let policy = self.state.policies.read().get(&fs).cloned().ok_or(TierError::NoPolicy)?;
+        if self.state.outages.lock().contains_key(&policy.store) {
             // Each failed upload leaves a record until the store is back.
             self.probe(&policy.store).await.map_err(|error| TierError::Store(policy.store.clone(), error))?;
         }
@@ -103,8 +104,8 @@ impl Frontend {
                 && result.is_ok()
                 && let Some(bundle) = bundles.next()
             {
-                let (this, policy) = (self.clone(), policy.clone());
-                running.spawn(async move { this.move_bundle(fs, &policy, bundle).await });
+                let (this, policy) = (self.core.clone(), policy.clone());
+                running.spawn(async move { this.tier().move_bundle(fs, &policy, bundle).await });
             }
             let Some(ended) = running.join_next().await else { break };
             result = result.and(ended.unwrap_or(Err(FsError::Io.into())));
@@ -112,25 +113,26 @@ impl Frontend {
         result.and(if is_full { Err(TierError::Full) } else { Ok(()) })
     }
 
-    pub(super) async fn probe(&self, name: &str) -> Result<(), StoreError> {
-        let [a, b, c, d, e, f, g, h, ..] = namespace::digest(&self.0.fold_key, [&b"probe"[..]]);
+    pub(super) async fn probe(self, name: &str) -> Result<(), StoreError> {
+        let [a, b, c, d, e, f, g, h, ..] =
+            namespace::digest(&self.core.maintenance().digest_key, [&b"probe"[..]]);
         let probe = |store: objects::Store| async move {
             store.probe(u64::from_le_bytes([a, b, c, d, e, f, g, h])).await
         };
-        let _one = self.0.tier.probing.lock().await;
-        self.request(name, (self.0.options.tier_wait, false), probe).await
+        let _one = self.state.probing.lock().await;
+        self.request(name, (self.core.options.tier_wait, false), probe).await
     }
 
     async fn move_bundle(
-        &self,
+        self,
         fs: FsId,
         policy: &TierPolicy,
         bundle: Vec<PlacedStripe>,
     ) -> Result<(), TierError> {
-        let queued = self.0.clock.monotonic();
-        let permit = self.0.tier.uploads.acquire().await;
+        let queued = self.core.clock.monotonic();
+        let permit = self.state.uploads.acquire().await;
         if let Some(outage) =
-            self.0.tier.outages.lock().get(&policy.store).filter(|outage| outage.last > queued)
+            self.state.outages.lock().get(&policy.store).filter(|outage| outage.last > queued)
         {
             return Err(TierError::Store(policy.store.clone(), StoreError::Failed(outage.error.clone())));
         }
@@ -138,7 +140,7 @@ impl Frontend {
         let (mut stripes, mut unreadable) = ([Vec::new(), Vec::new()], Ok(()));
         for place in bundle {
             let Some(record) = self.live_at(place).await? else { continue };
-            match self.0.stripes.read(place, 0..place.length).await {
+            match self.core.stripes.read(place, 0..place.length).await {
                 Ok(data) => stripes[usize::from(record.is_encrypted())].push((place, data)),
                 Err(_) if self.live_at(place).await?.is_none() => {}
                 // A lost stripe must not hold up the others.
@@ -160,35 +162,41 @@ impl Frontend {
     }
 
     /// The record of a stripe that is live at `place`.
-    async fn live_at(&self, place: PlacedStripe) -> Result<Option<Stripe>, FsError> {
-        let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+    async fn live_at(self, place: PlacedStripe) -> Result<Option<Stripe>, FsError> {
+        let known = self.core.query_stale(|map| accounts::find_stripe(map, place.stripe)).await?;
         let live = known.filter(|known| known.live).map(|known| known.record);
         Ok(live.filter(|record| PlacedStripe::of(place.stripe, record) == place))
     }
 
     /// `stripes` is a bundle, and not empty.
     async fn upload(
-        &self,
+        self,
         fs: FsId,
         store: &str,
         stripes: Vec<(PlacedStripe, Bytes)>,
     ) -> Result<(), TierError> {
-        let tier = &self.0.tier;
+        let tier = self.state;
         let members = stripes.iter().map(|(place, _)| Member { stripe: place.stripe, length: place.length });
         let (members, range): (Vec<Member>, _) = (members.collect(), ObjectId::range_of(stripes[0].0.stripe));
         let from: Vec<_> = stripes.iter().map(|(place, _)| (place.group, place.cells)).collect();
 
         let numbering = tier.numbering.lock().await;
-        let last = self.unlocked(|| self.look_behind(|map| queries::last_object(map, range))).await?;
+        let last = self
+            .core
+            .unlocked(|| self.core.query_with_removed(|map| queries::last_object(map, range)))
+            .await?;
         let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
         // The key is random for each run, so no other cluster, owner or copy of this one has the same.
-        let nonce =
-            namespace::digest(&self.0.fold_key, [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()]);
+        let nonce = namespace::digest(
+            &self.core.maintenance().digest_key,
+            [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()],
+        );
         tier.uploading.lock().insert(id);
         let _uploading = Uploading { tier, id };
         self.propose_tier(TierAction::Begin { id, fs, store: store.to_owned(), nonce, members }).await?;
         drop(numbering);
-        let object = self.unlocked(|| self.look_behind(|map| queries::object(map, id))).await?;
+        let object =
+            self.core.unlocked(|| self.core.query_with_removed(|map| queries::object(map, id))).await?;
         let object = object.ok_or(FsError::Stale)?;
 
         let mut parts = vec![Bytes::from_static(layout::HEADER)];
@@ -205,7 +213,7 @@ impl Frontend {
                 size => Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}"))),
             }
         };
-        let timeout = self.0.options.tier_wait + Duration::from_secs(bytes / UPLOAD_BYTES_PER_SECOND_MIN);
+        let timeout = self.core.options.tier_wait + Duration::from_secs(bytes / UPLOAD_BYTES_PER_SECOND_MIN);
         let uploaded = self.request(store, (timeout, true), put).await;
         uploaded.map_err(|error| TierError::Store(store.to_owned(), error))?;
         tier.uploaded.fetch_add(bytes, Ordering::Relaxed);
@@ -225,17 +233,17 @@ impl Frontend {
     }
 
     /// Frees the chunks of those stripes whose records no longer name any.
-    async fn free_moved(&self, places: Vec<PlacedStripe>) -> Result<(), FsError> {
+    async fn free_moved(self, places: Vec<PlacedStripe>) -> Result<(), FsError> {
         tokio::time::sleep(READER_GRACE).await;
         let mut moved = Vec::new();
         for place in places {
-            let known = self.past(|map| accounts::find_stripe(map, place.stripe)).await?;
+            let known = self.core.query_stale(|map| accounts::find_stripe(map, place.stripe)).await?;
             moved.extend(known.is_none_or(|known| known.record.is_tiered()).then_some(place));
         }
-        self.free_unneeded(&moved).await;
-        self.0.stripes.look_at_usage().await;
+        self.core.maintenance().free_unneeded(&moved).await;
+        self.core.stripes.look_at_usage().await;
         let freed = moved.iter().map(|place| place.chunk_stored_bytes() * place.width()).sum();
-        self.0.progress.freed.fetch_add(freed, Ordering::Relaxed);
+        self.core.maintenance().progress.freed.fetch_add(freed, Ordering::Relaxed);
         Ok(())
     }
 }

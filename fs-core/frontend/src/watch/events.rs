@@ -1,6 +1,6 @@
 //! What each command means to a watch.
 
-use crate::Frontend;
+use super::Watches;
 use namespace::snapshots::SnapshotAction;
 use namespace::{Action, BatchStep, Command, Exists, NodeSpec, Removed, Reply, Space};
 use types::{FileId, FileKind, FsError, FsId, InodeId, Name, SetAttr};
@@ -11,26 +11,26 @@ use vfs::change_filter::{
 
 const CONTENT: u32 = SIZE | LAST_WRITE;
 
-impl Frontend {
+impl Watches<'_> {
     /// Queues the events of a command that has taken effect. This precedes the command's reply, so events are in the
     /// order in which a client made its changes.
-    pub(crate) async fn announce(&self, command: &Command, reply: &Reply) {
-        if !self.0.watches.edit(|table| table.counts.contains_key(&command.fs)) {
+    pub(crate) async fn announce(self, command: &Command, reply: &Reply) {
+        if !self.state.edit(|table| table.counts.contains_key(&command.fs)) {
             return;
         }
         match self.events_of(command, reply).await {
             // The entry's directory has been removed since, which has an event of its own.
             Ok(()) | Err(FsError::Stale) => {}
-            Err(_) => self.0.watches.overflow(command.fs),
+            Err(_) => self.state.overflow(command.fs),
         }
         self.pass_events_on().await;
     }
 
-    async fn events_of(&self, command: &Command, reply: &Reply) -> Result<(), FsError> {
+    async fn events_of(self, command: &Command, reply: &Reply) -> Result<(), FsError> {
         let file = |ino: InodeId| FileId { fs: command.fs, ino };
         if let Action::Snapshot(SnapshotAction::Thaw { complete: true, .. }) = command.action {
             // A restore may have changed anything.
-            self.0.watches.overflow(command.fs);
+            self.state.overflow(command.fs);
         }
         if let Action::Batch { steps, .. } = &command.action {
             for (_, step) in steps {
@@ -47,7 +47,7 @@ impl Frontend {
         let [Some((dir, name)), second] = command.action.names() else { return Ok(()) };
         let dir = file(dir);
         let added = async |inode: FileId, filter, action| {
-            self.0.watches.hint(inode, dir, name);
+            self.state.hint(inode, dir, name);
             self.report(dir, filter, &[(action, name)]).await
         };
         match (&command.action, reply) {
@@ -76,11 +76,11 @@ impl Frontend {
         }
     }
 
-    async fn events_of_step(&self, fs: FsId, step: &BatchStep) -> Result<(), FsError> {
+    async fn events_of_step(self, fs: FsId, step: &BatchStep) -> Result<(), FsError> {
         let file = |ino: &InodeId| FileId { fs, ino: *ino };
         match step {
             BatchStep::Create { dir, name, ino, node, .. } => {
-                self.0.watches.hint(file(ino), file(dir), name);
+                self.state.hint(file(ino), file(dir), name);
                 let filter = if matches!(node, NodeSpec::Directory) { DIR_NAME } else { FILE_NAME };
                 self.report(file(dir), filter, &[(Added, name)]).await
             }
@@ -96,12 +96,12 @@ impl Frontend {
     }
 
     async fn report_rename(
-        &self,
+        self,
         moved: FileId,
         (from_dir, from_name): (FileId, &Name),
         (to_dir, to_name): (FileId, &Name),
     ) -> Result<(), FsError> {
-        self.0.watches.hint(moved, to_dir, to_name);
+        self.state.hint(moved, to_dir, to_name);
         // Another client may have removed it already.
         let filter = self.stored_inode(moved).await.map_or(FILE_NAME | DIR_NAME, |inode| of_name(inode.kind));
         if from_dir == to_dir {
@@ -111,9 +111,9 @@ impl Frontend {
         self.report(to_dir, filter, &[(Added, to_name)]).await.and(left)
     }
 
-    fn note_removal(&self, removed: &Removed) {
+    fn note_removal(self, removed: &Removed) {
         if removed.kind == FileKind::Directory {
-            self.0.watches.deleted(removed.file);
+            self.state.deleted(removed.file);
         }
     }
 }

@@ -2,9 +2,9 @@
 //! owner finds the events of the commands that it submits, and passes them to the first before it replies.
 
 use super::Table;
-use crate::Frontend;
-use crate::holds::files::FileCall;
-use crate::propose::whole;
+use super::Watches;
+use crate::owners::holds::files::FileCall;
+use crate::propose::run_to_completion;
 use serde::{Deserialize, Serialize};
 use types::Cred;
 use vfs::{FsResult, OwnerId, UseWatcher, WatchEvent};
@@ -41,36 +41,36 @@ impl Table {
     }
 }
 
-impl Frontend {
+impl Watches<'_> {
     /// Changes the watches at all owners.
-    pub(super) async fn edit_all_watches(&self, cred: Cred, request: UseWatcher) -> FsResult<()> {
-        let this = self.clone();
-        whole(async move {
+    pub(super) async fn edit_all_watches(self, cred: Cred, request: UseWatcher) -> FsResult<()> {
+        let this = self.core.clone();
+        run_to_completion(async move {
             // Calls are not ordered, and an older list of watchers would end a new one.
-            let _one = this.0.watches.sending.lock().await;
-            this.edit_watches(cred.clone(), request.clone()).await?;
-            let live = this.0.watches.table.lock().watchers.keys().copied().collect();
+            let _one = this.watches().state.sending.lock().await;
+            this.watches().edit_watches(cred.clone(), request.clone()).await?;
+            let live = this.watches().table.lock().watchers.keys().copied().collect();
             let call = FileCall::Watch(WatchCall::Mirror { cred, request, live });
-            this.0.holds.ask_others::<Vec<u128>>(call).await.map(drop)
+            this.holds.ask_others::<Vec<u128>>(call).await.map(drop)
         })
         .await
     }
 
     /// Returns once the first owner has the events that have been queued here.
-    pub(crate) async fn pass_events_on(&self) {
-        let watches = &self.0.watches;
+    pub(crate) async fn pass_events_on(self) {
+        let watches = self.state;
         if !watches.is_mirror {
             return;
         }
-        let this = self.clone();
+        let this = self.core.clone();
         // This fails only at the end of the tenure, after which the heads start new watchers.
-        let _ = whole(async move {
-            let watches = &this.0.watches;
+        let _ = run_to_completion(async move {
+            let watches = this.watches();
             let _one = watches.sending.lock().await;
             let events = watches.table.lock().take_events();
             if !events.is_empty() {
                 let call = FileCall::Watch(WatchCall::Events(events));
-                let ended: Vec<u128> = this.0.holds.ask(OwnerId::FIRST, call).await?;
+                let ended: Vec<u128> = this.holds.ask(OwnerId::FIRST, call).await?;
                 watches.edit(|table| table.end_watchers(|watcher, _| ended.contains(&watcher)));
             }
             Ok(())
@@ -78,8 +78,8 @@ impl Frontend {
         .await;
     }
 
-    pub(crate) async fn answer_watch_call(&self, call: WatchCall) -> FsResult<Vec<u128>> {
-        let watches = &self.0.watches;
+    pub(crate) async fn answer_watch_call(self, call: WatchCall) -> FsResult<Vec<u128>> {
+        let watches = self.state;
         match call {
             WatchCall::Mirror { cred, request, live } => {
                 watches.edit(|table| table.end_watchers(|watcher, _| !live.contains(&watcher)));

@@ -3,8 +3,8 @@
 //! An inode records its parent, but not its name there. Names come from hints, which events and scans of directories
 //! leave. Where a directory is too large to scan, its watches get an overflow instead.
 
-use super::{Watch, Watches};
-use crate::Frontend;
+use super::Watches;
+use super::{Watch, WatchState};
 use namespace::queries::{directory, inode};
 use namespace::records::Inode;
 use types::{AccessMask, Cookie, Cred, FileId, FsError, InodeId, Name};
@@ -34,7 +34,7 @@ struct Cover {
     watches: Vec<(usize, Watch)>,
 }
 
-impl Watches {
+impl WatchState {
     pub(super) fn hint(&self, file: FileId, dir: FileId, name: &Name) {
         let hints = &mut self.table.lock().hints;
         if hints.len() >= HINTS_MAX {
@@ -51,10 +51,10 @@ impl Watches {
     }
 }
 
-impl Frontend {
+impl Watches<'_> {
     /// Reports changes of entries of `dir`.
     pub(super) async fn report(
-        &self,
+        self,
         dir: FileId,
         filter: u32,
         changes: &[(EntryChange, &Name)],
@@ -63,7 +63,7 @@ impl Frontend {
     }
 
     /// Reports a change of an inode under one of its names.
-    pub(super) async fn report_inode(&self, file: FileId, filter: u32) -> Result<(), FsError> {
+    pub(super) async fn report_inode(self, file: FileId, filter: u32) -> Result<(), FsError> {
         if let Some((dir, name)) = self.checked_hint(file).await? {
             return self.report(dir, filter, &[(EntryChange::Modified, &name)]).await;
         }
@@ -77,28 +77,25 @@ impl Frontend {
             Naming::Known(name) => return self.deliver(cover, &[(EntryChange::Modified, &name)]).await,
             Naming::Absent => {}
             Naming::Unknown => {
-                cover
-                    .watches
-                    .iter()
-                    .for_each(|(_, watch)| self.0.watches.send(watch, [WatchChange::Overflow]));
+                cover.watches.iter().for_each(|(_, watch)| self.state.send(watch, [WatchChange::Overflow]));
             }
         }
         Ok(())
     }
 
-    pub(super) async fn stored_inode(&self, file: FileId) -> Result<Inode, FsError> {
-        self.unlocked(|| self.look(|map| inode::inode(map, file))).await
+    pub(super) async fn stored_inode(self, file: FileId) -> Result<Inode, FsError> {
+        self.core.unlocked(|| self.core.query(|map| inode::inode(map, file))).await
     }
 
     /// The watches that want such changes in `dir`, and whose users may list all directories on the way to it.
-    async fn cover(&self, dir: FileId, filter: u32) -> Result<Cover, FsError> {
+    async fn cover(self, dir: FileId, filter: u32) -> Result<Cover, FsError> {
         let (mut cover, mut passed, mut here) = (Cover::default(), Vec::<Inode>::new(), dir);
         let listing = AccessMask::READ.union(AccessMask::EXECUTE);
         loop {
             let level = cover.chain.len();
             cover.chain.push(here);
             let any_recursive = {
-                let table = self.0.watches.table.lock();
+                let table = self.state.table.lock();
                 let wants = |watch: &&Watch| {
                     watch.filter & filter != 0
                         && (level == 0 || watch.recursive)
@@ -121,7 +118,7 @@ impl Frontend {
         }
     }
 
-    async fn deliver(&self, cover: Cover, changes: &[(EntryChange, &Name)]) -> Result<(), FsError> {
+    async fn deliver(self, cover: Cover, changes: &[(EntryChange, &Name)]) -> Result<(), FsError> {
         // The names of the directories in the chain, upwards.
         let (mut names, mut is_known) = (Vec::new(), true);
         for (level, watch) in &cover.watches {
@@ -139,23 +136,23 @@ impl Frontend {
                 }
             }
             if !is_known {
-                self.0.watches.send(watch, [WatchChange::Overflow]);
+                self.state.send(watch, [WatchChange::Overflow]);
                 continue;
             }
             let entry = |&(action, name): &(EntryChange, &Name)| WatchChange::Entry {
                 action,
                 path: names.iter().rev().chain([name]).cloned().collect(),
             };
-            self.0.watches.send(watch, changes.iter().map(entry));
+            self.state.send(watch, changes.iter().map(entry));
         }
         Ok(())
     }
 
     /// The hint for an inode, if that entry still leads to it.
-    async fn checked_hint(&self, file: FileId) -> Result<Option<(FileId, Name)>, FsError> {
-        let hint = self.0.watches.table.lock().hints.get(&file).cloned();
+    async fn checked_hint(self, file: FileId) -> Result<Option<(FileId, Name)>, FsError> {
+        let hint = self.state.table.lock().hints.get(&file).cloned();
         let Some((dir, name)) = hint else { return Ok(None) };
-        match self.unlocked(|| self.look(|map| directory::named(map, dir, &name))).await {
+        match self.core.unlocked(|| self.core.query(|map| directory::named(map, dir, &name))).await {
             Ok(Some((ino, _))) if ino == file.ino => Ok(Some((dir, name))),
             Ok(_) | Err(FsError::Stale) => Ok(None),
             Err(error) => Err(error),
@@ -163,16 +160,17 @@ impl Frontend {
     }
 
     /// Leaves hints for all entries of `dir`, and returns the name of `sought` among them.
-    pub(super) async fn learn_names(&self, dir: FileId, sought: Option<FileId>) -> Result<Naming, FsError> {
+    pub(super) async fn learn_names(self, dir: FileId, sought: Option<FileId>) -> Result<Naming, FsError> {
         if self.stored_inode(dir).await?.size > SCAN_ENTRIES_MAX as u64 {
             return Ok(Naming::Unknown);
         }
         let root = Cred::root();
         let list = || {
-            self.look(|map| directory::list(map, &root, dir, Cookie::START, SCAN_ENTRIES_MAX, |_, _| false))
+            self.core
+                .query(|map| directory::list(map, &root, dir, Cookie::START, SCAN_ENTRIES_MAX, |_, _| false))
         };
-        let (entries, is_all) = self.unlocked(list).await?;
-        entries.iter().for_each(|entry| self.0.watches.hint(entry.file, dir, &entry.name));
+        let (entries, is_all) = self.core.unlocked(list).await?;
+        entries.iter().for_each(|entry| self.state.hint(entry.file, dir, &entry.name));
         Ok(match entries.into_iter().find(|entry| Some(entry.file) == sought) {
             Some(entry) => Naming::Known(entry.name),
             None if is_all => Naming::Absent,

@@ -5,10 +5,11 @@ mod granted;
 mod small_files;
 mod whole_file;
 
-use crate::inode::active::{Held, Node, State};
-use crate::propose::{TRIES, unexpected, whole};
+use super::WriteBack;
+use crate::inode::active::{ActiveInode, Held, State};
+use crate::propose::{TRIES, run_to_completion, unexpected};
 use crate::writeback::dirty::Dirty;
-use crate::{Frontend, PlacedStripe, Purpose, StripeError};
+use crate::{PlacedStripe, Purpose, StripeError};
 use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, pack, shorter};
 use bytes::{Bytes, BytesMut};
 use env::aligned::joined;
@@ -95,61 +96,61 @@ enum Committed {
     SplitAt(u64),
 }
 
-impl Frontend {
+impl WriteBack<'_> {
     /// Makes all data written to the file before the call durable. Runs to completion even if the caller is
     /// cancelled.
-    pub(crate) async fn flush(&self, node: &Held) -> Result<(), FsError> {
-        self.flush_with(node, INLINE_WRITE_BYTES_MAX).await
+    pub(crate) async fn flush(self, active: &Held) -> Result<(), FsError> {
+        self.flush_with(active, INLINE_WRITE_BYTES_MAX).await
     }
 
     /// Like [`Self::flush`], for background write-back. Data that outweighs a stripe's headers goes into a
     /// stripe instead of the metadata logs and stores, which would write it several times before it is
     /// destaged.
-    pub(crate) async fn flush_unhurried(&self, node: &Held) -> Result<(), FsError> {
-        let worth_a_stripe = 2 * self.0.stripes.stripe_bytes_full();
-        self.flush_with(node, INLINE_WRITE_BYTES_MAX.min(worth_a_stripe - 1)).await
+    pub(crate) async fn flush_in_background(self, active: &Held) -> Result<(), FsError> {
+        let worth_a_stripe = 2 * self.core.stripes.stripe_bytes_full();
+        self.flush_with(active, INLINE_WRITE_BYTES_MAX.min(worth_a_stripe - 1)).await
     }
 
     /// Flushes with up to `inline_max` bytes inline in the command.
-    async fn flush_with(&self, node: &Held, inline_max: usize) -> Result<(), FsError> {
+    async fn flush_with(self, active: &Held, inline_max: usize) -> Result<(), FsError> {
         let next = {
-            let mut state = node.state.lock();
+            let mut state = active.state.lock();
             if state.is_clean() {
                 state.queued = false;
                 return Ok(());
             }
             state.write_backs + 1
         };
-        let (this, node) = (self.clone(), node.clone());
-        whole(async move {
-            let _one = node.flushing.lock().await;
+        let (this, active) = (self.core.clone(), active.clone());
+        run_to_completion(async move {
+            let _one = active.flushing.lock().await;
             // Callers that waited together share one write-back. If each wrote back what has come since, synced
             // writes to a file would commit one by one.
-            if node.state.lock().durable_write_back >= next {
+            if active.state.lock().durable_write_back >= next {
                 return Ok(());
             }
-            this.flush_taken(&node, inline_max).await
+            this.write_back().flush_taken(&active, inline_max).await
         })
         .await
     }
 
     /// Like [`Self::flush`], for a caller that holds `flushing`.
-    pub(crate) async fn flush_held(&self, node: &Node) -> Result<(), FsError> {
-        self.flush_taken(node, INLINE_WRITE_BYTES_MAX).await
+    pub(crate) async fn flush_held(self, active: &ActiveInode) -> Result<(), FsError> {
+        self.flush_taken(active, INLINE_WRITE_BYTES_MAX).await
     }
 
-    async fn flush_taken(&self, node: &Node, inline_max: usize) -> Result<(), FsError> {
-        let _told = TellOfEnd(&self.0.write_back_ended);
-        let Some(taken) = self.take_waiting(node) else { return Ok(()) };
-        let result = self.write_back(node.file, &taken, inline_max).await;
-        self.written_back(node, result)
+    async fn flush_taken(self, active: &ActiveInode, inline_max: usize) -> Result<(), FsError> {
+        let _told = TellOfEnd(&self.state.ended);
+        let Some(taken) = self.take_dirty(active) else { return Ok(()) };
+        let result = self.write_dirty(active.file, &taken, inline_max).await;
+        self.written_back(active, result)
     }
 
     /// Takes the dirty data for write-back. The caller holds `flushing` until [`Self::written_back`].
-    fn take_waiting(&self, node: &Node) -> Option<Taken> {
-        let mut state = node.state.lock();
+    fn take_dirty(self, active: &ActiveInode) -> Option<Taken> {
+        let mut state = active.state.lock();
         state.queued = false;
-        self.gather(&mut state);
+        self.restore_dirty(&mut state);
         if state.is_clean() {
             return None;
         }
@@ -162,31 +163,31 @@ impl Frontend {
 
     /// Ends a write-back. `result` is the file's new change attribute, or the error that kept the data from
     /// being committed.
-    fn written_back(&self, node: &Node, result: Result<u64, FsError>) -> Result<(), FsError> {
-        let mut state = node.state.lock();
-        self.has_left(&mut state);
+    fn written_back(self, active: &ActiveInode, result: Result<u64, FsError>) -> Result<(), FsError> {
+        let mut state = active.state.lock();
+        self.note_written(&mut state);
         match result {
             Ok(change) => {
                 // Zero if the file was removed meanwhile and its dirty data discarded.
                 let kept = state.in_flight.take().map_or(0, |dirty| dirty.cost());
-                self.0.dirty_bytes.fetch_sub(kept, Ordering::Relaxed);
-                self.promise(&mut state);
+                self.state.dirty_bytes.fetch_sub(kept, Ordering::Relaxed);
+                self.update_reservation(&mut state);
                 (state.failures, state.durable_write_back) = (0, state.write_backs);
                 state.change_kept = state.change_kept.max(change);
                 if !state.is_clean() {
-                    state.dirty_since.get_or_insert_with(|| self.0.clock.monotonic());
+                    state.dirty_since.get_or_insert_with(|| self.core.clock.monotonic());
                 }
                 Ok(())
             }
             Err(FsError::Stale) => {
-                self.forget_waiting(&mut state);
+                self.drop_dirty(&mut state);
                 Ok(())
             }
             Err(error) => {
-                self.gather(&mut state);
+                self.restore_dirty(&mut state);
                 state.failures = state.failures.saturating_add(1);
-                state.dirty_since = (!state.is_clean()).then(|| self.0.clock.monotonic());
-                tracing::warn!(file = %node.file, %error, "write-back failed; data kept for retry");
+                state.dirty_since = (!state.is_clean()).then(|| self.core.clock.monotonic());
+                tracing::warn!(file = %active.file, %error, "write-back failed; data kept for retry");
                 Err(error)
             }
         }
@@ -194,33 +195,33 @@ impl Frontend {
 
     /// Records that a file's dirty data may now be in the metadata store, so that earlier reads of the store
     /// are retried.
-    pub(crate) fn has_left(&self, state: &mut State) {
+    pub(crate) fn note_written(self, state: &mut State) {
         state.left += 1;
-        self.0.written_back.fetch_add(1, Ordering::AcqRel);
+        self.state.ended_count.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Merges data that a write-back took but did not commit back under the data written since.
-    fn gather(&self, state: &mut State) {
+    fn restore_dirty(self, state: &mut State) {
         let Some(mut taken) = state.in_flight.take() else { return };
         let before = taken.cost() + state.dirty.cost();
         taken.merge(std::mem::take(&mut state.dirty));
         state.dirty = taken;
         let after = state.dirty.cost();
-        self.0.dirty_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-        self.promise(state);
+        self.state.dirty_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        self.update_reservation(state);
     }
 
     /// Discards a file's dirty data, which can no longer be read.
-    pub(crate) fn discard(&self, node: &Node) {
-        self.forget_waiting(&mut node.state.lock());
+    pub(crate) fn discard(self, active: &ActiveInode) {
+        self.drop_dirty(&mut active.state.lock());
     }
 
-    fn forget_waiting(&self, state: &mut State) {
+    fn drop_dirty(self, state: &mut State) {
         state.changes += 1;
         let taken = state.in_flight.take().map_or(0, |dirty| dirty.cost());
         let waiting = std::mem::take(&mut state.dirty).cost();
-        self.0.dirty_bytes.fetch_sub(taken + waiting, Ordering::Relaxed);
-        self.promise(state);
+        self.state.dirty_bytes.fetch_sub(taken + waiting, Ordering::Relaxed);
+        self.update_reservation(state);
         state.dirty_since = None;
         state.change_seen = 0;
         state.change_kept = 0;
@@ -228,20 +229,20 @@ impl Frontend {
     }
 
     /// Applies a committed truncation or extension to the dirty data. No write-back may be in progress.
-    pub(crate) fn resize_waiting(&self, state: &mut State, size: u64) {
-        self.gather(state);
+    pub(crate) fn resize_dirty(self, state: &mut State, size: u64) {
+        self.restore_dirty(state);
         state.changes += 1;
         let before = state.dirty.cost();
         state.dirty.resized(size);
-        self.0.dirty_bytes.fetch_sub(before - state.dirty.cost().min(before), Ordering::Relaxed);
-        self.promise(state);
+        self.state.dirty_bytes.fetch_sub(before - state.dirty.cost().min(before), Ordering::Relaxed);
+        self.update_reservation(state);
     }
 
     /// Writes and commits the taken data. Returns the file's new change attribute.
-    async fn write_back(&self, file: FileId, taken: &Taken, inline_max: usize) -> Result<u64, FsError> {
-        let inode = self.inode(file).await?;
+    async fn write_dirty(self, file: FileId, taken: &Taken, inline_max: usize) -> Result<u64, FsError> {
+        let inode = self.core.inode(file).await?;
         let dirty = &taken.dirty;
-        let may_inline = !self.is_encrypted(file.fs).await?;
+        let may_inline = !self.core.encodings().is_encrypted(file.fs).await?;
         let batches = match as_inline(&inode, dirty).filter(|_| may_inline) {
             Some(content) => VecDeque::from([Batch { inline: Some(content), ..Batch::default() }]),
             None => self.place(file, dirty, inline_max).await?,
@@ -252,7 +253,7 @@ impl Frontend {
     /// Commits the taken data, which is stored as `batches` describe. Returns the file's new change
     /// attribute.
     async fn commit_taken(
-        &self,
+        self,
         file: FileId,
         taken: &Taken,
         batches: VecDeque<Batch>,
@@ -261,25 +262,20 @@ impl Frontend {
         let change = self.commit_batches(file, taken.command(file), batches, appends).await?;
         let Some(at) = taken.dirty.touched else { return Ok(change) };
         let action = Action::Touch { ino: file.ino, at, change_at_least: taken.change_at_least };
-        match self.propose_as(Cred::root(), file.fs, action).await? {
+        match self.core.propose_as(Cred::root(), file.fs, action).await? {
             Reply::Attr { attr, .. } => Ok(attr.change),
             reply => Err(unexpected(&reply)),
         }
     }
 
     /// Places dirty data: inline in the command if it is at most `inline_max` bytes, otherwise in stripes.
-    async fn place(
-        &self,
-        file: FileId,
-        dirty: &Dirty,
-        inline_max: usize,
-    ) -> Result<VecDeque<Batch>, FsError> {
+    async fn place(self, file: FileId, dirty: &Dirty, inline_max: usize) -> Result<VecDeque<Batch>, FsError> {
         let stretches = dirty.stretches();
         if stretches.is_empty() {
             return Ok(VecDeque::from([Batch::default()]));
         }
         // The metadata have only the cluster's key, so data in them would outlive the filesystem's.
-        if dirty.bytes() <= inline_max as u64 && !self.is_encrypted(file.fs).await? {
+        if dirty.bytes() <= inline_max as u64 && !self.core.encodings().is_encrypted(file.fs).await? {
             let inline = |(offset, runs)| Extent { offset, source: Changed::Inline(joined(runs)) };
             let extents: Vec<Extent> = stretches.into_iter().map(inline).collect();
             let batch = |extents: &[Extent]| Batch { extents: extents.to_vec(), ..Batch::default() };
@@ -288,7 +284,7 @@ impl Frontend {
         let mut writes = JoinSet::new();
         let mut batches = VecDeque::new();
         let mut failed = None;
-        let stripe_bytes = self.0.stripes.stripe_bytes_max();
+        let stripe_bytes = self.core.stripes.stripe_bytes_max();
         let at_once = (BYTES_AT_ONCE / stripe_bytes).clamp(1, STRIPES_AT_ONCE_MAX);
         let mut packed = pack(stretches, stripe_bytes).into_iter();
         loop {
@@ -296,8 +292,8 @@ impl Frontend {
                 && writes.len() < at_once
                 && let Some(packed) = packed.next()
             {
-                let this = self.clone();
-                writes.spawn(async move { this.write_packed(file, packed).await });
+                let this = self.core.clone();
+                writes.spawn(async move { this.write_back().write_packed(file, packed).await });
             }
             match writes.join_next().await {
                 Some(Ok((written, result))) => {
@@ -319,7 +315,7 @@ impl Frontend {
 
     /// Writes the data packed for one stripe, as several shorter stripes if drives are unavailable. Returns
     /// the batches written even on error.
-    async fn write_packed(&self, file: FileId, packed: Packed) -> (Vec<Batch>, Result<(), FsError>) {
+    async fn write_packed(self, file: FileId, packed: Packed) -> (Vec<Batch>, Result<(), FsError>) {
         let mut written = Vec::new();
         const RETRIES: u32 = 8;
         let (mut rest, mut retries) = (VecDeque::from([packed]), 0);
@@ -330,7 +326,12 @@ impl Frontend {
             };
             let Packed { parts, runs } = packed;
             let data = joined(parts);
-            match self.write_stripe(Purpose::Promised, file.fs, laid.stripe, data.clone()).await {
+            match self
+                .core
+                .encodings()
+                .write_stripe(Purpose::Promised, file.fs, laid.stripe, data.clone())
+                .await
+            {
                 Ok(place) => written.extend(batches_of(&place, Arc::new(laid), &runs)),
                 Err(StripeError::Narrow { bytes_max }) if (1..data.len()).contains(&bytes_max) => {
                     shorter(&data, runs, bytes_max).into_iter().rev().for_each(|part| rest.push_front(part));
@@ -346,7 +347,7 @@ impl Frontend {
     }
 
     async fn commit_batches(
-        &self,
+        self,
         file: FileId,
         first: Action,
         mut batches: VecDeque<Batch>,
@@ -366,7 +367,7 @@ impl Frontend {
             let noted = appends.with(&batch, batches.is_empty());
             let (error, refused) = match self.commit_action(file, action, &noted).await {
                 Ok(Committed::Done(now)) => {
-                    self.kept(batch.bytes_kept());
+                    self.core.note_inline(batch.bytes_kept());
                     (times, change, write_time) = (0, now, false);
                     appends.noted(&noted);
                     // There are more appends than one command can record.
@@ -399,14 +400,14 @@ impl Frontend {
     }
 
     /// Frees the stripes of batches that were never proposed, or were refused.
-    async fn give_up(&self, batches: &VecDeque<Batch>) {
+    async fn give_up(self, batches: &VecDeque<Batch>) {
         let new = batches.iter().flat_map(|batch| &batch.stripes);
         let places: Vec<PlacedStripe> = new.map(PlacedStripe::of_new).collect();
-        self.free_unneeded(&places).await;
+        self.core.maintenance().free_unneeded(&places).await;
     }
 
     async fn commit_action(
-        &self,
+        self,
         file: FileId,
         action: Action,
         appends: &[Append],
@@ -414,11 +415,11 @@ impl Frontend {
         // Commit as an unprivileged user: the writer's permission was checked at the time of the write.
         let nobody = vfs::Ctx::new(Cred::user(u32::MAX, u32::MAX));
         for _ in 0..TRIES {
-            match self.outcome_with(&nobody, file.fs, action.clone(), appends.to_vec()).await? {
+            match self.core.outcome_with(&nobody, file.fs, action.clone(), appends.to_vec()).await? {
                 Ok(Reply::Attr { attr, .. }) => return Ok(Committed::Done(attr.change)),
                 Ok(reply) => return Err(unexpected(&reply)),
                 Err(Failure::Split { at }) => return Ok(Committed::SplitAt(at)),
-                Err(Failure::DrainFirst) => self.drain(file).await?,
+                Err(Failure::DrainFirst) => self.core.drain(file).await?,
                 Err(Failure::Fs(error)) => return Err(error),
                 Err(Failure::Moved) => return Err(FsError::Io),
             }

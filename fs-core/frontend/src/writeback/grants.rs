@@ -3,9 +3,10 @@
 //! A grant lives only in memory, so it ends with the tenure, and the next owner frees its chunks as leftovers.
 //! Within the tenure, a task frees them once the drives no longer honour the grant.
 
+use super::WriteBack;
 use crate::data_plane::GrantedStripe;
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{DataPlane, Frontend, PlacedStripe, placed};
+use crate::{DataPlane, PlacedStripe, placed};
 use direct::{GRANT_LIFETIME, metrics};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -101,24 +102,24 @@ impl WriteGrants {
     }
 }
 
-impl Frontend {
+impl<'a> WriteBack<'a> {
     /// The data plane, if clients may do direct I/O now.
-    pub(crate) fn granting(&self) -> Option<&DataPlane> {
+    pub(crate) fn granting(self) -> Option<&'a DataPlane> {
         let is_allowed =
-            |plane: &&DataPlane| plane.is_granting() && self.cluster_version() >= namespace::VERSION_4;
-        self.0.stripes.of_cluster().filter(is_allowed)
+            |plane: &&DataPlane| plane.is_granting() && self.core.cluster_version() >= namespace::VERSION_4;
+        self.core.stripes.of_cluster().filter(is_allowed)
     }
 
     /// Counts file data that pass through this frontend, if it is an owner in a cluster.
-    pub(crate) fn count_relayed(&self, counter: &'static metrics::Counter, bytes: usize) {
-        if self.0.stripes.of_cluster().is_some() {
+    pub(crate) fn count_relayed(self, counter: &'static metrics::Counter, bytes: usize) {
+        if self.core.stripes.of_cluster().is_some() {
             counter.add(bytes as u64);
         }
     }
 
     /// Keeps a grant and reserves its space until it is committed or has expired. Returns its ID, or `None` if
     /// too much is granted.
-    pub(crate) fn keep_grant(&self, scope: WriteScope, grant: WriteGrant) -> Option<u64> {
+    pub(crate) fn keep_grant(self, scope: WriteScope, grant: WriteGrant) -> Option<u64> {
         let id = grant.stripes.first()?.place.stripe.0;
         let stored: u64 = grant.stripes.iter().map(|stripe| stripe.place.stored_bytes()).sum();
         let entry = Arc::new(GrantEntry {
@@ -127,36 +128,36 @@ impl Frontend {
             used: Notify::new(),
             is_in_doubt: AtomicBool::new(false),
         });
-        if !self.0.grants.insert(id, &entry) {
+        if !self.state.grants.insert(id, &entry) {
             return None;
         }
-        self.0.promised.fetch_add(stored, Ordering::Relaxed);
-        let this = self.clone();
+        self.state.reserved_bytes.fetch_add(stored, Ordering::Relaxed);
+        let this = self.core.clone();
         tokio::spawn(async move {
             let _ = timeout(GRANT_LIFETIME + CLOCK_MARGIN, entry.used.notified()).await;
             let unused = entry.grant.lock().await.take();
-            this.0.promised.fetch_sub(stored, Ordering::Relaxed);
-            this.0.grants.remove(id);
+            this.write_back().reserved_bytes.fetch_sub(stored, Ordering::Relaxed);
+            this.write_back().grants.remove(id);
             // This ends their flight: no rebuild need wait for drives that are slow to free them.
             let places = unused.map(|unused| unused.stripes.iter().map(|it| placed(it.place)).collect());
             if let Some(places) = places {
                 metrics::ABANDONED.add(1);
-                this.free_abandoned(places).await;
+                this.write_back().free_abandoned(places).await;
             }
         });
         Some(id)
     }
 
     /// A write is usually abandoned because a node is away, so this waits a while for it.
-    async fn free_abandoned(&self, mut places: Vec<PlacedStripe>) {
+    async fn free_abandoned(self, mut places: Vec<PlacedStripe>) {
         for _ in 0..FREE_RETRIES {
-            let mut results = self.0.stripes.free(&places).await.into_iter();
+            let mut results = self.core.stripes.free(&places).await.into_iter();
             places.retain(|_| results.next().is_some_and(|result| result.is_err()));
             if places.is_empty() {
                 return;
             }
             sleep(FREE_RETRY_PAUSE).await;
         }
-        self.free_unneeded(&places).await;
+        self.core.maintenance().free_unneeded(&places).await;
     }
 }

@@ -1,8 +1,8 @@
 //! Tracks stripes that this frontend is writing and has not fully committed. However long that takes, they
 //! must not be freed as leftovers, nor compacted before all their extents are committed.
 
-use crate::Frontend;
-use crate::peers::{Loan, Upkeep};
+use super::WriteBack;
+use crate::owners::peers::{Loan, Upkeep};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Drop for InFlightGuard {
     }
 }
 
-impl Frontend {
+impl WriteBack<'_> {
     /// Waits until every stripe begun before the call is committed or abandoned. Covers write-back, puts,
     /// destaging and compaction, at all owners.
     ///
@@ -57,8 +57,8 @@ impl Frontend {
         let mut tries = 1;
         loop {
             let landed = async {
-                self.on_all_owners(Upkeep::LandStripes).await?;
-                self.exchange_news(false).await
+                self.core.peers().on_all_owners(Upkeep::LandStripes).await?;
+                self.core.peers().exchange_news(false).await
             };
             match landed.await {
                 Err(FsError::Delay) if tries < TRIES => tries += 1,
@@ -67,17 +67,17 @@ impl Frontend {
         }
     }
 
-    pub(crate) async fn own_stripes_landed(&self) -> Result<(), FsError> {
+    pub(crate) async fn own_stripes_landed(self) -> Result<(), FsError> {
         // A write-back that failed definitively has left no stripe.
         if let Err(error @ (FsError::Delay | FsError::Uncertain)) = self.flush_all().await {
             return Err(error);
         }
-        let begun = self.0.laying.0.lock().clone();
+        let begun = self.state.in_flight.0.lock().clone();
         for (stripe, fs) in begun {
-            while self.0.laying.has(stripe) && !self.knows_stripe(fs, stripe).await? {
+            while self.state.in_flight.has(stripe) && !self.core.knows_stripe(fs, stripe).await? {
                 tokio::time::sleep(LOOK).await;
             }
         }
-        if self.0.shards.settled().await { Ok(()) } else { Err(FsError::Delay) }
+        if self.core.shards.settled().await { Ok(()) } else { Err(FsError::Delay) }
     }
 }

@@ -11,8 +11,9 @@
 //!
 //! In identifiers, `promised` means these reservations and `reserved` means preallocated file ranges.
 
+use super::WriteBack;
 use crate::inode::active::State;
-use crate::{Frontend, Room, Usage};
+use crate::{Room, Usage};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use types::FsError;
@@ -48,37 +49,37 @@ impl Drop for CounterGuard<'_> {
     }
 }
 
-impl Frontend {
+impl<'a> WriteBack<'a> {
     /// The drive space that `bytes` of a file need when written back.
-    fn needed(&self, bytes: u64) -> u64 {
+    fn needed(self, bytes: u64) -> u64 {
         // An estimate for small amounts, which stay in the metadata store until many are destaged together.
         // Those of an encrypted filesystem go to stripes at once.
-        let small = bytes <= INLINE_WRITE_BYTES_MAX as u64 && !self.0.encodings.any_key();
-        if small { bytes * 2 } else { self.0.stripes.stored_bytes(bytes) }
+        let small = bytes <= INLINE_WRITE_BYTES_MAX as u64 && !self.core.encodings().any_key();
+        if small { bytes * 2 } else { self.core.stripes.stored_bytes(bytes) }
     }
 
     /// Updates a file's reservation after its dirty data has changed.
-    pub(crate) fn promise(&self, state: &mut State) {
+    pub(crate) fn update_reservation(self, state: &mut State) {
         let taken = state.in_flight.as_ref().map_or(0, |dirty| self.needed(dirty.bytes()));
         let now = self.needed(state.dirty.bytes()) + taken;
         let before = std::mem::replace(&mut state.promised, now);
-        self.0.promised.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        self.state.reserved_bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         let bytes = state.dirty.bytes() + state.in_flight.as_ref().map_or(0, |dirty| dirty.bytes());
         crate::quotas::Reservation::shrink(&mut state.quota, bytes);
     }
 
     /// Reserves space for `bytes` more of a file, if available. Drop the guard once the bytes are counted
     /// with their file. Preallocated (`reserved`) bytes may use the space set aside for them.
-    pub(crate) fn room_for(&self, state: &State, bytes: u64, reserved: bool) -> Option<CounterGuard<'_>> {
-        if self.0.stripes.metadata_room() != Room::Ample {
+    pub(crate) fn try_reserve(self, state: &State, bytes: u64, reserved: bool) -> Option<CounterGuard<'a>> {
+        if self.core.stripes.metadata_room() != Room::Ample {
             return None;
         }
         let waits = state.dirty.bytes();
         let more = self.needed(waits + bytes).saturating_sub(self.needed(waits));
-        let counter = &self.0.promised;
+        let counter = &self.state.reserved_bytes;
         let aside = if reserved { 0 } else { self.set_aside() };
-        let room = self.0.stripes.usage().room.saturating_sub(aside);
-        let room = room.saturating_sub(self.0.peers.withheld.load(Ordering::Relaxed));
+        let room = self.core.stripes.usage().room.saturating_sub(aside);
+        let room = room.saturating_sub(self.core.peers().withheld.load(Ordering::Relaxed));
         let grown = |now: u64| (more == 0 || now + more <= room).then_some(now + more);
         counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).ok()?;
         Some(CounterGuard { counter, bytes: more })
@@ -86,37 +87,39 @@ impl Frontend {
 
     /// Flushes and rechecks free space after a reservation failed: dirty data may need less than it reserved,
     /// and space may have been freed.
-    pub(crate) async fn look_for_room(&self) -> Result<(), FsError> {
-        let _one = self.0.making_room.lock().await;
+    pub(crate) async fn find_space(self) -> Result<(), FsError> {
+        let _one = self.state.finding_space.lock().await;
         // Data that fails to flush is kept and retried.
         let _ = self.flush_all().await;
-        self.0.stripes.look_at_usage().await;
+        self.core.stripes.look_at_usage().await;
         // Refresh the count of inline bytes.
-        self.with_ledger(|_| ()).await
+        self.core.with_ledger(|_| ()).await
     }
 
     /// Call after a reservation has failed, and try again when it returns. The space of removed data becomes
     /// free only after two garbage scans, and that of cold data when they have moved to the tier. Fails with
     /// [`FsError::NoSpace`] when no more can be expected soon.
-    pub(crate) async fn wait_for_garbage(&self, wait: &mut GarbageWait) -> Result<(), FsError> {
-        if !self.owners().is_alone() {
-            self.refresh_reports().await?;
+    pub(crate) async fn wait_for_garbage(self, wait: &mut GarbageWait) -> Result<(), FsError> {
+        if !self.core.owners().is_alone() {
+            self.core.peers().refresh_reports().await?;
             self.renew_space_share().await;
             if !std::mem::replace(&mut wait.has_renewed, true) {
                 return Ok(());
             }
         }
-        let is_pending = self.with_ledger(|sums| sums.total.garbage > 0).await?
-            && !self.0.progress.freeing_fails.load(Ordering::Relaxed);
-        let is_pending =
-            self.with_reports(is_pending, |any, it| any || (it.total.account().garbage > 0 && it.can_free));
+        let is_pending = self.core.with_ledger(|sums| sums.total.garbage > 0).await?
+            && !self.core.maintenance().progress.freeing_fails.load(Ordering::Relaxed);
+        let is_pending = self
+            .core
+            .peers()
+            .with_reports(is_pending, |any, it| any || (it.total.account().garbage > 0 && it.can_free));
         // Read second: bytes are counted here before their garbage records are deleted.
-        let freed = self.background().freed;
+        let freed = self.core.maintenance().background().freed;
         let has_freed = std::mem::replace(&mut wait.freed, freed) != freed;
         wait.polls += 1;
-        let can_help = (is_pending || has_freed) && self.0.stripes.metadata_room() == Room::Ample;
+        let can_help = (is_pending || has_freed) && self.core.stripes.metadata_room() == Room::Ample;
         if !can_help || wait.polls > GARBAGE_POLLS_MAX {
-            if self.wait_for_tier(freed).await {
+            if self.core.tier().wait_for_tier(freed).await {
                 wait.polls = 0;
                 return Ok(());
             }
@@ -125,13 +128,13 @@ impl Frontend {
         if !has_freed {
             tokio::time::sleep(GARBAGE_POLL).await;
         }
-        self.0.stripes.look_at_usage().await;
+        self.core.stripes.look_at_usage().await;
         Ok(())
     }
 
     /// Calls `reserve` until it succeeds, for as long as garbage collection can help.
     pub(crate) async fn reserve_after_garbage<T>(
-        &self,
+        self,
         reserve: impl Fn() -> Option<T>,
     ) -> Result<T, FsError> {
         let mut wait = GarbageWait::default();
@@ -146,44 +149,47 @@ impl Frontend {
     /// Bytes on drives set aside in addition to the reservations for dirty data: for small writes that are
     /// not yet destaged, and for preallocated ranges.
     #[must_use]
-    pub fn set_aside(&self) -> u64 {
-        let reserved = self.0.stripes.stored_bytes(self.reserved()).saturating_mul(RESERVED_TIMES);
-        self.0.stripes.stored_bytes(self.unfolded()).saturating_add(reserved)
+    pub fn set_aside(self) -> u64 {
+        let reserved =
+            self.core.stripes.stored_bytes(self.core.preallocated_bytes()).saturating_mul(RESERVED_TIMES);
+        self.core.stripes.stored_bytes(self.core.inline_bytes()).saturating_add(reserved)
     }
 
     /// Reserves the space that `bytes` about to be preallocated need as whole stripes, unless others have
     /// reserved it. Drop the guard once they are preallocated.
-    pub(crate) fn room_to_reserve(&self, bytes: u64) -> Option<CounterGuard<'_>> {
-        let Usage { total, room, .. } = self.0.stripes.usage();
+    pub(crate) fn reserve_for_preallocation(self, bytes: u64) -> Option<CounterGuard<'a>> {
+        let Usage { total, room, .. } = self.core.stripes.usage();
         if bytes > total {
             return None;
         }
-        let stored = |bytes| self.0.stripes.stored_bytes(bytes);
-        let room = room.saturating_sub(stored(self.unfolded())).saturating_sub(stored(self.reserved()));
+        let stored = |bytes| self.core.stripes.stored_bytes(bytes);
+        let room = room
+            .saturating_sub(stored(self.core.inline_bytes()))
+            .saturating_sub(stored(self.core.preallocated_bytes()));
         self.take(stored(bytes), |now| now <= room)
     }
 
     /// Reserves space for a stripe of `bytes` for deferrable work, unless others have reserved it. Drop the
     /// guard once the stripe is written.
-    pub(crate) fn room_to_fold(&self, bytes: usize) -> Option<CounterGuard<'_>> {
-        let reserved = self.0.stripes.stored_bytes(self.reserved());
-        let room = self.0.stripes.usage().room.saturating_sub(reserved);
-        self.take(self.0.stripes.stored_bytes(bytes as u64), |now| now <= room)
+    pub(crate) fn reserve_for_destaging(self, bytes: usize) -> Option<CounterGuard<'a>> {
+        let reserved = self.core.stripes.stored_bytes(self.core.preallocated_bytes());
+        let room = self.core.stripes.usage().room.saturating_sub(reserved);
+        self.take(self.core.stripes.stored_bytes(bytes as u64), |now| now <= room)
     }
 
-    /// Like [`Self::room_to_fold`], but may also use the space that drives hold back. Leaves half of that
+    /// Like [`Self::reserve_for_destaging`], but may also use the space that drives hold back. Leaves half of that
     /// space while other reservations exist, since they may need it, and otherwise a quarter, for repair.
-    pub(crate) fn room_to_clean(&self, bytes: usize) -> Option<CounterGuard<'_>> {
-        let Usage { unused, held_back, .. } = self.0.stripes.usage();
-        let need = self.0.stripes.stored_bytes(bytes as u64);
+    pub(crate) fn reserve_for_compaction(self, bytes: usize) -> Option<CounterGuard<'a>> {
+        let Usage { unused, held_back, .. } = self.core.stripes.usage();
+        let need = self.core.stripes.stored_bytes(bytes as u64);
         let kept = |promised: u64| held_back / if promised > 0 { 2 } else { 4 };
-        let unused = unused.saturating_sub(self.0.stripes.stored_bytes(self.reserved()));
+        let unused = unused.saturating_sub(self.core.stripes.stored_bytes(self.core.preallocated_bytes()));
         self.take(need, |now| now + kept(now.saturating_sub(need)) <= unused)
     }
 
-    fn take(&self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<CounterGuard<'_>> {
-        let counter = &self.0.promised;
-        let others = self.0.peers.promised.load(Ordering::Relaxed);
+    fn take(self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<CounterGuard<'a>> {
+        let counter = &self.state.reserved_bytes;
+        let others = self.core.peers().promised.load(Ordering::Relaxed);
         let grown = |now: u64| now.checked_add(bytes).filter(|then| fits(then.saturating_add(others)));
         counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).ok()?;
         Some(CounterGuard { counter, bytes })
@@ -191,51 +197,58 @@ impl Frontend {
 
     /// Bytes on drives reserved for dirty data, at all owners.
     #[must_use]
-    pub fn promised(&self) -> u64 {
-        self.0.promised.load(Ordering::Relaxed).saturating_add(self.0.peers.promised.load(Ordering::Relaxed))
+    pub fn reserved_for_dirty(self) -> u64 {
+        self.state
+            .reserved_bytes
+            .load(Ordering::Relaxed)
+            .saturating_add(self.core.peers().promised.load(Ordering::Relaxed))
     }
 
     /// The space that is the other owners': their reservations, and their shares of the unreserved space.
-    fn space_of_others(&self) -> u64 {
-        let others = self.0.peers.promised_max.load(Ordering::SeqCst);
-        let taken = self.0.promised.load(Ordering::Relaxed).saturating_add(self.set_aside());
-        let spare = self.0.stripes.usage().room.saturating_sub(taken).saturating_sub(others);
-        others + (spare - spare / self.owners().map().count() as u64)
+    fn space_of_others(self) -> u64 {
+        let others = self.core.peers().reserved_max.load(Ordering::SeqCst);
+        let taken = self.state.reserved_bytes.load(Ordering::Relaxed).saturating_add(self.set_aside());
+        let spare = self.core.stripes.usage().room.saturating_sub(taken).saturating_sub(others);
+        others + (spare - spare / self.core.owners().map().count() as u64)
     }
 
     /// Shrinks this owner's share, if the others have reserved more.
-    pub(crate) fn withhold_space(&self) {
-        self.0.peers.withheld.fetch_max(self.space_of_others(), Ordering::Relaxed);
+    pub(crate) fn withhold_space(self) {
+        self.core.peers().withheld.fetch_max(self.space_of_others(), Ordering::Relaxed);
     }
 
     /// Takes a new share of the free space.
-    pub(crate) async fn renew_space_share(&self) {
-        let peers = &self.0.peers;
-        let (now, most) = (peers.promised.load(Ordering::SeqCst), peers.promised_max.load(Ordering::SeqCst));
+    pub(crate) async fn renew_space_share(self) {
+        let peers = self.core.peers();
+        let (now, most) = (peers.promised.load(Ordering::SeqCst), peers.reserved_max.load(Ordering::SeqCst));
         if now < most {
             // What the others no longer reserve, they may have written.
-            self.0.stripes.look_at_usage().await;
-            peers.promised_max.store(now, Ordering::SeqCst);
-            peers.promised_max.fetch_max(peers.promised.load(Ordering::SeqCst), Ordering::SeqCst);
+            self.core.stripes.look_at_usage().await;
+            peers.reserved_max.store(now, Ordering::SeqCst);
+            peers.reserved_max.fetch_max(peers.promised.load(Ordering::SeqCst), Ordering::SeqCst);
         }
         peers.withheld.store(self.space_of_others(), Ordering::Relaxed);
     }
 
-    /// Call after [`Self::room_to_reserve`], which may take more than this owner's share. Of two owners that want the
+    /// Call after [`Self::reserve_for_preallocation`], which may take more than this owner's share. Of two owners that want the
     /// same space, at least one then fails.
-    pub(crate) async fn confirm_reservation(&self) -> Result<(), FsError> {
+    pub(crate) async fn confirm_reservation(self) -> Result<(), FsError> {
         let fits = |others: &AtomicU64| {
-            let stored = |bytes| self.0.stripes.stored_bytes(bytes);
-            let own = self.0.promised.load(Ordering::Relaxed);
-            let taken =
-                [own, others.load(Ordering::Relaxed), stored(self.unfolded()), stored(self.reserved())];
-            taken.into_iter().fold(0, u64::saturating_add) <= self.0.stripes.usage().room
+            let stored = |bytes| self.core.stripes.stored_bytes(bytes);
+            let own = self.state.reserved_bytes.load(Ordering::Relaxed);
+            let taken = [
+                own,
+                others.load(Ordering::Relaxed),
+                stored(self.core.inline_bytes()),
+                stored(self.core.preallocated_bytes()),
+            ];
+            taken.into_iter().fold(0, u64::saturating_add) <= self.core.stripes.usage().room
         };
-        if self.owners().is_alone() || fits(&self.0.peers.withheld) {
+        if self.core.owners().is_alone() || fits(&self.core.peers().withheld) {
             return Ok(());
         }
-        self.exchange_news(true).await?;
-        self.0.stripes.look_at_usage().await;
-        if fits(&self.0.peers.promised) { Ok(()) } else { Err(FsError::NoSpace) }
+        self.core.peers().exchange_news(true).await?;
+        self.core.stripes.look_at_usage().await;
+        if fits(&self.core.peers().promised) { Ok(()) } else { Err(FsError::NoSpace) }
     }
 }

@@ -1,7 +1,8 @@
 //! Stripe IDs granted to this frontend and not yet used.
 
+use super::WriteBack;
+use crate::propose;
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{Frontend, propose};
 use namespace::{Action, Reply};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -16,27 +17,27 @@ const GRANT: u32 = 64;
 #[derive(Default)]
 pub(crate) struct StripeIds(Mutex<HashMap<Slot, Arc<AsyncMutex<Range<u64>>>>>);
 
-impl Frontend {
+impl WriteBack<'_> {
     /// Allocates an ID for a stripe of `file`, in the file's slot. While the guard is held, the stripe is not
     /// freed as a leftover.
-    pub(crate) async fn stripe_id(&self, file: FileId) -> Result<InFlightGuard, FsError> {
-        if !self.owners().owns(file) {
-            let loan = self.borrow_stripe(file).await?;
-            let mut laid = self.0.laying.lay(file.fs, loan.stripe);
+    pub(crate) async fn stripe_id(self, file: FileId) -> Result<InFlightGuard, FsError> {
+        if !self.core.owners().owns(file) {
+            let loan = self.core.peers().borrow_stripe(file).await?;
+            let mut laid = self.state.in_flight.lay(file.fs, loan.stripe);
             laid.loan = Some(loan);
             return Ok(laid);
         }
-        let ids = self.0.stripe_ids.0.lock().entry(file.ino.slot()).or_default().clone();
+        let ids = self.state.stripe_ids.0.lock().entry(file.ino.slot()).or_default().clone();
         // The task that finds no IDs left requests more for all waiters.
         let mut ids = ids.lock().await;
         if let Some(id) = ids.next() {
-            return Ok(self.0.laying.lay(file.fs, StripeId(id)));
+            return Ok(self.state.in_flight.lay(file.fs, StripeId(id)));
         }
         let action = Action::GrantStripes { near: file.ino, count: GRANT };
-        match self.propose_as(Cred::root(), file.fs, action).await? {
+        match self.core.propose_as(Cred::root(), file.fs, action).await? {
             Reply::Granted { first, count } => {
                 *ids = first.0 + 1..first.0 + u64::from(count);
-                Ok(self.0.laying.lay(file.fs, first))
+                Ok(self.state.in_flight.lay(file.fs, first))
             }
             reply => Err(propose::unexpected(&reply)),
         }

@@ -3,7 +3,7 @@
 //! Their checks and their command must not be separated by an append, a change of mode or owner, or a write-back. If
 //! each held the file by itself, a client's pipelined writes would commit one log entry at a time.
 
-use crate::Frontend;
+use super::WriteBack;
 use crate::inode::active::Held;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,15 +19,16 @@ pub(crate) struct Turn(OnceCell<(OwnedRwLockWriteGuard<()>, OwnedMutexGuard<()>)
 #[derive(Default)]
 pub(crate) struct WaitingTurns(Mutex<HashMap<FileId, Arc<Turn>>>);
 
-impl Frontend {
+impl WriteBack<'_> {
     /// Waits for a turn. The caller must not be cancelled.
-    pub(crate) async fn direct_turn(&self, node: &Held) -> Result<Arc<Turn>, FsError> {
-        let waiting = &self.0.direct_turns.0;
-        let turn = waiting.lock().entry(node.file).or_default().clone();
+    pub(crate) async fn direct_turn(self, active: &Held) -> Result<Arc<Turn>, FsError> {
+        let waiting = &self.state.direct_turns.0;
+        let turn = waiting.lock().entry(active.file).or_default().clone();
         let hold = || async {
-            let guards = (node.gate.clone().write_owned().await, node.flushing.clone().lock_owned().await);
-            waiting.lock().remove(&node.file);
-            self.flush_held(node).await.map(|()| guards)
+            let guards =
+                (active.gate.clone().write_owned().await, active.flushing.clone().lock_owned().await);
+            waiting.lock().remove(&active.file);
+            self.flush_held(active).await.map(|()| guards)
         };
         turn.0.get_or_try_init(hold).await?;
         Ok(turn)

@@ -50,7 +50,7 @@ pub struct NodeReport {
     pub drives: Vec<DriveReport>,
     /// A voter that it should run and cannot.
     pub failed_voter: Option<u64>,
-    /// The changes that its free metadata space allows: the position of a `server::Room`, from none to all.
+    /// The changes that its free metadata space allows: the position of a `frontend::Room`, from none to all.
     pub(super) room: u8,
     /// Bytes that metadata may still use on its fullest file system.
     pub metadata_left: u64,

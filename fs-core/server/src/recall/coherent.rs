@@ -5,33 +5,32 @@ mod all_owners;
 mod alone;
 mod buffered_direct;
 mod extended_leases;
-mod foreign;
 mod head_sessions;
 pub(crate) mod mount_list;
 mod operations;
 mod overwrites;
+mod owners;
 mod smb_leases;
 mod snapshots;
 mod subscribers;
 mod trees;
 
-use crate::Frontend;
-use crate::holds::{HeldNames, Hold, Holds, Outcome};
 use crate::notify::Listeners;
 use crate::recall::contention::ContentionTracker;
 use crate::recall::delegation_file::DelegationFile;
-use crate::recall::delegations::{BRIEF_WAIT, DelegationTable, UseGuard};
+use crate::recall::delegations::{DelegationTable, UseGuard};
 use crate::recall::failed_lookups::FailedLookups;
 use crate::recall::lease_marker::LeaseMarker;
-use crate::recall::name_locks::NameLocks;
 use crate::recall::unsynced::{OverwriteGuard, Unsynced};
 use crate::sessions::mounts::{MountRegistry, POLL_INTERVAL};
+use frontend::NameLocks;
+use frontend::owners::holds::{HeldNames, Hold, Holds, Outcome};
+use frontend::{BRIEF_WAIT, Frontend};
 use locking::{Change, Granted, Leases, Mark, Need};
 use parking_lot::Mutex;
 use rpc::callback::Callback;
 use rpc::callback::EXTENDED_LEASE_TTL;
 use rpc::callback::{Invalidation, LEASE_TTL};
-use rpc::effects::Overwrite;
 use std::any::Any;
 use std::collections::HashMap;
 use std::future::Future;
@@ -43,6 +42,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use types::{Attr, ByteRange, Cred, Delegation, DelegationId, FileId, FsError, FsId, Leased, Name};
+use vfs::Overwrite;
 use vfs::*;
 
 /// How long an unresponsive mount is waited for, counted from the reply that granted its lease. The lease has
@@ -262,7 +262,7 @@ impl Coherent {
     /// Ends a mount that is gone for good: releases its opens and locks, and the next run does not wait for
     /// it.
     pub(crate) async fn end_mount(&self, client: ClientId) {
-        self.leaves(client).await;
+        self.subscribers().unregister(client).await;
         let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
         if let Err(error) = self.end_client(&ctx, EndClient { client }).await {
             tracing::warn!(%error, "cannot end a departed client: its opens and locks remain");
@@ -519,9 +519,9 @@ impl Coherent {
             Box::pin(tokio::time::sleep_until(former)).await;
         }
         for holder in &holders {
-            let told = Invalidation { what: holder.what, lease: holder.lease.0 };
+            let notified = Invalidation { what: holder.what, lease: holder.lease.0 };
             // If the holder no longer listens, its lease has to expire.
-            let _ = self.listeners.tell(holder.client, Callback::Invalidate(told));
+            let _ = self.listeners.tell(holder.client, Callback::Invalidate(notified));
         }
         for holder in holders {
             let until = self.begun + Duration::from_millis(holder.until);

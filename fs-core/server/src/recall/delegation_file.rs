@@ -255,17 +255,17 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("delegated");
         let open = |boot: &str| DelegationFile::open(path.clone(), boot).unwrap();
-        let life = Arc::new(open("a"));
-        assert_eq!((life.left(), path.exists()), (&Recovered::Nothing, false));
-        life.prepare(Delegation::Directory).await.unwrap();
+        let run = Arc::new(open("a"));
+        assert_eq!((run.left(), path.exists()), (&Recovered::Nothing, false));
+        run.prepare(Delegation::Directory).await.unwrap();
         assert_eq!(open("a").left(), &Recovered::Nothing);
         let (one, two) = (held(1, Delegation::Read), held(2, Delegation::Write));
         for held in [one, two] {
-            life.given(&held, Vec::new).unwrap();
+            run.given(&held, Vec::new).unwrap();
         }
         assert_eq!(open("a").left(), &Recovered::Delegations(vec![one, two]));
         assert_eq!(open("b").left(), &Recovered::Unknown);
-        life.gone(&one);
+        run.gone(&one);
         let next = Arc::new(open("a"));
         assert_eq!(next.left(), &Recovered::Delegations(vec![two]));
 

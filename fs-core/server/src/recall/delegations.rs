@@ -7,6 +7,7 @@ use crate::recall::delegation_file::{DelegationFile, Recovered};
 use crate::recall::lease_marker::off_runtime;
 use crate::sessions::mounts::MountRegistry;
 use env::awake;
+use frontend::BRIEF_WAIT;
 use locking::{Delegations, Ends, Need, Refusal, Use};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -20,8 +21,6 @@ use tokio::time::{Instant, timeout_at};
 use types::{Cred, Delegation, DelegationId, FileId, FsError, FsId};
 use vfs::{AskHolder, ClientId, Ctx, Delegate, HolderQuestion, Lock, LockKind, NotDelegated};
 
-/// How long a request waits for a recall if its client retries by itself. Most holders respond sooner.
-pub(crate) const BRIEF_WAIT: Duration = Duration::from_millis(250);
 /// How long a holder may take to report whether it has local changes, before its delegation is recalled.
 const SAYS_WITHIN: Duration = Duration::from_secs(1);
 /// How long holders are waited for when their filesystem is to be removed.

@@ -65,15 +65,15 @@ mod tests {
     async fn the_marker_survives_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let open = || LeaseMarker::open(folder.path().join("trusted")).unwrap();
-        let life = open();
-        assert!(!life.is_trusted());
-        life.note().await.unwrap();
+        let run = open();
+        assert!(!run.is_trusted());
+        run.note().await.unwrap();
         assert!(open().is_trusted());
-        life.clear(|| false).await.unwrap();
+        run.clear(|| false).await.unwrap();
         assert!(open().is_trusted(), "a client still holds a lease");
-        life.clear(|| true).await.unwrap();
+        run.clear(|| true).await.unwrap();
         assert!(!open().is_trusted());
-        life.note().await.unwrap();
+        run.note().await.unwrap();
         assert!(open().is_trusted(), "a client subscribed again");
     }
 }

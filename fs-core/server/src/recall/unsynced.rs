@@ -5,10 +5,10 @@
 
 use parking_lot::Mutex;
 use rpc::callback::WriteSeq;
-use rpc::effects::Overwrite;
 use std::collections::{BTreeMap, HashMap};
 use types::{ByteRange, FileId};
 use vfs::ClientId;
+use vfs::Overwrite;
 
 /// Maximum number of tracked files. Beyond it, writes are made durable immediately.
 const FILES_MAX: usize = 1 << 16;

@@ -180,7 +180,7 @@ impl Handler<Call, Answer> for ClusterHandler {
         if peer.is_disconnected() {
             return (Answer::Noted, Bytes::new());
         }
-        if let Some(owners) = self.mounts.vfs.several_owners()
+        if let Some(owners) = self.mounts.vfs.session_owners().several()
             && let Some(answer) = self.joining.intercept(owners, self.mounts.options.instance, peer, &call)
         {
             // The connection may have ended before this registered it.

@@ -4,14 +4,14 @@
 //! state. A *kept* client (NFS) has a stored record and can move to another node; the others (SMB, S3) are the
 //! session's *own* and end with it. `calls` executes requests; `expiry` ends what no session claims.
 
-mod among_owners;
 mod calls;
 mod expiry;
+mod owners;
 
 use crate::recall::coherent::Coherent;
-use crate::sessions::among_owners::{SessionCall, root};
 use crate::sessions::cluster::LeaseGate;
 use crate::sessions::mounts::POLL_INTERVAL;
+use crate::sessions::owners::{SessionCall, root};
 use crate::sessions::serve::{ServeOptions, Service};
 use calls::CachedCall;
 use fabric::Peer;
@@ -112,7 +112,7 @@ impl Heads {
         if let Some(replaced) = replaced {
             replaced.disconnect();
         }
-        self.vfs.subscribe_head(session, is_new).await;
+        self.vfs.head_sessions().subscribe(session, is_new).await;
         Answer::Hello { instance: self.options.instance, known }
     }
 
@@ -146,10 +146,10 @@ impl Heads {
                 |client: &ClientId| table.clients.get(client).is_some_and(|bound| bound.session != session);
             reclaimed.into_iter().filter(|client| !is_elsewhere(client)).chain([session]).collect()
         };
-        self.vfs.end_reclaims(&clients).await;
+        self.vfs.session_owners().end_reclaims(&clients).await;
         for call in [SessionCall::Restored(session), SessionCall::Reclaimed(clients)] {
             // An error means that the tenure is ending.
-            let _ = self.vfs.tell_of_sessions(call).await;
+            let _ = self.vfs.session_owners().notify_others(call).await;
         }
     }
 
@@ -171,14 +171,14 @@ impl Heads {
                     let is_kept = is_kept || before.is_some_and(|before| before.is_kept);
                     table.clients.insert(client, Binding { session, is_kept });
                     let Some(before) = before.filter(|before| before.session != session) else { return true };
-                    self.vfs.notify_moved(before.session, client);
+                    self.vfs.head_sessions().notify_moved(before.session, client);
                     break;
                 }
             }
             Box::pin(tokio::time::sleep(POLL_INTERVAL)).await;
         }
         // An error means that the tenure is ending.
-        let _ = self.vfs.tell_of_sessions(SessionCall::Moved(client)).await;
+        let _ = self.vfs.session_owners().notify_others(SessionCall::Moved(client)).await;
         true
     }
 
@@ -199,7 +199,7 @@ impl Heads {
         if state.peer.take_if(|current| current.connection == peer.connection).is_none() {
             return;
         }
-        self.vfs.deaf(session);
+        self.vfs.subscribers().remove(session);
         // Outside a runtime the tenure is ending.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(table);

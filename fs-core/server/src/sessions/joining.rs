@@ -1,13 +1,14 @@
 //! Admits a connection to one of several owners, and turns away the calls that belong to another.
 
-use crate::owners::Owners;
 use fabric::Peer;
+use frontend::owners::Owners;
 use parking_lot::Mutex;
-use rpc::route::{self, Route};
+use rpc::route;
 use rpc::wire::{Answer, Call};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
+use vfs::Route;
 
 /// The shortest interval between warnings about clients that do not join.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -10,12 +10,12 @@
 //! A cluster's registry also lists head sessions, which replay and are fenced like mounts. Its text has the
 //! line `plexus-sessions 1`, then one line per session: its client ID, and `head` or `mount`.
 
-mod among_owners;
+mod owners;
 
-use crate::owners::Owners;
 use crate::recall::lease_marker::off_runtime;
-use crate::sessions::among_owners::SessionCall;
+use crate::sessions::owners::SessionCall;
 use env::{ProcessState, awake, durable};
+use frontend::owners::Owners;
 use parking_lot::Mutex;
 use rpc::callback::FenceEpoch;
 use std::collections::{BTreeMap, BTreeSet};

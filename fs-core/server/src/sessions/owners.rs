@@ -4,9 +4,9 @@
 //! or a session has ended, and passes that on, so no two owners can come to different verdicts. The others only
 //! fence a session that is away, and drop what they keep of the session itself.
 
-use crate::owners::{OwnerCall, Owners, Topic};
 use crate::recall::coherent::Coherent;
 use crate::sessions::mounts::MountRegistry;
+use frontend::owners::{OwnerCall, Owners, Topic};
 use rpc::wire::HeadClient;
 use serde::{Deserialize, Serialize};
 use types::{Cred, FsError};
@@ -58,40 +58,50 @@ pub(super) fn root(client: ClientId) -> Ctx {
 }
 
 impl Coherent {
+    pub(crate) fn session_owners(&self) -> SessionOwners<'_> {
+        SessionOwners(self)
+    }
+}
+
+/// This owner's part in the decisions about sessions that all owners share.
+#[derive(Clone, Copy)]
+pub(crate) struct SessionOwners<'a>(&'a Coherent);
+
+impl<'a> SessionOwners<'a> {
     /// The owners of the tenure, if there are several.
-    pub(crate) fn several_owners(&self) -> Option<&Owners> {
-        self.registry().map(MountRegistry::owners).filter(|owners| !owners.is_alone())
+    pub(crate) fn several(self) -> Option<&'a Owners> {
+        self.0.registry().map(MountRegistry::owners).filter(|owners| !owners.is_alone())
     }
 
     /// Whether this owner follows the decisions of another.
-    pub(crate) fn follows(&self) -> bool {
-        self.several_owners().is_some_and(|owners| !owners.is_first())
+    pub(crate) fn follows(self) -> bool {
+        self.several().is_some_and(|owners| !owners.is_first())
     }
 
     /// Sends a call to the other owners, if there are any, and waits for them.
-    pub(crate) async fn tell_of_sessions(&self, call: SessionCall) -> FsResult<()> {
-        match self.several_owners() {
+    pub(crate) async fn notify_others(self, call: SessionCall) -> FsResult<()> {
+        match self.several() {
             Some(owners) => Box::pin(owners.call_others(call)).await.map(drop),
             None => Ok(()),
         }
     }
 
-    pub(crate) async fn ask_first(&self, call: SessionCall) -> FsResult<bool> {
-        Box::pin(self.several_owners().ok_or(FsError::Io)?.call(OwnerId::FIRST, call)).await
+    pub(crate) async fn ask_first(self, call: SessionCall) -> FsResult<bool> {
+        Box::pin(self.several().ok_or(FsError::Io)?.call(OwnerId::FIRST, call)).await
     }
 
     /// Ends a session that is gone for good, at all owners. An owner other than the first only asks for that.
-    pub(crate) async fn end_session_everywhere(&self, session: ClientId) {
-        if self.several_owners().is_none() {
-            return self.end_mount(session).await;
+    pub(crate) async fn end_session_everywhere(self, session: ClientId) {
+        if self.several().is_none() {
+            return self.0.end_mount(session).await;
         }
-        self.leaves(session).await;
+        self.0.subscribers().unregister(session).await;
         let ending = async {
             if self.follows() {
                 return self.ask_first(SessionCall::EndIfUnknown(session)).await.map(drop);
             }
-            self.end_client(&root(session), EndClient { client: session }).await?;
-            self.tell_of_sessions(SessionCall::Ended(session, Departure::Session)).await
+            self.0.end_client(&root(session), EndClient { client: session }).await?;
+            self.notify_others(SessionCall::Ended(session, Departure::Session)).await
         };
         if let Err(error) = ending.await {
             tracing::warn!(%error, "cannot end a departed client: its opens and locks remain");
@@ -99,23 +109,23 @@ impl Coherent {
     }
 
     /// Handles [`SessionCall::Ended`].
-    pub(super) async fn follow_end(&self, client: ClientId, departure: Departure) -> FsResult<()> {
+    pub(super) async fn follow_end(self, client: ClientId, departure: Departure) -> FsResult<()> {
         if departure != Departure::Client {
             // A session that is still running subscribes again with its next poll.
-            self.deaf(client);
-            self.away(client);
+            self.0.subscribers().remove(client);
+            self.0.away(client);
             if departure == Departure::Unmount {
-                self.left(client);
+                self.0.left(client);
             }
-            self.leaves(client).await;
+            self.0.subscribers().unregister(client).await;
         }
-        self.end_client(&root(client), EndClient { client }).await
+        self.0.end_client(&root(client), EndClient { client }).await
     }
 
     /// Ends the reclaims of these clients at this owner.
-    pub(super) async fn end_reclaims(&self, clients: &[ClientId]) {
+    pub(super) async fn end_reclaims(self, clients: &[ClientId]) {
         for &client in clients {
-            if let Err(error) = self.reclaimed(&root(client), Reclaimed { client }).await {
+            if let Err(error) = self.0.reclaimed(&root(client), Reclaimed { client }).await {
                 tracing::warn!(%error, "cannot end a client's reclaim: the grace period goes on");
             }
         }

@@ -1,17 +1,16 @@
 //! The daemon's RPC service: answers requests, and ends clients that are gone for good.
 
-use crate::propose::whole;
 use crate::recall::coherent::Coherent;
-use crate::sessions::among_owners::{Departure, SessionCall};
 use crate::sessions::mounts::Process;
+use crate::sessions::owners::{Departure, SessionCall};
 use bytes::Bytes;
 use env::{Clock, SystemClock, awake};
 use fabric::{Handler, Peer, Who};
+use frontend::run_to_completion;
 use locking::{Granted, Mark};
 use parking_lot::Mutex;
 use rpc::callback::LEASE_TTL;
 use rpc::callback::WriteSeq;
-use rpc::effects;
 use rpc::tree::TreeAnswer;
 use rpc::wire::{self, Answer, Call, Piggyback, RequestNote};
 use std::collections::{HashMap, HashSet};
@@ -179,7 +178,7 @@ impl Service {
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
-        let (asked, folder) = (Asked::of(&request), effects::directory(&request));
+        let (asked, folder) = (Asked::of(&request), request.effects().directory);
         let renamed =
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // A client that ends another client keeps its own leases.
@@ -192,13 +191,13 @@ impl Service {
         };
         let mut reply = request.run(&*self.vfs, ctx).await;
         if let Some(call) = passed_on.filter(|_| reply.is_ok()) {
-            reply = self.vfs.tell_of_sessions(call).await.and(reply);
+            reply = self.vfs.session_owners().notify_others(call).await.and(reply);
         }
         match &reply {
             Ok(Reply::Filesystem(found)) => self.vfs.mounts(peer.connection, Some(found.root.fs)),
             Ok(_) if leaves => {
                 self.vfs.left(ctx.client);
-                Box::pin(self.vfs.leaves(ctx.client)).await;
+                Box::pin(self.vfs.subscribers().unregister(ctx.client)).await;
             }
             _ => {}
         }
@@ -286,7 +285,7 @@ impl Asked {
 impl Handler<Call, Answer> for Service {
     async fn handle(&self, peer: &Peer, ask: Call, payload: Bytes) -> (Answer, Bytes) {
         if !matches!(ask, Call::PollCallbacks { .. }) {
-            crate::metrics::MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
+            frontend::metrics::MOUNT_CALLS.fetch_add(1, Ordering::Relaxed);
         }
         match ask {
             Call::Hello { client, mounted, listens } => {
@@ -295,7 +294,7 @@ impl Handler<Call, Answer> for Service {
                     self.hello(peer, client, mounted)
                 };
                 if listens {
-                    Box::pin(self.vfs.listens_again(client, process_of(peer))).await;
+                    Box::pin(self.vfs.subscribers().reconnected(client, process_of(peer))).await;
                 }
                 (hello, Bytes::new())
             }
@@ -309,12 +308,15 @@ impl Handler<Call, Answer> for Service {
                 let (reply, data) = wire::split_reply(reply);
                 (Answer::Done(reply, beside), data)
             }
-            Call::PollCallbacks { client } => {
-                (Answer::Callbacks(Box::pin(self.vfs.news(client, process_of(peer))).await), Bytes::new())
-            }
+            Call::PollCallbacks { client } => (
+                Answer::Callbacks(
+                    Box::pin(self.vfs.subscribers().next_callbacks(client, process_of(peer))).await,
+                ),
+                Bytes::new(),
+            ),
             Call::Heartbeat { client } => (Answer::Heartbeat(self.vfs.hear(client)), Bytes::new()),
-            Call::Invalidated { told } => {
-                self.vfs.forgotten(&told);
+            Call::Invalidated { told: notified } => {
+                self.vfs.subscribers().invalidated(&notified);
                 (Answer::Noted, Bytes::new())
             }
             Call::WriteBehind { client, file, reclaim } => {
@@ -334,7 +336,7 @@ impl Handler<Call, Answer> for Service {
                 (Answer::Noted, Bytes::new())
             }
             Call::CaughtUp { client, passing } => {
-                Box::pin(self.vfs.caught_up(client, process_of(peer), passing)).await;
+                Box::pin(self.vfs.subscribers().caught_up(client, process_of(peer), passing)).await;
                 (Answer::Noted, Bytes::new())
             }
             Call::Probe => (Answer::Hello { instance: self.options.instance, known: false }, Bytes::new()),
@@ -346,7 +348,8 @@ impl Handler<Call, Answer> for Service {
                 ctx.origin = Some(origin_of(peer));
                 // The end of the connection cancels this handler, and must not release the tree under a batch.
                 let vfs = self.vfs.clone();
-                let answer = whole(async move { vfs.tree_call(&ctx, root, (call, payload)).await }).await;
+                let answer =
+                    run_to_completion(async move { vfs.tree_call(&ctx, root, (call, payload)).await }).await;
                 (Answer::Tree(answer), Bytes::new())
             }
             Call::HeadHello { .. }
@@ -373,14 +376,18 @@ impl Handler<Call, Answer> for Service {
         // Outside a runtime the process is ending, and everything of its clients with it.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         for client in lonely {
-            self.vfs.deaf(client);
+            self.vfs.subscribers().remove(client);
             clients.turn += 1;
             let turn = clients.turn;
             clients.left.insert(client, turn);
             let (vfs, all, lease) = (self.vfs.clone(), self.clients.clone(), self.options.client_lease);
             let process = clients.processes.remove(&client);
-            let ending =
-                self.vfs.several_owners().filter(|owners| owners.is_first()).map(|_| self.ending.clone());
+            let ending = self
+                .vfs
+                .session_owners()
+                .several()
+                .filter(|owners| owners.is_first())
+                .map(|_| self.ending.clone());
             runtime.spawn(async move {
                 let left = awake::now();
                 Process::ends_before(left + lease.min(RECONNECT_GRACE), process).await;
@@ -401,7 +408,7 @@ impl Handler<Call, Answer> for Service {
                     all.left.remove(&client);
                     all.of.remove(&client);
                 }
-                vfs.end_session_everywhere(client).await;
+                vfs.session_owners().end_session_everywhere(client).await;
                 if process.is_some_and(|process| !process.lives()) {
                     // Requests sent before the process exited still run, and may have acquired state since.
                     Process::ends_before(left + lease, None).await;

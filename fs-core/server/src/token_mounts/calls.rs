@@ -29,7 +29,7 @@ impl Gate {
             Call::PollCallbacks { client } | Call::Heartbeat { client } | Call::CaughtUp { client, .. } => {
                 *client = own;
             }
-            Call::Invalidated { told } => told.retain_mut(|invalidation| {
+            Call::Invalidated { told: notified } => notified.retain_mut(|invalidation| {
                 sealer.unseal(Kind::Lease, &mut invalidation.lease);
                 self.unseal_file(session, leased_file(&mut invalidation.what)).is_ok()
             }),

@@ -1,4 +1,4 @@
-//! Checks and rewrites a mount's VFS requests. An operation that is not listed here is refused.
+//! Checks and rewrites a mount's VFS requests.
 
 use super::sealing::Kind;
 use super::{Gate, MountUser, Session};
@@ -8,115 +8,6 @@ use vfs::*;
 
 /// Bounds the replies that the server keeps for one mount. A mount uses 64 channels, and as many for trees.
 const CHANNELS_MAX: u32 = 256;
-
-/// The fields of a request that name something.
-#[derive(Default)]
-struct Names<'a> {
-    files: [Option<&'a mut FileId>; 2],
-    dirs: [Option<&'a mut FileId>; 2],
-    opens: [Option<&'a mut OpenId>; 2],
-    client: Option<&'a mut ClientId>,
-}
-
-impl<'a> Names<'a> {
-    fn file(file: &'a mut FileId) -> Names<'a> {
-        Names { files: [Some(file), None], ..Names::default() }
-    }
-
-    fn dir(dir: &'a mut FileId) -> Names<'a> {
-        Names { dirs: [Some(dir), None], ..Names::default() }
-    }
-
-    /// `None` for an operation that mounts may not use.
-    fn of(request: &'a mut Request) -> Option<Names<'a>> {
-        Some(match request {
-            Request::Filesystem(_) | Request::StatFs(vfs::StatFs { at: None, .. }) => Names::default(),
-            Request::StatFs(vfs::StatFs { at: Some(file), .. }) => Names::file(file),
-            Request::Lookup(Lookup { dir, .. })
-            | Request::Find(Find { dir, .. })
-            | Request::LookupParent(LookupParent { dir })
-            | Request::ReadDir(ReadDir { dir, .. })
-            | Request::Mkdir(Mkdir { dir, .. })
-            | Request::Symlink(Symlink { dir, .. })
-            | Request::Mknod(Mknod { dir, .. })
-            | Request::Tmpfile(Tmpfile { dir, .. })
-            | Request::Unlink(Unlink { dir, .. })
-            | Request::Rmdir(Rmdir { dir, .. })
-            | Request::Open(Open { target: OpenTarget::Entry { dir, .. }, .. }) => Names::dir(dir),
-            Request::GetAttr(GetAttr { file })
-            | Request::Access(Access { file, .. })
-            | Request::ReadLink(ReadLink { file })
-            | Request::NoteRead(NoteRead { file })
-            | Request::Commit(Commit { file, .. })
-            | Request::Seek(Seek { file, .. })
-            | Request::GetXattr(GetXattr { file, .. })
-            | Request::SetXattr(SetXattr { file, .. })
-            | Request::ListXattr(ListXattr { file })
-            | Request::RemoveXattr(RemoveXattr { file, .. })
-            | Request::Open(Open { target: OpenTarget::File(file), .. }) => Names::file(file),
-            Request::SetAttrOf(SetAttrOf { file, open, .. })
-            | Request::Read(Read { file, open, .. })
-            | Request::Write(Write { file, open, .. })
-            | Request::ReadLayout(ReadLayout { file, open, .. })
-            | Request::GrantWrite(GrantWrite { file, open, .. })
-            | Request::WriteDirect(WriteDirect { file, open, .. })
-            | Request::Allocate(Allocate { file, open, .. }) => {
-                Names { opens: [open.as_mut(), None], ..Names::file(file) }
-            }
-            Request::Link(Link { file, dir, .. }) => Names { dirs: [Some(dir), None], ..Names::file(file) },
-            Request::Rename(Rename { from_dir, to_dir, .. }) => {
-                Names { dirs: [Some(from_dir), Some(to_dir)], ..Names::default() }
-            }
-            Request::CloneRange(CloneRange { from, from_open, to, to_open, .. }) => Names {
-                files: [Some(from), Some(to)],
-                opens: [from_open.as_mut(), to_open.as_mut()],
-                ..Names::default()
-            },
-            Request::Close(Close { open }) => Names { opens: [Some(open), None], ..Names::default() },
-            Request::Lock(Lock { file, open, owner, .. }) => {
-                Names { opens: [open.as_mut(), None], client: Some(&mut owner.client), ..Names::file(file) }
-            }
-            Request::TestLock(TestLock { file, owner, .. })
-            | Request::ReleaseOwner(ReleaseOwner { file, owner }) => {
-                Names { client: Some(&mut owner.client), ..Names::file(file) }
-            }
-            Request::EndClient(EndClient { client }) | Request::Reclaimed(Reclaimed { client }) => {
-                Names { client: Some(client), ..Names::default() }
-            }
-            _ => return None,
-        })
-    }
-}
-
-/// Whether a read-only token allows the request.
-fn only_reads(request: &Request) -> bool {
-    match request {
-        Request::Open(open) => !open.access.write && !open.truncate && open.create.is_none(),
-        // As on a local read-only mount: fcntl(2) needs a writable descriptor for this lock, flock(2) does not.
-        Request::Lock(lock) => lock.kind != LockKind::Exclusive || lock.space == LockSpace::Flock,
-        Request::Filesystem(_)
-        | Request::StatFs(_)
-        | Request::Lookup(_)
-        | Request::Find(_)
-        | Request::LookupParent(_)
-        | Request::ReadDir(_)
-        | Request::GetAttr(_)
-        | Request::Access(_)
-        | Request::ReadLink(_)
-        | Request::Read(_)
-        | Request::ReadLayout(_)
-        | Request::Seek(_)
-        | Request::Commit(_)
-        | Request::Close(_)
-        | Request::GetXattr(_)
-        | Request::ListXattr(_)
-        | Request::TestLock(_)
-        | Request::ReleaseOwner(_)
-        | Request::EndClient(_)
-        | Request::Reclaimed(_) => true,
-        _ => false,
-    }
-}
 
 /// The file whose open, data or modification time the request restores, if it does nothing else.
 fn restored_file(request: &Request) -> Option<FileId> {
@@ -175,8 +66,13 @@ impl Gate {
         request: &mut Request,
     ) -> FsResult<()> {
         let grant = &*session.grant;
-        let dirs = self.unseal_names(session, request)?;
-        if grant.read_only && !only_reads(request) {
+        let (names, writes) = match request.token_rule() {
+            TokenRule::Refused => return Err(FsError::NotSupported),
+            TokenRule::Any(names) => (names, false),
+            TokenRule::Writable(names) => (names, true),
+        };
+        let dirs = self.unseal_names(session, names)?;
+        if grant.read_only && writes {
             return Err(FsError::ReadOnly);
         }
         for dir in dirs.into_iter().flatten() {
@@ -203,8 +99,8 @@ impl Gate {
     }
 
     /// Replaces the mount's numbers by the server's, and returns the directories among them.
-    fn unseal_names(&self, session: &Session, request: &mut Request) -> FsResult<[Option<FileId>; 2]> {
-        let Names { files, mut dirs, opens, client } = Names::of(request).ok_or(FsError::NotSupported)?;
+    fn unseal_names(&self, session: &Session, names: Names<'_>) -> FsResult<[Option<FileId>; 2]> {
+        let Names { files, mut dirs, opens, client } = names;
         for file in files.into_iter().flatten() {
             self.unseal_file(session, file)?;
         }
@@ -232,7 +128,7 @@ impl Gate {
             && user != MountUser::Any
             && let Some(file) = restored_file(request)
             // Otherwise the request is redirected.
-            && self.vfs.several_owners().is_none_or(|owners| owners.owns(file))
+            && self.vfs.session_owners().several().is_none_or(|owners| owners.owns(file))
         {
             let as_root = Ctx { cred: Cred::root(), ..ctx.clone() };
             ctx.cred = user.for_recovery(&Box::pin(self.vfs.getattr(&as_root, GetAttr { file })).await?.attr);

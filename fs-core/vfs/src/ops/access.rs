@@ -1,5 +1,6 @@
 //! Asking for rights.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{AccessMask, Attr, FileId};
 
@@ -19,4 +20,17 @@ pub struct AccessReply {
     pub granted: AccessMask,
     /// The attributes it was decided on.
     pub attr: Attr,
+}
+
+operation! {
+    it: Access -> AccessReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
 }

@@ -1,6 +1,7 @@
 //! Taking over the clients of a head that has restarted or moved.
 
 use crate::ClientId;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 
 /// A head has started without the opens and locks of these clients, which the file system may still hold.
@@ -13,4 +14,17 @@ use serde::{Deserialize, Serialize};
 pub struct AdoptClients {
     /// The clients.
     pub clients: Vec<ClientId>,
+}
+
+operation! {
+    it: AdoptClients -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::Kept(&it.clients),
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -1,6 +1,7 @@
 //! Reserving, freeing and zeroing.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{ByteRange, FileId};
 
@@ -30,4 +31,20 @@ pub struct Allocate {
     pub range: ByteRange,
     /// What to do with them.
     pub how: AllocateHow,
+}
+
+operation! {
+    it: Allocate -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: {
+        let reserves = matches!(it.how, AllocateHow::Reserve | AllocateHow::ReserveKeepSize);
+        Effects::on_content(it.file, it.open, if reserves { Overwrite::None } else { Overwrite::Of(it.range) })
+    },
+    holders: Holders::None,
+    event: Some(Event::change("allocate", Subject::File(it.file)).io(false).fills_file()),
+    heads_only: false,
+    token: TokenRule::Writable(Names::open_file(&mut it.file, &mut it.open)),
 }

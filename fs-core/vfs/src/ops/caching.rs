@@ -1,6 +1,7 @@
 //! SMB oplocks and leases: their breaks on the way to a head, and the accesses that cause them.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 pub use locking::{BREAK_TIMEOUT_MS, CacheBreak, CacheKey, CacheRequest, CacheState, Caching, OpenIntent};
 use serde::{Deserialize, Serialize};
 
@@ -49,3 +50,16 @@ pub enum CacheUse {
 
 /// Keeps new leases away from an inode until it is dropped.
 pub type CacheGuard = Box<dyn Send + Sync>;
+
+operation! {
+    it: PollBreaks -> PollBreaksReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::Each,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
+}

@@ -1,7 +1,9 @@
 //! Sharing data between files.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
+use types::ByteRange;
 use types::FileId;
 
 /// Replaces bytes of `to` by those of `from`, which both share from then on; in steps where there are many. Any byte may
@@ -30,4 +32,24 @@ impl CloneRange {
     pub fn whole(from: FileId, to: FileId) -> CloneRange {
         CloneRange { from, from_open: None, from_offset: 0, to, to_open: None, to_offset: 0, length: 0 }
     }
+}
+
+operation! {
+    it: CloneRange -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.to),
+    effects: Effects::on_content(it.to, it.to_open, match it.length {
+        0 => Overwrite::from_offset(it.to_offset),
+        length => Overwrite::Of(ByteRange::new(it.to_offset, length)),
+    }),
+    holders: Holders::None,
+    event: Some(Event::change("clone", Subject::File(it.from)).to(Subject::File(it.to)).io(false).fills_file()),
+    heads_only: false,
+    token: TokenRule::Writable(Names {
+        files: [Some(&mut it.from), Some(&mut it.to)],
+        opens: [it.from_open.as_mut(), it.to_open.as_mut()],
+        ..Names::default()
+    }),
 }

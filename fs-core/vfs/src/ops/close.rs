@@ -1,6 +1,7 @@
 //! Ending an open.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 
 /// An orphan goes with its last open.
@@ -8,4 +9,17 @@ use serde::{Deserialize, Serialize};
 pub struct Close {
     /// The open.
     pub open: OpenId,
+}
+
+operation! {
+    it: Close -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::Id(it.open.0),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names { opens: [Some(&mut it.open), None], ..Names::default() }),
 }

@@ -1,6 +1,7 @@
 //! Making unstable writes durable.
 
 use crate::Verifier;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{ByteRange, FileId};
 
@@ -18,4 +19,17 @@ pub struct Commit {
 pub struct CommitReply {
     /// For comparison with that of the writes.
     pub verifier: Verifier,
+}
+
+operation! {
+    it: Commit -> CommitReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
 }

@@ -2,6 +2,8 @@
 //!
 //! Heads do not use these requests. The client library turns large reads and writes into them.
 
+use crate::WriteReply;
+use crate::operation::prelude::*;
 use crate::{OpenId, ReadReply};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -110,4 +112,44 @@ pub struct WriteDirect {
     pub id: u64,
     /// One for each chunk, by stripe and index.
     pub receipts: Vec<ChunkReceipt>,
+}
+
+operation! {
+    it: ReadLayout -> ReadLayoutReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("read", Subject::File(it.file)).io(it.open.is_none())),
+    heads_only: false,
+    token: TokenRule::Any(Names::open_file(&mut it.file, &mut it.open)),
+}
+
+operation! {
+    it: GrantWrite -> GrantWriteReply,
+    // A grant that is not used expires.
+    read_only: true,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("write", Subject::File(it.file)).io(it.open.is_none()).fills_file()),
+    heads_only: false,
+    token: TokenRule::Writable(Names::open_file(&mut it.file, &mut it.open)),
+}
+
+operation! {
+    it: WriteDirect -> WriteReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::on_content(it.file, it.open, Overwrite::Of(it.range)),
+    holders: Holders::None,
+    event: Some(Event::change("write", Subject::File(it.file)).io(it.open.is_none()).fills_file()),
+    heads_only: false,
+    token: TokenRule::Writable(Names::open_file(&mut it.file, &mut it.open)),
 }

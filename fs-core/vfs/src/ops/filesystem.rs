@@ -1,5 +1,6 @@
 //! Finding a filesystem by its name.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::FileId;
 
@@ -15,4 +16,17 @@ pub struct Filesystem {
 pub struct FilesystemReply {
     /// Its root directory.
     pub root: FileId,
+}
+
+operation! {
+    it: Filesystem -> FilesystemReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::default()),
 }

@@ -1,5 +1,6 @@
 //! Looking for a name that may be missing.
 
+use crate::operation::prelude::*;
 use crate::{FsResult, LookupReply};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -38,4 +39,17 @@ impl FindReply {
             found => found.map(FindReply::Entry),
         }
     }
+}
+
+operation! {
+    it: Find -> FindReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("lookup", Subject::Entry(it.dir, it.name))),
+    heads_only: false,
+    token: TokenRule::Any(Names::dir(&mut it.dir)),
 }

@@ -1,5 +1,6 @@
 //! Reading attributes.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{Attr, FileId};
@@ -26,4 +27,17 @@ impl GetAttrReply {
     pub fn untrusted(attr: Attr) -> GetAttrReply {
         GetAttrReply { attr, trust: Duration::ZERO }
     }
+}
+
+operation! {
+    it: GetAttr -> GetAttrReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
 }

@@ -8,6 +8,7 @@
 //!
 //! In these requests, [`types::FsError::Busy`] means that a name is delete-pending.
 
+use crate::operation::prelude::*;
 use crate::{CacheRequest, CacheState, Link, OpenId, Rename, RenameHow};
 pub use locking::{EntryPath, Handle, HandleLock, HandleMode, HandleOp, HandleState, OpenName, Rights};
 use serde::{Deserialize, Serialize};
@@ -138,4 +139,102 @@ pub struct CheckName {
     pub dir: FileId,
     /// The stored name.
     pub name: Name,
+}
+
+operation! {
+    it: OpenHandle -> OpenHandleReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: match &it.target {
+        HandleTarget::New { entry, .. } => Route::File(entry.dir),
+        HandleTarget::Existing { file, .. }
+        | HandleTarget::Reclaim { file, .. }
+        | HandleTarget::Resume { file, .. } => Route::File(*file),
+    },
+    effects: Effects { need: it.need(), parent_lease: it.cache.parent, ..Effects::on(it.targets()) },
+    holders: Holders::Caller,
+    event: it.into_event().map(Event::opening),
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+impl OpenHandle {
+    /// What the handle needs from clients that hold a delegation of the file.
+    #[must_use]
+    pub fn need(&self) -> Need {
+        let HandleMode { access, deny } = self.handle.mode;
+        if access.write || deny.read || deny.write { Need::Change } else { Need::Look }
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        match &self.target {
+            HandleTarget::New { entry, .. } => {
+                vec![Target::Directory(entry.dir), Target::New(entry.dir, entry.name.clone())]
+            }
+            HandleTarget::Existing { .. } | HandleTarget::Reclaim { .. } | HandleTarget::Resume { .. } => {
+                Vec::new()
+            }
+        }
+    }
+
+    fn into_event(self) -> Option<Event> {
+        match self.target {
+            HandleTarget::New { entry, directory, .. } => {
+                let operation = if directory { "mkdir" } else { "create" };
+                Some(Event::change(operation, Subject::Entry(entry.dir, entry.name)))
+            }
+            HandleTarget::Existing { entry, .. } => {
+                entry.map(|entry| Event::read("open", Subject::Entry(entry.dir, entry.name)))
+            }
+            HandleTarget::Reclaim { .. } | HandleTarget::Resume { .. } => None,
+        }
+    }
+}
+
+operation! {
+    it: UseHandle -> HandleState,
+    read_only: matches!(it.op, HandleOp::Query),
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: NameHandle -> HandleState,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects {
+        moves: true,
+        through: Some(it.open),
+        ..Effects::on(it.rename().map_or_else(|| it.link().effects(), |rename| rename.effects()).targets)
+    },
+    holders: Holders::None,
+    event: Some(match it.from {
+        Some((dir, name)) => Event::change("rename", Subject::Entry(dir, name)),
+        None => Event::change("link", Subject::File(it.file)),
+    }
+    .to(Subject::Entry(it.to.dir, it.to.name))),
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: CheckName -> (),
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -1,5 +1,6 @@
 //! Listing opens and locks, for administrators.
 
+use crate::operation::prelude::*;
 use crate::{CacheState, ClientId, HandleMode, LockKind, LockOwner, LockSpace};
 use serde::{Deserialize, Serialize};
 use types::{ByteRange, FileId};
@@ -61,4 +62,17 @@ pub struct ListHoldersReply {
     pub waiting: u64,
     /// Whether a name is deleted when its last handle closes.
     pub is_delete_pending: bool,
+}
+
+operation! {
+    it: ListHolders -> ListHoldersReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -1,6 +1,7 @@
 //! What is remembered of clients over restarts.
 
 use crate::ClientId;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -57,4 +58,56 @@ pub struct ForgetRequests {
     pub client: u128,
     /// [`types::RequestId::channel`].
     pub channels: RangeInclusive<u32>,
+}
+
+operation! {
+    it: KeepClient -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::Kept(std::slice::from_ref(&it.client)),
+    event: None,
+    heads_only: false,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: KeptClients -> KeptClientsReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: Reclaimed -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::FirstThenAll,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names { client: Some(&mut it.client), ..Names::default() }),
+}
+
+operation! {
+    it: ForgetRequests -> (),
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Refused,
 }

@@ -1,6 +1,7 @@
 //! Listing a directory in the order of names.
 
 use crate::SystemValue;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Name};
@@ -39,4 +40,17 @@ pub struct ListReply {
     pub entries: Vec<ListEntry>,
     /// Whether the listing ends here.
     pub end: bool,
+}
+
+operation! {
+    it: List -> ListReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Refused,
 }

@@ -1,5 +1,6 @@
 //! Byte-range and whole-file locks.
 
+use crate::operation::prelude::*;
 use crate::{ClientId, OpenId};
 use serde::{Deserialize, Serialize};
 use types::{ByteRange, FileId};
@@ -85,4 +86,47 @@ pub struct ReleaseOwner {
     pub file: FileId,
     /// The owner.
     pub owner: LockOwner,
+}
+
+operation! {
+    it: Lock -> (),
+    read_only: false,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: if it.kind == LockKind::Unlock { Holders::None } else { Holders::Client(it.owner.client) },
+    event: None,
+    heads_only: false,
+    token: TokenRule::writable_if(
+        // As on a local read-only mount: fcntl(2) needs a writable descriptor for this lock, flock(2) does not.
+        it.kind == LockKind::Exclusive && it.space != LockSpace::Flock,
+        Names { client: Some(&mut it.owner.client), ..Names::open_file(&mut it.file, &mut it.open) },
+    ),
+}
+
+operation! {
+    it: TestLock -> TestLockReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names { client: Some(&mut it.owner.client), ..Names::file(&mut it.file) }),
+}
+
+operation! {
+    it: ReleaseOwner -> (),
+    read_only: false,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names { client: Some(&mut it.owner.client), ..Names::file(&mut it.file) }),
 }

@@ -1,5 +1,6 @@
 //! Finding an entry by name.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{Attr, FileId, Name};
@@ -38,4 +39,30 @@ impl LookupReply {
     pub fn untrusted(attr: Attr) -> LookupReply {
         LookupReply { attr, trust: Duration::ZERO, name_trust: Duration::ZERO }
     }
+}
+
+operation! {
+    it: Lookup -> LookupReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("lookup", Subject::Entry(it.dir, it.name)).opening()),
+    heads_only: false,
+    token: TokenRule::Any(Names::dir(&mut it.dir)),
+}
+
+operation! {
+    it: LookupParent -> LookupReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::dir(&mut it.dir)),
 }

@@ -1,5 +1,6 @@
 //! Finding an entry by name, ignoring case.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Name};
 
@@ -21,4 +22,17 @@ pub struct LookupFoldedReply {
     pub name: Name,
     /// The inode, with its identity in [`Attr::file`].
     pub attr: Attr,
+}
+
+operation! {
+    it: LookupFolded -> LookupFoldedReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("lookup", Subject::Entry(it.dir, it.name)).opening()),
+    heads_only: false,
+    token: TokenRule::Refused,
 }

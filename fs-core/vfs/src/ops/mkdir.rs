@@ -1,5 +1,6 @@
 //! Making a directory.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Mode, Name, SetAttr};
 
@@ -35,4 +36,17 @@ pub struct CreateReply {
     pub attr: Attr,
     /// The parent's change.
     pub dir: DirChange,
+}
+
+operation! {
+    it: Mkdir -> CreateReply,
+    read_only: false,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::on([Target::Directory(it.dir), Target::New(it.dir, it.name.clone())]),
+    holders: Holders::None,
+    event: Some(Event::change("mkdir", Subject::Entry(it.dir, it.name))),
+    heads_only: false,
+    token: TokenRule::Writable(Names::dir(&mut it.dir)),
 }

@@ -1,5 +1,7 @@
 //! Making a node without opening it.
 
+use crate::CreateReply;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Device, FileId, Mode, Name, SetAttr};
 
@@ -31,4 +33,18 @@ pub struct Mknod {
     pub mode: Mode,
     /// Further attributes to give it at once.
     pub set: SetAttr,
+}
+
+operation! {
+    it: Mknod -> CreateReply,
+    read_only: false,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::on([Target::Directory(it.dir), Target::New(it.dir, it.name.clone())])
+        .within(it.dir),
+    holders: Holders::None,
+    event: Some(Event::change("create", Subject::Entry(it.dir, it.name))),
+    heads_only: false,
+    token: TokenRule::Writable(Names::dir(&mut it.dir)),
 }

@@ -1,5 +1,6 @@
 //! Access times.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::FileId;
 
@@ -9,4 +10,18 @@ use types::FileId;
 pub struct NoteRead {
     /// The file.
     pub file: FileId,
+}
+
+operation! {
+    it: NoteRead -> (),
+    read_only: false,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    // Clients that only read the file keep their delegations and leases.
+    effects: Effects { need: Need::Look, ..Effects::on([Target::File(it.file)]) },
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Writable(Names::file(&mut it.file)),
 }

@@ -1,6 +1,7 @@
 //! Opening a file.
 
 use crate::DirChange;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{Attr, FileId, Mode, Name, SetAttr};
@@ -108,4 +109,84 @@ pub struct Reopen {
     pub access: OpenAccess,
     /// What it denies from now on.
     pub deny: OpenAccess,
+}
+
+operation! {
+    it: Open -> OpenReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: match it.target {
+        OpenTarget::Entry { dir: file, .. } | OpenTarget::File(file) => Route::File(file),
+    },
+    effects: Effects {
+        need: it.need(),
+        replaces: it.size().map_or(Overwrite::None, Overwrite::from_offset),
+        directory: match it.target {
+            OpenTarget::Entry { dir, .. } if it.create.is_some() => Some(dir),
+            OpenTarget::Entry { .. } | OpenTarget::File(_) => None,
+        },
+        ..Effects::on(it.targets())
+    },
+    holders: Holders::Caller,
+    event: Some(it.into_event()),
+    heads_only: false,
+    token: TokenRule::writable_if(it.access.write || it.truncate || it.create.is_some(), match &mut it.target {
+        OpenTarget::Entry { dir, .. } => Names::dir(dir),
+        OpenTarget::File(file) => Names::file(file),
+    }),
+}
+
+impl Open {
+    /// What the open needs from clients that hold a delegation of the file.
+    #[must_use]
+    pub fn need(&self) -> Need {
+        let changes = self.access.write || self.deny.read || self.deny.write || self.size().is_some();
+        if changes { Need::Change } else { Need::Look }
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        match (&self.target, self.truncate, &self.create) {
+            (OpenTarget::File(file), true, _) => vec![Target::File(*file)],
+            (OpenTarget::File(_), false, _) => Vec::new(),
+            // Creates the file, or truncates an existing one: only executing the request shows which.
+            (OpenTarget::Entry { dir, name }, _, Some(_)) => {
+                vec![
+                    Target::Directory(*dir),
+                    Target::Entry(*dir, name.clone()),
+                    Target::New(*dir, name.clone()),
+                ]
+            }
+            (OpenTarget::Entry { dir, name }, true, None) => {
+                vec![Target::Directory(*dir), Target::Entry(*dir, name.clone())]
+            }
+            (OpenTarget::Entry { .. }, false, None) => Vec::new(),
+        }
+    }
+
+    fn into_event(self) -> Event {
+        let (truncates, creates) = (self.size().is_some(), self.create.is_some());
+        let subject = match self.target {
+            OpenTarget::File(file) => Subject::File(file),
+            OpenTarget::Entry { dir, name } => Subject::Entry(dir, name),
+        };
+        match (truncates, creates) {
+            (true, _) => Event::change("truncate", subject),
+            (false, true) => Event { effect: Effect::MayCreate, ..Event::change("create", subject) },
+            (false, false) => Event::read("open", subject),
+        }
+    }
+}
+
+operation! {
+    it: Reopen -> (),
+    read_only: false,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::Id(it.open.0),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Refused,
 }

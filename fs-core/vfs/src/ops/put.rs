@@ -1,5 +1,6 @@
 //! Giving a name to a whole file at once.
 
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Mode, Name, Retention};
@@ -61,4 +62,21 @@ pub struct Put {
 pub struct PutReply {
     /// The file.
     pub attr: Attr,
+}
+
+operation! {
+    it: Put -> PutReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::on([
+        Target::Directory(it.dir),
+        Target::Entry(it.dir, it.name.clone()),
+        Target::New(it.dir, it.name.clone()),
+    ]),
+    holders: Holders::None,
+    event: Some(Event::change("put", Subject::Entry(it.dir, it.name))),
+    heads_only: true,
+    token: TokenRule::Refused,
 }

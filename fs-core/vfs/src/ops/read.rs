@@ -1,6 +1,7 @@
 //! Reading data.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::FileId;
@@ -25,4 +26,17 @@ pub struct ReadReply {
     pub data: Bytes,
     /// Whether the file ends with them.
     pub end: bool,
+}
+
+operation! {
+    it: Read -> ReadReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("read", Subject::File(it.file)).io(it.open.is_none())),
+    heads_only: false,
+    token: TokenRule::Any(Names::open_file(&mut it.file, &mut it.open)),
 }

@@ -1,5 +1,6 @@
 //! Listing a directory.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use types::{Attr, Cookie, FileId, FileKind, Name};
@@ -43,4 +44,17 @@ pub struct ReadDirReply {
     pub entries: Vec<DirEntry>,
     /// Whether the listing ends here.
     pub end: bool,
+}
+
+operation! {
+    it: ReadDir -> ReadDirReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("list", Subject::File(it.dir))),
+    heads_only: false,
+    token: TokenRule::Any(Names::dir(&mut it.dir)),
 }

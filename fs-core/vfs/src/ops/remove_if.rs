@@ -1,5 +1,7 @@
 //! Removing a name only while it leads to a known inode.
 
+use crate::RemoveReply;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, Name};
 
@@ -13,4 +15,17 @@ pub struct RemoveIf {
     pub name: Name,
     /// The inode that the name must lead to.
     pub file: FileId,
+}
+
+operation! {
+    it: RemoveIf -> RemoveReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.dir),
+    effects: Effects::on([Target::Directory(it.dir), Target::Entry(it.dir, it.name.clone())]),
+    holders: Holders::None,
+    event: Some(Event::change("remove", Subject::Entry(it.dir, it.name))),
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -1,6 +1,7 @@
 //! Moving a name.
 
 use crate::DirChange;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Name};
 
@@ -44,4 +45,31 @@ pub struct RenameReply {
     pub to_dir: DirChange,
     /// As [`crate::RemoveReply::gone`], of a directory whose place another has taken.
     pub gone: Option<Attr>,
+}
+
+operation! {
+    it: Rename -> RenameReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.from_dir),
+    effects: Effects {
+        moves: true,
+        directory: Some(it.from_dir).filter(|dir| *dir == it.to_dir),
+        ..Effects::on([
+            Target::Directory(it.from_dir),
+            Target::Directory(it.to_dir),
+            Target::Entry(it.from_dir, it.from_name.clone()),
+            Target::Entry(it.to_dir, it.to_name.clone()),
+            Target::New(it.to_dir, it.to_name.clone()),
+        ])
+    },
+    holders: Holders::None,
+    event: Some(Event::change("rename", Subject::Entry(it.from_dir, it.from_name))
+        .to(Subject::Entry(it.to_dir, it.to_name))),
+    heads_only: it.how == RenameHow::Restore,
+    token: TokenRule::Writable(Names {
+        dirs: [Some(&mut it.from_dir), Some(&mut it.to_dir)],
+        ..Names::default()
+    }),
 }

@@ -1,5 +1,7 @@
 //! Keeping files as they are until a time has come.
 
+use crate::GetAttrReply;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, Guard, Retention};
 
@@ -25,4 +27,30 @@ pub struct SetGuard {
     pub dir: FileId,
     /// How.
     pub guard: Option<Guard>,
+}
+
+operation! {
+    it: Retain -> GetAttrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::on([Target::File(it.file)]),
+    holders: Holders::None,
+    event: Some(Event::change("retention", Subject::File(it.file))),
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: SetGuard -> GetAttrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.dir),
+    effects: Effects::on([Target::Directory(it.dir)]),
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

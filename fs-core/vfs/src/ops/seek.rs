@@ -1,5 +1,6 @@
 //! Finding data and holes.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::FileId;
 
@@ -28,4 +29,17 @@ pub struct Seek {
 pub struct SeekReply {
     /// The byte.
     pub offset: u64,
+}
+
+operation! {
+    it: Seek -> SeekReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
 }

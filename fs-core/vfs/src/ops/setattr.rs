@@ -1,6 +1,8 @@
 //! Changing attributes.
 
+use crate::GetAttrReply;
 use crate::OpenId;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, SetAttr, Time};
 
@@ -19,4 +21,40 @@ pub struct SetAttrOf {
     /// Change only while the status change time is this one, else [`types::FsError::Busy`] (the guard
     /// of NFSv3 SETATTR).
     pub if_ctime: Option<Time>,
+}
+
+operation! {
+    it: SetAttrOf -> GetAttrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects {
+        through: it.open,
+        replaces: it.set.size.map_or(Overwrite::None, Overwrite::from_offset),
+        ..Effects::on([Target::File(it.file)])
+    },
+    holders: Holders::None,
+    event: Some(Event {
+        is_stateless: it.set.size.is_some() && it.open.is_none(),
+        ..Event::change("setattr", Subject::File(it.file)).with(describe(&it.set))
+    }),
+    heads_only: false,
+    token: TokenRule::Writable(Names::open_file(&mut it.file, &mut it.open)),
+}
+
+/// The attributes that are set, with the values of those that decide access.
+fn describe(set: &SetAttr) -> String {
+    let named = |name: &str, is_set: bool| is_set.then(|| name.to_owned());
+    let parts = [
+        set.mode.map(|mode| format!("mode={:04o}", mode.0)),
+        set.uid.map(|uid| format!("uid={uid}")),
+        set.gid.map(|gid| format!("gid={gid}")),
+        set.size.map(|size| format!("size={size}")),
+        named("times", set.atime.is_some() || set.mtime.is_some() || set.btime.is_some()),
+        named("acl", set.acl.is_some()),
+        named("flags", set.flags != SetAttr::default().flags),
+        set.project.map(|project| format!("project={project}")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

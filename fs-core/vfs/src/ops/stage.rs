@@ -1,5 +1,7 @@
 //! Making a file that has no name yet.
 
+use crate::OpenReply;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, Mode};
 
@@ -11,4 +13,17 @@ pub struct Stage {
     pub near: FileId,
     /// Permission bits, after the umask.
     pub mode: Mode,
+}
+
+operation! {
+    it: Stage -> OpenReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.near),
+    effects: Effects::NONE,
+    holders: Holders::Caller,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

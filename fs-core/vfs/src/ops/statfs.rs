@@ -1,5 +1,6 @@
 //! Capacity and counts of a filesystem.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, FsId};
 
@@ -29,4 +30,17 @@ pub struct StatFsReply {
     pub has_quotas: bool,
     /// If the filesystem is encrypted: the key server that wraps its key, or `key-file`.
     pub key_server: Option<String>,
+}
+
+operation! {
+    it: StatFs -> StatFsReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: it.at.map_or(Route::First, Route::File),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(it.at.as_mut().map(Names::file).unwrap_or_default()),
 }

@@ -4,6 +4,7 @@
 //! permissions of the stream's file. To the requests on handles a stream is the entry `name` of that file: a handle
 //! opens it by such an [`crate::EntryPath`], [`crate::NameHandle`] renames it, and [`crate::RemoveIf`] removes it.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, Name};
 
@@ -33,4 +34,30 @@ pub struct NamedStream {
     pub name: Name,
     /// Its hidden file.
     pub attr: Attr,
+}
+
+operation! {
+    it: CreateStream -> NamedStream,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::on([Target::File(it.file)]),
+    holders: Holders::None,
+    event: Some(Event::change("create_stream", Subject::File(it.file)).with(it.name)),
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: ListStreams -> Vec<NamedStream>,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -2,6 +2,8 @@
 //!
 //! System attributes are apart from extended attributes: no client's request names or lists them.
 
+use crate::GetAttrReply;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{Attr, FileId, FsId, Guard, Name, Retention};
@@ -63,4 +65,43 @@ pub struct SetSystem {
     pub if_content: Option<u64>,
     /// Only while the value is this (`Some(None)`: there is none), else [`types::FsError::Busy`].
     pub if_value: Option<Option<Bytes>>,
+}
+
+operation! {
+    it: System -> SystemReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: GetSystem -> GetSystemReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
+}
+
+operation! {
+    it: SetSystem -> GetAttrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::on([Target::File(it.file)]),
+    holders: Holders::None,
+    event: Some(Event::change("metadata", Subject::File(it.file)).with(it.name)),
+    heads_only: true,
+    token: TokenRule::Refused,
 }

@@ -1,5 +1,7 @@
 //! `open(O_TMPFILE)`.
 
+use crate::OpenReply;
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, Mode};
 
@@ -15,4 +17,17 @@ pub struct Tmpfile {
     pub mode_before_umask: Mode,
     /// Its owner, if that is not the caller. Only root may name one.
     pub uid: Option<u32>,
+}
+
+operation! {
+    it: Tmpfile -> OpenReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: NotRecorded,
+    route: Route::File(it.dir),
+    effects: Effects::NONE,
+    holders: Holders::Caller,
+    event: Some(Event::change("create_unnamed", Subject::File(it.dir))),
+    heads_only: false,
+    token: TokenRule::Writable(Names::dir(&mut it.dir)),
 }

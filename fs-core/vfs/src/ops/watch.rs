@@ -3,6 +3,7 @@
 //! A head starts one watcher, adds its watches to it, and polls it for events. Watchers exist only in the owner's
 //! memory. After any error the head starts a new watcher and tells its clients to list their directories again.
 
+use crate::operation::prelude::*;
 use serde::{Deserialize, Serialize};
 use types::{FileId, Name};
 
@@ -103,4 +104,17 @@ pub enum EntryChange {
     RenamedFrom,
     /// Its new name.
     RenamedTo,
+}
+
+operation! {
+    it: UseWatcher -> Vec<WatchEvent>,
+    read_only: false,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::First,
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: true,
+    token: TokenRule::Refused,
 }

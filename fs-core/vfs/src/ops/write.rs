@@ -1,8 +1,10 @@
 //! Writing data.
 
 use crate::OpenId;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use types::ByteRange;
 use types::FileId;
 
 /// What a write has reached when it is acknowledged (RFC 8881 18.32).
@@ -53,4 +55,20 @@ pub struct WriteReply {
     pub durability: Durability,
     /// For comparison with that of a later commit.
     pub verifier: Verifier,
+}
+
+operation! {
+    it: Write -> WriteReply,
+    read_only: false,
+    cancellation: Allowed,
+    retry: NotRecorded,
+    route: Route::File(it.file),
+    effects: Effects::on_content(it.file, it.open, match it.offset {
+        WriteOffset::At(offset) => Overwrite::Of(ByteRange::new(offset, it.data.len() as u64)),
+        WriteOffset::End => Overwrite::AtEnd,
+    }),
+    holders: Holders::None,
+    event: Some(Event::change("write", Subject::File(it.file)).io(it.open.is_none()).fills_file()),
+    heads_only: false,
+    token: TokenRule::Writable(Names::open_file(&mut it.file, &mut it.open)),
 }

@@ -1,6 +1,7 @@
 //! Extended attributes.
 
 use crate::DirChange;
+use crate::operation::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{FileId, XattrName};
@@ -75,4 +76,56 @@ pub struct RemoveXattr {
     pub file: FileId,
     /// The whole name with its prefix.
     pub name: XattrName,
+}
+
+operation! {
+    it: GetXattr -> GetXattrReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: Some(Event::read("getxattr", Subject::File(it.file)).with(it.name)),
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
+}
+
+operation! {
+    it: SetXattr -> SetXattrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::on([Target::File(it.file)]),
+    holders: Holders::None,
+    event: Some(Event::change("setxattr", Subject::File(it.file)).with(it.name)),
+    heads_only: false,
+    token: TokenRule::Writable(Names::file(&mut it.file)),
+}
+
+operation! {
+    it: ListXattr -> ListXattrReply,
+    read_only: true,
+    cancellation: Allowed,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::NONE,
+    holders: Holders::None,
+    event: None,
+    heads_only: false,
+    token: TokenRule::Any(Names::file(&mut it.file)),
+}
+
+operation! {
+    it: RemoveXattr -> SetXattrReply,
+    read_only: false,
+    cancellation: Ignored,
+    retry: Answered,
+    route: Route::File(it.file),
+    effects: Effects::on([Target::File(it.file)]),
+    holders: Holders::None,
+    event: Some(Event::change("removexattr", Subject::File(it.file)).with(it.name)),
+    heads_only: false,
+    token: TokenRule::Writable(Names::file(&mut it.file)),
 }

@@ -1,7 +1,7 @@
 //! The calls about files that one frontend makes to another.
 
 use super::{Hold, Outcome, Ticket};
-use crate::ops::foreign::{self, Found, NewHandle};
+use crate::ops::owners::{self, Found, NewHandle};
 use crate::owners::encode;
 use crate::watch::WatchCall;
 use crate::{Frontend, OwnerCall, Topic};
@@ -38,7 +38,7 @@ pub(crate) enum FileCall {
     CloneSource(Ctx, FileId, Option<OpenId>),
     /// Checks that no lock forbids reading a range through an open.
     CheckLocks(FileId, OpenId, ByteRange),
-    /// Replies with the inode's [`foreign::HandleFacts`].
+    /// Replies with the inode's [`owners::HandleFacts`].
     Handles(FileId),
     /// Replies whether any handle was opened by a path through this directory.
     HasHandlesBelow(FileId),
@@ -68,42 +68,42 @@ impl Frontend {
     }
 
     async fn answer_file_call(&self, call: FileCall) -> FsResult<Bytes> {
-        let holds = &self.0.holds;
+        let holds = &self.holds;
         match call {
             FileCall::Granted { number, denies_removal } => {
                 return encode(&holds.granted(number, denies_removal).await);
             }
             FileCall::Hold { ticket, file, entry, keeps_opens_out } => {
-                Box::pin(foreign::keep_inode(self, ticket, file, entry, keeps_opens_out)).await;
+                Box::pin(owners::keep_inode(self, ticket, file, entry, keeps_opens_out)).await;
             }
             FileCall::FoldedNames(ticket, names) => {
-                let _names = self.0.folded_names.hold(names).await;
+                let _names = self.folded_names.hold(names).await;
                 holds.keep(ticket, false).await;
             }
-            FileCall::Settle(dir, name) => self.0.making.settled(dir, &name).await,
-            FileCall::Removed(removed) => Box::pin(foreign::removed(self, &removed)).await,
+            FileCall::Settle(dir, name) => self.pending_creates.settled(dir, &name).await,
+            FileCall::Removed(removed) => Box::pin(owners::removed(self, &removed)).await,
             FileCall::Open(ctx, request, found) => {
-                return encode(&Box::pin(foreign::open_forwarded(self, &ctx, &request, found)).await?);
+                return encode(&Box::pin(owners::open_forwarded(self, &ctx, &request, found)).await?);
             }
             FileCall::OpenHandle(ctx, new) => {
-                return encode(&Box::pin(foreign::open_new_handle(self, &ctx, *new)).await?);
+                return encode(&Box::pin(owners::open_new_handle(self, &ctx, *new)).await?);
             }
             FileCall::Link(ctx, request) => {
                 return encode(&Box::pin(crate::ops::link(self, &ctx, request)).await?);
             }
             FileCall::Put { ctx, request, near } => {
-                return encode(&Box::pin(foreign::put_forwarded(self, &ctx, *request, near)).await?);
+                return encode(&Box::pin(owners::put_forwarded(self, &ctx, *request, near)).await?);
             }
             FileCall::CloneSource(ctx, file, open) => {
-                Box::pin(foreign::clone_source(self, &ctx, file, open)).await?;
+                Box::pin(owners::clone_source(self, &ctx, file, open)).await?;
             }
-            FileCall::CheckLocks(file, open, range) => foreign::check_read(self, file, open, range)?,
-            FileCall::Handles(file) => return encode(&self.0.locks.read(file, foreign::HandleFacts::of)),
-            FileCall::HasHandlesBelow(dir) => return encode(&self.0.locks.has_handles_below(dir)),
+            FileCall::CheckLocks(file, open, range) => owners::check_read(self, file, open, range)?,
+            FileCall::Handles(file) => return encode(&self.locks.read(file, owners::HandleFacts::of)),
+            FileCall::HasHandlesBelow(dir) => return encode(&self.locks.has_handles_below(dir)),
             FileCall::CloseCached { ctx, files, below, spared } => {
-                Box::pin(foreign::close_cached_here(self, &ctx, &files, below, spared)).await?;
+                Box::pin(owners::close_cached_here(self, &ctx, &files, below, spared)).await?;
             }
-            FileCall::Watch(call) => return encode(&Box::pin(self.answer_watch_call(call)).await?),
+            FileCall::Watch(call) => return encode(&Box::pin(self.watches().answer_watch_call(call)).await?),
         }
         encode(&())
     }
@@ -115,7 +115,7 @@ impl Frontend {
         (dir, name): (FileId, &Name),
         keeps_opens_out: bool,
     ) -> FsResult<Option<ForeignInode>> {
-        let holds = &self.0.holds;
+        let holds = &self.holds;
         let Some((file, owner)) = file.and_then(|file| Some((file, holds.foreign(file)?))) else {
             return Ok(None);
         };
@@ -125,10 +125,10 @@ impl Frontend {
 
     /// Waits for the opens that are creating this entry, at the directory's owner.
     pub(crate) async fn creates_settled(&self, dir: FileId, name: &Name) -> FsResult<()> {
-        match self.0.holds.foreign(dir) {
-            Some(owner) => Box::pin(self.0.holds.ask(owner, FileCall::Settle(dir, name.clone()))).await,
+        match self.holds.foreign(dir) {
+            Some(owner) => Box::pin(self.holds.ask(owner, FileCall::Settle(dir, name.clone()))).await,
             None => {
-                self.0.making.settled(dir, name).await;
+                self.pending_creates.settled(dir, name).await;
                 Ok(())
             }
         }

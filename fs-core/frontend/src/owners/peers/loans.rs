@@ -3,15 +3,15 @@
 //! The slot's owner grants the ID and counts the stripe as in flight until it is returned. So that owner alone knows
 //! which stripes of its slots must not be freed or moved yet.
 
-use super::{Peers, Upkeep};
-use crate::Frontend;
-use crate::propose::whole;
+use super::Peers;
+use super::{PeerState, Upkeep};
+use crate::propose::run_to_completion;
 use std::sync::Arc;
 use types::{FileId, FsError, StripeId};
 
 /// A borrowed ID, which is returned when this is dropped.
 pub(crate) struct Loan {
-    peers: Arc<Peers>,
+    peers: Arc<PeerState>,
     pub(crate) stripe: StripeId,
 }
 
@@ -21,22 +21,22 @@ impl Drop for Loan {
     }
 }
 
-impl Frontend {
+impl Peers<'_> {
     /// Gets an ID from the owner of `file`.
-    pub(crate) async fn borrow_stripe(&self, file: FileId) -> Result<Loan, FsError> {
-        let (owners, peers) = (self.owners().clone(), self.0.peers.clone());
+    pub(crate) async fn borrow_stripe(self, file: FileId) -> Result<Loan, FsError> {
+        let (owners, peers) = (self.core.owners().clone(), self.state.clone());
         // The ID is returned even if the caller is cancelled.
-        whole(async move {
+        run_to_completion(async move {
             let lent = owners.call(owners.map().of_file(file), Upkeep::LendStripe(file)).await?;
             Ok(Loan { peers, stripe: StripeId(lent.number()?) })
         })
         .await
     }
 
-    pub(super) async fn lend_stripe(&self, file: FileId) -> Result<StripeId, FsError> {
-        let laid = self.stripe_id(file).await?;
+    pub(super) async fn lend_stripe(self, file: FileId) -> Result<StripeId, FsError> {
+        let laid = self.core.write_back().stripe_id(file).await?;
         let stripe = laid.stripe;
-        self.0.peers.lent.lock().insert(stripe, laid);
+        self.state.lent.lock().insert(stripe, laid);
         Ok(stripe)
     }
 }

@@ -3,11 +3,12 @@
 //! News are collected and sent to all others four times a second, if there are any, or at once if a caller waits for
 //! them. One owner's batches arrive in order. Entering a batch never calls another owner.
 
+use super::Peers;
 use super::{Report, Upkeep};
-use crate::propose::whole;
+use crate::propose::run_to_completion;
 use crate::quotas::QuotaNews;
 use crate::writeback::in_flight::InFlightGuard;
-use crate::{Frontend, Inner};
+use crate::{Core, Frontend};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 
 /// What this owner knows of the others, and has to send them.
 #[derive(Default)]
-pub(crate) struct Peers {
+pub struct PeerState {
     pub(super) outbox: Mutex<Events>,
     /// The last report that was sent. Locked while a batch is on its way.
     sent: AsyncMutex<Option<Report>>,
@@ -41,7 +42,7 @@ pub(crate) struct Peers {
     pub(crate) unfolded: AtomicU64,
     pub(crate) reserved: AtomicU64,
     /// The highest `promised` since the drives were last asked for their free space on that account.
-    pub(crate) promised_max: AtomicU64,
+    pub(crate) reserved_max: AtomicU64,
     /// The free space that this owner leaves to the others, in bytes on drives.
     pub(crate) withheld: AtomicU64,
 }
@@ -70,73 +71,73 @@ pub(crate) struct News {
     keys: Option<Vec<Vec<u8>>>,
 }
 
-pub(super) async fn run(weak: Weak<Inner>, peers: Arc<Peers>) {
-    while let Some(inner) = weak.upgrade() {
-        let this = Frontend(inner);
-        if let Err(error) = this.send_counted_news(true).await {
+pub(super) async fn run(weak: Weak<Core>, peers: Arc<PeerState>) {
+    while let Some(core) = weak.upgrade() {
+        let this = Frontend(core);
+        if let Err(error) = this.peers().send_counted_news(true).await {
             tracing::debug!(%error, "cannot send news to the other owners");
         }
-        this.renew_space_share().await;
+        this.write_back().renew_space_share().await;
         drop(this);
         let _ = tokio::time::timeout(PERIOD, peers.urgent.notified()).await;
     }
 }
 
-impl Frontend {
+impl Peers<'_> {
     /// Has the owners of these slots read their usage counters again.
-    pub(crate) fn note_changed_slots(&self, slots: &[Slot]) {
-        let is_own = |slot: &Slot| self.owners().owns_slot(*slot);
-        if self.owners().is_alone() || slots.iter().all(is_own) {
-            return self.0.ledger.mark(slots);
+    pub(crate) fn note_changed_slots(self, slots: &[Slot]) {
+        let is_own = |slot: &Slot| self.core.owners().owns_slot(*slot);
+        if self.core.owners().is_alone() || slots.iter().all(is_own) {
+            return self.core.ledger.mark(slots);
         }
         let (own, foreign): (Vec<Slot>, Vec<Slot>) = slots.iter().copied().partition(is_own);
-        self.0.ledger.mark(&own);
-        self.0.peers.outbox.lock().slots.extend(foreign);
+        self.core.ledger.mark(&own);
+        self.state.outbox.lock().slots.extend(foreign);
     }
 
     /// Has the other owners scan their slots for missed work.
-    pub(crate) fn announce_missed(&self) {
-        self.0.peers.outbox.lock().has_missed = true;
+    pub(crate) fn announce_missed(self) {
+        self.state.outbox.lock().has_missed = true;
     }
 
     /// Has the other owners move data to the tier.
-    pub(crate) fn announce_starved(&self) {
-        self.0.peers.outbox.lock().is_starved = true;
+    pub(crate) fn announce_starved(self) {
+        self.state.outbox.lock().is_starved = true;
     }
 
     /// Gives the other owners the keys that the first has unlocked.
-    pub(crate) fn announce_keys(&self) {
-        self.0.peers.has_new_keys.store(self.owners().is_first(), Ordering::SeqCst);
-        self.0.peers.urgent.notify_one();
+    pub(crate) fn announce_keys(self) {
+        self.state.has_new_keys.store(self.core.owners().is_first(), Ordering::SeqCst);
+        self.state.urgent.notify_one();
     }
 
     /// Returns when every owner has the news of every other up to the call.
-    pub(crate) async fn exchange_news(&self, counts: bool) -> Result<(), FsError> {
-        if self.owners().is_alone() {
+    pub(crate) async fn exchange_news(self, counts: bool) -> Result<(), FsError> {
+        if self.core.owners().is_alone() {
             return Ok(());
         }
-        let others = self.tell_others(Upkeep::SendNews { counts });
+        let others = self.notify_others(Upkeep::SendNews { counts });
         Box::pin(try_join(self.send_counted_news(counts), others)).await.map(drop)
     }
 
-    pub(super) async fn send_counted_news(&self, counts: bool) -> Result<(), FsError> {
-        let counted = if counts { self.with_ledger(|_| ()).await } else { Ok(()) };
+    pub(super) async fn send_counted_news(self, counts: bool) -> Result<(), FsError> {
+        let counted = if counts { self.core.with_ledger(|_| ()).await } else { Ok(()) };
         self.send_news().await.and(counted)
     }
 
     /// Returns when the other owners have entered this one's news up to the call.
-    pub(crate) async fn send_news(&self) -> Result<(), FsError> {
-        if self.owners().is_alone() {
+    pub(crate) async fn send_news(self) -> Result<(), FsError> {
+        if self.core.owners().is_alone() {
             return Ok(());
         }
-        let this = self.clone();
-        whole(async move {
-            let peers = &this.0.peers;
+        let this = self.core.clone();
+        run_to_completion(async move {
+            let peers = this.peers();
             let mut sent = peers.sent.lock().await;
-            let report = Some(this.own_report()).filter(|report| sent.as_ref() != Some(report));
+            let report = Some(this.peers().own_report()).filter(|report| sent.as_ref() != Some(report));
             let has_new_keys = peers.has_new_keys.swap(false, Ordering::SeqCst);
-            let keys = has_new_keys.then(|| this.0.encodings.export_keys());
-            let (events, quotas) = (std::mem::take(&mut *peers.outbox.lock()), this.0.quotas.take_news());
+            let keys = has_new_keys.then(|| this.encodings().export_keys());
+            let (events, quotas) = (std::mem::take(&mut *peers.outbox.lock()), this.quotas().take_news());
             if events == Events::default() && report.is_none() && quotas.is_none() && keys.is_none() {
                 return Ok(());
             }
@@ -148,28 +149,28 @@ impl Frontend {
         .await
     }
 
-    pub(super) async fn enter_news(&self, News { from, events, report, quotas, keys }: News) {
+    pub(super) async fn enter_news(self, News { from, events, report, quotas, keys }: News) {
         let Events { mut slots, returned, has_missed, is_starved } = events;
-        slots.retain(|slot| self.owners().owns_slot(*slot));
-        self.0.ledger.mark(&Vec::from_iter(slots));
+        slots.retain(|slot| self.core.owners().owns_slot(*slot));
+        self.core.ledger.mark(&Vec::from_iter(slots));
         for stripe in returned {
-            self.0.peers.lent.lock().remove(&stripe);
+            self.state.lent.lock().remove(&stripe);
         }
         if has_missed {
-            self.0.ledger.mark_all();
-            self.0.peers.missed.store(true, Ordering::Relaxed);
+            self.core.ledger.mark_all();
+            self.state.missed.store(true, Ordering::Relaxed);
         }
         if is_starved {
-            self.0.tier.starve();
+            self.core.tier().starve();
         }
         if let Some(report) = report {
             self.enter_report(from, report);
         }
         if let Some(keys) = keys {
-            self.0.encodings.import_keys(&keys);
+            self.core.encodings().import_keys(&keys);
         }
         if let Some(quotas) = quotas {
-            self.enter_quota_news(from, quotas).await;
+            self.core.quotas().enter_quota_news(from, quotas).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Reads that see only this owner's slots, so that a search for work finds nothing that is another's.
 
-use crate::Frontend;
+use super::Peers;
 use crate::View;
 use crate::metadata_read::read;
 use bytes::Bytes;
@@ -52,23 +52,23 @@ impl OrderedMap for Owned<'_> {
     }
 }
 
-impl Frontend {
+impl Peers<'_> {
     /// Like [`read`], but scans find only the keys of this owner's slots.
     pub(crate) async fn read_owned<T>(
-        &self,
+        self,
         view: &View,
         query: impl Fn(&dyn OrderedMap) -> Answer<T>,
     ) -> Result<T, FsError> {
-        if self.owners().is_alone() {
+        if self.core.owners().is_alone() {
             return read(view, query).await;
         }
-        let runs = self.owners().map().runs_of(self.owners().own());
+        let runs = self.core.owners().map().runs_of(self.core.owners().own());
         read(view, |map| query(&Owned { map, runs: &runs })).await
     }
 
     /// Whether this owner grants, moves and frees the stripe.
-    pub(crate) fn owns_stripe(&self, stripe: StripeId) -> bool {
-        self.owners().owns_slot(InodeId(stripe.0).slot())
+    pub(crate) fn owns_stripe(self, stripe: StripeId) -> bool {
+        self.core.owners().owns_slot(InodeId(stripe.0).slot())
     }
 }
 

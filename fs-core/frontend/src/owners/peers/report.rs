@@ -1,8 +1,9 @@
 //! Each owner's counters, and their sums over all owners.
 
+use super::Peers;
 use super::{Answer, Upkeep, unexpected};
 use crate::tier::TierShare;
-use crate::{Background, Frontend, ReadCacheUse};
+use crate::{Background, ReadCacheUse};
 use namespace::queries::accounts;
 use namespace::records::Account;
 use serde::{Deserialize, Serialize};
@@ -44,26 +45,26 @@ pub(crate) struct Report {
     pub(crate) tier: TierShare,
 }
 
-impl Frontend {
-    pub(super) fn own_report(&self) -> Report {
+impl Peers<'_> {
+    pub(super) fn own_report(self) -> Report {
         // Reservations first: what leaves them is counted elsewhere before.
-        let promised = self.0.promised.load(Ordering::SeqCst);
+        let promised = self.core.write_back().reserved_bytes.load(Ordering::SeqCst);
         Report {
             promised,
-            unfolded: self.0.ledger.unfolded(),
-            dirty_bytes: self.0.dirty_bytes.load(Ordering::Relaxed),
-            total: Counters::new(self.0.ledger.last_total()),
-            can_free: !self.0.progress.freeing_fails.load(Ordering::Relaxed),
-            background: self.0.progress.report(),
-            read_cache: self.0.read_cache.usage(),
-            quota_refusals: self.0.quotas.refusals(),
-            undecodable_reads: self.0.encodings.undecodable(),
-            tier: self.own_tier_share(),
+            unfolded: self.core.ledger.unfolded(),
+            dirty_bytes: self.core.write_back().dirty_bytes.load(Ordering::Relaxed),
+            total: Counters::new(self.core.ledger.last_total()),
+            can_free: !self.core.maintenance().progress.freeing_fails.load(Ordering::Relaxed),
+            background: self.core.maintenance().progress.report(),
+            read_cache: self.core.read_cache.usage(),
+            quota_refusals: self.core.quotas().refusals(),
+            undecodable_reads: self.core.encodings().undecodable(),
+            tier: self.core.tier().own_tier_share(),
         }
     }
 
-    pub(super) fn enter_report(&self, from: OwnerId, report: Report) {
-        let peers = &self.0.peers;
+    pub(super) fn enter_report(self, from: OwnerId, report: Report) {
+        let peers = self.state;
         let mut reports = peers.reports.lock();
         reports.insert(from, report);
         let sum = |part: fn(&Report) -> u64| reports.values().map(part).fold(0, u64::saturating_add);
@@ -71,36 +72,36 @@ impl Frontend {
         peers.reserved.store(sum(|report| report.total.0.reserved), Ordering::SeqCst);
         let promised = sum(|report| report.promised);
         peers.promised.store(promised, Ordering::SeqCst);
-        peers.promised_max.fetch_max(promised, Ordering::SeqCst);
+        peers.reserved_max.fetch_max(promised, Ordering::SeqCst);
         drop(reports);
-        self.withhold_space();
+        self.core.write_back().withhold_space();
     }
 
     /// Combines `own` with the last report of each other owner.
-    pub(crate) fn with_reports<T>(&self, own: T, add: impl Fn(T, &Report) -> T) -> T {
-        if self.owners().is_alone() {
+    pub(crate) fn with_reports<T>(self, own: T, add: impl Fn(T, &Report) -> T) -> T {
+        if self.core.owners().is_alone() {
             return own;
         }
-        let (reports, none) = (self.0.peers.reports.lock(), Report::default());
-        self.owners().others().map(|owner| reports.get(&owner).unwrap_or(&none)).fold(own, add)
+        let (reports, none) = (self.state.reports.lock(), Report::default());
+        self.core.owners().others().map(|owner| reports.get(&owner).unwrap_or(&none)).fold(own, add)
     }
 
     /// Returns when each owner's ledger knows of all commands that were acknowledged before the call, and so do the
     /// reports.
-    pub(crate) async fn refresh_reports(&self) -> Result<(), FsError> {
+    pub(crate) async fn refresh_reports(self) -> Result<(), FsError> {
         self.exchange_news(false).await?;
         self.exchange_news(true).await
     }
 
     /// The usage counters of all slots, including every change acknowledged before the call.
-    pub(crate) async fn total_usage(&self) -> Result<Account, FsError> {
+    pub(crate) async fn total_usage(self) -> Result<Account, FsError> {
         self.refresh_reports().await?;
-        let own = self.with_ledger(|sums| sums.total).await?;
+        let own = self.core.with_ledger(|sums| sums.total).await?;
         Ok(self.with_reports(own, |sum, report| sum.plus(&report.total.account())))
     }
 
     /// The inodes and usage counters of each filesystem, over all slots.
-    pub(crate) async fn usage_by_filesystem(&self) -> Result<BTreeMap<FsId, (u64, Account)>, FsError> {
+    pub(crate) async fn usage_by_filesystem(self) -> Result<BTreeMap<FsId, (u64, Account)>, FsError> {
         let mut sums = BTreeMap::new();
         for answer in self.on_all_owners(Upkeep::SumFilesystems).await? {
             let Answer::Filesystems(found) = answer else { return Err(unexpected()) };
@@ -109,11 +110,12 @@ impl Frontend {
         Ok(sums)
     }
 
-    pub(super) async fn sum_own_filesystems(&self) -> Result<Vec<(FsId, u64, Counters)>, FsError> {
+    pub(super) async fn sum_own_filesystems(self) -> Result<Vec<(FsId, u64, Counters)>, FsError> {
         let (mut sums, mut from) = (BTreeMap::new(), Some(Slot(0)));
         while let Some(slot) = from {
-            let (found, next) =
-                self.read_owned(&self.past_view(), |map| accounts::of_filesystems(map, slot, SLOTS)).await?;
+            let (found, next) = self
+                .read_owned(&self.core.stale_view(), |map| accounts::of_filesystems(map, slot, SLOTS))
+                .await?;
             found.into_iter().for_each(|part| add(&mut sums, part));
             from = next;
         }
@@ -122,8 +124,8 @@ impl Frontend {
 
     /// Read cache statistics since startup, over all owners.
     #[must_use]
-    pub fn read_cache(&self) -> ReadCacheUse {
-        self.with_reports(self.0.read_cache.usage(), |sum, Report { read_cache: it, .. }| ReadCacheUse {
+    pub fn read_cache_use(self) -> ReadCacheUse {
+        self.with_reports(self.core.read_cache.usage(), |sum, Report { read_cache: it, .. }| ReadCacheUse {
             budget: sum.budget + it.budget,
             used: sum.used + it.used,
             found: sum.found + it.found,

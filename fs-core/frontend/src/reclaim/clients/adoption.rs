@@ -7,10 +7,11 @@
 //! clients are in the common grace period.
 
 use super::Clients;
-use super::among_owners::ClientCall;
+use super::owners::ClientCall;
 use crate::ops::close_open;
-use crate::sessions::grace::{CLAIMING, PAUSE};
-use crate::{Frontend, Inner};
+use crate::reclaim::Reclaim;
+use crate::reclaim::grace::{CLAIMING, PAUSE};
+use crate::{Core, Frontend};
 use env::awake;
 use locking::{Client, Holds};
 use std::collections::HashSet;
@@ -56,10 +57,10 @@ fn previous(client: ClientId) -> ClientId {
     ClientId(Client(client.0).previous().0)
 }
 
-impl Frontend {
+impl Reclaim<'_> {
     /// Begins a grace period, at all owners, for those of `named` that have a record.
-    pub(crate) async fn adopt(&self, named: Vec<ClientId>) -> Result<(), FsError> {
-        let clients = &self.0.clients;
+    pub(crate) async fn adopt(self, named: Vec<ClientId>) -> Result<(), FsError> {
+        let clients = &self.state.clients;
         let _all = clients.changing_all().await;
         let adopted: Vec<(ClientId, bool)> = {
             let table = clients.table.lock();
@@ -72,14 +73,14 @@ impl Frontend {
         }
         let serial = self.begin_adoptions(&adopted);
         tracing::info!(clients = adopted.len(), "a restarted protocol server has adopted its clients");
-        tokio::spawn(expire(Arc::downgrade(&self.0), serial, self.0.options.grace));
-        self.tell_of_clients(ClientCall::Adopt(adopted)).await
+        tokio::spawn(expire(Arc::downgrade(&self.core.0), serial, self.core.options.grace));
+        self.notify_of_clients(ClientCall::Adopt(adopted)).await
     }
 
     /// Sets the state of these clients aside, each with whether it may reclaim. Returns the request's serial.
-    pub(super) fn begin_adoptions(&self, adopted: &[(ClientId, bool)]) -> u64 {
+    pub(super) fn begin_adoptions(self, adopted: &[(ClientId, bool)]) -> u64 {
         let serial = {
-            let mut table = self.0.clients.table.lock();
+            let mut table = self.state.clients.table.lock();
             table.adoptions += 1;
             let serial = table.adoptions;
             for &(client, may_reclaim) in adopted {
@@ -88,33 +89,33 @@ impl Frontend {
             serial
         };
         let adopted: HashSet<ClientId> = adopted.iter().map(|(client, _)| *client).collect();
-        self.0.locks.set_aside(|client| adopted.contains(&client));
-        self.0.opens.reassign(|client| if adopted.contains(&client) { previous(client) } else { client });
+        self.core.locks.set_aside(|client| adopted.contains(&client));
+        self.core.opens.reassign(|client| if adopted.contains(&client) { previous(client) } else { client });
         serial
     }
 
     /// Ends the client's grace period, if it has one, and releases the locks and share reservations that were
     /// set aside. Returns the opens for [`Self::close_previous`]. The caller holds the client's `changing` lock.
-    pub(super) fn end_adoption(&self, client: ClientId) -> Vec<OpenId> {
-        if self.0.clients.table.lock().adopted.remove(&client).is_none() {
+    pub(super) fn end_adoption(self, client: ClientId) -> Vec<OpenId> {
+        if self.state.clients.table.lock().adopted.remove(&client).is_none() {
             return Vec::new();
         }
-        self.0.locks.end_client(previous(client));
-        self.0.opens.of_client(previous(client))
+        self.core.locks.end_client(previous(client));
+        self.core.opens.of_client(previous(client))
     }
 
     /// Closes opens that were set aside, which deletes the unlinked files that were not reclaimed.
-    pub(super) async fn close_previous(&self, opens: Vec<OpenId>) {
+    pub(super) async fn close_previous(self, opens: Vec<OpenId>) {
         for open in opens {
             // The only error is that a last request of the former head has closed it.
-            let _ = Box::pin(close_open(self, open)).await;
+            let _ = Box::pin(close_open(self.core, open)).await;
         }
     }
 
     /// Ends the grace periods that request `serial` began, except, with `spare_active`, those of clients that
     /// are reclaiming right now. Returns whether any was spared.
-    async fn expire_adopted(&self, serial: u64, spare_active: bool) -> Result<bool, FsError> {
-        let clients = &self.0.clients;
+    async fn expire_adopted(self, serial: u64, spare_active: bool) -> Result<bool, FsError> {
+        let clients = &self.state.clients;
         let all = clients.changing_all().await;
         let (mut late, mut entitled, mut spared) = (Vec::new(), Vec::new(), false);
         let mut active: HashSet<ClientId> = self.claiming_elsewhere().await.adopted.into_iter().collect();
@@ -135,7 +136,7 @@ impl Frontend {
         entitled.sort_unstable();
         // Before another client can take their state (RFC 8881 section 8.4.3).
         self.disown(&entitled).await?;
-        self.tell_of_clients(ClientCall::EndAdoptions(late.clone())).await?;
+        self.notify_of_clients(ClientCall::EndAdoptions(late.clone())).await?;
         let opens = late.into_iter().flat_map(|client| self.end_adoption(client)).collect();
         drop(all);
         self.close_previous(opens).await;
@@ -145,11 +146,11 @@ impl Frontend {
 
 /// Ends the grace periods of request `serial` after `limit`; for clients that keep reclaiming, after at most
 /// twice that.
-async fn expire(weak: Weak<Inner>, serial: u64, limit: Duration) {
+async fn expire(weak: Weak<Core>, serial: u64, limit: Duration) {
     let begin = awake::now();
     let _ = awake::timeout_at(begin + limit, pending::<()>()).await;
-    while let Some(inner) = weak.upgrade() {
-        match Frontend(inner).expire_adopted(serial, awake::now() < begin + 2 * limit).await {
+    while let Some(core) = weak.upgrade() {
+        match Frontend(core).reclaim().expire_adopted(serial, awake::now() < begin + 2 * limit).await {
             Ok(false) => return,
             Ok(true) => {}
             Err(error) => tracing::error!(%error, "cannot end the grace period of adopted clients: retrying"),

@@ -6,8 +6,9 @@
 
 use super::Clients;
 use crate::owners::{OwnerCall, Topic};
-use crate::sessions::grace::CLAIMING;
-use crate::{Frontend, Inner};
+use crate::reclaim::Reclaim;
+use crate::reclaim::grace::CLAIMING;
+use crate::{Core, Frontend};
 use env::awake;
 use locking::Holds;
 use namespace::Channels;
@@ -53,12 +54,12 @@ impl OwnerCall for ClientCall {
 }
 
 /// Answers the other owners for as long as the frontend exists.
-pub(crate) fn serve(weak: &Weak<Inner>) {
+pub(crate) fn serve(weak: &Weak<Core>) {
     let Some(this) = weak.upgrade().map(Frontend).filter(|this| !this.owners().is_alone()) else { return };
     let weak = weak.clone();
     this.owners().handle(move |call: ClientCall| {
         let this = weak.upgrade().map(Frontend);
-        async move { this.ok_or(FsError::Uncertain)?.answer_about_clients(call).await }
+        async move { this.ok_or(FsError::Uncertain)?.reclaim().answer_about_clients(call).await }
     });
 }
 
@@ -73,9 +74,9 @@ impl Clients {
     }
 }
 
-impl Frontend {
-    async fn answer_about_clients(&self, call: ClientCall) -> Result<Claiming, FsError> {
-        let clients = &self.0.clients;
+impl Reclaim<'_> {
+    async fn answer_about_clients(self, call: ClientCall) -> Result<Claiming, FsError> {
+        let clients = &self.state.clients;
         match call {
             ClientCall::Note(client, gets) => self.record_holds(client, gets).await?,
             ClientCall::Disowned(late) => clients.forget_confirmed(late),
@@ -92,24 +93,24 @@ impl Frontend {
                 let opens = late.into_iter().flat_map(|client| self.end_adoption(client)).collect();
                 self.close_previous(opens).await;
             }
-            ClientCall::Expiring(channels) => self.0.forgetting.add(channels, false).await,
+            ClientCall::Expiring(channels) => self.state.reply_expiry.add(channels, false).await,
             ClientCall::DeleteReplies(channels) => self.delete_replies(&channels).await?,
-            ClientCall::Expired(channels) => self.0.forgetting.done_elsewhere(&channels),
+            ClientCall::Expired(channels) => self.state.reply_expiry.done_elsewhere(&channels),
         }
         Ok(Claiming::default())
     }
 
     /// Has the first owner record that a client is about to acquire `gets`, unless it has confirmed that.
-    pub(super) async fn note_holds_at_first(&self, client: ClientId, gets: Holds) -> Result<(), FsError> {
+    pub(super) async fn note_holds_at_first(self, client: ClientId, gets: Holds) -> Result<(), FsError> {
         let forgettings = {
-            let table = self.0.clients.table.lock();
+            let table = self.state.clients.table.lock();
             if table.confirmed.get(&client).is_some_and(|known| known.and(gets) == *known) {
                 return Ok(());
             }
             table.forgettings
         };
-        Box::pin(self.owners().call(OwnerId::FIRST, ClientCall::Note(client, gets))).await?;
-        let mut table = self.0.clients.table.lock();
+        Box::pin(self.core.owners().call(OwnerId::FIRST, ClientCall::Note(client, gets))).await?;
+        let mut table = self.state.clients.table.lock();
         // Otherwise the record may have been ended since the first owner answered.
         if table.forgettings == forgettings {
             let known = table.confirmed.entry(client).or_default();
@@ -119,14 +120,14 @@ impl Frontend {
     }
 
     /// Sends a call to all other owners, and waits for them.
-    pub(crate) async fn tell_of_clients(&self, call: ClientCall) -> Result<(), FsError> {
-        Box::pin(self.owners().call_others(call)).await.map(drop)
+    pub(crate) async fn notify_of_clients(self, call: ClientCall) -> Result<(), FsError> {
+        Box::pin(self.core.owners().call_others(call)).await.map(drop)
     }
 
     /// The clients that are reclaiming at other owners right now.
-    pub(crate) async fn claiming_elsewhere(&self) -> Claiming {
+    pub(crate) async fn claiming_elsewhere(self) -> Claiming {
         // An error means that the tenure is ending.
-        let all = self.owners().call_others(ClientCall::Claiming).await.unwrap_or_default();
+        let all = self.core.owners().call_others(ClientCall::Claiming).await.unwrap_or_default();
         let in_grace = all.iter().any(|claiming| claiming.in_grace);
         Claiming { in_grace, adopted: all.into_iter().flat_map(|claiming| claiming.adopted).collect() }
     }

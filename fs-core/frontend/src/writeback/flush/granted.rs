@@ -2,18 +2,19 @@
 
 use super::Unnoted;
 use super::batches::batches_of;
+use crate::placed;
+use crate::writeback::WriteBack;
 use crate::writeback::grants::WriteGrant;
-use crate::{Frontend, placed};
 use namespace::Action;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use types::{FileId, FsError};
 
-impl Frontend {
+impl WriteBack<'_> {
     /// Makes the stripes of `grant` the file's bytes from `offset` on, or frees them if that is refused. Returns
     /// the file's new change attribute.
     pub(crate) async fn commit_granted(
-        &self,
+        self,
         file: FileId,
         mut offset: u64,
         grant: WriteGrant,
@@ -32,7 +33,7 @@ impl Frontend {
             inline: None,
             size_at_least: 0,
             change_at_least,
-            written: Some(self.0.clock.now()),
+            written: Some(self.core.clock.now()),
             drop_privileges: false,
         };
         self.commit_batches(file, command, batches, Unnoted(Vec::new())).await

@@ -4,8 +4,9 @@
 use super::batches::{Batch, batches_of};
 use super::{Taken, TellOfEnd, graver};
 use crate::inode::active::{Held, State};
-use crate::propose::whole;
-use crate::{Frontend, Options, Purpose};
+use crate::propose::run_to_completion;
+use crate::writeback::WriteBack;
+use crate::{Options, Purpose};
 use bytes::Bytes;
 use env::aligned::joined;
 use std::collections::VecDeque;
@@ -28,86 +29,87 @@ const WORTH_A_STRIPE: u64 = 4;
 /// lower its header overhead.
 const WELL_FILLED: u64 = 16;
 /// The limit on that wait, as a multiple of `dirty_age`.
-const PATIENCE: u32 = 3;
+const TIMEOUT: u32 = 3;
 
 /// A file under write-back, with its `flushing` lock held.
 struct File {
-    node: Held,
+    active: Held,
     _alone: OwnedMutexGuard<()>,
     taken: Taken,
 }
 
-impl Frontend {
-    /// Partitions files into groups to write back together. Files of one slot must be adjacent in `nodes`.
-    pub(crate) fn parties(&self, nodes: Vec<Held>) -> Vec<Vec<Held>> {
-        let bytes_max = self.0.stripes.stripe_bytes_max() as u64;
-        let (mut parties, mut sharing, mut filled): (Vec<Vec<Held>>, _, _) = (Vec::new(), None, 0);
+impl WriteBack<'_> {
+    /// Partitions files into groups to write back together. Files of one slot must be adjacent in `active_inodes`.
+    pub(crate) fn flush_groups(self, active_inodes: Vec<Held>) -> Vec<Vec<Held>> {
+        let bytes_max = self.core.stripes.stripe_bytes_max() as u64;
+        let (mut groups, mut sharing, mut filled): (Vec<Vec<Held>>, _, _) = (Vec::new(), None, 0);
         let (small, others): (Vec<Held>, Vec<Held>) =
-            nodes.into_iter().partition(|node| self.shares(node.file.fs, &node.state.lock()));
-        for node in small {
-            let (place, bytes) = ((node.file.fs, node.file.ino.slot()), node.state.lock().dirty.bytes());
+            active_inodes.into_iter().partition(|active| self.shares(active.file.fs, &active.state.lock()));
+        for active in small {
+            let (place, bytes) =
+                ((active.file.fs, active.file.ino.slot()), active.state.lock().dirty.bytes());
             filled += bytes;
-            match parties.last_mut() {
-                Some(party) if sharing == Some(place) && party.len() < FILES_MAX && filled <= bytes_max => {
-                    party.push(node);
+            match groups.last_mut() {
+                Some(group) if sharing == Some(place) && group.len() < FILES_MAX && filled <= bytes_max => {
+                    group.push(active);
                 }
                 _ => {
-                    parties.push(vec![node]);
+                    groups.push(vec![active]);
                     (sharing, filled) = (Some(place), bytes);
                 }
             }
         }
-        parties.extend(others.into_iter().map(|node| vec![node]));
-        parties
+        groups.extend(others.into_iter().map(|active| vec![active]));
+        groups
     }
 
     /// Whether a file is newly written, too large for its inode and too small for a stripe of its own. Files
     /// that grow or change gradually are excluded: their pieces would stay scattered, whereas destaging
     /// merges them.
-    fn shares(&self, fs: FsId, state: &State) -> bool {
-        let full = self.0.stripes.stripe_bytes_full() as u64;
+    fn shares(self, fs: FsId, state: &State) -> bool {
+        let full = self.core.stripes.stripe_bytes_full() as u64;
         let bytes = state.dirty.bytes();
         let is_new = state.change_kept == 0 && state.failures == 0 && state.dirty.is_from_the_start();
-        let inline_max = if self.0.encodings.has_key(fs) { 0 } else { INLINE_FILE_BYTES_MAX as u64 };
+        let inline_max = if self.core.encodings().has_key(fs) { 0 } else { INLINE_FILE_BYTES_MAX as u64 };
         is_new && bytes > inline_max && bytes < full * SHARES_BELOW
     }
 
     /// Whether these files should wait a little longer for others to share their stripe.
-    pub(crate) fn may_grow(&self, party: &[Held], now: Duration) -> bool {
-        let Options { dirty_age, dirty_bytes_max, .. } = self.0.options;
+    pub(crate) fn may_grow(self, group: &[Held], now: Duration) -> bool {
+        let Options { dirty_age, dirty_bytes_max, .. } = self.core.options;
         let mut bytes = 0;
-        let may_wait = |node: &Held| {
-            let state = node.state.lock();
+        let may_wait = |active: &Held| {
+            let state = active.state.lock();
             bytes += state.dirty.bytes();
             let since = state.dirty_since.unwrap_or_default();
-            self.shares(node.file.fs, &state) && now.saturating_sub(since) < dirty_age * PATIENCE
+            self.shares(active.file.fs, &state) && now.saturating_sub(since) < dirty_age * TIMEOUT
         };
-        let is_roomy = self.0.dirty_bytes.load(Ordering::Relaxed) <= dirty_bytes_max / 2;
+        let is_roomy = self.state.dirty_bytes.load(Ordering::Relaxed) <= dirty_bytes_max / 2;
         is_roomy
-            && party.iter().all(may_wait)
-            && bytes < WELL_FILLED * self.0.stripes.stripe_bytes_full() as u64
+            && group.iter().all(may_wait)
+            && bytes < WELL_FILLED * self.core.stripes.stripe_bytes_full() as u64
     }
 
     /// Like [`Self::flush`] on each file, for background write-back.
-    pub(crate) async fn flush_together(&self, party: Vec<Held>) -> Result<(), FsError> {
-        if let [node] = &party[..] {
-            return self.flush_unhurried(node).await;
+    pub(crate) async fn flush_together(self, group: Vec<Held>) -> Result<(), FsError> {
+        if let [active] = &group[..] {
+            return self.flush_in_background(active).await;
         }
-        let this = self.clone();
-        whole(async move { this.flush_party(party).await }).await
+        let this = self.core.clone();
+        run_to_completion(async move { this.write_back().flush_group(group).await }).await
     }
 
-    async fn flush_party(&self, party: Vec<Held>) -> Result<(), FsError> {
+    async fn flush_group(self, group: Vec<Held>) -> Result<(), FsError> {
         let (mut files, mut busy, mut result) = (VecDeque::new(), Vec::new(), Ok(()));
-        for node in party {
+        for active in group {
             // Waiting for one file's lock while holding another's could deadlock.
-            let Ok(alone) = node.flushing.clone().try_lock_owned() else {
-                busy.push(node);
+            let Ok(alone) = active.flushing.clone().try_lock_owned() else {
+                busy.push(active);
                 continue;
             };
-            let Some(taken) = self.take_waiting(&node) else { continue };
+            let Some(taken) = self.take_dirty(&active) else { continue };
             let is_cut = taken.dirty.bytes() == 0;
-            let file = File { node, _alone: alone, taken };
+            let file = File { active, _alone: alone, taken };
             if is_cut {
                 result = graver(result, self.finish(file, None).await);
             } else {
@@ -121,30 +123,30 @@ impl Frontend {
         }
         let mut others = JoinSet::new();
         for file in files {
-            let (this, share) = (self.clone(), shares.pop_front());
-            others.spawn(async move { this.finish(file, share).await });
+            let (this, share) = (self.core.clone(), shares.pop_front());
+            others.spawn(async move { this.write_back().finish(file, share).await });
         }
         while let Some(other) = others.join_next().await {
             result = graver(result, other.unwrap_or(Err(FsError::Io)));
         }
-        for node in busy {
-            result = graver(result, self.flush_unhurried(&node).await);
+        for active in busy {
+            result = graver(result, self.flush_in_background(&active).await);
         }
         result
     }
 
     /// Writes all files into one stripe and returns each file's batches. Returns none if the files do not fit
     /// one stripe, are too small to be worth it, or the write fails.
-    async fn write_shared(&self, files: &VecDeque<File>) -> VecDeque<VecDeque<Batch>> {
+    async fn write_shared(self, files: &VecDeque<File>) -> VecDeque<VecDeque<Batch>> {
         let Some(first) = files.front() else { return VecDeque::new() };
         let bytes: u64 = files.iter().map(|file| file.taken.dirty.bytes()).sum();
         // Encrypted files cannot wait in the metadata for destaging.
-        let least = match self.0.encodings.has_key(first.node.file.fs) {
+        let least = match self.core.encodings().has_key(first.active.file.fs) {
             true => 1,
-            false => WORTH_A_STRIPE * self.0.stripes.stripe_bytes_full() as u64,
+            false => WORTH_A_STRIPE * self.core.stripes.stripe_bytes_full() as u64,
         };
         // A client may have written more since the files were chosen.
-        if !(least..=self.0.stripes.stripe_bytes_max() as u64).contains(&bytes) {
+        if !(least..=self.core.stripes.stripe_bytes_max() as u64).contains(&bytes) {
             return VecDeque::new();
         }
         let (mut parts, mut at) = (Vec::new(), 0);
@@ -159,8 +161,13 @@ impl Frontend {
             .iter()
             .map(|file| file.taken.dirty.stretches().into_iter().map(&mut lay).collect())
             .collect();
-        let Ok(laid) = self.stripe_id(first.node.file).await else { return VecDeque::new() };
-        let written = self.write_stripe(Purpose::Promised, first.node.file.fs, laid.stripe, joined(parts));
+        let Ok(laid) = self.stripe_id(first.active.file).await else { return VecDeque::new() };
+        let written = self.core.encodings().write_stripe(
+            Purpose::Promised,
+            first.active.file.fs,
+            laid.stripe,
+            joined(parts),
+        );
         let Ok(place) = written.await else { return VecDeque::new() };
         let laid = Arc::new(laid);
         let mut shares: VecDeque<VecDeque<Batch>> =
@@ -170,17 +177,17 @@ impl Frontend {
     }
 
     /// Commits the file's share of a stripe, or writes the file back on its own.
-    async fn finish(&self, file: File, share: Option<VecDeque<Batch>>) -> Result<(), FsError> {
-        let _told = TellOfEnd(&self.0.write_back_ended);
-        let (of, taken) = (file.node.file, &file.taken);
+    async fn finish(self, file: File, share: Option<VecDeque<Batch>>) -> Result<(), FsError> {
+        let _told = TellOfEnd(&self.state.ended);
+        let (of, taken) = (file.active.file, &file.taken);
         let mut result = Err(FsError::Invalid);
         if let Some(batches) = share {
             result = self.commit_taken(of, taken, batches).await;
         }
         // The stripe is gone if all files that referred to it have been removed meanwhile.
         if matches!(result, Err(FsError::Invalid)) {
-            result = self.write_back(of, taken, INLINE_WRITE_BYTES_MAX).await;
+            result = self.write_dirty(of, taken, INLINE_WRITE_BYTES_MAX).await;
         }
-        self.written_back(&file.node, result)
+        self.written_back(&file.active, result)
     }
 }

@@ -2,8 +2,8 @@
 //! with that content.
 
 use super::Batch;
-use crate::Frontend;
 use crate::inode::active::State;
+use crate::writeback::WriteBack;
 use crate::writeback::dirty::Dirty;
 use crate::writeback::reservation::CounterGuard;
 use bytes::Bytes;
@@ -26,11 +26,11 @@ impl Whole {
     }
 }
 
-impl Frontend {
+impl<'a> WriteBack<'a> {
     /// Durably writes the content of a new file in `dir`. Returns `None` if it needs more stripes than one
     /// command can carry.
-    pub(crate) async fn lay_out(&self, dir: FileId, data: Bytes) -> Result<Option<Whole>, FsError> {
-        let _room = self.room_for_new(data.len() as u64).await?;
+    pub(crate) async fn write_whole_file(self, dir: FileId, data: Bytes) -> Result<Option<Whole>, FsError> {
+        let _room = self.reserve_for_new(data.len() as u64).await?;
         let mut dirty = Dirty::default();
         self.count_relayed(&direct::metrics::OWNER_WRITTEN, data.len());
         dirty.insert(0, data);
@@ -47,22 +47,22 @@ impl Frontend {
     }
 
     /// Call when the command has taken effect.
-    pub(crate) fn laid_down(&self, whole: &Whole) {
-        self.kept(whole.batches.iter().map(Batch::bytes_kept).sum());
+    pub(crate) fn whole_file_committed(self, whole: &Whole) {
+        self.core.note_inline(whole.batches.iter().map(Batch::bytes_kept).sum());
     }
 
     /// Frees the stripes. Call when the command can never take effect.
-    pub(crate) async fn take_up(&self, whole: &Whole) {
+    pub(crate) async fn free_whole_file(self, whole: &Whole) {
         self.give_up(&whole.batches).await;
     }
 
     /// Reserves drive space for a new file of `bytes`. Drop the guard once the file is written.
-    async fn room_for_new(&self, bytes: u64) -> Result<CounterGuard<'_>, FsError> {
-        let room = || self.room_for(&State::default(), bytes, false);
+    async fn reserve_for_new(self, bytes: u64) -> Result<CounterGuard<'a>, FsError> {
+        let room = || self.try_reserve(&State::default(), bytes, false);
         if let Some(room) = room() {
             return Ok(room);
         }
-        self.look_for_room().await?;
+        self.find_space().await?;
         self.reserve_after_garbage(room).await
     }
 }

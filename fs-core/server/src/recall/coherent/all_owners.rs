@@ -1,7 +1,7 @@
 //! Recalls in a whole filesystem, which every owner carries out for its own files.
 
 use super::Coherent;
-use crate::{OwnerCall, Topic};
+use frontend::{OwnerCall, Topic};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

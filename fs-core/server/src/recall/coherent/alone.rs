@@ -1,13 +1,13 @@
 //! Finds what a change touches, and recalls it from other clients.
 
 use super::{Changing, Coherent, Recall, smb_leases};
-use crate::holds::HeldNames;
+use frontend::owners::holds::HeldNames;
 use futures_util::future::poll_immediate;
 use locking::Need;
-use rpc::effects::{Modifies, Target};
 use std::pin::pin;
 use types::{Attr, FileId, FileKind, Leased};
 use vfs::{ClientId, Ctx, FsResult};
+use vfs::{Effects, Target};
 
 /// Attempts to recall from the holders of the file that a name resolves to. The last attempt keeps the name
 /// locks, so other changes to that name wait too.
@@ -26,22 +26,23 @@ struct Touched {
 
 impl Coherent {
     /// Waits until no client but that of `ctx` holds a conflicting lease, delegation or unsynced write on the
-    /// objects that `request` touches.
+    /// targets of `effects`.
     ///
     /// # Errors
     /// [`FsError::Delay`] for clients that retry by themselves.
-    pub(super) async fn alone(&self, ctx: &Ctx, request: &impl Modifies) -> FsResult<Changing<'_>> {
+    #[env::boxed]
+    pub(super) async fn alone<'a>(&'a self, ctx: &Ctx, effects: Effects) -> FsResult<Changing<'a>> {
         self.all_are_back(ctx).await?;
-        let places = request.touches();
+        let places = &effects.targets;
         // A recall at another owner always waits, so the names would be released again at once.
-        let crosses = self.has_foreign_names(&places);
-        let mut names = if crosses { HeldNames::default() } else { self.hold_names(&places).await? };
+        let crosses = self.has_foreign_names(places);
+        let mut names = if crosses { HeldNames::default() } else { self.hold_names(places).await? };
         let mut tries = 1;
         loop {
-            let Touched { leased, used, dirs, led } = self.touched(ctx.client, &places, request.need()).await;
-            let cached = smb_leases::cache_uses(request, &used, &led);
-            let mut recall = Recall { leased, used, dirs, cached, replaces: request.replaces() };
-            let parts = self.share_out(&mut recall, &places, &led);
+            let Touched { leased, used, dirs, led } = self.touched(ctx.client, places, effects.need).await;
+            let cached = smb_leases::cache_uses(&effects, &used, &led);
+            let mut recall = Recall { leased, used, dirs, cached, replaces: effects.replaces };
+            let parts = self.share_out(&mut recall, places, &led);
             let mut asking = pin!(async {
                 let mut changing = self.recall(ctx, recall).await?;
                 if !parts.is_empty() {
@@ -58,11 +59,11 @@ impl Coherent {
             }
             let changing = asking.await?;
             if tries < TRIES {
-                names = Box::pin(self.hold_names(&places)).await?;
+                names = Box::pin(self.hold_names(places)).await?;
             }
-            if tries == TRIES || Box::pin(self.lead(&places)).await == led {
+            if tries == TRIES || Box::pin(self.lead(places)).await == led {
                 if crosses {
-                    Box::pin(self.carry_name_leases(ctx.client, &places, &led)).await?;
+                    Box::pin(self.carry_name_leases(ctx.client, places, &led)).await?;
                 }
                 return Ok(changing.with(names));
             }

@@ -8,6 +8,10 @@ use types::{FileId, FsError};
 use vfs::*;
 
 impl Coherent {
+    pub(crate) fn head_sessions(&self) -> HeadSessions<'_> {
+        HeadSessions(self)
+    }
+
     /// The file system below.
     pub(crate) fn backend(&self) -> &dyn Backend {
         &*self.inner
@@ -18,51 +22,6 @@ impl Coherent {
         self.returning.as_deref()
     }
 
-    /// Subscribes a head session that has connected. `is_new`: it has no state from an earlier connection.
-    pub(crate) async fn subscribe_head(&self, session: ClientId, is_new: bool) {
-        self.listeners.remove(session);
-        self.listens(session, None, is_new).await;
-    }
-
-    /// Fences a disconnected head session, so that overwrites no longer wait for it.
-    pub(crate) async fn fence_head(&self, session: ClientId) {
-        if self.delegating.pass(session).await.is_ok() {
-            self.unsynced.end_client(session);
-        }
-    }
-
-    /// Commits the writes that a session retains for this owner.
-    pub(crate) async fn commit_retained(&self, session: ClientId) {
-        super::sync(self.inner.clone(), self.unsynced.files_of(session)).await;
-    }
-
-    /// Notifies a head session that `client` now belongs to another one.
-    pub(crate) fn notify_moved(&self, session: ClientId, client: ClientId) {
-        // A disconnected session learns it when it attaches its clients again.
-        let _ = self.listeners.tell(session, Callback::Moved { client });
-    }
-
-    /// Handles a write that `session` retains until it is durable.
-    ///
-    /// # Errors
-    /// Also [`FsError::Io`] for a replay after other clients have proceeded without it.
-    pub(crate) async fn write_of_head(
-        &self,
-        session: ClientId,
-        ctx: &Ctx,
-        request: Write,
-    ) -> FsResult<(WriteReply, WriteSeq)> {
-        if ctx.restores && !self.may_return(session) {
-            return Err(FsError::Io);
-        }
-        let (file, of_session) = (request.file, Ctx { client: session, ..ctx.clone() });
-        match self.write_retained_by(&of_session, ctx, request).await? {
-            // The session was disconnected, so the write is not tracked and must not be retained.
-            (reply, 0) => Ok((self.made_durable(file, reply).await?, 0)),
-            tracked => Ok(tracked),
-        }
-    }
-
     /// Commits the write that `reply` acknowledges, unless it is durable.
     pub(crate) async fn made_durable(&self, file: FileId, reply: WriteReply) -> FsResult<WriteReply> {
         if reply.durability != Durability::Unstable {
@@ -70,5 +29,56 @@ impl Coherent {
         }
         Box::pin(self.inner.commit(&Ctx::new(types::Cred::root()), Commit { file, range: ALL })).await?;
         Ok(WriteReply { durability: Durability::File, ..reply })
+    }
+}
+
+/// The coherence of head sessions.
+#[derive(Clone, Copy)]
+pub(crate) struct HeadSessions<'a>(&'a Coherent);
+
+impl HeadSessions<'_> {
+    /// Subscribes a head session that has connected. `is_new`: it has no state from an earlier connection.
+    pub(crate) async fn subscribe(self, session: ClientId, is_new: bool) {
+        self.0.listeners.remove(session);
+        self.0.subscribers().add(session, None, is_new).await;
+    }
+
+    /// Fences a disconnected head session, so that overwrites no longer wait for it.
+    pub(crate) async fn fence(self, session: ClientId) {
+        if self.0.delegating.pass(session).await.is_ok() {
+            self.0.unsynced.end_client(session);
+        }
+    }
+
+    /// Commits the writes that a session retains for this owner.
+    pub(crate) async fn commit_retained(self, session: ClientId) {
+        super::sync(self.0.inner.clone(), self.0.unsynced.files_of(session)).await;
+    }
+
+    /// Notifies a head session that `client` now belongs to another one.
+    pub(crate) fn notify_moved(self, session: ClientId, client: ClientId) {
+        // A disconnected session learns it when it attaches its clients again.
+        let _ = self.0.listeners.tell(session, Callback::Moved { client });
+    }
+
+    /// Handles a write that `session` retains until it is durable.
+    ///
+    /// # Errors
+    /// Also [`FsError::Io`] for a replay after other clients have proceeded without it.
+    pub(crate) async fn write(
+        self,
+        session: ClientId,
+        ctx: &Ctx,
+        request: Write,
+    ) -> FsResult<(WriteReply, WriteSeq)> {
+        if ctx.restores && !self.0.may_return(session) {
+            return Err(FsError::Io);
+        }
+        let (file, of_session) = (request.file, Ctx { client: session, ..ctx.clone() });
+        match self.0.write_retained_by(&of_session, ctx, request).await? {
+            // The session was disconnected, so the write is not tracked and must not be retained.
+            (reply, 0) => Ok((self.0.made_durable(file, reply).await?, 0)),
+            tracked => Ok(tracked),
+        }
     }
 }

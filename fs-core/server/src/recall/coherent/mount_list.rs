@@ -62,9 +62,9 @@ impl Coherent {
         let Some(Connected { peer, forget, .. }) = self.mount_list.0.lock().remove(&client) else {
             return false;
         };
-        self.deaf(client);
+        self.subscribers().remove(client);
         self.away(client);
-        self.end_session_everywhere(client).await;
+        self.session_owners().end_session_everywhere(client).await;
         forget();
         peer.disconnect();
         true

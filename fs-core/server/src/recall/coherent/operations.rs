@@ -4,7 +4,6 @@
 use super::Coherent;
 use super::smb_leases::cache_use;
 use locking::{Ends, Need};
-use rpc::effects::Modifies;
 use types::{Attr, Delegation, DelegationId, FileId, FsError, Leased};
 use vfs::*;
 
@@ -142,6 +141,7 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl Vfs for Coherent {
             $(async fn $same(&self, ctx: &Ctx, request: $same_request) -> FsResult<$same_reply> {
+                debug_assert!(request.effects().targets.is_empty(), "a change must recall what it conflicts with");
                 self.inner.$same(ctx, request).await
             })*
             $(async fn $look(&self, ctx: &Ctx, request: $look_request) -> FsResult<$look_reply> {
@@ -152,7 +152,7 @@ macro_rules! operations {
                 self.inner.$look(ctx, request).await
             })*
             $(async fn $change(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
-                let mut alone = self.alone(ctx, &request).await?;
+                let mut alone = self.alone(ctx, request.effects()).await?;
                 let reply = alone.make(|| self.inner.$change(ctx, request)).await?;
                 alone.replaced(ctx).await;
                 Ok(reply)
@@ -254,7 +254,7 @@ operations! {
         if !self.inner.knows_grant(ctx.client, &request) {
             return Err(FsError::NotSupported);
         }
-        let mut alone = self.alone(ctx, &request).await?;
+        let mut alone = self.alone(ctx, request.effects()).await?;
         let reply = alone.make(|| self.inner.write_direct(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)
@@ -326,7 +326,7 @@ operations! {
         {
             self.delegating.see(ctx, file, Need::Look).await?;
         }
-        let mut alone = self.alone(ctx, &request).await?;
+        let mut alone = self.alone(ctx, request.effects()).await?;
         let reply = alone.make(|| self.inner.open(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(reply)
@@ -338,7 +338,7 @@ operations! {
         | HandleTarget::Reclaim { file, .. }
         | HandleTarget::Resume { file, .. }) = request.target
         else {
-            let mut alone = self.alone(ctx, &request).await?;
+            let mut alone = self.alone(ctx, request.effects()).await?;
             return alone.make(|| self.open_caching(ctx, request)).await;
         };
         self.recall_tree(ctx, file).await?;
@@ -382,7 +382,7 @@ operations! {
             self.inner.break_caching(ctx, request.from, CacheUse::Read).await?;
             self.delegating.see(ctx, request.from, Need::Look).await?;
         }
-        let mut alone = self.alone(ctx, &request).await?;
+        let mut alone = self.alone(ctx, request.effects()).await?;
         alone.make(|| self.inner.clone_range(ctx, request)).await?;
         alone.replaced(ctx).await;
         Ok(())

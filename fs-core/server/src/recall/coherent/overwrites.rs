@@ -1,17 +1,17 @@
 //! Overwrites of bytes that another mount would replay after a restart of the daemon.
 
 use super::{Changing, Coherent};
-use crate::holds::Outcome;
-use crate::recall::delegations::BRIEF_WAIT;
 use crate::recall::unsynced::OverwriteGuard;
 use crate::sessions::serve::RECONNECT_GRACE;
 use env::awake;
+use frontend::BRIEF_WAIT;
+use frontend::owners::holds::Outcome;
 use locking::Need;
 use rpc::callback::Callback;
 use rpc::callback::WriteSeq;
-use rpc::effects::Overwrite;
 use std::time::Duration;
 use types::{ByteRange, DelegationId, FileId, FsError};
+use vfs::Overwrite;
 use vfs::*;
 
 /// How long a live mount may take to drop its replay data.
@@ -153,7 +153,7 @@ impl Coherent {
         request: Write,
     ) -> FsResult<(WriteReply, WriteSeq)> {
         let (file, bytes) = (request.file, request.data.len() as u64);
-        let mut alone = self.alone(ctx, &request).await?;
+        let mut alone = self.alone(ctx, request.effects()).await?;
         let mut reply = alone.make(|| self.inner.write(writer, request)).await?;
         // A client that cannot receive callbacks keeps replay data at its own risk.
         let is_told = self.listeners.has(ctx.client);

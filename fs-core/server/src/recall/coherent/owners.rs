@@ -3,19 +3,19 @@
 
 use super::smb_leases::cache_use;
 use super::{Coherent, Recall};
-use crate::holds::{HeldNames, Hold, Outcome, Ticket, first_id};
-use crate::owners::{decode, encode};
-use crate::{OwnerCall, Owners, Topic};
 use bytes::Bytes;
+use frontend::owners::holds::{HeldNames, Hold, Outcome, Ticket, first_id};
+use frontend::owners::{decode, encode};
+use frontend::{OwnerCall, Owners, Topic};
 use futures_util::future::{join_all, try_join_all};
 use locking::Need;
-use rpc::effects::{Overwrite, Target};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use types::{Attr, FileId, FileKind, FsError, Leased};
 use vfs::*;
+use vfs::{Overwrite, Target};
 
 /// Files whose attributes are read at the same time. Each may wait for a client that buffers writes.
 const CONCURRENT_FILES: usize = 32;
@@ -48,7 +48,7 @@ impl Coherent {
     #[must_use]
     pub fn among_owners(mut self) -> Arc<Self> {
         if let Some(frontend) = &self.frontend {
-            self.holds = frontend.0.holds.clone();
+            self.holds = frontend.holds().clone();
         }
         let first = first_id(self.owners().own());
         self.leases.lock().number_from(first);

@@ -3,7 +3,6 @@
 
 use super::Coherent;
 use locking::Need;
-use rpc::effects::{Modifies, Overwrite};
 use types::FileId;
 use vfs::*;
 
@@ -18,15 +17,15 @@ pub(super) fn cache_use(need: Need) -> CacheUse {
 
 /// What a change does to the leases of each inode that it uses. `named` are those whose names it changes.
 pub(super) fn cache_uses(
-    request: &impl Modifies,
+    effects: &Effects,
     used: &[(FileId, Need)],
     named: &[Option<FileId>],
 ) -> Vec<(FileId, CacheUse)> {
-    let open = request.through();
+    let open = effects.through;
     let of = |file, need| match need {
         Need::Names if named.contains(&Some(file)) => CacheUse::Move,
-        Need::Names => CacheUse::Entries(open, request.parent_lease()),
-        Need::Change if request.replaces() != Overwrite::None => CacheUse::Write(open),
+        Need::Names => CacheUse::Entries(open, effects.parent_lease),
+        Need::Change if effects.replaces != Overwrite::None => CacheUse::Write(open),
         Need::Change => CacheUse::Change(open),
         need => cache_use(need),
     };

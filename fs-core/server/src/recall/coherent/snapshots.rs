@@ -3,15 +3,15 @@
 
 use super::all_owners::Recall;
 use super::{ALL, Coherent, NOBODY};
-use crate::propose::whole;
-use crate::{PathChange, RestoreError, SnapshotInfo};
+use frontend::run_to_completion;
+use frontend::{PathChange, RestoreError, SnapshotInfo};
 use futures_util::future::try_join_all;
 use locking::Need;
-use rpc::effects::Overwrite;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use types::{Cred, FsError, FsId, Leased, Name, SNAPSHOTS_NAME};
 use vfs::Ctx;
+use vfs::Overwrite;
 
 /// How often schedules are checked.
 const SCHEDULE_PERIOD: Duration = Duration::from_secs(5);
@@ -44,10 +44,10 @@ impl Coherent {
         try_join_all(flushes).await.map(drop)
     }
 
-    /// Like [`Frontend::create_snapshot`], including what clients have buffered under a delegation.
+    /// Like [`frontend::Snapshots::create_snapshot`], including what clients have buffered under a delegation.
     ///
     /// # Errors
-    /// Those of [`Frontend::create_snapshot`].
+    /// Those of [`frontend::Snapshots::create_snapshot`].
     #[env::boxed]
     pub async fn create_snapshot(
         &self,
@@ -56,24 +56,24 @@ impl Coherent {
         locked_until: Option<i64>,
     ) -> Result<SnapshotInfo, FsError> {
         self.fetch_buffered(fs).await?;
-        self.frontend()?.create_snapshot(fs, name, locked_until, None).await
+        self.frontend()?.snapshots().create_snapshot(fs, name, locked_until, None).await
     }
 
-    /// Like [`Frontend::delete_snapshot`], and ends the cache leases in it.
+    /// Like [`frontend::Snapshots::delete_snapshot`], and ends the cache leases in it.
     ///
     /// # Errors
-    /// Those of [`Frontend::delete_snapshot`].
+    /// Those of [`frontend::Snapshots::delete_snapshot`].
     #[env::boxed]
     pub async fn delete_snapshot(&self, fs: FsId, name: &str) -> Result<SnapshotInfo, FsError> {
-        let deleted = self.frontend()?.delete_snapshot(fs, name).await?;
+        let deleted = self.frontend()?.snapshots().delete_snapshot(fs, name).await?;
         self.end_cache_leases(deleted.id).await;
         Ok(deleted)
     }
 
-    /// Like [`Frontend::diff_snapshots`], including what clients have buffered under a delegation.
+    /// Like [`frontend::Snapshots::diff_snapshots`], including what clients have buffered under a delegation.
     ///
     /// # Errors
-    /// Those of [`Frontend::diff_snapshots`].
+    /// Those of [`frontend::Snapshots::diff_snapshots`].
     #[env::boxed]
     pub async fn diff_snapshots(
         &self,
@@ -84,13 +84,13 @@ impl Coherent {
         if to.is_none() {
             self.fetch_buffered(fs).await?;
         }
-        self.frontend()?.diff_snapshots(fs, from, to).await
+        self.frontend()?.snapshots().diff_snapshots(fs, from, to).await
     }
 
-    /// Like [`Frontend::restore_snapshot`], and invalidates the clients' caches.
+    /// Like [`frontend::Snapshots::restore_snapshot`], and invalidates the clients' caches.
     ///
     /// # Errors
-    /// Those of [`Frontend::restore_snapshot`].
+    /// Those of [`frontend::Snapshots::restore_snapshot`].
     pub async fn restore_snapshot(
         self: &Arc<Self>,
         fs: FsId,
@@ -98,9 +98,9 @@ impl Coherent {
         force: bool,
     ) -> Result<SnapshotInfo, RestoreError> {
         let (this, name) = (self.clone(), name.to_owned());
-        whole(async move {
+        run_to_completion(async move {
             this.recall_at_all_owners(Recall::Everything(fs)).await?;
-            let restored = this.frontend()?.restore_snapshot(fs, &name, force).await;
+            let restored = this.frontend()?.snapshots().restore_snapshot(fs, &name, force).await;
             // Clients may have cached more between the recall and the restore.
             let recalled = this.recall_at_all_owners(Recall::Everything(fs)).await;
             Ok(restored.and_then(|info| Ok(recalled.map(|()| info)?)))
@@ -132,7 +132,7 @@ impl Coherent {
                 return;
             }
             let Some(frontend) = &this.frontend else { return };
-            for deleted in frontend.follow_schedules(|fs| this.fetch_buffered(fs)).await {
+            for deleted in frontend.snapshots().follow_schedules(|fs| this.fetch_buffered(fs)).await {
                 this.end_cache_leases(deleted).await;
             }
         }

@@ -9,28 +9,38 @@ use std::sync::atomic::Ordering;
 use vfs::ClientId;
 
 impl Coherent {
+    pub(crate) fn subscribers(&self) -> Subscribers<'_> {
+        Subscribers(self)
+    }
+}
+
+/// The mounts and head sessions that receive callbacks.
+#[derive(Clone, Copy)]
+pub(crate) struct Subscribers<'a>(&'a Coherent);
+
+impl Subscribers<'_> {
     /// Subscribes `client`, which runs in `process`, to callbacks. Returns `false` if it must not be granted
     /// leases.
-    pub(super) async fn listens(&self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {
-        if !self.is_noted().await {
+    pub(super) async fn add(self, client: ClientId, process: Option<u32>, is_new: bool) -> bool {
+        if !self.write_marker().await {
             return false;
         }
-        if self.listeners.enter(client) {
+        if self.0.listeners.enter(client) {
             // A task that saw no listeners may have removed the lease marker meanwhile.
-            if !self.is_noted().await {
-                self.listeners.remove(client);
+            if !self.write_marker().await {
+                self.0.listeners.remove(client);
                 return false;
             }
-            self.delegating.ask_again(client);
-            self.enters(client, process.and_then(Process::of), is_new).await;
-            self.delegating.tell_passed(client);
+            self.0.delegating.ask_again(client);
+            self.register(client, process.and_then(Process::of), is_new).await;
+            self.0.delegating.tell_passed(client);
         }
         true
     }
 
     /// Writes the lease marker. Returns whether the next run will know that leases were granted.
-    async fn is_noted(&self) -> bool {
-        let Some(former) = self.former.as_ref().filter(|_| !self.closed.load(Ordering::Acquire)) else {
+    async fn write_marker(self) -> bool {
+        let Some(former) = self.0.former.as_ref().filter(|_| !self.0.closed.load(Ordering::Acquire)) else {
             return true;
         };
         let noted = former.note().await;
@@ -38,35 +48,35 @@ impl Coherent {
     }
 
     /// The client has reconnected: callbacks sent on its previous connection may be lost.
-    pub(crate) async fn listens_again(&self, client: ClientId, process: Option<u32>) {
-        self.listeners.remove(client);
-        self.listens(client, process, false).await;
+    pub(crate) async fn reconnected(self, client: ClientId, process: Option<u32>) {
+        self.0.listeners.remove(client);
+        self.add(client, process, false).await;
     }
 
     /// Waits for the next callbacks for `client`.
-    pub(crate) async fn news(&self, client: ClientId, process: Option<u32>) -> Vec<Callback> {
-        if !self.listens(client, process, true).await {
+    pub(crate) async fn next_callbacks(self, client: ClientId, process: Option<u32>) -> Vec<Callback> {
+        if !self.add(client, process, true).await {
             return std::future::pending().await;
         }
-        self.listeners.news(client).await
+        self.0.listeners.news(client).await
     }
 
     /// The client has applied these invalidations, which returns their leases.
-    pub(crate) fn forgotten(&self, told: &[Invalidation]) {
-        let mut leases = self.leases.lock();
-        told.iter().for_each(|told| leases.give_back(told.what, LeaseId(told.lease)));
+    pub(crate) fn invalidated(self, invalidations: &[Invalidation]) {
+        let mut leases = self.0.leases.lock();
+        invalidations.iter().for_each(|one| leases.give_back(one.what, LeaseId(one.lease)));
         drop(leases);
-        self.back.notify_waiters();
+        self.0.back.notify_waiters();
     }
 
     /// The client no longer listens: its leases are left to expire.
-    pub(crate) fn deaf(&self, client: ClientId) {
-        self.listeners.remove(client);
+    pub(crate) fn remove(self, client: ClientId) {
+        self.0.listeners.remove(client);
     }
 
     /// Registers a mount, so that the next run waits for it.
-    async fn enters(&self, client: ClientId, process: Option<Process>, is_new: bool) {
-        if let Some(returning) = &self.returning
+    async fn register(self, client: ClientId, process: Option<Process>, is_new: bool) {
+        if let Some(returning) = &self.0.returning
             && let Err(error) = returning.enter(client, process, is_new).await
         {
             tracing::warn!(%error, "cannot register a mount: the next run will not wait for its recovery");
@@ -74,8 +84,8 @@ impl Coherent {
     }
 
     /// The mount has no state left from before it was fenced at epoch `passing`.
-    pub(crate) async fn caught_up(&self, client: ClientId, process: Option<u32>, passing: FenceEpoch) {
-        if let Some(returning) = &self.returning
+    pub(crate) async fn caught_up(self, client: ClientId, process: Option<u32>, passing: FenceEpoch) {
+        if let Some(returning) = &self.0.returning
             && let Err(error) = returning.caught_up(client, process.and_then(Process::of), passing).await
         {
             tracing::warn!(%error, "cannot register a fenced mount again: the next run will refuse its replay");
@@ -83,8 +93,8 @@ impl Coherent {
     }
 
     /// Unregisters a mount that is gone for good.
-    pub(crate) async fn leaves(&self, client: ClientId) {
-        if let Some(returning) = &self.returning
+    pub(crate) async fn unregister(self, client: ClientId) {
+        if let Some(returning) = &self.0.returning
             && let Err(error) = returning.leave(client).await
         {
             tracing::warn!(%error, "cannot unregister a departed mount: the next run may wait for it");

@@ -5,9 +5,9 @@
 //! keeps nothing about the inodes below.
 
 use super::{Coherent, NOBODY};
-use crate::metrics;
 use bytes::Bytes;
 use env::{Clock, SystemClock};
+use frontend::metrics;
 use locking::Need;
 use parking_lot::Mutex;
 use rpc::tree::{TreeAnswer, TreeCall, TreeGrant};

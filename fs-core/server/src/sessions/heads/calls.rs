@@ -5,11 +5,10 @@
 //! such as opens and locks; across a change of owner, the request's identity in the shard's log does the rest.
 
 use super::{Heads, Table};
-use crate::sessions::among_owners::SessionCall;
+use crate::sessions::owners::SessionCall;
 use bytes::Bytes;
 use fabric::Peer;
 use rpc::callback::WriteSeq;
-use rpc::effects;
 use rpc::wire::{self, Answer, CallId, Piggyback, RequestNote};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
@@ -90,7 +89,7 @@ impl Heads {
             _ => None,
         };
         let interrupt = blocking.as_ref().map(|(_, interrupt)| interrupt.clone());
-        let client = effects::clients(&request.0, &request.1).first().map(|bound| bound.client);
+        let client = rpc::wire::HeadClient::of(&request.0, &request.1).first().map(|bound| bound.client);
         let (mut outcome, sender) = {
             let mut table = self.table.lock();
             let state = table.sessions.get_mut(&session);
@@ -140,13 +139,13 @@ impl Heads {
     }
 
     async fn execute(self: &Arc<Self>, session: ClientId, (ctx, request, remark): HeadRequest) -> Outcome {
-        let clients = effects::clients(&ctx, &request);
+        let clients = rpc::wire::HeadClient::of(&ctx, &request);
         for client in &clients {
             self.take_client(session, *client).await?;
         }
         let reply = match (request, remark) {
             (Request::Write(write), None) => {
-                let (reply, written) = Box::pin(self.vfs.write_of_head(session, &ctx, write)).await?;
+                let (reply, written) = Box::pin(self.vfs.head_sessions().write(session, &ctx, write)).await?;
                 return Ok((Reply::Write(reply), Some(written)));
             }
             (Request::Commit(commit), Some(RequestNote::Noted(noted))) => {
@@ -160,7 +159,7 @@ impl Heads {
             (Request::Reclaimed(done), None) => {
                 let call = SessionCall::Reclaimed(vec![done.client]);
                 self.vfs.reclaimed(&ctx, done).await?;
-                self.vfs.tell_of_sessions(call).await.map(Reply::Reclaimed)
+                self.vfs.session_owners().notify_others(call).await.map(Reply::Reclaimed)
             }
             (request @ Request::Stage(_), None) => {
                 // The next owner keeps the nameless file only if it expects the client to reclaim it.

@@ -1,8 +1,8 @@
 //! Ends the clients of head sessions that are gone, and those that no session brings back after a fail-over.
 
 use super::{Heads, Table, root};
-use crate::sessions::among_owners::{Departure, SessionCall};
 use crate::sessions::mounts::{HEAD_RECONNECT_TIMEOUT, POLL_INTERVAL};
+use crate::sessions::owners::{Departure, SessionCall};
 use crate::sessions::serve::RECONNECT_GRACE;
 use env::awake;
 use std::collections::HashSet;
@@ -34,7 +34,7 @@ impl Heads {
         self.lease.held().await;
         let Some(registry) = self.vfs.registry() else { return };
         // No session can recover before all owners serve. An error means that the tenure is ending.
-        if self.vfs.tell_of_sessions(SessionCall::Ready).await.is_err() {
+        if self.vfs.session_owners().notify_others(SessionCall::Ready).await.is_err() {
             return;
         }
         registry.start();
@@ -46,7 +46,7 @@ impl Heads {
         self.lease.held().await;
         registry.look().await;
         self.heads_recovered().await;
-        if self.vfs.follows() {
+        if self.vfs.session_owners().follows() {
             return;
         }
         let kept = loop {
@@ -95,7 +95,7 @@ impl Heads {
         // The registry decides when to fence a session of the previous owner.
         if connection.is_some() {
             let Some(_transition) = absent_after(RECONNECT_GRACE).await else { return };
-            self.vfs.fence_head(session).await;
+            self.vfs.head_sessions().fence(session).await;
         }
 
         let Some(transition) = absent_after(SESSION_LEASE.min(client_lease)).await else { return };
@@ -131,7 +131,7 @@ impl Heads {
             state.is_intact = false;
         }
         self.end_or_warn(|table| table.clients_of(session, false)).await;
-        self.vfs.end_session_everywhere(session).await;
+        self.vfs.session_owners().end_session_everywhere(session).await;
     }
 
     pub(super) async fn end_or_warn(&self, choose: impl FnOnce(&Table) -> Vec<ClientId>) {
@@ -143,7 +143,7 @@ impl Heads {
     /// Ends the clients that `choose` picks, and returns the last error. Must not be cancelled. Only the
     /// first owner ends clients.
     pub(super) async fn end(&self, choose: impl FnOnce(&Table) -> Vec<ClientId>) -> FsResult<()> {
-        if self.vfs.follows() {
+        if self.vfs.session_owners().follows() {
             return Ok(());
         }
         let clients = {
@@ -164,11 +164,11 @@ impl Heads {
             return Ok(());
         }
         // From here on, a request that gives one of them state notices the end, whichever owners it involves.
-        let mut result = self.vfs.tell_of_sessions(SessionCall::Ending(clients.clone())).await;
+        let mut result = self.vfs.session_owners().notify_others(SessionCall::Ending(clients.clone())).await;
         for client in clients {
             let ending = async {
                 self.vfs.end_client(&root(client), EndClient { client }).await?;
-                self.vfs.tell_of_sessions(SessionCall::Ended(client, Departure::Client)).await
+                self.vfs.session_owners().notify_others(SessionCall::Ended(client, Departure::Client)).await
             };
             result = ending.await.and(result);
             self.table.lock().ending.remove(&client);

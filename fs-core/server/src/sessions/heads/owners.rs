@@ -1,7 +1,7 @@
 //! Answers the other owners about sessions, and keeps a copy of the first owner's bindings at the others.
 
 use super::{Binding, Heads, Table};
-use crate::sessions::among_owners::SessionCall;
+use crate::sessions::owners::SessionCall;
 use rpc::wire::HeadClient;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ impl Table {
 impl Heads {
     /// Answers the other owners from now on.
     pub(in crate::sessions) fn serve_owners(self: &Arc<Self>) {
-        let Some(owners) = self.vfs.several_owners() else { return };
+        let Some(owners) = self.vfs.session_owners().several() else { return };
         let weak = Arc::downgrade(self);
         owners.handle(move |call: SessionCall| {
             let this = weak.upgrade();
@@ -36,7 +36,7 @@ impl Heads {
             SessionCall::EndIfUnknown(session) => {
                 let _ending = self.mounts.ending.write().await;
                 if !self.mounts.has_mount(session) && !self.table.lock().sessions.contains_key(&session) {
-                    self.vfs.end_session_everywhere(session).await;
+                    self.vfs.session_owners().end_session_everywhere(session).await;
                 }
             }
             SessionCall::Moved(client) => self.table.lock().unbind(&[client]),
@@ -48,9 +48,11 @@ impl Heads {
                     state.calls.retain(|_, call| call.client.is_none_or(|client| !ending.contains(&client)));
                 }
             }
-            SessionCall::Ended(client, departure) => self.vfs.follow_end(client, departure).await?,
-            SessionCall::Reclaimed(clients) => self.vfs.end_reclaims(&clients).await,
-            SessionCall::Fencing(session) => self.vfs.commit_retained(session).await,
+            SessionCall::Ended(client, departure) => {
+                self.vfs.session_owners().follow_end(client, departure).await?
+            }
+            SessionCall::Reclaimed(clients) => self.vfs.session_owners().end_reclaims(&clients).await,
+            SessionCall::Fencing(session) => self.vfs.head_sessions().commit_retained(session).await,
             SessionCall::Restored(session) => self.table.lock().restored(session),
         }
         Ok(true)
@@ -58,7 +60,7 @@ impl Heads {
 
     /// Gives `client` to `session`, which is about to give it state.
     pub(super) async fn take_client(&self, session: ClientId, client: HeadClient) -> FsResult<()> {
-        if !self.vfs.follows() {
+        if !self.vfs.session_owners().follows() {
             self.bind(session, client, |_| true).await;
             return Ok(());
         }
@@ -70,7 +72,7 @@ impl Heads {
             }
             table.unbindings
         };
-        self.vfs.ask_first(SessionCall::Bind(session, client)).await?;
+        self.vfs.session_owners().ask_first(SessionCall::Bind(session, client)).await?;
         let mut table = self.table.lock();
         // Otherwise the answer may be out of date, and the next request asks again.
         if table.unbindings == unbindings {
@@ -81,13 +83,13 @@ impl Heads {
 
     /// Returns whether `client` belongs to no session, and if so ends it in the background.
     pub(super) async fn end_if_unbound(self: &Arc<Self>, client: ClientId) -> FsResult<bool> {
-        if !self.vfs.follows() {
+        if !self.vfs.session_owners().follows() {
             return Ok(self.end_if_unbound_here(client));
         }
         if self.table.lock().clients.contains_key(&client) {
             return Ok(false);
         }
-        self.vfs.ask_first(SessionCall::EndIfUnbound(client)).await
+        self.vfs.session_owners().ask_first(SessionCall::EndIfUnbound(client)).await
     }
 
     fn end_if_unbound_here(self: &Arc<Self>, client: ClientId) -> bool {

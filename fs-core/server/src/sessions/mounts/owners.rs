@@ -4,7 +4,7 @@
 //! them list, so a fence at any owner keeps the session from replaying anywhere in the next tenure.
 
 use super::{MountRegistry, Mounts, SaveMounts, cluster_content, parse_cluster};
-use crate::owners::{OwnerCall, Owners, Topic};
+use frontend::owners::{OwnerCall, Owners, Topic};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -109,7 +109,7 @@ impl MountRegistry {
 #[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use super::*;
-    use crate::sessions::among_owners::SessionCall;
+    use crate::sessions::owners::SessionCall;
     use types::Slot;
     use vfs::OwnerMap;
 

@@ -6,6 +6,7 @@ use drive::log::DriveLog;
 use drive::map::DriveMap;
 use env::sim::SimClock;
 use env::{SeededRandom, Workers};
+use frontend::{Frontend, Options};
 use futures_util::future::join_all;
 use metadata::{
     Home, LeaderShard, Locking, MapSeat, Member, MetadataError, ReplicaSet, ShardConfig, ShardOptions,
@@ -13,7 +14,6 @@ use metadata::{
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
-use server::{Frontend, Options};
 use sim::checked::checked_shards;
 use sim::parts::{Life, MemoryStripes};
 use std::sync::Arc;

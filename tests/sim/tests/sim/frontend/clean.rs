@@ -20,5 +20,5 @@ async fn a_durable_file_whose_attributes_change_has_nothing_to_write_back() {
     assert!(attr(&real, one).await.unwrap().change >= before + 2);
     close(&real, held).await;
     weather.set(Mishap::Command, 100);
-    real.flush_all().await.unwrap();
+    real.write_back().flush_all().await.unwrap();
 }

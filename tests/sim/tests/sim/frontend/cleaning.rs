@@ -42,7 +42,7 @@ async fn must_be(real: &Real, one: FileId, data: &[u8], before: &Attr) {
 #[tokio::test(start_paused = true)]
 async fn what_is_mostly_overwritten_gives_its_space_back() {
     let mut rig = Rig::new(STRIPE);
-    rig.options.clean_period = Duration::from_secs(20);
+    rig.options.compaction_period = Duration::from_secs(20);
     let (real, top) = rig.start().await;
     let dir = directory(&real, top, "dir").await;
     let (one, mut data) = long(&real, dir, "one", 40).await;
@@ -51,17 +51,17 @@ async fn what_is_mostly_overwritten_gives_its_space_back() {
     let before = attr(&real, one).await.unwrap();
     // The pieces live on, though most of their bytes do not.
     assert_eq!(rig.stripes.count(), 40 + 32);
-    tokio::time::sleep(rig.options.clean_period * 3).await;
+    tokio::time::sleep(rig.options.compaction_period * 3).await;
     // 14,000 of 65,536 bytes of each of the old ones, in full stripes.
     assert!(rig.stripes.count() <= 32 + 10, "{}", rig.stripes.count());
     must_be(&real, one, &data, &before).await;
-    let cleaned = real.background().cleaned;
+    let cleaned = real.maintenance().background().cleaned;
     assert_eq!(cleaned, 40 * 14_000);
     rig.audit_of(&real).await;
     // Nothing is left to do, however often it looks.
-    tokio::time::sleep(rig.options.clean_period * 10).await;
-    real.clean().await.unwrap();
-    assert_eq!(real.background().cleaned, cleaned);
+    tokio::time::sleep(rig.options.compaction_period * 10).await;
+    real.maintenance().compact().await.unwrap();
+    assert_eq!(real.maintenance().background().cleaned, cleaned);
     // A file that goes takes along what was moved.
     unlink(&real, dir, "one").await.unwrap();
     clear(&real, top).await;
@@ -75,13 +75,13 @@ async fn what_dies_while_a_slot_is_cleaned_has_its_turn_too() {
     let ((one, mut first), (two, mut second)) =
         (long(&real, top, "one", 100).await, long(&real, top, "two", 100).await);
     wear(&real, one, &mut first, 7).await;
-    while real.background().cleaned == 0 {
+    while real.maintenance().background().cleaned == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     wear(&real, two, &mut second, 7).await;
-    assert!(real.background().cleaned < 100 * 14_000, "it is still at the first");
+    assert!(real.maintenance().background().cleaned < 100 * 14_000, "it is still at the first");
     tokio::time::sleep(Duration::from_secs(900)).await;
-    assert_eq!(real.background().cleaned, 200 * 14_000);
+    assert_eq!(real.maintenance().background().cleaned, 200 * 14_000);
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +93,7 @@ async fn what_is_reserved_hides_nothing_that_is_dead() {
     real.allocate(&root(), Allocate { file: one, open: None, range, how }).await.unwrap();
     wear(&real, one, &mut data, 7).await;
     tokio::time::sleep(Duration::from_secs(900)).await;
-    assert_eq!(real.background().cleaned, 40 * 14_000);
+    assert_eq!(real.maintenance().background().cleaned, 40 * 14_000);
 }
 
 /// To move what a clone keeps where it is would only take more space, for good.
@@ -112,16 +112,16 @@ async fn what_a_clone_in_another_slot_keeps_is_not_moved() {
     real.clone_range(&root(), clone).await.unwrap();
     let copied = data[..length as usize].to_vec();
     wear(&real, one, &mut data, 7).await;
-    real.clean().await.unwrap();
-    assert_eq!(real.background().cleaned, 10 * 14_000);
+    real.maintenance().compact().await.unwrap();
+    assert_eq!(real.maintenance().background().cleaned, 10 * 14_000);
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert!(rig.stripes.count() <= 10 + 16 + 3, "{}", rig.stripes.count());
     // They can go as soon as the clone is gone.
     assert!(read(&real, to, 0, 1 << 20).await == copied[..]);
     unlink(&real, b, "copy").await.unwrap();
     tokio::time::sleep(Duration::from_secs(20)).await;
-    real.clean().await.unwrap();
-    assert_eq!(real.background().cleaned, 20 * 14_000);
+    real.maintenance().compact().await.unwrap();
+    assert_eq!(real.maintenance().background().cleaned, 20 * 14_000);
     must_be(&real, one, &data, &attr(&real, one).await.unwrap()).await;
     rig.audit_of(&real).await;
     clear(&real, top).await;
@@ -137,8 +137,8 @@ async fn where_free_space_is_scattered_it_is_cleaned_into_shorter_stripes() {
     // Each old stripe has 5,000 and 9,000 bytes left.
     for (narrow, cleaned) in [(8_000, 0), (9_500, 12 * 14_000)] {
         rig.stripes.narrow(narrow);
-        real.clean().await.unwrap();
-        assert_eq!(real.background().cleaned, cleaned);
+        real.maintenance().compact().await.unwrap();
+        assert_eq!(real.maintenance().background().cleaned, cleaned);
     }
     must_be(&real, one, &data, &attr(&real, one).await.unwrap()).await;
     rig.audit_of(&real).await;
@@ -162,11 +162,11 @@ async fn a_slot_that_cannot_be_cleaned_does_not_stand_in_the_way_of_others() {
     let slot = files[0].0;
     let of_first = |id: &types::StripeId| types::InodeId(id.0).slot() == slot;
     rig.stripes.ids().into_keys().filter(of_first).for_each(|stripe| rig.stripes.keep_away(stripe));
-    tokio::time::sleep(rig.options.clean_period * 3).await;
-    assert_eq!(real.background().cleaned, 3 * 12 * 14_000);
+    tokio::time::sleep(rig.options.compaction_period * 3).await;
+    assert_eq!(real.maintenance().background().cleaned, 3 * 12 * 14_000);
     rig.stripes.all_are_back();
-    tokio::time::sleep(rig.options.clean_period * 10).await;
-    assert_eq!(real.background().cleaned, 4 * 12 * 14_000);
+    tokio::time::sleep(rig.options.compaction_period * 10).await;
+    assert_eq!(real.maintenance().background().cleaned, 4 * 12 * 14_000);
     for (_, one, data) in &files {
         must_be(&real, *one, data, &attr(&real, *one).await.unwrap()).await;
     }
@@ -206,7 +206,7 @@ async fn cleaning_leaves_what_was_promised() {
     let mut rig = Rig::new(STRIPE);
     // 50 stripes, 40 that overwrite most of them, 6 that wait, and 8 held back.
     rig.stripes = rig.stripes.of_size((50 + 40 + 6 + 8) * STORED).holding_back(8 * STORED);
-    (rig.options.dirty_age, rig.options.clean_period) =
+    (rig.options.dirty_age, rig.options.compaction_period) =
         (Duration::from_secs(3600), Duration::from_secs(3600));
     let (real, top) = rig.start().await;
     let (one, mut data) = long(&real, top, "one", 50).await;
@@ -216,14 +216,14 @@ async fn cleaning_leaves_what_was_promised() {
     write(&real, two, 0, &[3; 6 * STRIPE]).await.unwrap();
     let cleaning = tokio::spawn({
         let real = real.clone();
-        async move { real.clean().await }
+        async move { real.maintenance().compact().await }
     });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(real.background().cleaned > 0);
+    assert!(real.maintenance().background().cleaned > 0);
     commit(&real, two).await.unwrap();
     cleaning.await.unwrap().unwrap();
-    assert_eq!(real.background().cleaned, 50 * 14_000);
-    assert_eq!(real.promised(), 0);
+    assert_eq!(real.maintenance().background().cleaned, 50 * 14_000);
+    assert_eq!(real.write_back().reserved_for_dirty(), 0);
     must_be(&real, one, &data, &attr(&real, one).await.unwrap()).await;
     rig.audit_of(&real).await;
     clear(&real, top).await;
@@ -243,14 +243,14 @@ async fn a_crash_while_cleaning_loses_and_leaves_nothing() {
             wear(&real, one, &mut data, round).await;
             let cleaning = tokio::spawn({
                 let real = real.clone();
-                async move { real.clean().await }
+                async move { real.maintenance().compact().await }
             });
             let at = random.below(data.len() as u64 - 40_000);
             write(&real, one, at, &[round + 100; 40_000]).await.unwrap();
             commit(&real, one).await.unwrap();
             data[at as usize..at as usize + 40_000].fill(round + 100);
             tokio::time::sleep(Duration::from_micros(random.below(60_000))).await;
-            cleaned += real.background().cleaned;
+            cleaned += real.maintenance().background().cleaned;
             let before = attr(&real, one).await.unwrap();
             cleaning.abort();
             drop(real);

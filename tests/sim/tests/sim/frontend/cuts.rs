@@ -95,7 +95,7 @@ async fn an_open_that_has_made_room_has_a_first_answer() {
     let cut = cuts(top, file(&real, top, "f").await)[2].clone();
     let again = Ctx { again: true, ..numbered() };
     assert_eq!(cut.clone().run(&real, &again).await.err(), Some(FsError::NotDone));
-    rig.stripes.set_room(server::Room::Scarce);
+    rig.stripes.set_room(frontend::Room::Scarce);
     cut.clone().run(&real, &numbered()).await.unwrap();
     cut.run(&real, &again).await.unwrap();
 }

@@ -27,17 +27,17 @@ async fn a_log_of_small_writes_becomes_a_few_extents() {
     let data = appended(&real, log, 3000, 100).await;
     let before = attr(&real, log).await.unwrap();
     // What fits an inode goes there; all else waits.
-    assert_eq!(real.taken().await.unwrap().unfolded, 300_000);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 300_000);
     assert_eq!(rig.stripes.count(), 0);
     rig.audit_of(&real).await;
-    real.fold(Duration::ZERO).await.unwrap();
+    real.maintenance().destage(Duration::ZERO).await.unwrap();
     rig.audit_of(&real).await;
     assert_eq!(attr(&real, log).await.unwrap(), before);
     assert!(read(&real, log, 0, 1 << 20).await == data[..]);
-    let left = real.taken().await.unwrap().unfolded;
+    let left = real.maintenance().used_space().await.unwrap().unfolded;
     assert!(left < 4096, "{left} bytes are left");
     assert!((5..=6).contains(&rig.stripes.count()), "{:?}", rig.stripes.ids());
-    assert_eq!(real.background().folded, 300_000 - left);
+    assert_eq!(real.maintenance().background().folded, 300_000 - left);
     // A new life sums up the same.
     drop(real);
     let (real, _) = rig.start().await;
@@ -53,7 +53,7 @@ async fn folding_keeps_up_with_who_writes_and_does_not_hurry_after_that() {
     let mut rig = Rig::new(1 << 20);
     // More than goes in two seconds at the slowest pace.
     let waiting = 4 << 20;
-    rig.options.fold_bytes = waiting;
+    rig.options.destage_bytes = waiting;
     let (real, top) = rig.start().await;
     let one = file(&real, top, "a").await;
     let mut most = 0;
@@ -62,10 +62,10 @@ async fn folding_keeps_up_with_who_writes_and_does_not_hurry_after_that() {
         write(&real, one, n * 7 % WRITES * BLOCK, &[n as u8; BLOCK as usize]).await.unwrap();
         commit(&real, one).await.unwrap();
         tokio::time::sleep(Duration::from_millis(2)).await;
-        most = most.max(real.taken().await.unwrap().unfolded);
+        most = most.max(real.maintenance().used_space().await.unwrap().unfolded);
     }
     assert!((waiting..3 * waiting).contains(&most), "{most} bytes waited");
-    let left = async || real.taken().await.unwrap().unfolded;
+    let left = async || real.maintenance().used_space().await.unwrap().unfolded;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let soon = left().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -87,11 +87,11 @@ async fn many_files_share_a_stripe() {
         files.push((one, data));
     }
     // Left alone, it is done when they have been quiet for a while.
-    tokio::time::sleep(rig.options.fold_age / 2).await;
+    tokio::time::sleep(rig.options.destage_age / 2).await;
     assert_eq!(rig.stripes.count(), 0, "they have just changed");
-    tokio::time::sleep(rig.options.fold_age * 2).await;
+    tokio::time::sleep(rig.options.destage_age * 2).await;
     assert_eq!(rig.stripes.count(), 1);
-    assert_eq!(real.taken().await.unwrap().unfolded, 0);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 0);
     for (one, data) in &files {
         assert!(read(&real, *one, 0, 1 << 20).await == data[..]);
     }
@@ -101,7 +101,7 @@ async fn many_files_share_a_stripe() {
         unlink(&real, dir, &format!("f{i}")).await.unwrap();
     }
     let dead: usize = files[1..].iter().map(|(_, data)| data.len()).sum();
-    assert_eq!(real.taken().await.unwrap().dead, dead as u64);
+    assert_eq!(real.maintenance().used_space().await.unwrap().dead, dead as u64);
     assert!(read(&real, files[0].0, 0, 1 << 20).await == files[0].1[..]);
     clear(&real, top).await;
     rig.must_be_empty().await;
@@ -121,7 +121,7 @@ async fn what_nobody_waits_for_need_not_be_folded_where_it_fills_a_stripe() {
     }
     tokio::time::sleep(rig.options.dirty_age * 5).await;
     assert_eq!(rig.stripes.count(), 1);
-    assert_eq!(real.taken().await.unwrap().unfolded, files[1].1 as u64);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, files[1].1 as u64);
     for (one, length) in files {
         assert!(read(&real, one, 0, 1 << 20).await == vec![7; length]);
     }
@@ -133,8 +133,8 @@ async fn what_nobody_waits_for_need_not_be_folded_where_it_fills_a_stripe() {
 #[tokio::test(start_paused = true)]
 async fn what_is_written_all_the_time_is_folded_only_when_much_of_it_waits() {
     let mut rig = Rig::new(64 << 10);
-    rig.options.clean_period = Duration::from_secs(86_400);
-    rig.options.fold_bytes = 100_000;
+    rig.options.compaction_period = Duration::from_secs(86_400);
+    rig.options.destage_bytes = 100_000;
     let (real, top) = rig.start().await;
     let hot = file(&real, top, "hot").await;
     write(&real, hot, 0, &[9; 20_000]).await.unwrap();
@@ -153,9 +153,9 @@ async fn what_is_written_all_the_time_is_folded_only_when_much_of_it_waits() {
         commit(&real, log).await.unwrap();
         at += 8000;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(real.taken().await.unwrap().unfolded < 150_000);
+        assert!(real.maintenance().used_space().await.unwrap().unfolded < 150_000);
     }
-    assert!(real.background().folded > 600_000);
+    assert!(real.maintenance().background().folded > 600_000);
     rig.audit_of(&real).await;
 }
 
@@ -170,14 +170,14 @@ async fn a_full_drive_leaves_small_writes_where_they_are() {
     let other = types::StripeId(1 << 40);
     rig.stripes.plant(other, vec![1; 90_000].into());
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(real.taken().await.unwrap().unfolded, 48_000);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 48_000);
     assert!(read(&real, small, 0, 1 << 20).await == data[..]);
     rig.audit_of(&real).await;
     // Pieces of what is free: shorter stripes.
     rig.stripes.lose(other);
     rig.stripes.narrow(20_000);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(real.taken().await.unwrap().unfolded, 0);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 0);
     assert!(rig.stripes.ids().values().all(|&length| length <= 20_000));
     assert!(read(&real, small, 0, 1 << 20).await == data[..]);
     clear(&real, top).await;
@@ -200,7 +200,7 @@ async fn a_crash_while_folding_loses_and_leaves_nothing() {
         }
         for _ in 0..3 {
             let patience = Duration::from_micros(random.next() % 12_000);
-            let folding = tokio::time::timeout(patience, real.fold(Duration::ZERO)).await;
+            let folding = tokio::time::timeout(patience, real.maintenance().destage(Duration::ZERO)).await;
             cut += u64::from(folding.is_err());
             drop(real);
             real = rig.start().await.0;

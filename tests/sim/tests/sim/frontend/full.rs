@@ -4,7 +4,7 @@ use crate::frontend::rig::{
     Rig, attr, clear, commit, directory, file, name, read, refused, root, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
-use server::Room;
+use frontend::Room;
 use sim::weather::Weather;
 use types::{FsError, Mode, SetAttr};
 use vfs::*;
@@ -47,7 +47,7 @@ async fn what_was_acknowledged_fits_and_what_does_not_fit_is_not_acknowledged() 
         for task in tasks {
             refusals += task.await.unwrap();
         }
-        assert_eq!(real.promised(), 0, "nothing waits");
+        assert_eq!(real.write_back().reserved_for_dirty(), 0, "nothing waits");
         for n in 0..random.below(12) {
             unlink(&real, top, &format!("f{n}")).await.unwrap();
         }
@@ -62,7 +62,7 @@ async fn small_writes_count_until_they_are_in_stripes() {
     let mut rig = Rig::new(64 << 10);
     // Folding has room for nothing: less is left than a stripe takes that is worth it.
     rig.stripes = rig.stripes.of_size(400_000).worth_from(200_000);
-    rig.options.fold_age = std::time::Duration::from_secs(3600);
+    rig.options.destage_age = std::time::Duration::from_secs(3600);
     let (real, top) = rig.start().await;
     let big = file(&real, top, "big").await;
     while write(&real, big, attr(&real, big).await.unwrap().size, &[1; 20_000]).await.is_ok() {
@@ -148,7 +148,7 @@ async fn what_was_reserved_can_be_written_on_a_full_drive() {
     let before = free(&real).await;
     allocate(&real, RESERVED, RESERVED / 2, AllocateHow::Punch).await.unwrap();
     truncate(&real, one, RESERVED).await.unwrap();
-    real.taken().await.unwrap();
+    real.maintenance().used_space().await.unwrap();
     assert_eq!(free(&real).await, before + RESERVED);
     rig.audit_of(&real).await;
     clear(&real, top).await;

@@ -4,7 +4,7 @@ use crate::frontend::rig::{
     Rig, asking, clear, close, commit, file, name, open, read, refused, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
-use server::{Check, OnDrives};
+use frontend::{Check, OnDrives};
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
 use types::{FsError, RequestId, StripeId};
@@ -25,7 +25,7 @@ async fn much_garbage_goes_fast_and_is_counted_to_the_last_byte() {
         commit(&real, big).await.unwrap();
     }
     assert_eq!(rig.stripes.count(), STRIPES);
-    let live = real.taken().await.unwrap().live;
+    let live = real.maintenance().used_space().await.unwrap().live;
     assert_eq!(live, STRIPES as u64 * 8192);
     unlink(&real, top, "big").await.unwrap();
     let start = tokio::time::Instant::now();
@@ -35,7 +35,7 @@ async fn much_garbage_goes_fast_and_is_counted_to_the_last_byte() {
     }
     assert!(start.elapsed() < Duration::from_secs(60), "it took {:?}", start.elapsed());
     rig.must_be_empty().await;
-    assert_eq!(real.background().freed, live);
+    assert_eq!(real.maintenance().background().freed, live);
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,7 +51,7 @@ async fn nothing_is_found_wrong_however_much_goes_on_meanwhile() {
             async move {
                 let mut all = Vec::new();
                 for _ in 0..10 {
-                    all.push(real.check_accounts().await.unwrap());
+                    all.push(real.maintenance().audit_usage().await.unwrap());
                 }
                 all
             }
@@ -107,10 +107,10 @@ async fn what_drives_have_too_much_is_counted_and_goes() {
     for n in 1..=3 {
         rig.stripes.plant(StripeId(last.0 + n), vec![0; STRIPE].into());
     }
-    let check = real.check_accounts().await.unwrap();
+    let check = real.maintenance().audit_usage().await.unwrap();
     assert_eq!(check, Check { differences: 0, drives: Some(OnDrives { orphan: 3 * 8192, missing: 0 }) });
     assert_eq!(rig.stripes.count(), known.len());
-    let check = real.check_accounts().await.unwrap();
+    let check = real.maintenance().audit_usage().await.unwrap();
     assert_eq!(check.drives, Some(OnDrives::default()));
     // What nobody has asked for yet goes at the next start.
     rig.stripes.plant(StripeId(last.0 + 4), vec![0; STRIPE].into());
@@ -171,7 +171,7 @@ async fn what_cannot_be_freed_is_tried_again_and_stands_in_nobodys_way() {
     weather.set(Mishap::Free, 50);
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(rig.stripes.count(), 0);
-    assert_eq!(real.taken().await.unwrap().garbage, 0);
+    assert_eq!(real.maintenance().used_space().await.unwrap().garbage, 0);
 
     // Nothing can be freed for a long time, and then everything soon.
     weather.set(Mishap::Free, 100);
@@ -179,7 +179,7 @@ async fn what_cannot_be_freed_is_tried_again_and_stands_in_nobodys_way() {
     unlink(&real, top, "all").await.unwrap();
     tokio::time::sleep(Duration::from_secs(3600)).await;
     assert_eq!(rig.stripes.count(), 400);
-    assert_eq!(real.taken().await.unwrap().garbage, 400 * 8192);
+    assert_eq!(real.maintenance().used_space().await.unwrap().garbage, 400 * 8192);
     weather.set(Mishap::Free, 0);
     tokio::time::sleep(Duration::from_secs(40)).await;
     rig.must_be_empty().await;
@@ -201,7 +201,7 @@ async fn a_writer_that_is_far_too_slow_is_waited_for() {
             let (real, looks) = (real.clone(), looks.clone());
             async move {
                 let mut orphans = 0u64;
-                while let Ok(found) = real.check_accounts().await {
+                while let Ok(found) = real.maintenance().audit_usage().await {
                     orphans += u64::from(found.drives.is_some_and(|drives| drives.orphan > 0));
                     looks.store(orphans, std::sync::atomic::Ordering::Relaxed);
                     tokio::time::sleep(Duration::from_millis(100)).await;

@@ -97,7 +97,7 @@ async fn dirty_data_of_a_foreign_file_show_behind_its_name() {
 
     let truncating = Open { truncate: true, ..opening(OpenTarget::Entry { dir, name: name("file") }) };
     let opened = vfs.open(&root(), truncating).await.unwrap();
-    assert_eq!(usize::from(rpc::route::owner_of_id(opened.open.0).0), tenure.owner_of(one));
+    assert_eq!(usize::from(vfs::owner_of_id(opened.open.0).0), tenure.owner_of(one));
     assert_eq!(read(vfs, one, 0, 100).await, b""[..]);
 }
 
@@ -238,7 +238,7 @@ async fn open_races_with_removal(seed: u64) {
 /// Whether a client that got a delegation while the name still led to the file was recalled before the name went.
 async fn delegation_is_recalled(seed: u64, has_bug: bool) -> bool {
     let (_rig, tenure, dirs, one) = start_race(seed).await;
-    tenure.files.iter().filter(|_| has_bug).for_each(server::sim::end_holds_early);
+    tenure.files.iter().filter(|_| has_bug).for_each(frontend::sim::end_holds_early);
     let shared = tenure.shared[tenure.owner_of(one)].clone();
     let (held, weak) = (Arc::new(Mutex::new(None)), Arc::downgrade(&shared));
     let recalled = held.clone();

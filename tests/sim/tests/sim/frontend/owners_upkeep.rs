@@ -26,12 +26,12 @@ async fn no_owner_frees_what_another_has_open_or_in_flight() {
     unlink(vfs, dir, "orphan").await.unwrap();
     // A clone has every owner scan for orphans.
     tenure.shared[0].create_snapshot(dir.fs, "one", None).await.unwrap();
-    let clone = tenure.files[0].clone_filesystem(dir.fs, "one", "clone").await.unwrap();
+    let clone = tenure.files[0].snapshots().clone_filesystem(dir.fs, "one", "clone").await.unwrap();
     sleep(Duration::from_secs(20)).await;
     refused(attr(vfs, types::FileId { fs: clone, ..orphan }).await, FsError::Stale);
     assert_eq!(read(vfs, orphan, 0, 1 << 20).await, vec![1; 5 * STRIPE]);
     close(vfs, opened).await;
-    tenure.files[0].remove_filesystem(clone, false, false).await.unwrap();
+    tenure.files[0].removals().remove_filesystem(clone, false, false).await.unwrap();
     tenure.shared[0].delete_snapshot(dir.fs, "one").await.unwrap();
 
     // The first owner writes stripes in another's slot.
@@ -47,7 +47,7 @@ async fn no_owner_frees_what_another_has_open_or_in_flight() {
         retention: Default::default(),
     };
     let put = tenure.files[0].put(&root(), put).await.unwrap().attr.file;
-    tenure.files[0].stripes_landed().await.unwrap();
+    tenure.files[0].write_back().stripes_landed().await.unwrap();
     assert_eq!(read(vfs, put, 0, 1 << 20).await, vec![2; 4 * STRIPE]);
     clear(vfs, tenure.top).await;
     sleep(Duration::from_secs(70)).await;
@@ -77,14 +77,14 @@ async fn each_owner_frees_the_leftovers_and_the_released_pieces_of_its_slots() {
         assert!(listed.iter().map(|place| &place.stripe).eq(&ids[skipped..]));
     }
     rig.stripes.hurt(*rig.stripes.ids().keys().next().unwrap());
-    tenure.files[0].scrub().await.unwrap();
+    tenure.files[0].maintenance().scrub().await.unwrap();
     assert_eq!(rig.stripes.hurt_count(), 0);
     assert_eq!(read(&tenure.vfs, to, 0, 1 << 20).await, vec![1; 4 * STRIPE]);
     rig.audit_of(&tenure.files[0]).await;
     // The owner of this file releases pieces in the slot of the other.
     unlink(&tenure.vfs, two, "to").await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    assert_eq!((rig.stripes.count(), tenure.files[0].background().freed > 0), (0, true));
+    assert_eq!((rig.stripes.count(), tenure.files[0].maintenance().background().freed > 0), (0, true));
 }
 
 #[tokio::test(start_paused = true)]

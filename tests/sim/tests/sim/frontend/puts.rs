@@ -58,7 +58,7 @@ async fn a_rebuild_misses_no_stripe_that_is_on_its_way_into_the_map() {
             while rig.stripes.count() == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            real.stripes_landed().await.unwrap();
+            real.write_back().stripes_landed().await.unwrap();
             real.live_stripes(top.fs, StripeId(0), 9).await.unwrap()
         };
         let data = vec![7; 2 * STRIPE];

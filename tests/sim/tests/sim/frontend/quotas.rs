@@ -6,9 +6,9 @@ use crate::frontend::rig::{
     Real, Rig, attr, commit, directory, file, name, refused, root, truncate, unlink, write,
 };
 use env::{Random, SeededRandom};
+use frontend::{QuotaInfo, QuotaLimit, QuotaLimits, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
 use model::quotas::{Limits, Scope, Usage};
-use server::{QuotaInfo, QuotaLimit, QuotaLimits, QuotaTarget, TENANT_QUOTAS};
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -125,7 +125,7 @@ pub(crate) fn hard(bytes: u64, files: u64) -> QuotaLimits {
 /// The quotas, once nothing is left to count or to relabel.
 pub(crate) async fn settled(real: &Real, fs: FsId) -> Vec<QuotaInfo> {
     for _ in 0..10_000 {
-        match real.quotas(fs, None).await {
+        match real.quotas().list(fs, None).await {
             Ok(list) if !list.counting => return list.quotas,
             _ => sleep(Duration::from_millis(20)).await,
         }
@@ -145,7 +145,7 @@ fn scope(quota: &QuotaInfo, tree: &Usage) -> Scope {
 }
 
 async fn compare(real: &Real, fs: FsId, tree: &Usage) {
-    real.flush_all().await.unwrap();
+    real.write_back().flush_all().await.unwrap();
     for quota in settled(real, fs).await {
         assert_eq!(quota.used.both(), tree.get(scope(&quota, tree)), "{quota:?}");
     }
@@ -171,10 +171,10 @@ async fn change_quota(real: &Real, top: FileId, tree: &Usage, limits: &Limits, r
     };
     let [bytes, files] = tree.get(scope);
     if limits.contains_key(&scope) {
-        real.remove_quota(top.fs, target).await.unwrap();
+        real.quotas().remove_quota(top.fs, target).await.unwrap();
     } else if !tree.has_links_across(&limits.clone().into_iter().chain([(scope, [0; 2])]).collect()) {
         let limits = hard((bytes + BLOCK * random.below(16)).saturating_sub(BLOCK), files + random.below(6));
-        real.set_quota(top.fs, target, limits).await.unwrap();
+        real.quotas().set_quota(top.fs, target, limits).await.unwrap();
     }
 }
 
@@ -193,7 +193,7 @@ async fn against_the_model(seed: u64) -> usize {
         if tree.has_links_across(&limits) {
             // A restore has brought them back.
             for quota in quotas.iter().filter(|quota| matches!(quota.target, QuotaTarget::Directory(_))) {
-                real.remove_quota(top.fs, quota.target).await.unwrap();
+                real.quotas().remove_quota(top.fs, quota.target).await.unwrap();
             }
             continue;
         }
@@ -201,20 +201,20 @@ async fn against_the_model(seed: u64) -> usize {
             0..8 => change_quota(&real, top, &tree, &limits, &random).await,
             8..20 => compare(&real, top.fs, &tree).await,
             20 | 21 => {
-                real.flush_all().await.unwrap();
+                real.write_back().flush_all().await.unwrap();
                 (real, _) = rig.start().await;
             }
             22 | 23 => {
-                real.create_snapshot(top.fs, &format!("s{step}"), None, None).await.unwrap();
+                real.snapshots().create_snapshot(top.fs, &format!("s{step}"), None, None).await.unwrap();
                 snapshots.push((format!("s{step}"), log.clone()));
             }
             choice @ (24 | 25) if !snapshots.is_empty() => {
                 let (name, then) = snapshots[random.below(snapshots.len() as u64) as usize].clone();
                 if choice == 25 && !top.fs.is_clone() {
-                    top.fs = real.clone_filesystem(top.fs, &name, "clone").await.unwrap();
+                    top.fs = real.snapshots().clone_filesystem(top.fs, &name, "clone").await.unwrap();
                     snapshots.clear();
                 } else {
-                    real.restore_snapshot(top.fs, &name, false).await.unwrap();
+                    real.snapshots().restore_snapshot(top.fs, &name, false).await.unwrap();
                 }
                 (model, log) = (replayed(&then).await, then);
             }
@@ -242,7 +242,7 @@ async fn against_the_model(seed: u64) -> usize {
             }
         }
     }
-    real.flush_all().await.unwrap();
+    real.write_back().flush_all().await.unwrap();
     rig.audit().await;
     refusals
 }
@@ -272,8 +272,10 @@ async fn under_faults(seed: u64) {
         for (_, dir, _) in
             tree.paths.iter().skip(1).filter(|it| it.2 == FileKind::Directory && random.below(3) == 0)
         {
-            let _ = real.set_quota(top.fs, QuotaTarget::Directory(dir.ino), hard(40 * BLOCK, 12)).await;
-            let _ = real.set_quota(top.fs, QuotaTarget::User(round % 3), hard(200 * BLOCK, 100)).await;
+            let _ =
+                real.quotas().set_quota(top.fs, QuotaTarget::Directory(dir.ino), hard(40 * BLOCK, 12)).await;
+            let _ =
+                real.quotas().set_quota(top.fs, QuotaTarget::User(round % 3), hard(200 * BLOCK, 100)).await;
         }
         let crashes = random.below(2) == 0;
         if crashes {
@@ -286,7 +288,7 @@ async fn under_faults(seed: u64) {
             (real, _) = rig.start().await;
         }
         sleep(Duration::from_secs(20)).await;
-        real.flush_all().await.unwrap();
+        real.write_back().flush_all().await.unwrap();
         compare(&real, top.fs, &Usage::of(&real, top).await.unwrap()).await;
         rig.audit().await;
     }
@@ -326,7 +328,7 @@ async fn quotas_of_many_seeds() {
 async fn concurrent_writers_fill_a_quota_exactly() {
     let mut rig = Rig::in_weather(8192, &Weather::delaying(1, 50));
     let (real, top) = rig.start().await;
-    real.set_quota(top.fs, QuotaTarget::Filesystem, hard(101 * BLOCK, 100)).await.unwrap();
+    real.quotas().set_quota(top.fs, QuotaTarget::Filesystem, hard(101 * BLOCK, 100)).await.unwrap();
     settled(&real, top.fs).await;
     let mut writers = tokio::task::JoinSet::new();
     for n in 0..8 {
@@ -353,7 +355,7 @@ async fn a_grace_time_runs_on_over_a_restart() {
     let bytes = QuotaLimit { hard: None, soft: Some(2 * BLOCK) };
     let limits = QuotaLimits { bytes, grace_seconds: 100, ..QuotaLimits::default() };
     let big = file(&real, top, "big").await;
-    real.set_quota(top.fs, QuotaTarget::User(0), limits).await.unwrap();
+    real.quotas().set_quota(top.fs, QuotaTarget::User(0), limits).await.unwrap();
     write(&real, big, 0, &[1; 3 * BLOCK as usize]).await.unwrap();
     sleep(Duration::from_secs(60)).await;
     let (real, _) = rig.start().await;
@@ -376,7 +378,7 @@ async fn a_tenants_quota_covers_its_present_and_future_filesystems() {
     let ((one, first), other) = (make(&real, "acme:one").await, file(&real, top, "f").await);
     write(&real, first, 0, &[1; 2 * BLOCK as usize]).await.unwrap();
     commit(&real, first).await.unwrap();
-    real.set_tenant_quota("acme", hard(3 * BLOCK, 100)).await.unwrap();
+    real.quotas().set_tenant_quota("acme", hard(3 * BLOCK, 100)).await.unwrap();
     let (two, second) = make(&real, "acme:two").await;
     let (real, _) = rig.start().await;
     assert_eq!(settled(&real, TENANT_QUOTAS).await[0].used.both(), [2 * BLOCK, 4]);
@@ -384,7 +386,7 @@ async fn a_tenants_quota_covers_its_present_and_future_filesystems() {
     write(&real, other, 0, &[1; 9 * BLOCK as usize]).await.unwrap();
     let space = real.statfs(&root(), StatFs { fs: two.fs, at: None }).await.unwrap();
     assert_eq!((space.total, space.free), (3 * BLOCK, BLOCK));
-    real.remove_filesystem(one.fs, false, false).await.unwrap();
+    real.removals().remove_filesystem(one.fs, false, false).await.unwrap();
     sleep(Duration::from_secs(15)).await;
     write(&real, second, 0, &[1; 3 * BLOCK as usize]).await.unwrap();
     assert_eq!(attr(&real, second).await.unwrap().size, 3 * BLOCK);
@@ -399,7 +401,7 @@ async fn fsck_finds_a_wrong_usage() {
     use namespace::quotas::{keys, records::Owner};
     let mut rig = Rig::of_shards(1, 8192, &Weather::default());
     let (real, top) = rig.start().await;
-    real.set_quota(top.fs, QuotaTarget::Filesystem, hard(BLOCK, 9)).await.unwrap();
+    real.quotas().set_quota(top.fs, QuotaTarget::Filesystem, hard(BLOCK, 9)).await.unwrap();
     settled(&real, top.fs).await;
     let mut copy = MemoryMap::default();
     let keep = &mut |key: &[u8], value: &[u8]| {

@@ -1,8 +1,8 @@
 //! The suite, and random comparison with the reference, under bounds and stripes of all sizes.
 
 use crate::frontend::rig::{Rig, clear};
+use frontend::Background;
 use model::Model;
-use server::Background;
 use sim::weather::Weather;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ async fn agrees(mut rig: Rig, seed: u64, steps: u64) -> Background {
     let client = vfs::ClientId(0);
     real.end_client(&crate::frontend::rig::root(), vfs::EndClient { client }).await.unwrap();
     rig.must_be_empty().await;
-    real.background()
+    real.maintenance().background()
 }
 
 #[tokio::test(start_paused = true)]
@@ -64,7 +64,7 @@ async fn they_agree_while_small_writes_are_folded_and_stripes_cleaned_beside() {
         let mut rig = Rig::in_weather(4096 + 500 * (seed as usize - 310), &Weather::delaying(seed, 30));
         rig.options.dirty_age = Duration::from_millis(5);
         rig.fold_at_once();
-        rig.options.clean_period = Duration::from_millis(7);
+        rig.options.compaction_period = Duration::from_millis(7);
         let done = agrees(rig, seed, 1000).await;
         folded += done.folded;
         cleaned += done.cleaned;

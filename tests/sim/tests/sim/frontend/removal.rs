@@ -5,7 +5,7 @@ use crate::frontend::rig::{
     write,
 };
 use env::{Random, SeededRandom};
-use server::{RemoveError, Taken};
+use frontend::{RemoveError, Taken};
 use sim::audit::Audit;
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
@@ -48,7 +48,7 @@ async fn fill(real: &Real, top: FileId) -> Vec<FileId> {
 }
 
 async fn taken(real: &Real) -> Taken {
-    real.taken().await.unwrap()
+    real.maintenance().used_space().await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,7 +67,7 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     let of_orphan = open(&real, orphan).await;
     unlink(&real, second, "orphan").await.unwrap();
     write(&real, files[4], 0, &[5; 30_000]).await.unwrap();
-    assert!(real.promised() > 0);
+    assert!(real.write_back().reserved_for_dirty() > 0);
     // The first answer to a request, which is remembered with the filesystem.
     let ctx = asking(RequestId { client: 5, channel: 1, sequence: 1, step: 0 });
     let (mode, set) = (types::Mode(0o755), types::SetAttr::default());
@@ -75,9 +75,9 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     real.mkdir(&ctx, mkdir.clone()).await.unwrap();
 
     let opens = Err(RemoveError::Open(2));
-    assert_eq!(real.remove_filesystem(second.fs, false, false).await, opens, "it is in use");
+    assert_eq!(real.removals().remove_filesystem(second.fs, false, false).await, opens, "it is in use");
     assert_eq!(attr(&real, files[3]).await.unwrap().size, 2100, "nothing has happened");
-    real.remove_filesystem(second.fs, true, false).await.unwrap();
+    real.removals().remove_filesystem(second.fs, true, false).await.unwrap();
 
     refused(found(&real).await, FsError::NotFound);
     refused(attr(&real, second).await, FsError::Stale);
@@ -91,9 +91,12 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     refused(commit(&real, files[4]).await, FsError::Stale);
     refused(real.mkdir(&ctx, mkdir).await, FsError::Stale);
     refused(real.statfs(&root(), StatFs { fs: second.fs, at: None }).await, FsError::Stale);
-    assert_eq!(real.promised(), 0, "nothing waits to be written");
-    assert_eq!(real.remove_filesystem(second.fs, true, false).await, Err(FsError::NotFound.into()));
-    let going = real.removals().await.unwrap();
+    assert_eq!(real.write_back().reserved_for_dirty(), 0, "nothing waits to be written");
+    assert_eq!(
+        real.removals().remove_filesystem(second.fs, true, false).await,
+        Err(FsError::NotFound.into())
+    );
+    let going = real.removals().list().await.unwrap();
     assert_eq!((going[0].fs, going[0].name.as_str()), (second.fs, NAME));
     close(&real, opened).await;
     close(&real, of_orphan).await;
@@ -102,16 +105,16 @@ async fn it_is_gone_at_once_and_what_it_took_comes_back() {
     let third = made(&real).await;
     assert!(third.fs > second.fs);
     fill(&real, third).await;
-    while !real.removals().await.unwrap().is_empty() {
+    while !real.removals().list().await.unwrap().is_empty() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         rig.audit_of(&real).await;
     }
     assert_eq!(read(&real, kept, 0, 30_000).await, vec![9; 20_000]);
     clear(&real, third).await;
-    real.remove_filesystem(third.fs, false, false).await.unwrap();
+    real.removals().remove_filesystem(third.fs, false, false).await.unwrap();
     tokio::time::sleep(Duration::from_secs(20)).await;
     assert_eq!(taken(&real).await, before, "as if it had never been");
-    assert_eq!(real.check_accounts().await.unwrap().differences, 0);
+    assert_eq!(real.maintenance().audit_usage().await.unwrap().differences, 0);
     clear(&real, top).await;
     rig.must_be_empty().await;
 }
@@ -137,7 +140,7 @@ async fn a_crash_at_any_step_changes_nothing_of_that() {
         for life in 0..8 {
             let remover = tokio::spawn({
                 let real = real.clone();
-                async move { real.remove_filesystem(second.fs, true, false).await }
+                async move { real.removals().remove_filesystem(second.fs, true, false).await }
             });
             let workers: Vec<_> = (0..4)
                 .map(|n| tokio::spawn(work(real.clone(), second, files.clone(), seed * 100 + life * 10 + n)))
@@ -149,7 +152,7 @@ async fn a_crash_at_any_step_changes_nothing_of_that() {
             (real, _) = rig.start().await;
             rig.audit().await;
             halfway += usize::from(
-                real.removals().await.unwrap().iter().any(|left| left.inodes > 0 || left.stored > 0),
+                real.removals().list().await.unwrap().iter().any(|left| left.inodes > 0 || left.stored > 0),
             );
             match found(&real).await {
                 Ok(_) => undone += 1,
@@ -167,12 +170,12 @@ async fn a_crash_at_any_step_changes_nothing_of_that() {
             weather.set(mishap, 0);
         }
         let (real, top) = rig.start().await;
-        match real.remove_filesystem(second.fs, true, false).await {
+        match real.removals().remove_filesystem(second.fs, true, false).await {
             Ok(()) | Err(RemoveError::Fs(FsError::NotFound)) => {}
             Err(error) => panic!("seed {seed}: {error}"),
         }
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(real.removals().await.unwrap(), [], "seed {seed}");
+        assert_eq!(real.removals().list().await.unwrap(), [], "seed {seed}");
         rig.audit_of(&real).await;
         clear(&real, top).await;
         rig.must_be_empty().await;

@@ -95,7 +95,7 @@ async fn what_was_made_is_answered_again_when_there_is_no_room_for_more() {
     let mut rig = Rig::new(4096);
     let (real, top) = rig.start().await;
     let first = mkdir(&real, &numbered(1, 0), top, "one").await.unwrap();
-    rig.stripes.set_room(server::Room::Scarce);
+    rig.stripes.set_room(frontend::Room::Scarce);
     assert_eq!(mkdir(&real, &numbered(1, 0), top, "one").await, Ok(first));
     refused(mkdir(&real, &numbered(2, 0), top, "two").await, FsError::NoSpace);
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use env::sim::SimClock;
 use env::{Clock, SeededRandom};
+use frontend::{Frontend, Options, Taken};
 use namespace::queries::accounts;
 use namespace::records::Account;
-use server::{Frontend, Options, Taken};
 use sim::audit::{Audit, audit};
 use sim::checked::checked_shards;
 use sim::parts::{Life, MemoryShards, MemoryStripes};
@@ -127,18 +127,18 @@ impl Rig {
             Taken { live: all.stored, dead, garbage: all.garbage_stored, unfolded: all.unfolded_bytes }
         };
         for _ in 0..20 {
-            if real.taken().await.unwrap() == expected() {
+            if real.maintenance().used_space().await.unwrap() == expected() {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(real.taken().await.unwrap(), expected());
+        assert_eq!(real.maintenance().used_space().await.unwrap(), expected());
     }
 
     /// Everything small goes into stripes as soon as it is there.
     pub(crate) fn fold_at_once(&mut self) {
         self.stripes = self.stripes.clone().worth_from(1);
-        (self.options.fold_age, self.options.fold_bytes) = (Duration::from_millis(1), 1);
+        (self.options.destage_age, self.options.destage_bytes) = (Duration::from_millis(1), 1);
     }
 
     /// Background work has had its time; then nothing may be left of what was removed.

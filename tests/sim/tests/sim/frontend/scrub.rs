@@ -1,7 +1,7 @@
 //! Everything is read again within the period, damage is made good, and what is lost is told.
 
 use crate::frontend::rig::{Real, Rig, clear, commit, directory, file, unlink, write};
-use server::ScrubReport;
+use frontend::ScrubReport;
 use sim::weather::{Mishap, Weather};
 use std::time::Duration;
 use types::{FileId, StripeId};
@@ -38,7 +38,7 @@ async fn damage_is_made_good_within_the_period_over_restarts() {
         // In one life only a part is read.
         for life in 0..7 {
             tokio::time::sleep(PERIOD / 6).await;
-            let report = real.background().scrubbed;
+            let report = real.maintenance().background().scrubbed;
             assert!(report.lost == 0 && (report.whole.is_none() || report.whole >= whole), "{report:?}");
             whole = whole.max(report.whole);
             drop(real);
@@ -58,25 +58,25 @@ async fn what_is_lost_is_told_until_nobody_needs_it() {
     let mut rig = Rig::new(STRIPE);
     let (real, top) = rig.start().await;
     filled(&real, top, 2).await;
-    real.scrub().await.unwrap();
-    let report = real.background().scrubbed;
+    real.maintenance().scrub().await.unwrap();
+    let report = real.maintenance().background().scrubbed;
     assert_eq!(report, ScrubReport { bytes: 40 * 8192, left: 0, lost: 0, whole: None });
     let first = ids(&rig)[0];
     rig.stripes.lose(first);
     for _ in 0..2 {
-        real.scrub().await.unwrap();
-        assert_eq!(real.background().scrubbed.lost, 1);
+        real.maintenance().scrub().await.unwrap();
+        assert_eq!(real.maintenance().background().scrubbed.lost, 1);
     }
     unlink(&real, top, "f0").await.unwrap();
-    real.scrub().await.unwrap();
-    assert_eq!(real.background().scrubbed.lost, 0);
+    real.maintenance().scrub().await.unwrap();
+    assert_eq!(real.maintenance().background().scrubbed.lost, 0);
     // Also where it was the last in its slot.
     rig.stripes.lose(*ids(&rig).last().unwrap());
-    real.scrub().await.unwrap();
-    assert_eq!(real.background().scrubbed.lost, 1);
+    real.maintenance().scrub().await.unwrap();
+    assert_eq!(real.maintenance().background().scrubbed.lost, 1);
     clear(&real, top).await;
-    real.scrub().await.unwrap();
-    assert_eq!(real.background().scrubbed.lost, 0);
+    real.maintenance().scrub().await.unwrap();
+    assert_eq!(real.maintenance().background().scrubbed.lost, 0);
     rig.must_be_empty().await;
 }
 
@@ -91,7 +91,7 @@ async fn what_is_removed_meanwhile_is_not_missed_and_does_not_come_back() {
         let scrubbing = tokio::spawn({
             let real = real.clone();
             async move {
-                while real.scrub().await.is_ok() {
+                while real.maintenance().scrub().await.is_ok() {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             }
@@ -101,7 +101,7 @@ async fn what_is_removed_meanwhile_is_not_missed_and_does_not_come_back() {
             unlink(&real, top, &format!("f{i}")).await.unwrap();
             tokio::time::sleep(Duration::from_millis(seed * 7)).await;
         }
-        assert_eq!(real.background().scrubbed.lost, 0, "seed {seed}");
+        assert_eq!(real.maintenance().background().scrubbed.lost, 0, "seed {seed}");
         scrubbing.abort();
         rig.must_be_empty().await;
     }
@@ -119,13 +119,16 @@ async fn what_was_freed_before_its_turn_is_no_damage() {
         write(&real, one, n << 20, &[1; 16 * LONG]).await.unwrap();
     }
     commit(&real, one).await.unwrap();
-    while real.background().scrubbed.bytes == 0 {
+    while real.maintenance().background().scrubbed.bytes == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     // At 256 KiB a second it takes 15 s, and freeing 4 s at most.
     unlink(&real, top, "one").await.unwrap();
     tokio::time::sleep(PERIOD).await;
-    assert_eq!((rig.stripes.missed(), real.background().scrubbed.lost, rig.stripes.count()), (0, 0, 0));
+    assert_eq!(
+        (rig.stripes.missed(), real.maintenance().background().scrubbed.lost, rig.stripes.count()),
+        (0, 0, 0)
+    );
     rig.must_be_empty().await;
 }
 
@@ -142,10 +145,10 @@ async fn what_cannot_be_looked_up_stays() {
         all.iter().for_each(|stripe| rig.stripes.hurt(*stripe));
         weather.set(Mishap::Look, 30);
         for _ in 0..20 {
-            interrupted += usize::from(real.scrub().await.is_err());
+            interrupted += usize::from(real.maintenance().scrub().await.is_err());
         }
         weather.set(Mishap::Look, 0);
-        real.scrub().await.unwrap();
+        real.maintenance().scrub().await.unwrap();
         assert_eq!((ids(&rig), rig.stripes.hurt_count()), (all, 0), "seed {seed}");
         rig.audit_of(&real).await;
     }
@@ -161,20 +164,23 @@ async fn what_was_away_is_read_when_it_is_back() {
     filled(&real, top, 3).await;
     let all = ids(&rig);
     tokio::time::sleep(PERIOD).await;
-    let before = real.background().scrubbed.whole.unwrap();
+    let before = real.maintenance().background().scrubbed.whole.unwrap();
     for stripe in all.iter().step_by(5) {
         rig.stripes.hurt(*stripe);
         rig.stripes.keep_away(*stripe);
     }
     tokio::time::sleep(PERIOD * 4).await;
-    let report = real.background().scrubbed;
+    let report = real.maintenance().background().scrubbed;
     assert!(report.whole.unwrap().seconds < before.seconds + 2 * PERIOD.as_secs() as i64, "{report:?}");
     assert!(report.bytes < 40 * 60 * 8192, "it is read again and again: {report:?}");
     assert_eq!(rig.stripes.hurt_count(), 12);
     rig.stripes.all_are_back();
     tokio::time::sleep(PERIOD * 3 / 4).await;
     assert_eq!(rig.stripes.hurt_count(), 0);
-    assert!(real.background().scrubbed.whole.unwrap().seconds > before.seconds + 2 * PERIOD.as_secs() as i64);
+    assert!(
+        real.maintenance().background().scrubbed.whole.unwrap().seconds
+            > before.seconds + 2 * PERIOD.as_secs() as i64
+    );
     clear(&real, top).await;
     rig.must_be_empty().await;
 }

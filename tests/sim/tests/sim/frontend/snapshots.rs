@@ -13,7 +13,8 @@ use crate::frontend::rig::{
     Real, Rig, attr, clear, commit, directory, file, name, open, read, refused, root, unlink, write,
 };
 use env::SeededRandom;
-use server::{Coherent, RemoveError, RestoreError, SnapshotSchedule};
+use frontend::{RemoveError, RestoreError, SnapshotSchedule};
+use server::Coherent;
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ async fn names(real: &Real, dir: FileId) -> Vec<String> {
 }
 
 async fn take(real: &Real, top: FileId, name: &str) -> FileId {
-    FileId::root(real.create_snapshot(top.fs, name, None, None).await.unwrap().id)
+    FileId::root(real.snapshots().create_snapshot(top.fs, name, None, None).await.unwrap().id)
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,8 +70,8 @@ async fn every_directory_offers_its_snapshots_read_only() {
     refused(unlink(&real, old_dir, "file").await, FsError::ReadOnly);
     assert!(real.rmdir(&root(), Rmdir { dir: listing, name: name("one") }).await.is_err());
     refused(real.link(&root(), Link { file: old, dir, name: name("l") }).await, FsError::CrossFilesystem);
-    refused(real.create_snapshot(top.fs, "ONE", None, None).await, FsError::Exists);
-    refused(real.create_snapshot(top.fs, "a/b", None, None).await, FsError::Invalid);
+    refused(real.snapshots().create_snapshot(top.fs, "ONE", None, None).await, FsError::Exists);
+    refused(real.snapshots().create_snapshot(top.fs, "a/b", None, None).await, FsError::Invalid);
 
     let (user, set) = (Ctx::new(Cred::user(7, 7)), SetAttr { mode: Some(Mode(0o700)), ..SetAttr::default() });
     walk(&real, &user, listing, "one/file").await.unwrap();
@@ -80,7 +81,7 @@ async fn every_directory_offers_its_snapshots_read_only() {
 
     let before = attr(&real, listing).await.unwrap().change;
     sleep(Duration::from_millis(1)).await;
-    real.delete_snapshot(top.fs, "one").await.unwrap();
+    real.snapshots().delete_snapshot(top.fs, "one").await.unwrap();
     refused(attr(&real, old).await, FsError::Stale);
     assert!(attr(&real, listing).await.unwrap().change > before);
     assert_eq!(names(&real, listing).await, ["two"]);
@@ -146,13 +147,13 @@ async fn commands_at_their_limits_also_have_room_for_copies() {
     rig.fold_at_once();
     let (real, _) = rig.start().await;
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(real.taken().await.unwrap().unfolded, 0);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 0);
     unlink(&real, top, "large").await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    real.restore_snapshot(top.fs, "s3", false).await.unwrap();
+    real.snapshots().restore_snapshot(top.fs, "s3", false).await.unwrap();
     assert_eq!(read(&real, large, 0, 1 << 20).await, content);
     for name in ["s2", "s3", "s1"] {
-        real.delete_snapshot(top.fs, name).await.unwrap();
+        real.snapshots().delete_snapshot(top.fs, name).await.unwrap();
     }
     clear(&real, top).await;
     rig.must_be_empty().await;
@@ -171,11 +172,18 @@ async fn moving_data_does_not_make_a_snapshot_keep_the_old_place() {
     rig.fold_at_once();
     let (real, _) = rig.start().await;
     sleep(Duration::from_secs(10)).await;
-    assert_eq!((real.background().folded, real.preserved_bytes(top.fs).await), (8000, Ok(0)));
+    assert_eq!(
+        (real.maintenance().background().folded, real.snapshots().preserved_bytes(top.fs).await),
+        (8000, Ok(0))
+    );
     let content = read(&real, small, 0, 20_000).await;
     unlink(&real, top, "small").await.unwrap();
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(real.preserved_bytes(top.fs).await, Ok(8000), "the snapshot has followed into the stripe");
+    assert_eq!(
+        real.snapshots().preserved_bytes(top.fs).await,
+        Ok(8000),
+        "the snapshot has followed into the stripe"
+    );
     assert_eq!(read(&real, old, 0, 20_000).await, content);
 }
 
@@ -187,18 +195,18 @@ async fn a_lock_keeps_the_snapshot_and_its_filesystem_until_its_date() {
     let large = file(&real, top, "large").await;
     write(&real, large, 0, &[1; 50_000]).await.unwrap();
     let until = rig.clock.now().seconds + 100;
-    real.create_snapshot(top.fs, "kept", Some(until), None).await.unwrap();
+    real.snapshots().create_snapshot(top.fs, "kept", Some(until), None).await.unwrap();
     unlink(&real, top, "large").await.unwrap();
     let (real, _) = rig.start().await;
-    refused(real.delete_snapshot(top.fs, "kept").await, FsError::NotPermitted);
-    refused(real.lock_snapshot(top.fs, "kept", until - 1).await, FsError::NotPermitted);
-    real.lock_snapshot(top.fs, "kept", until + 100).await.unwrap();
+    refused(real.snapshots().delete_snapshot(top.fs, "kept").await, FsError::NotPermitted);
+    refused(real.snapshots().lock_snapshot(top.fs, "kept", until - 1).await, FsError::NotPermitted);
+    real.snapshots().lock_snapshot(top.fs, "kept", until + 100).await.unwrap();
     sleep(Duration::from_secs(150)).await;
-    assert_eq!(real.remove_filesystem(top.fs, true, true).await, Err(RemoveError::LockedSnapshot));
+    assert_eq!(real.removals().remove_filesystem(top.fs, true, true).await, Err(RemoveError::LockedSnapshot));
     let old = walk(&real, &root(), top, ".snapshots/kept/large").await.unwrap();
     assert_eq!(read(&real, old, 0, 60_000).await, vec![1; 50_000]);
     sleep(Duration::from_secs(60)).await;
-    real.remove_filesystem(top.fs, false, false).await.unwrap();
+    real.removals().remove_filesystem(top.fs, false, false).await.unwrap();
     refused(attr(&real, old).await, FsError::Stale);
     rig.must_be_empty().await;
 }
@@ -214,15 +222,15 @@ async fn a_restore_is_refused_for_open_files_and_retained_objects() {
     real.retain(&root(), Retain { file: object, retention, bypass: false, seen: None }).await.unwrap();
     let opened = open(&real, kept).await;
     write(&real, kept, 0, b"new").await.unwrap();
-    assert_eq!(real.restore_snapshot(top.fs, "one", false).await, Err(RestoreError::Open(1)));
-    assert_eq!(real.restore_snapshot(top.fs, "one", true).await, Err(RestoreError::Retained));
+    assert_eq!(real.snapshots().restore_snapshot(top.fs, "one", false).await, Err(RestoreError::Open(1)));
+    assert_eq!(real.snapshots().restore_snapshot(top.fs, "one", true).await, Err(RestoreError::Retained));
     assert_eq!(read(&real, kept, 0, 10).await, "new");
 
     sleep(Duration::from_secs(101)).await;
     unlink(&real, top, "kept").await.unwrap();
     write(&real, kept, 0, b"dirty").await.unwrap();
     let seen = attr(&real, kept).await.unwrap().change;
-    real.restore_snapshot(top.fs, "one", true).await.unwrap();
+    real.snapshots().restore_snapshot(top.fs, "one", true).await.unwrap();
     crate::frontend::rig::close(&real, opened).await;
     sleep(Duration::from_secs(10)).await;
     assert_eq!(read(&real, kept, 0, 10).await, "old");
@@ -236,15 +244,15 @@ async fn a_schedule_keeps_its_newest_snapshots_and_no_others_are_touched() {
     let (real, top) = rig.start().await;
     take(&real, top, "manual").await;
     let rule = SnapshotSchedule { every_seconds: 60, keep: 3, lock_seconds: 0 };
-    real.set_snapshot_schedule(top.fs, "often", Some(rule)).await.unwrap();
+    real.snapshots().set_snapshot_schedule(top.fs, "often", Some(rule)).await.unwrap();
     let locking = SnapshotSchedule { keep: 1, lock_seconds: 3600, ..rule };
-    real.set_snapshot_schedule(top.fs, "locked", Some(locking)).await.unwrap();
+    real.snapshots().set_snapshot_schedule(top.fs, "locked", Some(locking)).await.unwrap();
     let (real, _) = rig.start().await;
     let shared = Arc::new(Coherent::new(Arc::new(real.clone()), std::time::Instant::now()));
     tokio::spawn(Coherent::run_snapshot_schedules(Arc::downgrade(&shared)));
     // Ends in the middle of a period, when retention has caught up.
     sleep(Duration::from_secs(630 - rig.clock.now().seconds.unsigned_abs() % 60)).await;
-    let list = real.snapshots(top.fs);
+    let list = real.snapshots().list(top.fs);
     let of = |schedule| list.snapshots.iter().filter(move |it| it.schedule.as_deref() == schedule);
     assert_eq!((of(None).count(), of(Some("often")).count(), list.schedule_error), (1, 3, None));
     assert!(matches!(of(Some("locked")).count(), 10 | 11));

@@ -35,11 +35,11 @@ async fn small_files_share_a_stripe_from_the_first_on() {
     assert_eq!(rig.stripes.count(), 1, "a few wait for more");
     tokio::time::sleep(rig.options.dirty_age * 3).await;
     assert_eq!(rig.stripes.count(), 2, "one for each slot");
-    assert_eq!(real.taken().await.unwrap().unfolded, 0);
+    assert_eq!(real.maintenance().used_space().await.unwrap().unfolded, 0);
     // What is written back since is nobody's but the file's.
     write(&real, files[0].0, 0, &[9; 100]).await.unwrap();
     files[0].1[..100].fill(9);
-    real.flush_all().await.unwrap();
+    real.write_back().flush_all().await.unwrap();
     drop(real);
     let (real, _) = rig.start().await;
     for (one, data) in &files {
@@ -55,7 +55,7 @@ async fn small_files_share_a_stripe_from_the_first_on() {
 async fn what_a_stripe_would_make_longer_or_tear_apart_is_left_to_folding() {
     let mut rig = Rig::new(256 << 10);
     // Long enough to see what write-back does alone.
-    rig.options.fold_age = rig.options.dirty_age * 100;
+    rig.options.destage_age = rig.options.dirty_age * 100;
     let (real, top) = rig.start().await;
     let (few, logs) = (directory(&real, top, "few").await, directory(&real, top, "logs").await);
     written(&real, few, 2).await;
@@ -86,7 +86,7 @@ async fn whoever_is_removed_meanwhile_takes_nothing_from_the_others() {
         tokio::time::sleep(Duration::from_millis(random.below(40))).await;
         let gone = random.below(4) as usize;
         unlink(&real, dir, &format!("f{gone}")).await.unwrap();
-        real.flush_all().await.unwrap();
+        real.write_back().flush_all().await.unwrap();
         for (_, (one, data)) in files.iter().enumerate().filter(|(i, _)| *i != gone) {
             assert!(read(&real, *one, 0, 1 << 20).await == data[..], "seed {seed}");
         }

@@ -7,13 +7,11 @@ use cluster::SlotTable;
 use control::authority::Authority;
 use env::{Clock, SeededRandom, SystemClock};
 use fabric::{Credentials, Identity, Port};
+use frontend::{Frontend, Options, Owners};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rpc::wire::Holding;
-use server::{
-    ClusterHandler, ClusterService, Coherent, Frontend, MountRegistry, Options, Owners, SaveMounts,
-    ServeOptions,
-};
+use server::{ClusterHandler, ClusterService, Coherent, MountRegistry, SaveMounts, ServeOptions};
 use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::net::SocketAddr;

@@ -13,10 +13,10 @@ async fn a_token_reaches_only_what_was_inside_at_the_time_of_the_snapshot() {
     let (team, moved) = (cluster.directory(top, "team").await, cluster.directory(top, "moved").await);
     cluster.file(team, "inside", (0, 0), 0o644).await;
     cluster.file(moved, "secret", (0, 0), 0o644).await;
-    let one = files.create_snapshot(top.fs, "one", None, None).await.unwrap().id;
+    let one = files.snapshots().create_snapshot(top.fs, "one", None, None).await.unwrap().id;
     let (from_name, to_name, how) = (name("moved"), name("moved"), RenameHow::Replace);
     files.rename(&user(0), Rename { from_dir: top, from_name, to_dir: team, to_name, how }).await.unwrap();
-    files.create_snapshot(top.fs, "two", None, None).await.unwrap();
+    files.snapshots().create_snapshot(top.fs, "two", None, None).await.unwrap();
 
     let raw = cluster.raw(cluster.token(team, Any, false)).await;
     let walk = async |path: &str| {

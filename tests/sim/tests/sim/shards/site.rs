@@ -5,11 +5,11 @@ use drive::log::sim::{Fate, SimFiles};
 use drive::log::{DriveLog, LogOptions};
 use drive::map::{DriveMap, MapOpenError, MapOptions};
 use env::{SeededRandom, SystemClock};
+use frontend::{Frontend, Options};
 use metadata::{
     Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
 };
 use namespace::Namespace;
-use server::{Frontend, Options};
 use sim::checked::checked_shards;
 use sim::parts::MemoryStripes;
 use std::collections::BTreeMap;

@@ -58,7 +58,7 @@ impl Outcome {
     }
 
     fn note(&mut self, core: &Core) {
-        let (background, counters) = (core.files.background(), core.counters());
+        let (background, counters) = (core.files.maintenance().background(), core.counters());
         self.folded += background.folded;
         self.freed += background.freed;
         self.reconstructed += counters.reconstructed;

@@ -8,13 +8,13 @@ use drive::log::{DriveLog, LogOptions};
 use drive::{ChunkKey, ChunkStore, Writer};
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
+use frontend::{DataPlane, Frontend, Options, PlacedStripe, stripe_place};
 use map::{Machine, MapError};
 use metadata::{
     Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
 };
 use namespace::Namespace;
 use parking_lot::Mutex;
-use server::{DataPlane, Frontend, Options, PlacedStripe, stripe_place};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,8 +88,8 @@ impl Site {
             grace: Duration::from_secs(5),
             dirty_age: Duration::from_millis(1 + random.below(200)),
             dirty_file_bytes: 4096 << random.below(6),
-            fold_age: Duration::from_millis(1 + random.below(2000)),
-            fold_bytes: if random.below(2) == 0 { 1 } else { 4 << 20 },
+            destage_age: Duration::from_millis(1 + random.below(2000)),
+            destage_bytes: if random.below(2) == 0 { 1 } else { 4 << 20 },
             // None, less than there is to read, or more.
             read_cache_bytes: [0, 100_000, 64 << 20][random.below(3) as usize],
             split_entries: [0, 1, 0, 0, 3, 0, 0][(seed % 7) as usize],
@@ -251,11 +251,11 @@ impl Site {
         let (map, peers) = (self.map.lock().clone(), chunks.iter().map(peer).collect::<BTreeMap<_, _>>());
         let config = StripeStoreConfig { map, peers: peers.clone(), writer, random: random.clone() };
         let store = StripeStore::open(config).unwrap();
-        let plane = DataPlane::start(store.clone(), Arc::new(|| server::Room::Ample)).await;
+        let plane = DataPlane::start(store.clone(), Arc::new(|| frontend::Room::Ample)).await;
         let options = self.options.clone();
         let files = match self.bug {
             Some(Bug::Reclamation) => {
-                server::sim::start_freeing_early(shards.clone(), plane, options, clock, &*random).await
+                frontend::sim::start_freeing_early(shards.clone(), plane, options, clock, &*random).await
             }
             _ => Frontend::start(shards.clone(), plane, options, clock, &*random).await,
         };
@@ -340,7 +340,7 @@ fn filling(map: &ClusterMap) -> Vec<(GroupId, usize, u64)> {
 impl Core {
     /// Ends in order, as when it is told to.
     pub(crate) async fn close(&self) {
-        self.files.flush_all().await.unwrap();
+        self.files.write_back().flush_all().await.unwrap();
         self.shards.finish().await;
         for (_, shard) in self.shards.members() {
             shard.close().await.unwrap();
@@ -353,7 +353,7 @@ impl Core {
     /// Every stripe that files need.
     async fn live_stripes(&self) -> Result<Vec<(FsId, PlacedStripe)>, FsError> {
         let mut all = Vec::new();
-        for fs in self.files.filesystems_with_stripes().await? {
+        for fs in self.files.snapshots().filesystems_with_stripes().await? {
             let found = self.files.live_stripes(fs, StripeId(0), usize::MAX).await?;
             all.extend(found.into_iter().map(|stripe| (fs, stripe)));
         }
@@ -363,7 +363,7 @@ impl Core {
     /// Makes every stripe whole, and notes which cells have all their chunks then. Whether nothing is lacking.
     pub(crate) async fn rebuild(&self) -> Result<bool, FsError> {
         let filling = filling(&self.map.lock());
-        self.files.stripes_landed().await?;
+        self.files.write_back().stripes_landed().await?;
         let mut whole = true;
         for (fs, stripe) in self.live_stripes().await? {
             let place = stripe_place(stripe).unwrap();

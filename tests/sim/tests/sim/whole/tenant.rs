@@ -5,7 +5,7 @@ use crate::whole::op::{BOTH, WHOLE, name};
 use crate::whole::site::Core;
 use bytes::Bytes;
 use env::{Random, SeededRandom};
-use server::RemoveError;
+use frontend::RemoveError;
 use std::time::Duration;
 use types::{Cred, FileId, FileKind, FsError, Mode, SetAttr};
 use vfs::*;
@@ -69,7 +69,7 @@ impl Tenant {
     async fn remove(&mut self, core: &Core, top: FileId) -> FsResult<()> {
         let force = self.random.below(2) == 0;
         self.removing = true;
-        let removed = core.files.remove_filesystem(top.fs, force, false).await;
+        let removed = core.files.removals().remove_filesystem(top.fs, force, false).await;
         self.removing = false;
         match removed {
             Ok(()) => {
@@ -182,7 +182,7 @@ impl Tenant {
     /// Removes it.
     pub(crate) async fn clear(&mut self, core: &Core) {
         if let Some(top) = self.top {
-            core.files.remove_filesystem(top.fs, true, false).await.unwrap();
+            core.files.removals().remove_filesystem(top.fs, true, false).await.unwrap();
             self.is_gone(core, top).await;
         }
     }

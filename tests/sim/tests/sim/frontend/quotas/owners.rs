@@ -4,9 +4,9 @@ use super::{BLOCK, Change, change_quota, compare, hard, replayed, scope, settled
 use crate::frontend::owners::owner_count;
 use crate::frontend::rig::{Rig, commit, directory, file, refused, unlink, write};
 use env::{Random, SeededRandom};
+use frontend::{QuotaInfo, QuotaTarget, TENANT_QUOTAS};
 use model::Model;
 use model::quotas::{Limits, Usage};
-use server::{QuotaInfo, QuotaTarget, TENANT_QUOTAS};
 use sim::weather::Weather;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -27,7 +27,7 @@ async fn against_the_model(seed: u64) -> usize {
         match if step < 60 { 99 } else { random.below(100) } {
             0..8 => change_quota(&first, top, &tree, &limits, &random).await,
             choice @ 8..22 => {
-                first.stripes_landed().await.unwrap();
+                first.write_back().stripes_landed().await.unwrap();
                 if choice >= 20 {
                     tenure = rig.start_owners(owner_count(seed)).await;
                 }
@@ -88,7 +88,7 @@ async fn writers_at_all_owners_fill_a_quota_and_can_still_delete() {
         let mut rig = Rig::for_owners(seed, 8192, &Weather::delaying(seed, 50));
         let tenure = rig.start_owners(owner_count(seed)).await;
         let (first, top) = (&tenure.files[0], tenure.top);
-        first.set_quota(top.fs, QuotaTarget::Filesystem, hard(301 * BLOCK, 100)).await.unwrap();
+        first.quotas().set_quota(top.fs, QuotaTarget::Filesystem, hard(301 * BLOCK, 100)).await.unwrap();
         settled(first, top.fs).await;
         let (mut writers, mut files) = (tokio::task::JoinSet::new(), Vec::new());
         for n in 0..8 {
@@ -111,7 +111,7 @@ async fn writers_at_all_owners_fill_a_quota_and_can_still_delete() {
         assert_eq!(settled(first, top.fs).await[0].used.bytes, 301 * BLOCK);
 
         // One writer gets all that the others have freed.
-        first.set_quota(top.fs, QuotaTarget::Filesystem, hard(200 * BLOCK, 1)).await.unwrap();
+        first.quotas().set_quota(top.fs, QuotaTarget::Filesystem, hard(200 * BLOCK, 1)).await.unwrap();
         for (dir, _) in &files[1..] {
             unlink(&tenure.vfs, *dir, "f").await.unwrap();
         }
@@ -124,7 +124,7 @@ async fn writers_at_all_owners_fill_a_quota_and_can_still_delete() {
 async fn a_tenants_quota_holds_at_every_owner() {
     let mut rig = Rig::for_owners(0, 8192, &Weather::default());
     let mut tenure = rig.start_owners(3).await;
-    tenure.files[0].set_tenant_quota("acme", hard(3 * BLOCK, 100)).await.unwrap();
+    tenure.files[0].quotas().set_tenant_quota("acme", hard(3 * BLOCK, 100)).await.unwrap();
     let fs = tenure.files[0].make_filesystem("acme:one", &SeededRandom::new(1)).await.unwrap();
     tenure.top = FileId::root(fs);
     let [one, two] = tenure.apart().await;

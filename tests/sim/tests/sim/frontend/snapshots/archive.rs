@@ -67,7 +67,7 @@ async fn every_archived_snapshot_restores_as_the_model_and_no_object_is_left() {
                 live.change(&node.real, top, &random).await;
             }
             let name = format!("s{round}");
-            node.real.create_snapshot(top.fs, &name, None, None).await.unwrap();
+            node.real.snapshots().create_snapshot(top.fs, &name, None, None).await.unwrap();
             node.archiver.upload(top.fs, &name).await.unwrap();
             let fault = [&faults.is_away, &faults.loses_replies][round % 2];
             fault.store(random.below(2) == 0, Ordering::Relaxed);
@@ -78,7 +78,7 @@ async fn every_archived_snapshot_restores_as_the_model_and_no_object_is_left() {
             }
             fault.store(false, Ordering::Relaxed);
             finish(&node, top.fs).await;
-            node.real.delete_snapshot(top.fs, &name).await.unwrap();
+            node.real.snapshots().delete_snapshot(top.fs, &name).await.unwrap();
             archived.push((name, live.clone()));
             if random.below(3) == 0 {
                 let (name, _) = archived.remove(random.below(archived.len() as u64) as usize);
@@ -132,7 +132,7 @@ async fn protected_files_come_back_protected_also_after_the_store_has_lost_the_p
                 store.delete(&key).await.unwrap();
             }
         }
-        real.create_snapshot(top.fs, name, None, None).await.unwrap();
+        real.snapshots().create_snapshot(top.fs, name, None, None).await.unwrap();
         node.archiver.upload(top.fs, name).await.unwrap();
         finish(&node, top.fs).await;
     }
@@ -157,7 +157,7 @@ async fn a_damaged_file_does_not_stop_the_restore_of_the_others() {
     write(real, file(real, top, "large").await, 0, &noise).await.unwrap();
     write(real, file(real, directory(real, top, "z").await, "small").await, 0, b"intact").await.unwrap();
     let access = node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
-    real.create_snapshot(top.fs, "one", None, None).await.unwrap();
+    real.snapshots().create_snapshot(top.fs, "one", None, None).await.unwrap();
     node.archiver.upload(top.fs, "one").await.unwrap();
     finish(&node, top.fs).await;
     let (key, length) = store.list("snapshots", 10).await.unwrap().into_iter().max_by_key(|it| it.1).unwrap();

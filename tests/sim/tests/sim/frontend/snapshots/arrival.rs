@@ -5,9 +5,9 @@ use crate::frontend::owners::Tenure;
 use crate::frontend::rig::{Rig, attr, close, commit, file, name, open, read, refused, root, unlink, write};
 use ::archive::{Archiver, Status};
 use env::{Random, SeededRandom};
+use frontend::{ArchiveReader, ArchivedRuns, ArrivalError};
 use futures_util::future::BoxFuture;
 use objects::{Faults, Store, Stores};
-use server::{ArchiveReader, ArchivedRuns, ArrivalError};
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,10 +67,13 @@ impl Site {
     async fn start(&mut self) -> Run {
         let tenure = self.rig.start_owners(self.owners).await;
         for files in &tenure.files {
-            files.object_stores().replace([("s".to_owned(), self.store.clone())].into());
+            files.tier().object_stores().replace([("s".to_owned(), self.store.clone())].into());
         }
         let first = Arc::new(tenure.files[0].clone());
-        Run { archiver: Archiver::start(&first, &tenure.shared[0], first.object_stores().clone()), tenure }
+        Run {
+            archiver: Archiver::start(&first, &tenure.shared[0], first.tier().object_stores().clone()),
+            tenure,
+        }
     }
 
     /// The largest object.
@@ -117,7 +120,7 @@ impl Run {
     }
 
     async fn missing(&self, top: FileId) -> u64 {
-        self.tenure.files[0].count_archived(top.fs).await.unwrap().0
+        self.tenure.files[0].archive_restore().count_archived(top.fs).await.unwrap().0
     }
 
     async fn compare(&self, top: FileId, model: &Tree) {
@@ -172,7 +175,7 @@ async fn run(seed: u64) -> u32 {
         match random.below(40) {
             0 => {
                 for files in &run.tenure.files {
-                    files.flush_all().await.unwrap();
+                    files.write_back().flush_all().await.unwrap();
                 }
                 run = crash(run).await;
                 run.compare(top, &live).await;

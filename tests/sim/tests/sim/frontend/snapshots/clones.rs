@@ -5,11 +5,11 @@ use crate::frontend::quotas::{hard, settled};
 use crate::frontend::rig::{Real, Rig, attr, commit, file, name, read, refused, root, unlink, write};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
+use frontend::{QuotaTarget, RemoveError};
 use map::{Machine, MapError, OrderedMapMut};
 use namespace::snapshots::keys::state;
 use namespace::snapshots::records::State;
 use namespace::{Command, Namespace, records::Record};
-use server::{QuotaTarget, RemoveError};
 use sim::parts::MemoryShards;
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
@@ -36,14 +36,14 @@ async fn compare(real: &Real, family: &[Member]) {
             let differences = found.map(|found| tree.differences(&found));
             assert_eq!(differences, Ok(BTreeSet::new()), "{name} of {top} differs from the model");
         }
-        let names: Vec<_> = real.snapshots(top.fs).snapshots.into_iter().map(|it| it.name).collect();
+        let names: Vec<_> = real.snapshots().list(top.fs).snapshots.into_iter().map(|it| it.name).collect();
         assert!(names.iter().eq(taken.iter().map(|(name, ..)| name)));
     }
 }
 
 /// Lets background work finish, and compares everything.
 async fn settle(rig: &Rig, real: &Real, family: &[Member]) {
-    real.flush_all().await.unwrap();
+    real.write_back().flush_all().await.unwrap();
     sleep(Duration::from_secs(70)).await;
     compare(real, family).await;
     rig.audit().await;
@@ -62,7 +62,7 @@ async fn settle(rig: &Rig, real: &Real, family: &[Member]) {
 }
 
 async fn remove(real: &Real, gone: Member) {
-    real.remove_filesystem(gone.top.fs, false, false).await.unwrap();
+    real.removals().remove_filesystem(gone.top.fs, false, false).await.unwrap();
     for top in gone.taken.iter().map(|(_, top, _)| *top).chain([gone.top]) {
         refused(attr(real, top).await, FsError::Stale);
     }
@@ -83,22 +83,27 @@ async fn run(seed: u64, steps: usize) {
             // At first files grow, so that clones have something to inherit.
             _ if step < 60 => drop(live.change(&real, top, &random).await),
             0..6 if taken.len() < 3 => {
-                let id = real.create_snapshot(top.fs, &format!("s{step}"), None, None).await.unwrap().id;
+                let id = real
+                    .snapshots()
+                    .create_snapshot(top.fs, &format!("s{step}"), None, None)
+                    .await
+                    .unwrap()
+                    .id;
                 taken.push((format!("s{step}"), FileId::root(id), live.clone()));
             }
             6..12 if !taken.is_empty() && count < 4 => {
                 let (snapshot, _, live) = taken[any].clone();
-                match real.clone_filesystem(top.fs, &snapshot, &format!("c{step}")).await {
+                match real.snapshots().clone_filesystem(top.fs, &snapshot, &format!("c{step}")).await {
                     Err(FsError::TooManyLinks) => {}
                     made => family.push(Member { top: FileId::root(made.unwrap()), live, taken: Vec::new() }),
                 }
             }
             12..15 if !taken.is_empty() => {
-                drop(real.delete_snapshot(top.fs, &taken.remove(any).0).await.unwrap())
+                drop(real.snapshots().delete_snapshot(top.fs, &taken.remove(any).0).await.unwrap())
             }
             15 | 16 if count > 1 => remove(&real, family.remove(chosen)).await,
             17 | 18 => {
-                real.flush_all().await.unwrap();
+                real.write_back().flush_all().await.unwrap();
                 // Background work loses commands and replies, and then everything crashes.
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 20));
                 sleep(Duration::from_micros(random.below(20_000))).await;
@@ -106,33 +111,37 @@ async fn run(seed: u64, steps: usize) {
                 // From now on, small writes that clones have inherited are destaged too.
                 if !seed.is_multiple_of(3) {
                     rig.fold_at_once();
-                    rig.options.fold_age = Duration::from_millis(40);
+                    rig.options.destage_age = Duration::from_millis(40);
                 }
                 (real, _) = rig.start().await;
                 rig.audit().await;
             }
             19 => {
-                real.clean().await.unwrap();
+                real.maintenance().compact().await.unwrap();
                 sleep(Duration::from_secs(5)).await;
                 compare(&real, &family).await;
             }
             20 if !taken.is_empty() => {
-                real.restore_snapshot(top.fs, &taken[any].0, false).await.unwrap();
+                real.snapshots().restore_snapshot(top.fs, &taken[any].0, false).await.unwrap();
                 *live = taken[any].2.clone();
                 compare(&real, &family).await;
             }
             21 | 22 if !taken.is_empty() => {
                 let (name, _, old) = &taken[any];
-                let diff = real.diff_snapshots(top.fs, name, None).await.unwrap();
+                let diff = real.snapshots().diff_snapshots(top.fs, name, None).await.unwrap();
                 old.check_diff(live, &diff, &old.inodes().collect());
             }
-            23 => real.set_quota(top.fs, QuotaTarget::Filesystem, hard(1 << 50, 1 << 30)).await.unwrap(),
+            23 => real
+                .quotas()
+                .set_quota(top.fs, QuotaTarget::Filesystem, hard(1 << 50, 1 << 30))
+                .await
+                .unwrap(),
             _ => drop(live.change(&real, top, &random).await),
         }
     }
     while !family.is_empty() {
         settle(&rig, &real, &family).await;
-        assert_eq!(real.check_accounts().await.unwrap().differences, 0);
+        assert_eq!(real.maintenance().audit_usage().await.unwrap().differences, 0);
         remove(&real, family.remove(random.below(family.len() as u64) as usize)).await;
     }
     sleep(Duration::from_secs(70)).await;
@@ -221,8 +230,8 @@ async fn a_planted_bug_that_moves_inherited_data_is_found() {
 }
 
 async fn clone(real: &Real, origin: FsId, snapshot: &str, name: &str) -> FsId {
-    real.create_snapshot(origin, snapshot, None, None).await.unwrap();
-    real.clone_filesystem(origin, snapshot, name).await.unwrap()
+    real.snapshots().create_snapshot(origin, snapshot, None, None).await.unwrap();
+    real.snapshots().clone_filesystem(origin, snapshot, name).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -240,14 +249,17 @@ async fn a_deleted_origin_keeps_only_what_its_clones_inherit() {
     let fs = clone(&real, top.fs, "one", "clone").await;
     let stripes = rig.stripes.ids();
     crate::frontend::rig::close(&real, opened).await;
-    refused(real.clone_filesystem(top.fs, "one", "origin").await, FsError::Exists);
-    refused(real.clone_filesystem(top.fs, "two", "other").await, FsError::NotFound);
+    refused(real.snapshots().clone_filesystem(top.fs, "one", "origin").await, FsError::Exists);
+    refused(real.snapshots().clone_filesystem(top.fs, "two", "other").await, FsError::NotFound);
     for round in [2, 3] {
         write(&real, shared, 0, &[round; 20 * STRIPE]).await.unwrap();
-        real.create_snapshot(top.fs, &format!("later{round}"), None, None).await.unwrap();
+        real.snapshots().create_snapshot(top.fs, &format!("later{round}"), None, None).await.unwrap();
     }
-    real.remove_filesystem(top.fs, false, false).await.unwrap();
-    assert_eq!(real.remove_filesystem(top.fs, false, false).await, Err(RemoveError::Fs(FsError::NotFound)));
+    real.removals().remove_filesystem(top.fs, false, false).await.unwrap();
+    assert_eq!(
+        real.removals().remove_filesystem(top.fs, false, false).await,
+        Err(RemoveError::Fs(FsError::NotFound))
+    );
 
     let (real, _) = rig.start().await;
     sleep(rig.options.grace + Duration::from_secs(70)).await;
@@ -256,12 +268,12 @@ async fn a_deleted_origin_keeps_only_what_its_clones_inherit() {
     let mkdir = Mkdir { dir: top, name: name("new"), mode: Mode(0o755), set: SetAttr::default() };
     refused(real.mkdir(&root(), mkdir).await, FsError::Stale);
     assert!(real.filesystems().await.unwrap().iter().all(|(_, other)| *other != top.fs));
-    assert!(real.filesystems_with_stripes().await.unwrap().contains(&top.fs));
+    assert!(real.snapshots().filesystems_with_stripes().await.unwrap().contains(&top.fs));
     assert_ne!(real.make_filesystem("origin", &random).await.unwrap(), top.fs);
     assert_eq!(read(&real, FileId { fs, ..shared }, 0, 1 << 20).await, vec![1; 10 * STRIPE]);
     assert_eq!(real.usage_of(fs).await.map(|it| (it.inodes, it.used)), Ok((2, 10 * STRIPE as u64)));
     rig.audit().await;
-    real.remove_filesystem(fs, false, false).await.unwrap();
+    real.removals().remove_filesystem(fs, false, false).await.unwrap();
     sleep(Duration::from_secs(70)).await;
     rig.must_be_empty().await;
 }
@@ -280,8 +292,8 @@ async fn clones_nest_up_to_their_limit_and_inherit_split_directories() {
         unlink(&real, FileId::root(fs), &format!("f{depth}")).await.unwrap();
         file(&real, FileId::root(fs), &format!("g{depth}")).await;
     }
-    real.create_snapshot(fs, "s", None, None).await.unwrap();
-    refused(real.clone_filesystem(fs, "s", "deeper").await, FsError::TooManyLinks);
+    real.snapshots().create_snapshot(fs, "s", None, None).await.unwrap();
+    refused(real.snapshots().clone_filesystem(fs, "s", "deeper").await, FsError::TooManyLinks);
     let names = super::names(&real, FileId::root(fs)).await;
     assert_eq!((names.len(), names.iter().filter(|it| it.starts_with('g')).count()), (40, 16));
     assert_eq!(attr(&real, FileId::root(fs)).await.unwrap().size, 40);

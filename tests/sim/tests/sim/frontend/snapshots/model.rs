@@ -2,7 +2,7 @@
 
 use crate::frontend::rig::{commit, directory, file, name, read, root, truncate, unlink, write};
 use env::{Random, SeededRandom};
-use server::{ChangeKind, PathChange};
+use frontend::{ChangeKind, PathChange};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ByteRange, Cookie, FileId, FileKind, FsError, InodeId, Mode, SetAttr};
 use vfs::*;

@@ -51,7 +51,7 @@ impl Machine for Salts {
 
 async fn start(rig: &mut Rig, key: &Key) -> (Real, FileId) {
     let (real, top) = rig.start().await;
-    real.unlock(key.clone());
+    real.encodings().unlock(key.clone());
     (real, top)
 }
 
@@ -64,7 +64,10 @@ async fn run(seed: u64) -> BTreeSet<[u8; 16]> {
     let key = Key::from_bytes(&[7; 32]).unwrap();
     let (mut real, origin) = start(&mut rig, &key).await;
     let wrapped = WrappedKey { id: key.id(), server: String::new(), wrapped: "wrapped".into() };
-    real.change_encoding(origin.fs, |settings: &mut Settings| settings.key = Some(wrapped)).await.unwrap();
+    real.encodings()
+        .change_encoding(origin.fs, |settings: &mut Settings| settings.key = Some(wrapped))
+        .await
+        .unwrap();
     let mut family = vec![(origin, Tree::read(&real, origin).await.unwrap())];
     for round in 0..6 {
         for _ in 0..40 {
@@ -73,13 +76,13 @@ async fn run(seed: u64) -> BTreeSet<[u8; 16]> {
             tree.change(&real, *top, &random).await;
         }
         let name = format!("s{round}");
-        real.create_snapshot(origin.fs, &name, None, None).await.unwrap();
-        let clone = real.clone_filesystem(origin.fs, &name, &format!("c{round}")).await.unwrap();
+        real.snapshots().create_snapshot(origin.fs, &name, None, None).await.unwrap();
+        let clone = real.snapshots().clone_filesystem(origin.fs, &name, &format!("c{round}")).await.unwrap();
         family.push((FileId::root(clone), family[0].1.clone()));
-        real.flush_all().await.unwrap();
+        real.write_back().flush_all().await.unwrap();
         // Compaction loses commands and replies, and then the owner is replaced.
         [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 20));
-        let _ = real.clean().await;
+        let _ = real.maintenance().compact().await;
         [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 0));
         (real, _) = start(&mut rig, &key).await;
         sleep(Duration::from_secs(1)).await;

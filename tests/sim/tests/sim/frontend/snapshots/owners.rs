@@ -6,9 +6,9 @@ use crate::frontend::rig::{Rig, attr, clear, close, file, open, read, refused, w
 use ::archive::Archiver;
 use crypto::Key;
 use env::{Random, SeededRandom};
+use frontend::{RemoveError, RestoreError, TierJobKind, TierPolicy};
 use namespace::encoding::{Codec, Settings, WrappedKey};
 use objects::Store;
-use server::{RemoveError, RestoreError, TierJobKind, TierPolicy};
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,9 +39,9 @@ impl Site {
     async fn start(&mut self) -> Tenure {
         let tenure = self.rig.start_owners(self.owners).await;
         for files in &tenure.files {
-            files.object_stores().replace([("cold".to_owned(), self.store.clone())].into());
+            files.tier().object_stores().replace([("cold".to_owned(), self.store.clone())].into());
         }
-        tenure.files[0].unlock(self.key.clone());
+        tenure.files[0].encodings().unlock(self.key.clone());
         tenure
     }
 
@@ -50,7 +50,7 @@ impl Site {
         let encode = |settings: &mut Settings| {
             (settings.compression, settings.key, settings.is_converting) = (Codec::Lz4, Some(key), true);
         };
-        tenure.files[0].change_encoding(top.fs, encode).await.unwrap();
+        tenure.files[0].encodings().change_encoding(top.fs, encode).await.unwrap();
     }
 }
 
@@ -63,11 +63,11 @@ async fn compare(tenure: &Tenure, family: &[Member]) {
     }
 }
 
-async fn run_job(tenure: &Tenure, kind: TierJobKind, top: FileId) -> server::TierJob {
-    let id = tenure.files[0].start_tier_job(kind, top, String::new()).unwrap().id;
+async fn run_job(tenure: &Tenure, kind: TierJobKind, top: FileId) -> frontend::TierJob {
+    let id = tenure.files[0].tier().start_tier_job(kind, top, String::new()).unwrap().id;
     loop {
         sleep(Duration::from_millis(50)).await;
-        let mut jobs = tenure.files[0].tier_jobs().into_iter();
+        let mut jobs = tenure.files[0].tier().tier_jobs().into_iter();
         if let Some(job) = jobs.find(|job| job.id == id && job.result.is_some()) {
             return job;
         }
@@ -82,12 +82,12 @@ async fn run(seed: u64, steps: usize) {
     let (random, weather) = (SeededRandom::new(seed), Weather::delaying(seed, 30));
     let mut rig = Rig::for_owners(seed, 4096 + 1000 * (seed as usize % 7), &weather);
     rig.fold_at_once();
-    (rig.options.grace, rig.options.fold_age) = (Duration::from_millis(50), Duration::from_millis(40));
+    (rig.options.grace, rig.options.destage_age) = (Duration::from_millis(50), Duration::from_millis(40));
     let mut site = Site::new(rig, owner_count(seed));
     let mut tenure = site.start().await;
     let top = FileId::root(tenure.files[0].make_filesystem("first", &random).await.unwrap());
     if seed % 3 != 1 {
-        tenure.files[0].set_tier_policy(top.fs, policy(Some(1))).await.unwrap();
+        tenure.files[0].tier().set_tier_policy(top.fs, policy(Some(1))).await.unwrap();
     }
     let live = Tree::read(&tenure.vfs, top).await.unwrap();
     let mut family = vec![Member { top, live, taken: Vec::new() }];
@@ -99,7 +99,13 @@ async fn run(seed: u64, steps: usize) {
         match random.below(100) {
             _ if step == 59 && seed % 3 != 2 => {
                 site.encrypt(&tenure, top).await;
-                while first.all_encodings().await.unwrap().iter().any(|(_, settings)| settings.is_converting)
+                while first
+                    .encodings()
+                    .all_encodings()
+                    .await
+                    .unwrap()
+                    .iter()
+                    .any(|(_, settings)| settings.is_converting)
                 {
                     sleep(Duration::from_secs(1)).await;
                 }
@@ -112,27 +118,28 @@ async fn run(seed: u64, steps: usize) {
             }
             6..10 if !taken.is_empty() && count < 3 => {
                 let (snapshot, _, live) = taken[any].clone();
-                let clone = first.clone_filesystem(top.fs, &snapshot, &format!("c{step}")).await.unwrap();
+                let clone =
+                    first.snapshots().clone_filesystem(top.fs, &snapshot, &format!("c{step}")).await.unwrap();
                 family.push(Member { top: FileId::root(clone), live, taken: Vec::new() });
             }
             10..13 if !taken.is_empty() => {
                 tenure.shared[0].delete_snapshot(top.fs, &taken.remove(any).0).await.unwrap();
             }
             13 if count > 1 => {
-                first.remove_filesystem(family.remove(chosen).top.fs, false, false).await.unwrap()
+                first.removals().remove_filesystem(family.remove(chosen).top.fs, false, false).await.unwrap()
             }
             14 | 15 => {
-                first.stripes_landed().await.unwrap();
+                first.write_back().stripes_landed().await.unwrap();
                 // Background work loses commands and replies, and then all owners crash.
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 20));
-                let _ = first.start_tier_job(TierJobKind::Release, top, String::new());
+                let _ = first.tier().start_tier_job(TierJobKind::Release, top, String::new());
                 sleep(Duration::from_micros(random.below(300_000))).await;
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 0));
                 tenure = site.start().await;
                 site.rig.audit().await;
             }
             16 => {
-                first.clean().await.unwrap();
+                first.maintenance().compact().await.unwrap();
                 sleep(Duration::from_secs(5)).await;
                 compare(&tenure, &family).await;
             }
@@ -155,11 +162,11 @@ async fn run(seed: u64, steps: usize) {
         sleep(Duration::from_secs(5)).await;
         compare(&tenure, &family).await;
         site.rig.audit().await;
-        tenure.files[0].remove_filesystem(last.top.fs, false, false).await.unwrap();
+        tenure.files[0].removals().remove_filesystem(last.top.fs, false, false).await.unwrap();
         family.pop();
     }
     // The audit frees the chunks that a commit without a reply has left.
-    assert_eq!(tenure.files[0].check_accounts().await.unwrap().differences, 0);
+    assert_eq!(tenure.files[0].maintenance().audit_usage().await.unwrap().differences, 0);
     sleep(Duration::from_secs(70)).await;
     site.rig.must_be_empty().await;
     assert_eq!(site.store.list("tier", usize::MAX).await, Ok(Vec::new()));
@@ -198,7 +205,10 @@ async fn snapshots_restores_and_removals_see_the_files_of_other_owners() {
 
     let opened = open(vfs, live).await;
     assert_eq!(first.restore_snapshot(fs, "one", false).await, Err(RestoreError::Open(1)));
-    assert_eq!(tenure.files[0].remove_filesystem(fs, false, false).await, Err(RemoveError::Open(1)));
+    assert_eq!(
+        tenure.files[0].removals().remove_filesystem(fs, false, false).await,
+        Err(RemoveError::Open(1))
+    );
     assert_eq!(read(vfs, live, 0, 100).await, "overwritten");
     close(vfs, opened).await;
     first.restore_snapshot(fs, "one", false).await.unwrap();
@@ -207,10 +217,10 @@ async fn snapshots_restores_and_removals_see_the_files_of_other_owners() {
     refused(attr(vfs, old).await, FsError::Stale);
 
     write(vfs, live, 0, &[1; 50_000]).await.unwrap();
-    tenure.files[0].remove_filesystem(fs, false, false).await.unwrap();
+    tenure.files[0].removals().remove_filesystem(fs, false, false).await.unwrap();
     refused(attr(vfs, live).await, FsError::Stale);
     sleep(Duration::from_secs(10)).await;
-    assert_eq!((tenure.files[0].promised(), rig.stripes.count()), (0, 0));
+    assert_eq!((tenure.files[0].write_back().reserved_for_dirty(), rig.stripes.count()), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -223,15 +233,15 @@ async fn the_tier_and_encryption_cover_the_stripes_of_all_owners() {
         files.push(file(&tenure.vfs, dir, "file").await);
         write(&tenure.vfs, files[files.len() - 1], 0, &MARK.repeat(3000)).await.unwrap();
     }
-    first.stripes_landed().await.unwrap();
+    first.write_back().stripes_landed().await.unwrap();
     site.encrypt(&tenure, top).await;
     sleep(Duration::from_secs(20)).await;
-    assert!(!first.all_encodings().await.unwrap()[0].1.is_converting);
-    assert!(first.compressed().await.is_ok_and(|all| all.plain == 90_000 && all.stored < 20_000));
+    assert!(!first.encodings().all_encodings().await.unwrap()[0].1.is_converting);
+    assert!(first.encodings().compressed().await.is_ok_and(|all| all.plain == 90_000 && all.stored < 20_000));
 
-    first.set_tier_policy(top.fs, policy(None)).await.unwrap();
+    first.tier().set_tier_policy(top.fs, policy(None)).await.unwrap();
     assert_eq!(run_job(&tenure, TierJobKind::Release, top).await.result, Some(Ok(())));
-    assert_eq!((first.tier_report().usage[&top.fs].objects, site.rig.stripes.count()), (2, 0));
+    assert_eq!((first.tier().tier_report().usage[&top.fs].objects, site.rig.stripes.count()), (2, 0));
     for (key, _) in site.store.list("tier", usize::MAX).await.unwrap() {
         assert!(!site.store.get(&key, 1 << 20).await.unwrap().windows(MARK.len()).any(|bytes| bytes == MARK));
     }
@@ -251,7 +261,7 @@ async fn an_archive_is_uploaded_and_restored() {
     let mut site = Site::new(Rig::for_owners(2, 8192, &Weather::delaying(2, 30)), 3);
     let tenure = site.start().await;
     let (first, top) = (Arc::new(tenure.files[0].clone()), tenure.top);
-    let archiver = Archiver::start(&first, &tenure.shared[0], first.object_stores().clone());
+    let archiver = Archiver::start(&first, &tenure.shared[0], first.tier().object_stores().clone());
     let (locator, key) = archiver.set(top.fs, Some("cold".to_owned()), None).await.unwrap();
     let mut live = Tree::read(&tenure.vfs, top).await.unwrap();
     for _ in 0..150 {

@@ -32,7 +32,7 @@ async fn compare(real: &Real, top: FileId, live: &Tree, taken: &[Taken]) {
             Tree::read(real, top).await.unwrap_or_else(|error| panic!("{name} is unreadable: {error}"));
         assert_eq!(tree.differences(&found), BTreeSet::new(), "{name} differs from the model");
     }
-    let names: Vec<_> = real.snapshots(top.fs).snapshots.into_iter().map(|it| it.name).collect();
+    let names: Vec<_> = real.snapshots().list(top.fs).snapshots.into_iter().map(|it| it.name).collect();
     assert!(names.iter().eq(taken.iter().map(|it| &it.name)));
 }
 
@@ -45,7 +45,8 @@ async fn crash_in_restore(
     random: &SeededRandom,
 ) -> bool {
     let (restorer, name) = (real.clone(), of.name.clone());
-    let restoring = tokio::spawn(async move { restorer.restore_snapshot(top.fs, &name, false).await });
+    let restoring =
+        tokio::spawn(async move { restorer.snapshots().restore_snapshot(top.fs, &name, false).await });
     sleep(Duration::from_millis(995 + random.below(40))).await;
     let is_acknowledged = restoring.is_finished() && restoring.await.unwrap().is_ok();
     (*real, _) = rig.start().await;
@@ -62,8 +63,8 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
     rig.options.grace = Duration::from_millis(50);
     if !seed.is_multiple_of(3) {
         rig.fold_at_once();
-        rig.options.fold_age = Duration::from_millis(40);
-        rig.options.clean_period = Duration::from_millis(200);
+        rig.options.destage_age = Duration::from_millis(40);
+        rig.options.compaction_period = Duration::from_millis(200);
     }
     let (mut real, top) = rig.start().await;
     let (mut live, mut taken) = (Tree::read(&real, top).await.unwrap(), Vec::<Taken>::new());
@@ -73,7 +74,7 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
         match random.below(100) {
             0..6 if taken.len() < 6 => {
                 let name = format!("s{step}");
-                let id = real.create_snapshot(top.fs, &name, None, None).await.unwrap().id;
+                let id = real.snapshots().create_snapshot(top.fs, &name, None, None).await.unwrap().id;
                 taken.push(Taken {
                     name,
                     top: FileId::root(id),
@@ -82,10 +83,10 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
                 });
             }
             6..10 if !taken.is_empty() => {
-                drop(real.delete_snapshot(top.fs, &taken.remove(any).name).await.unwrap())
+                drop(real.snapshots().delete_snapshot(top.fs, &taken.remove(any).name).await.unwrap())
             }
             10 | 11 => {
-                real.flush_all().await.unwrap();
+                real.write_back().flush_all().await.unwrap();
                 // Background work loses commands and replies, and then everything crashes.
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 20));
                 sleep(Duration::from_micros(random.below(20_000))).await;
@@ -94,18 +95,18 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
                 rig.audit().await;
             }
             12 => {
-                real.clean().await.unwrap();
+                real.maintenance().compact().await.unwrap();
                 sleep(Duration::from_secs(5)).await;
                 compare(&real, top, &live, &taken).await;
             }
             13 if !taken.is_empty() => {
-                real.restore_snapshot(top.fs, &taken[any].name, false).await.unwrap();
+                real.snapshots().restore_snapshot(top.fs, &taken[any].name, false).await.unwrap();
                 touched.extend(live.inodes().chain(taken[any].tree.inodes()));
                 live = taken[any].tree.clone();
                 compare(&real, top, &live, &taken).await;
             }
             14 if !taken.is_empty() => {
-                real.flush_all().await.unwrap();
+                real.write_back().flush_all().await.unwrap();
                 let is_acknowledged = crash_in_restore(&mut rig, &mut real, top, &taken[any], &random).await;
                 touched.extend(live.inodes().chain(taken[any].tree.inodes()));
                 if is_acknowledged || Tree::read(&real, top).await.unwrap() != live {
@@ -116,8 +117,11 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
             }
             15..18 if !taken.is_empty() => {
                 let (old, new) = (&taken[any], taken.get(any + random.below(3) as usize));
-                let diff =
-                    real.diff_snapshots(top.fs, &old.name, new.map(|new| &new.name[..])).await.unwrap();
+                let diff = real
+                    .snapshots()
+                    .diff_snapshots(top.fs, &old.name, new.map(|new| &new.name[..]))
+                    .await
+                    .unwrap();
                 old.tree.check_diff(new.map_or(&live, |new| &new.tree), &diff, &old.touched);
             }
             _ => touched = live.change(&real, top, &random).await,
@@ -132,9 +136,9 @@ async fn run(seed: u64, steps: usize, machine: Option<Arc<dyn Machine>>) {
         compare(&real, top, &live, &taken).await;
         rig.audit().await;
         let gone = taken.remove(random.below(taken.len() as u64) as usize);
-        real.delete_snapshot(top.fs, &gone.name).await.unwrap();
+        real.snapshots().delete_snapshot(top.fs, &gone.name).await.unwrap();
     }
-    assert_eq!(real.check_accounts().await.unwrap().differences, 0);
+    assert_eq!(real.maintenance().audit_usage().await.unwrap().differences, 0);
     rig.must_be_empty().await;
 }
 

@@ -6,9 +6,9 @@ use super::model::Tree;
 use crate::frontend::rig::{Real, Rig, clear, commit, file, read, write};
 use crypto::Key;
 use env::{Random, SeededRandom};
+use frontend::{TierJobKind, TierPolicy};
 use namespace::encoding::{Codec, WrappedKey};
 use objects::{Faults, Store};
-use server::{TierJobKind, TierPolicy};
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ struct Site {
 impl Site {
     async fn start(&mut self) -> (Real, FileId) {
         let (real, top) = self.rig.start().await;
-        real.object_stores().replace([("cold".to_owned(), self.store.clone())].into());
-        real.unlock(self.key.clone());
+        real.tier().object_stores().replace([("cold".to_owned(), self.store.clone())].into());
+        real.encodings().unlock(self.key.clone());
         (real, top)
     }
 
@@ -39,11 +39,13 @@ impl Site {
     }
 }
 
-async fn run_job(real: &Real, kind: TierJobKind, top: FileId) -> server::TierJob {
-    let id = real.start_tier_job(kind, top, String::new()).unwrap().id;
+async fn run_job(real: &Real, kind: TierJobKind, top: FileId) -> frontend::TierJob {
+    let id = real.tier().start_tier_job(kind, top, String::new()).unwrap().id;
     loop {
         sleep(Duration::from_millis(50)).await;
-        if let Some(job) = real.tier_jobs().into_iter().find(|job| job.id == id && job.result.is_some()) {
+        if let Some(job) =
+            real.tier().tier_jobs().into_iter().find(|job| job.id == id && job.result.is_some())
+        {
             assert_eq!(job.result, Some(Ok(())));
             return job;
         }
@@ -62,7 +64,7 @@ async fn run(seed: u64, steps: usize) -> u64 {
     let mut rig = Rig::of_seed(seed, 4096 + 5000 * (seed as usize % 7), &weather);
     rig.fold_at_once();
     rig.options.grace = Duration::from_millis(50);
-    rig.options.clean_period = Duration::from_millis(500);
+    rig.options.compaction_period = Duration::from_millis(500);
     let faults = Arc::new(Faults::default());
     let key = Key::from_bytes(&[seed as u8; 32]).unwrap();
     let mut site = Site { rig, store: Store::in_memory(faults.clone()), faults, key };
@@ -72,10 +74,10 @@ async fn run(seed: u64, steps: usize) -> u64 {
         settings.compression = [Codec::Lz4, Codec::Zstd][seed as usize % 2];
         settings.key = Some(wrapped);
     };
-    real.change_encoding(top.fs, encode).await.unwrap();
+    real.encodings().change_encoding(top.fs, encode).await.unwrap();
     let policy =
         TierPolicy { store: "cold".into(), age_seconds: Some(seed % 3), full_percent: 80, capacity: 1 << 40 };
-    real.set_tier_policy(top.fs, Some(policy)).await.unwrap();
+    real.tier().set_tier_policy(top.fs, Some(policy)).await.unwrap();
 
     // The model's own data are random, and do not compress.
     let marked = file(&real, top, "marked").await;
@@ -83,7 +85,7 @@ async fn run(seed: u64, steps: usize) -> u64 {
     commit(&real, marked).await.unwrap();
     run_job(&real, TierJobKind::Release, top).await;
     assert_eq!(read(&real, marked, 0, 1 << 20).await, MARK.repeat(3000));
-    assert!(real.tier_report().uploaded < 20_000, "the object is compressed");
+    assert!(real.tier().tier_report().uploaded < 20_000, "the object is compressed");
     for key in site.keys().await {
         assert!(!site.store.get(&key, 1 << 20).await.unwrap().windows(MARK.len()).any(|bytes| bytes == MARK));
     }
@@ -95,21 +97,21 @@ async fn run(seed: u64, steps: usize) -> u64 {
         match random.below(100) {
             0..4 if taken.len() < 4 => {
                 let name = format!("s{step}");
-                let id = real.create_snapshot(top.fs, &name, None, None).await.unwrap().id;
+                let id = real.snapshots().create_snapshot(top.fs, &name, None, None).await.unwrap().id;
                 taken.push((name, FileId::root(id), live.clone()));
             }
             4..7 if !taken.is_empty() => {
-                drop(real.delete_snapshot(top.fs, &taken.remove(any).0).await.unwrap())
+                drop(real.snapshots().delete_snapshot(top.fs, &taken.remove(any).0).await.unwrap())
             }
             7 if !taken.is_empty() => {
-                real.restore_snapshot(top.fs, &taken[any].0, false).await.unwrap();
+                real.snapshots().restore_snapshot(top.fs, &taken[any].0, false).await.unwrap();
                 live = taken[any].2.clone();
             }
             8..11 => {
                 // A release loses commands and replies, and everything crashes somewhere in it.
-                real.flush_all().await.unwrap();
+                real.write_back().flush_all().await.unwrap();
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 20));
-                let _ = real.start_tier_job(TierJobKind::Release, top, String::new());
+                let _ = real.tier().start_tier_job(TierJobKind::Release, top, String::new());
                 let longest = [20_000, 1_500_000][random.below(2) as usize];
                 sleep(Duration::from_micros(random.below(longest))).await;
                 [Mishap::Reply, Mishap::Command].into_iter().for_each(|mishap| weather.set(mishap, 0));
@@ -138,14 +140,14 @@ async fn run(seed: u64, steps: usize) -> u64 {
         sleep(Duration::from_secs(15)).await;
         compare(&real, taken.iter().map(|(_, top, tree)| (*top, tree))).await;
         site.rig.audit().await;
-        real.delete_snapshot(top.fs, &name).await.unwrap();
+        real.snapshots().delete_snapshot(top.fs, &name).await.unwrap();
         taken.pop();
     }
     // The audit frees the chunks that a commit without a reply has left.
-    assert_eq!(real.check_accounts().await.unwrap().differences, 0);
+    assert_eq!(real.maintenance().audit_usage().await.unwrap().differences, 0);
     sleep(Duration::from_secs(60)).await;
     site.rig.must_be_empty().await;
-    assert_eq!((site.keys().await, real.tier_report().damaged), (Vec::new(), Vec::new()));
+    assert_eq!((site.keys().await, real.tier().tier_report().damaged), (Vec::new(), Vec::new()));
     tiered
 }
 

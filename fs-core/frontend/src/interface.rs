@@ -1,0 +1,130 @@
+//! The VFS interface of the frontend: audits each request, and runs it as its [`Operation`] prescribes.
+
+use crate::propose::run_to_completion;
+use crate::{Frontend, audit, ops};
+use std::any::Any;
+use types::{DelegationId, FileId, FsError};
+use vfs::*;
+
+/// The function in [`ops`] that executes a request.
+type Execute<O> = for<'a> fn(&'a Frontend, &'a Ctx, O) -> BoxFuture<'a, FsResult<<O as Operation>::Reply>>;
+
+async fn run<O: Operation>(
+    frontend: &Frontend,
+    ctx: &Ctx,
+    request: O,
+    execute: Execute<O>,
+) -> FsResult<O::Reply> {
+    let pending = match audit::log_for(ctx) {
+        Some(log) => frontend.audit().begin_audit(log, ctx, request.clone().into()).await,
+        None => None,
+    };
+    let result = match (O::RETRY, O::CANCELLATION) {
+        (Retry::NotRecorded, _) if ctx.again => Err(FsError::NotDone),
+        (_, Cancellation::Allowed) => execute(frontend, ctx, request).await,
+        (_, Cancellation::Ignored) => {
+            let (frontend, ctx) = (frontend.clone(), ctx.clone());
+            run_to_completion(async move { execute(&frontend, &ctx, request).await }).await
+        }
+    };
+    if let Some(pending) = pending {
+        let reply = result.as_ref().map(|reply| reply as &(dyn Any + Sync));
+        frontend.audit().end_audit(pending, reply.map_err(|error| *error)).await;
+    }
+    result
+}
+
+macro_rules! implement {
+    ($($(#[$doc:meta])* $method:ident($request:ident) -> $reply:ty;)*) => {
+        #[async_trait::async_trait]
+        impl Vfs for Frontend {
+            $(async fn $method(&self, ctx: &Ctx, request: $request) -> FsResult<$reply> {
+                run(self, ctx, request, |this, ctx, request| Box::pin(ops::$method(this, ctx, request))).await
+            })*
+
+            fn tenant(&self) -> &'static str {
+                tenant::DEFAULT
+            }
+
+            // Only the coherence layer grants delegations, and only a mount's client buffers writes.
+            fn subscribe(&self, _: Subscription, _: CallbackHandler) {}
+
+            async fn delegate(&self, _: &Ctx, _: Delegate) -> Result<DelegationId, NotDelegated> {
+                Err(NotDelegated::NotSupported)
+            }
+
+            fn give_back(&self, _: DelegationId) {}
+
+            async fn settle(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+
+            async fn sync_directory(&self, _: FileId) -> FsResult<()> {
+                Ok(())
+            }
+
+            fn take_loss(&self, _: FileId, _: OpenId) -> FsResult<()> {
+                Ok(())
+            }
+        }
+    };
+}
+
+with_operations!(implement);
+
+#[async_trait::async_trait]
+impl Backend for Frontend {
+    async fn accepts_batches(&self, root: Option<FileId>) -> bool {
+        self.cluster_version() >= namespace::VERSION_5
+            && match root {
+                Some(root) => self.may_buffer(root).await,
+                None => true,
+            }
+    }
+
+    async fn reserve_inodes(&self, ctx: &Ctx, root: FileId, extends: bool) -> FsResult<Vec<FileId>> {
+        ops::reserve_inodes(self, ctx, root, extends).await
+    }
+
+    async fn apply_batch(&self, ctx: &Ctx, batch: Batch) -> FsResult<()> {
+        let (this, ctx) = (self.clone(), ctx.clone());
+        run_to_completion(async move { ops::apply_batch(&this, &ctx, batch).await }).await
+    }
+
+    fn hold(&self, file: FileId, client: ClientId, locks: &[Lock]) {
+        self.locks.hold(file, client, locks);
+    }
+
+    fn open_elsewhere(&self, file: FileId, client: ClientId) -> OpenElsewhere {
+        self.locks.elsewhere(file, client)
+    }
+
+    async fn expect_back(&self, client: ClientId) -> FsResult<()> {
+        let (this, holds) = (self.clone(), locking::Holds::open(locking::ShareAccess::NONE));
+        run_to_completion(async move { this.reclaim().note_holds(client, holds).await }).await
+    }
+
+    fn may_claim(&self, client: Option<ClientId>) -> bool {
+        self.reclaim().clients.in_grace() && client.is_none_or(|client| self.reclaim().clients.owes(client))
+    }
+
+    async fn break_caching(&self, ctx: &Ctx, file: FileId, used: CacheUse) -> FsResult<Option<CacheGuard>> {
+        ops::break_caching(self, ctx, file, used).await
+    }
+
+    fn knows_grant(&self, client: ClientId, write: &WriteDirect) -> bool {
+        self.write_back().grants.find(client, write).is_some()
+    }
+
+    fn caches_writes(&self, asker: ClientId, file: FileId) -> bool {
+        ops::caches_writes(self, asker, file)
+    }
+
+    fn reclaiming(&self) -> Vec<ClientId> {
+        self.reclaim().clients.owed()
+    }
+
+    async fn all_claimed(&self) {
+        self.reclaim().clients.grace_is_over().await;
+    }
+}
