@@ -1,6 +1,6 @@
 //! The users of this machine, through the C library's name service switch (NSS). The calls may block for seconds.
 
-use nix_users::unistd::{Gid, Uid, User, getgrouplist};
+use nix::unistd::{Gid, Uid, User, getgrouplist};
 use std::ffi::CString;
 use std::io;
 use types::Cred;

@@ -161,13 +161,8 @@ impl DataDirectory {
 
     /// The cluster's identity.
     pub fn cluster(&self) -> [u8; 16] {
-        let mut id = [0; 16];
-        for (byte, digits) in id.iter_mut().zip(self.state.cluster.as_bytes().chunks(2)) {
-            // Checked when the file was read.
-            *byte =
-                std::str::from_utf8(digits).ok().and_then(|d| u8::from_str_radix(d, 16).ok()).unwrap_or(0);
-        }
-        id
+        // Checked when the file was read.
+        hex::FromHex::from_hex(&self.state.cluster).unwrap_or_default()
     }
 }
 

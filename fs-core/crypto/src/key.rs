@@ -55,19 +55,15 @@ impl Key {
     #[must_use]
     pub fn to_text(&self) -> String {
         let bytes = [&self.0[..], &self.id().to_be_bytes()[..CHECK_BYTES]].concat();
-        let group = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        bytes.chunks(4).map(group).collect::<Vec<_>>().join("-")
+        bytes.chunks(4).map(hex::encode).collect::<Vec<_>>().join("-")
     }
 
     /// The inverse of [`Key::to_text`], ignoring case, hyphens and white space. `None` for a mistyped key.
     #[must_use]
     pub fn from_text(text: &str) -> Option<Key> {
-        let digits = text.chars().filter(|c| *c != '-' && !c.is_whitespace()).map(|c| c.to_digit(16));
-        let digits: Vec<u32> = digits.collect::<Option<_>>()?;
-        if digits.len() != 2 * (KEY_BYTES + CHECK_BYTES) {
-            return None;
-        }
-        let bytes: Vec<u8> = digits.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect();
+        let digits: String = text.chars().filter(|c| *c != '-' && !c.is_whitespace()).collect();
+        let mut bytes = [0; KEY_BYTES + CHECK_BYTES];
+        hex::decode_to_slice(digits, &mut bytes).ok()?;
         let (key, check) = bytes.split_at(KEY_BYTES);
         Key::from_bytes(key).filter(|key| key.id().to_be_bytes().starts_with(check))
     }

@@ -65,10 +65,7 @@ impl ClusterEndpoint {
         let mut text = format!("{FIRST_LINE}\n");
         // Writing to a string does not fail.
         for bytes in [authority, certificate, key] {
-            for byte in bytes {
-                let _ = write!(text, "{byte:02x}");
-            }
-            text.push('\n');
+            let _ = writeln!(text, "{}", hex::encode(bytes));
         }
         for (node, address) in &self.nodes {
             let _ = writeln!(text, "{node} {address}");
@@ -79,10 +76,7 @@ impl ClusterEndpoint {
     fn parse(text: &str) -> Option<ClusterEndpoint> {
         let mut lines = text.lines();
         lines.next().filter(|first| *first == FIRST_LINE)?;
-        let mut bytes = || -> Option<Vec<u8>> {
-            let line = lines.next()?;
-            (0..line.len()).step_by(2).map(|at| u8::from_str_radix(line.get(at..at + 2)?, 16).ok()).collect()
-        };
+        let mut bytes = || hex::decode(lines.next()?).ok();
         let credentials = Credentials { authority: bytes()?, certificate: bytes()?, key: bytes()? };
         let node = |line: &str| {
             let (node, address) = line.split_once(' ')?;

@@ -2,8 +2,9 @@
 
 use crate::peer::{Origin, PRIVILEGED_PORTS_END, Peer};
 use crate::security::Security;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 /// A path that clients may mount, and the rules for them.
@@ -137,44 +138,29 @@ pub enum Refusal {
 pub enum ClientRule {
     /// Every address.
     Any,
-    /// One address, or all that share its first `bits` bits.
-    Net {
-        /// The address.
-        address: IpAddr,
-        /// Length of the prefix: at most 32 or 128.
-        bits: u8,
-    },
+    /// One address, or a network. The host bits stay as they were written.
+    Net(IpNet),
 }
 
 impl ClientRule {
     /// This machine, by both protocols.
     #[must_use]
     pub fn loopback() -> Vec<ClientRule> {
-        let net = |address, bits| ClientRule::Net { address, bits };
-        vec![
-            net(IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 0)), 8),
-            net(IpAddr::V6(std::net::Ipv6Addr::LOCALHOST), 128),
-        ]
+        let v4 = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
+        vec![ClientRule::Net(v4.into()), ClientRule::Net(Ipv6Net::from(Ipv6Addr::LOCALHOST).into())]
     }
 
     /// Whether the rule speaks of this address; an IPv4 address inside IPv6 counts as IPv4.
     #[must_use]
     pub fn admits(&self, address: IpAddr) -> bool {
-        let ClientRule::Net { address: net, bits } = *self else { return true };
-        match (net.to_canonical(), address.to_canonical()) {
-            (IpAddr::V4(net), IpAddr::V4(address)) => {
-                u32::from(net).checked_shr(32 - u32::from(bits))
-                    == u32::from(address).checked_shr(32 - u32::from(bits))
-            }
-            (IpAddr::V6(net), IpAddr::V6(address)) => {
-                u128::from(net).checked_shr(128 - u32::from(bits))
-                    == u128::from(address).checked_shr(128 - u32::from(bits))
-            }
-            _ => false,
+        match self {
+            ClientRule::Any => true,
+            ClientRule::Net(net) => net.contains(&address.to_canonical()),
         }
     }
 }
 
+/// `IpNet`'s own parser takes no bare address, brackets or netmask, and accepts leading zeros in an IPv4 address.
 impl FromStr for ClientRule {
     type Err = ();
 
@@ -188,37 +174,28 @@ impl FromStr for ClientRule {
         };
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         let address: IpAddr = address.parse().map_err(|_| ())?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = match bits {
-            None => most,
-            Some(bits) if !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit()) => {
-                bits.parse().map_err(|_| ())?
+        let net = match bits {
+            None => Ok(IpNet::from(address)),
+            Some(bits) if bits.bytes().all(|b| b.is_ascii_digit()) => {
+                IpNet::new(address, bits.parse().map_err(|_| ())?)
             }
-            Some(mask) if address.is_ipv4() => prefix_length(mask).ok_or(())?,
+            // A netmask such as `255.255.0.0`, which exports(5) allows.
+            Some(mask) if address.is_ipv4() => {
+                IpNet::with_netmask(address, IpAddr::V4(mask.parse().map_err(|_| ())?))
+            }
             Some(_) => return Err(()),
         };
-        // A mapped IPv4 network would be compared as IPv4 with a prefix of IPv6.
-        if bits > most || address.to_canonical() != address {
-            return Err(());
-        }
-        Ok(ClientRule::Net { address, bits })
+        // A mapped IPv4 network would match nobody, since clients' addresses are compared as IPv4.
+        net.ok().filter(|_| address.to_canonical() == address).map(ClientRule::Net).ok_or(())
     }
-}
-
-/// The length of a netmask such as `255.255.0.0`, which exports(5) allows.
-fn prefix_length(mask: &str) -> Option<u8> {
-    let mask = u32::from(mask.parse::<std::net::Ipv4Addr>().ok()?);
-    (mask.leading_ones() == mask.count_ones()).then(|| mask.leading_ones() as u8)
 }
 
 impl fmt::Display for ClientRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ClientRule::Any => f.write_str("*"),
-            ClientRule::Net { address, bits } => {
-                let most = if address.is_ipv4() { 32 } else { 128 };
-                if *bits == most { write!(f, "{address}") } else { write!(f, "{address}/{bits}") }
-            }
+            ClientRule::Net(net) if net.prefix_len() == net.max_prefix_len() => write!(f, "{}", net.addr()),
+            ClientRule::Net(net) => write!(f, "{net}"),
         }
     }
 }
@@ -353,6 +330,20 @@ mod tests {
     }
 
     #[test]
+    fn rules_are_printed_with_their_host_bits_and_a_prefix_length() {
+        for (text, printed) in [
+            ("10.1.2.3/255.255.0.0", "10.1.2.3/16"),
+            ("10.1.2.3/0.0.0.0", "10.1.2.3/0"),
+            ("10.1.2.3/032", "10.1.2.3"),
+            ("[fe80::1]/10", "fe80::1/10"),
+            ("[::1]", "::1"),
+        ] {
+            assert_eq!(text.parse::<ClientRule>().unwrap().to_string(), printed);
+        }
+        assert!(admits("10.1.2.3/16", "10.1.0.0") && !admits("::/0", "::ffff:10.1.2.3"));
+    }
+
+    #[test]
     fn what_is_no_rule_is_refused() {
         for text in [
             "",
@@ -362,6 +353,10 @@ mod tests {
             "10.0.0.0/+8",
             "::1/129",
             "1.2.3",
+            "010.0.0.0/8",
+            "10.0.0.0/255.0.255.0",
+            "10.0.0.0/ffff::",
+            "fe80::/255.0.0.0",
             "::ffff:1.2.3.4/96",
         ] {
             assert_eq!(text.parse::<ClientRule>(), Err(()), "{text}");

@@ -127,11 +127,10 @@ fn the_stored_form_is_frozen() {
     let mut topology = Topology::new([1; 16], 1, Some(Scheme::NONE)).unwrap();
     topology.admit(&Applicant { bays: 1, ..applicant(1, Some("a")) }).unwrap();
     let bytes = crate::snapshot::encode(&topology);
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let frozen = "01010101010101010101010101010101010100010101000a000001903a0101610080808080040164010101010101\
                   010101010101010101010101010001640180080001016400011000008020018040028060038080010480a0010580\
                   c0010680e001078080020880a0020980c0020a80e0020b8080030c80a0030d80c0030e80e0030f01010101640000";
-    assert_eq!(hex, frozen);
+    assert_eq!(hex::encode(&bytes), frozen);
     assert_eq!(crate::snapshot::decode(&bytes), Ok(topology));
 }
 

@@ -169,8 +169,7 @@ mod tests {
     #[test]
     fn version_1_stays_readable() {
         let digits: String = VERSION_1.split_whitespace().collect();
-        let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
-        let stored: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();
+        let stored = hex::decode(digits).unwrap();
         let inode = |ino| FileId { fs: FsId(1), ino: InodeId(ino) };
         let cred = Cred { uid: 1000, gid: 100, groups: vec![4].into() };
         let (ancestors, name) = (vec![inode(1)], Name::new("f").unwrap());
