@@ -17,6 +17,7 @@ mod digest;
 pub mod encoding;
 mod extents;
 mod fold;
+mod hooked;
 mod inodes;
 pub mod keys;
 mod machine;

@@ -7,13 +7,14 @@ use crate::commands::{
     client, clone_range, commit, create, drain, filesystem, link, put, relocate, removal, remove, rename,
     retention, setattr, space, stage, stream, stripes, system, xattr,
 };
+use crate::hooked::Hooked;
 use crate::inodes::{Step, Stop, Work};
 use crate::keys;
 use crate::outcome::{Failure, Outcome, Reply};
 use crate::queries::Answer;
-use crate::quotas::{self, Meter, Metering, Note};
+use crate::quotas::{self, Meter, Note};
 use crate::records::{Record, Replay};
-use crate::snapshots::{self, Preserver, Preserving};
+use crate::snapshots::{self, Preserver};
 use crate::split::Place;
 use crate::stored::{self, encode_outcome, with_accounts};
 use bytes::Bytes;
@@ -206,10 +207,10 @@ impl Machine for Namespace {
         let preserver = &Preserver::new(fs, home);
         let inheritance = &Inheritance::new(home, !matches!(action, Action::EmptySlot { .. }));
         let mut layer = Layer { map: &mut overlay, inheritance };
-        let mut preserving = Preserving { map: &mut layer, preserver };
+        let mut preserving = Hooked { map: &mut layer, hook: preserver };
         // The usage of a filesystem that is being removed goes with it.
         let meter = &Meter::new(fs, home, matches!(action, Action::EmptySlot { .. }));
-        let mut metering = Metering { map: &mut preserving, meter };
+        let mut metering = Hooked { map: &mut preserving, hook: meter };
         let mut work = Work {
             map: &mut metering,
             meter,

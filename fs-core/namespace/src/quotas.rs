@@ -17,7 +17,7 @@ pub mod records;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use meter::{Meter, Metering};
+pub(crate) use meter::Meter;
 pub(crate) use projects::after_restore;
 
 use crate::inodes::{Step, Work};

@@ -28,7 +28,7 @@ pub use catalog::{SCHEDULES_MAX, SNAPSHOTS_MAX, is_name};
 pub use view::{Origin, SnapshotView};
 
 pub(crate) use catalog::{allow_removal, load, publish, publish_retired};
-pub(crate) use preserve::{Preserver, Preserving};
+pub(crate) use preserve::Preserver;
 pub(crate) use restore::trim;
 
 use crate::inodes::{Step, Work};

@@ -12,10 +12,6 @@ use types::{ByteRange, Cred, FsError, FsId, GroupId, InodeId, Mode, Name, SetAtt
 
 const FS: FsId = FsId(1);
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn range(offset: u64, end: u64) -> ByteRange {
     ByteRange { offset, end }
 }
@@ -36,12 +32,15 @@ fn fill(stripe: StripeId, new: Option<NewStripe>, ino: InodeId, offsets: &[u32])
 
 #[test]
 fn records_and_commands_are_frozen() {
-    assert_eq!(hex(&key(FS)), "00000000000100000000daffffffff");
+    assert_eq!(hex::encode(key(FS)), "00000000000100000000daffffffff");
     assert_eq!(
-        [Stage::Names, Stage::Root, Stage::Data].map(|it| hex(&it.encode())),
+        [Stage::Names, Stage::Root, Stage::Data].map(|it| hex::encode(it.encode())),
         ["0100", "0101", "0102"]
     );
-    assert_eq!(hex(&Extent { length: 5, source: Source::Archived { origin: 7 } }.encode()), "01050307");
+    assert_eq!(
+        hex::encode(Extent { length: 5, source: Source::Archived { origin: 7 } }.encode()),
+        "01050307"
+    );
     let (ino, ranges) = (InodeId(2), vec![range(5, 6)]);
     let declare = ArrivalAction::Declare { ino, if_change: 3, origin: 4, ranges: ranges.clone() };
     for (action, expected) in [
@@ -52,7 +51,7 @@ fn records_and_commands_are_frozen() {
     ] {
         assert_eq!(action.required_version(), VERSION_5);
         let bytes = Command::new(Time::default(), Cred::root(), FS, action).encode().unwrap();
-        assert_eq!(hex(&bytes), format!("0300000000000001{expected}"));
+        assert_eq!(hex::encode(&bytes), format!("0300000000000001{expected}"));
     }
 }
 

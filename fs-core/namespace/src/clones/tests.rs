@@ -2,9 +2,10 @@
 
 use super::records::{Base, Lineage, Pin, Usage, Whiteout};
 use super::{CloneAction, CloneView, Inheritance, Layer, keys};
+use crate::hooked::Hooked;
 use crate::records::Record;
 use crate::snapshots::records::State;
-use crate::snapshots::{self, Preserver, Preserving};
+use crate::snapshots::{self, Preserver};
 use crate::{Action, Command};
 use bytes::Bytes;
 use map::{MemoryMap, OrderedMap, OrderedMapMut};
@@ -14,27 +15,23 @@ use types::{Cookie, Cred, FileId, FsId, Slot, Time};
 
 const CLONE: FsId = FsId(0x2000_0004);
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn keys_are_frozen() {
     assert_eq!(FsId::of_clone(4), Some(CLONE));
     let live = crate::keys::inode(FileId::root(CLONE));
-    assert_eq!(hex(&keys::lineage(CLONE, Slot(0x2345))), "20002000000400000000a0ffffffff");
-    assert_eq!(hex(&keys::whiteout(&live)), "00002000000400000000a110000000000001ffffffff");
+    assert_eq!(hex::encode(keys::lineage(CLONE, Slot(0x2345))), "20002000000400000000a0ffffffff");
+    assert_eq!(hex::encode(keys::whiteout(&live)), "00002000000400000000a110000000000001ffffffff");
     assert_eq!(keys::parse_whiteout(&keys::whiteout(&live)), Some(live));
-    assert_eq!(hex(&keys::pin(FsId(3), 7, CLONE)), "00000000000300000000a20000000720000004ffffffff");
+    assert_eq!(hex::encode(keys::pin(FsId(3), 7, CLONE)), "00000000000300000000a20000000720000004ffffffff");
     assert_eq!(keys::parse_pin(&keys::pin(FsId(3), 7, CLONE)), Some((7, CLONE)));
-    assert_eq!(hex(&keys::replaced(CLONE, Slot(0x2345))), "23452000000400000000a3ffffffff");
-    assert_eq!(hex(&keys::inherited(CLONE)), "00002000000400000000a4ffffffff");
+    assert_eq!(hex::encode(keys::replaced(CLONE, Slot(0x2345))), "23452000000400000000a3ffffffff");
+    assert_eq!(hex::encode(keys::inherited(CLONE)), "00002000000400000000a4ffffffff");
 }
 
 #[test]
 fn records_are_frozen() {
     fn frozen<R: Record + PartialEq + std::fmt::Debug>(record: &R, expected: &str) {
-        assert_eq!(hex(&record.encode()), expected);
+        assert_eq!(hex::encode(record.encode()), expected);
         assert_eq!(R::decode(&record.encode()).as_ref(), Ok(record));
     }
     frozen(&Lineage { bases: vec![Base { fs: FsId(3), number: 7 }] }, "01010307");
@@ -53,7 +50,7 @@ fn commands_are_frozen() {
     ] {
         let command = Command::new(Time::default(), Cred::root(), FsId(3), Action::Clone(action.clone()));
         let bytes = command.encode().unwrap_or_default();
-        assert_eq!(hex(&bytes), format!("03000000000000038001{expected}"));
+        assert_eq!(hex::encode(&bytes), format!("03000000000000038001{expected}"));
         let decoded = Command::decode(&bytes).map(|command| command.action);
         assert!(matches!(decoded, Some(Action::Clone(decoded)) if decoded == action));
     }
@@ -66,7 +63,7 @@ fn key(fs: FsId, at: u64) -> Vec<u8> {
 fn change(map: &mut MemoryMap, fs: FsId, model: &mut BTreeMap<u64, u8>, changes: Vec<(u64, Option<u8>)>) {
     let (preserver, inheritance) = (&Preserver::new(fs, Slot(0)), &Inheritance::new(Slot(0), true));
     let mut layer = Layer { map, inheritance };
-    let mut map = Preserving { map: &mut layer, preserver };
+    let mut map = Hooked { map: &mut layer, hook: preserver };
     for (at, value) in changes {
         if let Some(value) = value {
             map.put(&key(fs, at), vec![value].into());

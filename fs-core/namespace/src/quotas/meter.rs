@@ -1,6 +1,6 @@
 //! Turns the changes of inodes into changes of usage.
 //!
-//! A map wrapper notes what each inode was charged before the command's first write to it. When the command has
+//! A write hook notes what each inode was charged before the command's first write to it. When the command has
 //! run, the differences go to the usage records of the inodes' slots. So every command is covered, and usage
 //! changes in the same log entry as the inode.
 //!
@@ -9,12 +9,12 @@
 
 use super::records::{Amount, Counted, Owner, Owners, State, StreamCharge, Target, Usage};
 use super::{Note, keys};
+use crate::hooked::WriteHook;
 use crate::inodes::{Reader, Work};
 use crate::keys::{self as live, kind};
 use crate::queries::stream;
 use crate::records::{Inode, Record};
-use bytes::Bytes;
-use map::{MapError, OrderedMap, OrderedMapMut, Visit};
+use map::{MapError, OrderedMap, OrderedMapMut};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{FileKind, FsId, InodeId, Slot};
@@ -47,7 +47,7 @@ fn charge_of(read: &Reader<'_>, ino: InodeId) -> Result<Option<Charge>, MapError
     Ok(read.record::<Inode>(&live::inode(read.file(ino)))?.as_ref().map(Charge::of))
 }
 
-/// The state that a command shares with the [`Metering`] map under it.
+/// The changes of usage that one command makes.
 pub(crate) struct Meter {
     fs: FsId,
     home: Slot,
@@ -123,7 +123,7 @@ impl Meter {
         changes.with_streams.extend(charge.may_have_streams.then_some(ino));
     }
 
-    fn before_write(&self, map: &dyn OrderedMap, key: &[u8], deletes: bool) -> Result<(), MapError> {
+    fn note_write(&self, map: &dyn OrderedMap, key: &[u8], deletes: bool) -> Result<(), MapError> {
         let Some((fs, kind @ (kind::INODE | kind::STREAM))) = live::parse_kind(key) else { return Ok(()) };
         if fs != self.fs || self.state(map)?.is_none() {
             return Ok(());
@@ -267,46 +267,10 @@ fn charge_streams(work: &mut Work<'_>, changes: &mut Changes, ino: InodeId) -> R
     Ok(())
 }
 
-/// A map that tells a [`Meter`] of all writes.
-pub(crate) struct Metering<'a> {
-    pub(crate) map: &'a mut dyn OrderedMapMut,
-    pub(crate) meter: &'a Meter,
-}
-
-impl Metering<'_> {
-    fn before_write(&self, key: &[u8], deletes: bool) {
-        if let Err(failure) = self.meter.before_write(self.map, key, deletes) {
-            self.meter.changes.borrow_mut().failure.get_or_insert(failure);
+impl WriteHook for Meter {
+    fn before_write(&self, map: &mut dyn OrderedMapMut, key: &[u8], deletes: bool) {
+        if let Err(failure) = self.note_write(map, key, deletes) {
+            self.changes.borrow_mut().failure.get_or_insert(failure);
         }
-    }
-}
-
-impl OrderedMap for Metering<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.map.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.map.scan(from, to, visit)
-    }
-
-    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.map.scan_back(from, to, visit)
-    }
-
-    fn get_under(&self, key: &[u8], guard: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.map.get_under(key, guard)
-    }
-}
-
-impl OrderedMapMut for Metering<'_> {
-    fn put(&mut self, key: &[u8], value: Bytes) {
-        self.before_write(key, false);
-        self.map.put(key, value);
-    }
-
-    fn delete(&mut self, key: &[u8]) {
-        self.before_write(key, true);
-        self.map.delete(key);
     }
 }

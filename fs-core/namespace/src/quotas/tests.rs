@@ -252,7 +252,6 @@ fn usage_and_projects_equal_a_walk_of_the_tree() {
 
 #[test]
 fn keys_and_records_are_frozen() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let dir = file(InodeId::new(Slot(3), 9));
     for (key, expected) in [
         (keys::state(FS, Slot(4097)), "1000000000010000000090"),
@@ -264,7 +263,7 @@ fn keys_and_records_are_frozen() {
         (keys::stream_charge(dir), "0003000000010000000095000000000009"),
         (keys::projects(), "0000000000000000000096"),
     ] {
-        assert_eq!(hex(&key), format!("{expected}ffffffff"));
+        assert_eq!(hex::encode(&key), format!("{expected}ffffffff"));
     }
     assert_eq!(Target::tenant(""), Target::Tenant(0x1e92_4b9d_7377_00d7));
     let (bytes, files) = (Limit { hard: Some(1), soft: None }, Limit { hard: None, soft: Some(2) });
@@ -279,6 +278,6 @@ fn keys_and_records_are_frozen() {
         (Relabel { after: Cookie(7), deep: true }.encode(), "010701"),
         (Projects { last: 8 }.encode(), "0108"),
     ] {
-        assert_eq!(hex(&record), expected);
+        assert_eq!(hex::encode(&record), expected);
     }
 }

@@ -8,15 +8,15 @@ use super::queries::{self, first_copy};
 use super::records::{Changed, Preserved, State};
 use crate::clones::is_inherited;
 use crate::extents::Run;
+use crate::hooked::WriteHook;
 use crate::inodes::{Step, Stop, Work};
 use crate::keys::{kind, parse_fs, parse_slot};
 use crate::records::{Extent, Piece, Record, Source};
-use bytes::Bytes;
-use map::{MapError, OrderedMap, OrderedMapMut, Visit};
+use map::{MapError, OrderedMap, OrderedMapMut};
 use std::cell::{Cell, RefCell};
 use types::{FsError, FsId, InodeId, Slot};
 
-/// The state that a command shares with the [`Preserving`] map under it.
+/// Preserves for snapshots the old values of the keys that one command writes.
 pub(crate) struct Preserver {
     fs: FsId,
     home: Slot,
@@ -82,29 +82,10 @@ impl Preserver {
         }
         result
     }
-}
 
-/// A map that preserves old values for snapshots.
-pub(crate) struct Preserving<'a> {
-    pub(crate) map: &'a mut dyn OrderedMapMut,
-    pub(crate) preserver: &'a Preserver,
-}
-
-impl Preserving<'_> {
-    fn before_write(&mut self, key: &[u8], deletes: bool) {
-        let preserver = self.preserver;
-        if keys::is_preserved(key)
-            && parse_fs(key) == Some(preserver.fs)
-            && preserver.failure.borrow().is_none()
-            && let Err(failure) = self.preserve(key, deletes)
-        {
-            preserver.failure.replace(Some(failure));
-        }
-    }
-
-    fn preserve(&mut self, key: &[u8], deletes: bool) -> Step<()> {
-        let State { newest, last, restore, retired, .. } = self.preserver.state(self.map)?;
-        let mode = self.preserver.mode.get();
+    fn preserve(&self, map: &mut dyn OrderedMapMut, key: &[u8], deletes: bool) -> Step<()> {
+        let State { newest, last, restore, retired, .. } = self.state(map)?;
+        let mode = self.mode.get();
         if retired {
             return if mode == Mode::Reclaiming { Ok(()) } else { Err(FsError::Stale.into()) };
         }
@@ -117,75 +98,57 @@ impl Preserving<'_> {
         let copy = keys::copy(key, newest);
         if last > newest {
             // A copy for a deleted, newer snapshot serves this one too until it is swept.
-            if first_copy(self.map, key, newest..u32::MAX)?.is_some() {
+            if first_copy(map, key, newest..u32::MAX)?.is_some() {
                 return Ok(());
             }
-        } else if let Some(known) = self.map.get(&copy)? {
+        } else if let Some(known) = map.get(&copy)? {
             // A key that came and went since the snapshot needs no copy.
             if deletes && Preserved::decode(&known)?.value.is_none() {
-                self.map.delete(&copy);
-                self.map.delete(&keys::changed(key, newest));
+                map.delete(&copy);
+                map.delete(&keys::changed(key, newest));
             }
             return Ok(());
         }
-        let value = self.map.get(key)?;
+        let value = map.get(key)?;
         let held = match &value {
             None if deletes => return Ok(()),
-            Some(value) if kind_of(key) == kind::EXTENT => self.hold(key, &Extent::decode(value)?)?,
+            Some(value) if kind_of(key) == kind::EXTENT => self.hold(map, key, &Extent::decode(value)?)?,
             _ => 0,
         };
-        self.map.put(&copy, Preserved { held, value }.encode());
-        self.map.put(&keys::changed(key, newest), Changed.encode());
+        map.put(&copy, Preserved { held, value }.encode());
+        map.put(&keys::changed(key, newest), Changed.encode());
         Ok(())
     }
 
     /// Adds the reference of an extent's copy. Returns the bytes that the copy holds.
-    fn hold(&mut self, key: &[u8], extent: &Extent) -> Step<u64> {
+    fn hold(&self, map: &mut dyn OrderedMapMut, key: &[u8], extent: &Extent) -> Step<u64> {
         let Source::Piece { stripe, piece, .. } = extent.source else { return Ok(0) };
-        if is_inherited(self.map, self.preserver.fs, stripe)? {
+        if is_inherited(map, self.fs, stripe)? {
             return Ok(0);
         }
-        let piece_key = crate::keys::piece(self.preserver.fs, stripe, piece);
-        let mut record = match self.map.get(&piece_key)? {
+        let piece_key = crate::keys::piece(self.fs, stripe, piece);
+        let mut record = match map.get(&piece_key)? {
             Some(value) => Piece::decode(&value)?,
             // The removal of a filesystem may empty the piece's slot before that of the extent.
-            None if self.preserver.mode.get() == Mode::Reclaiming => return Ok(0),
+            None if self.mode.get() == Mode::Reclaiming => return Ok(0),
             None => return Err(MapError::Broken(format!("stripe {stripe:?} has no piece at {piece}")).into()),
         };
         record.references = record.references.checked_add(1).ok_or(FsError::TooManyLinks)?;
-        self.map.put(&piece_key, record.encode());
-        self.preserver.held.borrow_mut().extend(parse_slot(key).map(|slot| (slot, extent.length)));
+        map.put(&piece_key, record.encode());
+        self.held.borrow_mut().extend(parse_slot(key).map(|slot| (slot, extent.length)));
         Ok(extent.length)
     }
 }
 
-impl OrderedMap for Preserving<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.map.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.map.scan(from, to, visit)
-    }
-
-    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), MapError> {
-        self.map.scan_back(from, to, visit)
-    }
-
-    fn get_under(&self, key: &[u8], guard: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.map.get_under(key, guard)
-    }
-}
-
-impl OrderedMapMut for Preserving<'_> {
-    fn put(&mut self, key: &[u8], value: Bytes) {
-        self.before_write(key, false);
-        self.map.put(key, value);
-    }
-
-    fn delete(&mut self, key: &[u8]) {
-        self.before_write(key, true);
-        self.map.delete(key);
+impl WriteHook for Preserver {
+    fn before_write(&self, map: &mut dyn OrderedMapMut, key: &[u8], deletes: bool) {
+        if keys::is_preserved(key)
+            && parse_fs(key) == Some(self.fs)
+            && self.failure.borrow().is_none()
+            && let Err(failure) = self.preserve(map, key, deletes)
+        {
+            self.failure.replace(Some(failure));
+        }
     }
 }
 

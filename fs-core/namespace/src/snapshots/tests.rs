@@ -1,7 +1,8 @@
 //! Frozen bytes of snapshots, and the merged view against a plain map.
 
 use super::records::{Changed, Numbers, Preserved, Restore, Schedule, Snapshot, State};
-use super::{Origin, Preserver, Preserving, SnapshotAction, SnapshotView, keys};
+use super::{Origin, Preserver, SnapshotAction, SnapshotView, keys};
+use crate::hooked::Hooked;
 use crate::records::{Account, Record};
 use crate::{Action, Command};
 use bytes::Bytes;
@@ -12,27 +13,23 @@ use types::{Cookie, Cred, FileId, FsId, Slot, Time};
 
 const FS: FsId = FsId(3);
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn keys_are_frozen() {
     let live = crate::keys::inode(FileId::root(FS));
-    assert_eq!(hex(&keys::copy(&live, 7)), "000000000003000000008010000000000001ffffffff00000007");
-    assert_eq!(hex(&keys::changed(&live, 7)), "00000000000300000000810000000710000000000001ffffffff");
+    assert_eq!(hex::encode(keys::copy(&live, 7)), "000000000003000000008010000000000001ffffffff00000007");
+    assert_eq!(hex::encode(keys::changed(&live, 7)), "00000000000300000000810000000710000000000001ffffffff");
     assert_eq!(keys::parse_copy(&keys::copy(&live, 7)), Some((live.clone(), 7)));
     assert_eq!(keys::parse_changed(&keys::changed(&live, 7)), Some((live, 7)));
-    assert_eq!(hex(&keys::numbers()), "000000000000000000000bffffffff");
-    assert_eq!(hex(&keys::snapshot(FS, 7)), "000000000003000000008200000007ffffffff");
-    assert_eq!(hex(&keys::state(FS, Slot(0x2345))), "2000000000030000000083ffffffff");
-    assert_eq!(hex(&keys::schedule(FS, "a")), "00000000000300000000846100ffffffff");
+    assert_eq!(hex::encode(keys::numbers()), "000000000000000000000bffffffff");
+    assert_eq!(hex::encode(keys::snapshot(FS, 7)), "000000000003000000008200000007ffffffff");
+    assert_eq!(hex::encode(keys::state(FS, Slot(0x2345))), "2000000000030000000083ffffffff");
+    assert_eq!(hex::encode(keys::schedule(FS, "a")), "00000000000300000000846100ffffffff");
 }
 
 #[test]
 fn records_are_frozen() {
     fn frozen<R: Record + PartialEq + std::fmt::Debug>(record: &R, expected: &str) {
-        assert_eq!(hex(&record.encode()), expected);
+        assert_eq!(hex::encode(record.encode()), expected);
         assert_eq!(R::decode(&record.encode()).as_ref(), Ok(record));
     }
     let (name, created, schedule) = ("a".into(), Time { seconds: 1, nanoseconds: 2 }, Some("b".into()));
@@ -72,7 +69,7 @@ fn commands_are_frozen() {
     ] {
         let command = Command::new(Time::default(), Cred::root(), FS, Action::Snapshot(action.clone()));
         let bytes = command.encode().unwrap_or_default();
-        assert_eq!(hex(&bytes), format!("030000000000000360{expected}"));
+        assert_eq!(hex::encode(&bytes), format!("030000000000000360{expected}"));
         let decoded = Command::decode(&bytes).map(|command| command.action);
         assert!(matches!(decoded, Some(Action::Snapshot(decoded)) if decoded == action));
     }
@@ -80,11 +77,11 @@ fn commands_are_frozen() {
 
 #[test]
 fn the_archive_record_is_frozen() {
-    assert_eq!(hex(&super::archive::key(FS)), "00000000000300000000a5ffffffff");
-    assert_eq!(hex(&super::archive::Archive { revision: 2, value: "a".into() }.encode()), "01020161");
+    assert_eq!(hex::encode(super::archive::key(FS)), "00000000000300000000a5ffffffff");
+    assert_eq!(hex::encode(super::archive::Archive { revision: 2, value: "a".into() }.encode()), "01020161");
     let action = Action::SetArchive { revision: 2, value: "a".into() };
     let bytes = Command::new(Time::default(), Cred::root(), FS, action).encode().unwrap_or_default();
-    assert_eq!(hex(&bytes), "03000000000000038101020161");
+    assert_eq!(hex::encode(&bytes), "03000000000000038101020161");
 }
 
 proptest! {
@@ -98,7 +95,7 @@ proptest! {
         let (mut map, mut live, mut taken) = (MemoryMap::default(), BTreeMap::new(), Vec::new());
         for (number, round) in (1..).zip(rounds) {
             let preserver = Preserver::new(FS, Slot(0));
-            let mut preserving = Preserving { map: &mut map, preserver: &preserver };
+            let mut preserving = Hooked { map: &mut map, hook: &preserver };
             for (at, value) in round {
                 match value {
                     Some(value) => preserving.put(&key(FS, at), vec![value].into()),

@@ -13,15 +13,11 @@ use types::{
     Retention, SetAttr, SetTime, StripeId, Time,
 };
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[track_caller]
 fn frozen<T: Stored + std::fmt::Debug>(value: T, expected: &str) {
     let mut bytes = Vec::new();
     value.write(&mut bytes);
-    assert_eq!(hex(&bytes), expected);
+    assert_eq!(hex::encode(&bytes), expected);
     let mut input = &bytes[..];
     assert_eq!(format!("{:?}", T::read(&mut input).unwrap()), format!("{value:?}"));
     assert!(input.is_empty() && T::read(&mut &bytes[..bytes.len() - 1]).is_err());
@@ -513,12 +509,12 @@ fn whole_commands_and_replies_are_frozen() {
     let places = Command { places: [Place::Base, Place::Part(9)], ..plain.clone() };
     for (command, tail) in [(plain, ""), (appends, "01db01dc01dd01de01e001e10100"), (places, "00010209")] {
         let bytes = encode_command(&command);
-        assert_eq!(hex(&bytes), format!("0303cb01cd01ce0102070801d201d301d401d501d7010c{tail}"));
+        assert_eq!(hex::encode(&bytes), format!("0303cb01cd01ce0102070801d201d301d401d501d7010c{tail}"));
         assert_eq!(format!("{:?}", decode_command(&bytes).unwrap()), format!("{command:?}"));
     }
-    assert_eq!(hex(&encode_outcome(&Err(Failure::Moved))), "010101");
+    assert_eq!(hex::encode(encode_outcome(&Err(Failure::Moved))), "010101");
     let reply = with_accounts(&encode_outcome(&Ok(Reply::Done)), &[Slot(5)], &[]);
-    assert_eq!(hex(&reply), "0100000105");
+    assert_eq!(hex::encode(&reply), "0100000105");
     assert_eq!(decode_outcome(&reply), Ok((Ok(Reply::Done), vec![Slot(5)], Vec::new())));
 }
 

@@ -11,10 +11,6 @@ const FS: FsId = FsId(3);
 const ID: ObjectId = ObjectId { range: Slot(0), number: 1 };
 const MEMBER: Member = Member { stripe: StripeId(9), length: 5 };
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn policy() -> Policy {
     Policy { store: "a".into(), age_seconds: Some(2), full_percent: 80, capacity: 4 }
 }
@@ -34,13 +30,13 @@ fn command(action: TierAction) -> Command {
 #[test]
 fn keys_and_records_are_frozen() {
     fn frozen<R: Record + PartialEq + std::fmt::Debug>(record: &R, expected: &str) {
-        assert_eq!(hex(&record.encode()), expected);
+        assert_eq!(hex::encode(record.encode()), expected);
         assert_eq!(R::decode(&record.encode()).as_ref(), Ok(record));
     }
-    assert_eq!(hex(&Policy::key(Slot(0x1000), FS)), "10000000000000000000c000000003ffffffff");
-    assert_eq!(hex(&LastObject::key(Slot(0x1000))), "10000000000000000000c1ffffffff");
-    assert_eq!(hex(&ID.key()), "00000000000000000000c200000001ffffffff");
-    assert_eq!(hex(&Ages::key(Slot(5))), "00050000000000000000c3ffffffff");
+    assert_eq!(hex::encode(Policy::key(Slot(0x1000), FS)), "10000000000000000000c000000003ffffffff");
+    assert_eq!(hex::encode(LastObject::key(Slot(0x1000))), "10000000000000000000c1ffffffff");
+    assert_eq!(hex::encode(ID.key()), "00000000000000000000c200000001ffffffff");
+    assert_eq!(hex::encode(Ages::key(Slot(5))), "00050000000000000000c3ffffffff");
     frozen(&policy(), "01016101025004");
     frozen(&LastObject { number: 2 }, "0102");
     frozen(&Ages { marks: vec![(StripeId(9), 1)] }, "01010902");
@@ -67,7 +63,7 @@ fn commands_are_frozen() {
     ] {
         let command = command(action);
         let bytes = command.encode().unwrap();
-        assert!(hex(&bytes).contains(&format!("9401{expected}")), "{}", hex(&bytes));
+        assert!(hex::encode(&bytes).contains(&format!("9401{expected}")), "{}", hex::encode(&bytes));
         assert_eq!(Namespace.required_version(&bytes), Ok(crate::VERSION_3));
         assert_eq!(Command::decode(&bytes).unwrap().encode().unwrap(), bytes);
     }
@@ -105,7 +101,7 @@ fn an_object_is_retired_only_when_no_record_points_to_it() {
         apply(map, action).unwrap();
     }
     let record = map.get(&keys::stripe(FS, MEMBER.stripe)).unwrap().unwrap();
-    assert_eq!((hex(&record).as_str(), object_of_stripe(map)), ("01ffff03000001050105", Some(ID)));
+    assert_eq!((hex::encode(&record).as_str(), object_of_stripe(map)), ("01ffff03000001050105", Some(ID)));
     assert_eq!(apply(map, TierAction::Retire { id: ID }), Err(FsError::Busy));
     assert_eq!(apply(map, TierAction::Forget { id: ID }), Err(FsError::Busy));
     map.delete(&keys::stripe(FS, MEMBER.stripe));

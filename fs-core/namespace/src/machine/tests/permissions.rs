@@ -108,7 +108,6 @@ fn a_protected_file_refuses_the_superuser_too() {
 
 #[test]
 fn the_bytes_of_format_3_are_frozen() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let who = [
         Who::Owner,
         Who::OwningGroup,
@@ -132,15 +131,19 @@ fn the_bytes_of_format_3_are_frozen() {
         SetAttr { acl, project: Some(9), mode_before_umask: Some(Mode(6)), ..flag(Flags::HIDDEN, true) };
     let command = command(set(InodeId::ROOT, change)).encode().unwrap();
     let expected = format!("04 0000 000000 00 01 0801 00000000000000 0000 010202 0109 0101{of_acl}40 0106");
-    assert_eq!(hex(&command), expected.replace(' ', ""));
+    assert_eq!(hex::encode(&command), expected.replace(' ', ""));
     assert_eq!(Namespace.required_version(&command), Ok(2));
 
     let mut map = filesystem();
     let reply = Namespace.apply(&mut map, &command).unwrap();
-    assert!(reply[0] == 2 && hex(&reply).ends_with(&format!("020901{of_acl}")), "{}", hex(&reply));
+    assert!(
+        reply[0] == 2 && hex::encode(&reply).ends_with(&format!("020901{of_acl}")),
+        "{}",
+        hex::encode(&reply)
+    );
     let root = inode(&map, InodeId::ROOT);
     assert!(matches!(reply_of(&reply), Ok(Ok(Reply::Attr { attr, .. })) if attr.acl == root.extension.acl));
     let old = Inode { extension: Extension::default(), ..root.clone() }.encode();
-    assert_eq!(hex(&root.encode()), format!("06{}020009010227{of_acl}", hex(&old[1..])));
+    assert_eq!(hex::encode(root.encode()), format!("06{}020009010227{of_acl}", hex::encode(&old[1..])));
     assert!(Inode::decode(&[&[6], &old[1..], &[0, 0, 0, 1, 99, 0]].concat()).is_err());
 }
