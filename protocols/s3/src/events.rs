@@ -3,6 +3,7 @@
 //! An event is kept in the filesystem before its change is acknowledged, and removed when its target has taken it: a
 //! restart loses none, and may tell one twice.
 
+mod client;
 mod deliver;
 mod queue;
 mod record;

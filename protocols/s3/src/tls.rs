@@ -7,7 +7,7 @@ use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsAcceptor;
 
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +64,8 @@ impl Authorities {
         Ok(Authorities(Arc::new(config)))
     }
 
-    pub(crate) fn connector(&self) -> TlsConnector {
-        TlsConnector::from(self.0.clone())
+    pub(crate) fn client_config(&self) -> ClientConfig {
+        ClientConfig::clone(&self.0)
     }
 }
 
