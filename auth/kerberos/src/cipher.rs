@@ -18,6 +18,9 @@ const CHECKSUM: u8 = 0x99;
 const ENCRYPTION: u8 = 0xaa;
 const INTEGRITY: u8 = 0x55;
 
+/// The default count of PBKDF2 (RFC 3962 section 4).
+const ITERATIONS: u32 = 4096;
+
 /// An encryption type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Enctype {
@@ -57,7 +60,12 @@ impl Enctype {
 
     /// The long-term key of a password, for the types with SHA-1 (RFC 3962 section 4).
     pub(crate) fn string_to_key(self, password: &str, salt: &str) -> Result<Vec<u8>, Unspecified> {
-        let (mut key, iterations) = (vec![0; self.key_bytes], NonZeroU32::new(4096).ok_or(Unspecified)?);
+        self.stretch(password, salt, ITERATIONS)
+    }
+
+    fn stretch(self, password: &str, salt: &str, iterations: u32) -> Result<Vec<u8>, Unspecified> {
+        let (mut key, iterations) =
+            (vec![0; self.key_bytes], NonZeroU32::new(iterations).ok_or(Unspecified)?);
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA1, iterations, salt.as_bytes(), password.as_bytes(), &mut key);
         self.derive_sha1(&key, b"kerberos")
     }
@@ -187,6 +195,9 @@ fn n_fold(constant: &[u8]) -> [u8; BLOCK] {
     };
     copies.as_chunks::<BLOCK>().0.iter().fold(0, add).to_be_bytes()
 }
+
+#[cfg(test)]
+mod vectors;
 
 #[cfg(test)]
 mod tests {

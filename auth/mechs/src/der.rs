@@ -1,4 +1,7 @@
 //! The subset of ASN.1 DER that SPNEGO needs: one-byte tags and definite lengths.
+//!
+//! It allows the longer lengths of BER and bytes after an element. It reads input from before a logon,
+//! on which `yasna` can loop for ever (docs/internals/dependencies.md).
 
 use crate::AuthError;
 
@@ -61,4 +64,25 @@ pub(crate) fn element(tag: u8, content: &[u8]) -> Vec<u8> {
 /// Encodes an element inside the explicit field `[number]`.
 pub(crate) fn explicit(number: u8, inner: u8, content: &[u8]) -> Vec<u8> {
     element(field(number), &element(inner, content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padded_lengths_and_trailing_bytes_are_accepted() {
+        for length in [&[1][..], &[0x81, 1], &[0x82, 0, 1], &[0x84, 0, 0, 0, 1]] {
+            let input = [&[OCTET_STRING], length, b"a", &[0, 0]].concat();
+            assert_eq!(Reader(&input).required(OCTET_STRING), Ok(&b"a"[..]));
+        }
+    }
+
+    #[test]
+    fn indefinite_and_excessive_lengths_are_refused() {
+        for length in [&[0x80][..], &[3], &[0x84, 0xff, 0xff, 0xff, 0xff], &[0x88; 9]] {
+            let input = [&[SEQUENCE], length, &[0, 0]].concat();
+            assert_eq!(Reader(&input).required(SEQUENCE), Err(MALFORMED));
+        }
+    }
 }
