@@ -63,6 +63,8 @@ mod warnings;
 pub use account::{AccessKey, Account, Accounts, canonical_id};
 pub use events::{Webhook, WebhookState};
 pub use head::S3Config;
+#[cfg(feature = "fuzz")]
+pub use policy::fuzz;
 pub use published::{BucketSummary, Location, PublishError, Published};
 pub use server::Server;
 pub use snapshot_bucket::InSnapshot;

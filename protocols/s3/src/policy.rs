@@ -5,6 +5,9 @@
 
 mod actions;
 mod condition;
+mod evaluation;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod json;
 pub(crate) mod keys;
 mod pattern;
@@ -12,6 +15,7 @@ mod pattern;
 pub(crate) use pattern::matches;
 
 use condition::Condition;
+use evaluation::Evaluation;
 use pattern::Template;
 use s3s::{S3Result, s3_error};
 use serde_json::{Map, Value};
@@ -127,16 +131,16 @@ impl Policy {
         Ok(Policy { statements, problems: parser.problems })
     }
 
-    /// Any Deny that applies outweighs every Allow.
+    /// Any Deny that applies outweighs every Allow. A request that takes too many steps is denied.
     pub(crate) fn decide(&self, asked: &Asked<'_>) -> Decision {
-        let mut decision = Decision::Silent;
-        for statement in self.statements.iter().filter(|statement| statement.applies(asked)) {
+        let (mut decision, evaluation) = (Decision::Silent, Evaluation::new(asked.fact));
+        for statement in self.statements.iter().filter(|statement| statement.applies(asked, &evaluation)) {
             if !statement.allow {
                 return Decision::Deny;
             }
             decision = Decision::Allow;
         }
-        decision
+        if evaluation.is_exhausted() { Decision::Deny } else { decision }
     }
 
     /// Whether it lets everybody do something.
@@ -150,13 +154,13 @@ impl Policy {
 }
 
 impl Statement {
-    fn applies(&self, asked: &Asked<'_>) -> bool {
+    fn applies(&self, asked: &Asked<'_>, evaluation: &Evaluation<'_>) -> bool {
         let in_doubt = !self.allow;
         let holds = |condition: &Option<Condition>| {
-            condition.as_ref().map_or(in_doubt, |known| known.holds(asked.fact))
+            condition.as_ref().map_or(in_doubt, |known| known.holds(evaluation))
         };
         self.actions.holds(in_doubt, |pattern| actions::names(pattern, asked.action))
-            && self.resources.holds(in_doubt, |template| template.matches(asked.resource, asked.fact))
+            && self.resources.holds(in_doubt, |template| template.matches(asked.resource, evaluation))
             && self.principals.holds(in_doubt, |pattern| pattern == "*" || (asked.named)(pattern))
             && self.conditions.iter().all(holds)
     }
@@ -453,9 +457,30 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_takes_too_long_to_evaluate_is_denied() {
+        // The last pattern matches, but only after the others have each taken the square of the header's length.
+        let decide = |effect: &str, slow_patterns: usize, header_bytes: usize| {
+            let patterns = r#""*${aws:referer}b*","#.repeat(slow_patterns);
+            let policy = format!(
+                r#"{{"Version":"2012-10-17","Statement":{{"Effect":"{effect}","Principal":"*","Action":"s3:*",
+                "Resource":"*","Condition":{{"StringLike":{{"aws:useragent":[{patterns}"*"]}}}}}}}}"#
+            );
+            let header = "a".repeat(header_bytes);
+            let facts = [("aws:referer", &header[header_bytes / 2..]), ("aws:useragent", &header)];
+            decide(&policy, "s3:GetObject", "k", "ann", &facts)
+        };
+        assert_eq!(decide("Allow", 900, 100), Decision::Allow);
+        assert_eq!(decide("Allow", 1, 16_000), Decision::Deny);
+        assert_eq!(decide("Deny", 900, 40_000), Decision::Deny);
+    }
+
+    #[test]
     fn the_expansion_of_variables_is_bounded() {
         let template = Template::parse(&"${aws:referer}".repeat(1000), true).unwrap();
-        assert_eq!(template.text(&|_| vec!["x".repeat(10)]).map(|text| text.len()), Some(10_000));
-        assert!(template.text(&|_| vec!["x".repeat(10_000)]).is_none());
+        assert_eq!(
+            template.text(&Evaluation::new(&|_| vec!["x".repeat(10)])).map(|text| text.len()),
+            Some(10_000)
+        );
+        assert!(template.text(&Evaluation::new(&|_| vec!["x".repeat(10_000)])).is_none());
     }
 }

@@ -1,6 +1,7 @@
 //! The conditions of policy statements.
 
-use super::keys::{self, Lookup};
+use super::evaluation::Evaluation;
+use super::keys;
 use super::pattern::Template;
 use crate::dates;
 use serde_json::Value;
@@ -104,16 +105,17 @@ impl Condition {
         Ok(Condition { operator, negated, if_exists, quantifier, key: normalized, values, texts })
     }
 
-    pub(super) fn holds(&self, lookup: Lookup<'_>) -> bool {
-        let actual = lookup(&self.key);
+    pub(super) fn holds(&self, evaluation: &Evaluation<'_>) -> bool {
+        let actual = evaluation.values(&self.key);
         if self.operator == Operator::Null {
             return self.texts.iter().any(|text| text.eq_ignore_ascii_case("true") == actual.is_empty());
         }
         if actual.is_empty() && self.if_exists {
             return true;
         }
-        let matches =
-            |actual: &String| self.values.iter().any(|value| self.operator.matches(value, actual, lookup));
+        let matches = |actual: &String| {
+            self.values.iter().any(|value| self.operator.matches(value, actual, evaluation))
+        };
         match self.quantifier.filter(|_| actual.is_empty() || !keys::has_aliases(&self.key)) {
             Some(Quantifier::ForAllValues) => actual.iter().all(|actual| matches(actual) != self.negated),
             Some(Quantifier::ForAnyValue) => actual.iter().any(|actual| matches(actual) != self.negated),
@@ -123,7 +125,7 @@ impl Condition {
 
     /// Whether it needs something that only AWS knows of a caller.
     pub(super) fn never_holds(&self) -> bool {
-        keys::is_always_absent(&self.key) && !self.holds(&|_| Vec::new())
+        keys::is_always_absent(&self.key) && !self.holds(&Evaluation::new(&|_| Vec::new()))
     }
 
     /// Whether it limits a statement to fixed callers or a narrow network, which makes it not public on AWS.
@@ -151,7 +153,7 @@ impl Condition {
         of_callers.contains(&self.key.as_str())
             && !self.negated
             && self.texts.iter().all(is_fixed)
-            && !self.holds(&|_| Vec::new())
+            && !self.holds(&Evaluation::new(&|_| Vec::new()))
     }
 }
 
@@ -190,12 +192,14 @@ impl Operator {
         typed_keys.contains(&key) || key.contains('/') || keys::is_always_absent(key)
     }
 
-    fn matches(self, value: &Template, actual: &str, lookup: Lookup<'_>) -> bool {
-        let Some(text) = value.text(lookup) else { return false };
+    fn matches(self, value: &Template, actual: &str, evaluation: &Evaluation<'_>) -> bool {
+        let Some(text) = value.text(evaluation).filter(|_| evaluation.spend(actual.len())) else {
+            return false;
+        };
         match self {
             Operator::Equals => text == actual,
             Operator::EqualsIgnoreCase | Operator::Bool => text.to_lowercase() == actual.to_lowercase(),
-            Operator::Like => value.matches(actual, lookup),
+            Operator::Like => value.matches(actual, evaluation),
             Operator::Number(compare) => {
                 let (Ok(value), Ok(actual)) = (text.parse::<f64>(), actual.parse::<f64>()) else {
                     return false;

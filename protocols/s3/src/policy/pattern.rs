@@ -1,6 +1,7 @@
 //! Wildcard patterns, and the policy variables in them.
 
-use super::keys::{self, Lookup};
+use super::evaluation::Evaluation;
+use super::keys;
 
 /// Characters of an expanded template. A longer one could match no key and nothing in a request's head.
 const EXPANDED_MAX: usize = 128 * 1024;
@@ -24,10 +25,11 @@ fn tokens(pattern: &str) -> impl Iterator<Item = Token> {
 
 /// Whether `text` matches a pattern in which `*` stands for any run of characters and `?` for one.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    matches_tokens(&tokens(pattern).collect::<Vec<_>>(), text)
+    matches_tokens(&tokens(pattern).collect::<Vec<_>>(), text, |_| true)
 }
 
-fn matches_tokens(pattern: &[Token], text: &str) -> bool {
+/// The steps can reach the product of both lengths. It gives up once `spend` refuses some.
+fn matches_tokens(pattern: &[Token], text: &str, spend: impl Fn(usize) -> bool) -> bool {
     let text: Vec<char> = text.chars().collect();
     let (mut p, mut t) = (0, 0);
     // The last `*`, and where the run that it matches ends so far.
@@ -37,8 +39,10 @@ fn matches_tokens(pattern: &[Token], text: &str) -> bool {
             (Some(Token::AnyRun), _) => (backtrack, p) = (Some((p, t)), p + 1),
             (Some(Token::AnyChar), _) => (p, t) = (p + 1, t + 1),
             (Some(Token::Literal(c)), _) if *c == text[t] => (p, t) = (p + 1, t + 1),
-            (_, Some((star, end))) => (backtrack, p, t) = (Some((star, end + 1)), star + 1, end + 1),
-            (_, None) => return false,
+            (_, Some((star, end))) if spend(t - end) => {
+                (backtrack, p, t) = (Some((star, end + 1)), star + 1, end + 1)
+            }
+            _ => return false,
         }
     }
     pattern[p..].iter().all(|token| *token == Token::AnyRun)
@@ -92,35 +96,39 @@ impl Template {
 
     /// `None` if a variable has no value in this request, or the result is too long. A variable's value never acts as
     /// a wildcard.
-    fn expand(&self, lookup: Lookup<'_>) -> Option<Vec<Token>> {
+    fn expand(&self, evaluation: &Evaluation<'_>) -> Option<Vec<Token>> {
         let mut expanded = Vec::new();
         for piece in &self.0 {
+            let before = expanded.len();
             match piece {
                 Piece::Pattern(text) => expanded.extend(tokens(text)),
                 Piece::Literal(text) => expanded.extend(text.chars().map(Token::Literal)),
                 Piece::Variable { key, default } => {
-                    let value = lookup(key).into_iter().next().or_else(|| default.clone())?;
+                    let value = evaluation.values(key).into_iter().next().or_else(|| default.clone())?;
                     expanded.extend(value.chars().map(Token::Literal));
                 }
             }
-            if expanded.len() > EXPANDED_MAX {
+            if !evaluation.spend(1 + expanded.len() - before) || expanded.len() > EXPANDED_MAX {
                 return None;
             }
         }
         Some(expanded)
     }
 
-    pub(super) fn matches(&self, text: &str, lookup: Lookup<'_>) -> bool {
-        self.expand(lookup).is_some_and(|pattern| matches_tokens(&pattern, text))
+    pub(super) fn matches(&self, text: &str, evaluation: &Evaluation<'_>) -> bool {
+        evaluation.spend(text.len())
+            && self
+                .expand(evaluation)
+                .is_some_and(|pattern| matches_tokens(&pattern, text, |steps| evaluation.spend(steps)))
     }
 
     /// The text with its variables replaced.
-    pub(super) fn text(&self, lookup: Lookup<'_>) -> Option<String> {
+    pub(super) fn text(&self, evaluation: &Evaluation<'_>) -> Option<String> {
         let char_of = |token| match token {
             Token::Literal(c) => c,
             Token::AnyChar => '?',
             Token::AnyRun => '*',
         };
-        Some(self.expand(lookup)?.into_iter().map(char_of).collect())
+        Some(self.expand(evaluation)?.into_iter().map(char_of).collect())
     }
 }
