@@ -16,6 +16,8 @@
 
 mod archiver;
 mod format;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod jobs;
 mod reader;
 mod record;

@@ -18,6 +18,8 @@ const PACK_BYTES: usize = 8 << 20;
 const PACKS_IN_FLIGHT: usize = 3;
 /// The longest blob, plain or sealed.
 const BLOB_BYTES_MAX: usize = 1 << 30;
+/// A byte of LZ4 adds at most this much to the length of a match.
+const LZ4_RATIO_MAX: usize = 255;
 const SUMMARY_BYTES_MAX: u64 = 4096;
 /// Objects of one kind that are listed. Packs beyond this count as missing, and are never pruned.
 const OBJECTS_MAX: usize = 1 << 24;
@@ -41,6 +43,17 @@ fn of_upload(kind: &str, upload: u64) -> String {
 
 fn of_pack((upload, number): PackId) -> String {
     format!("{PACKS}/{upload:016x}-{number:08x}")
+}
+
+/// The length that a compressed blob states, if it is plausible, and the rest of the blob.
+pub(crate) fn stated_length(packed: &[u8]) -> Option<(usize, &[u8])> {
+    let (length, rest) = lz4_flex::block::uncompressed_size(packed).ok()?;
+    (length <= BLOB_BYTES_MAX.min(rest.len().saturating_mul(LZ4_RATIO_MAX))).then_some((length, rest))
+}
+
+pub(crate) fn decompress(packed: &[u8]) -> Option<Vec<u8>> {
+    let (length, rest) = stated_length(packed)?;
+    lz4_flex::block::decompress(rest, length).ok()
 }
 
 async fn put(store: Store, key: String, content: Bytes) -> Result<()> {
@@ -90,10 +103,7 @@ impl Repository {
         };
         let packed = self.cipher.open(format!("{name}@{offset}").as_bytes(), &sealed);
         let packed = packed.ok_or_else(|| damaged("has been changed"))?;
-        let sized =
-            lz4_flex::block::uncompressed_size(&packed).ok().filter(|(size, _)| *size <= BLOB_BYTES_MAX);
-        let plain = sized.and_then(|(size, rest)| lz4_flex::block::decompress(rest, size).ok());
-        decode(&plain.ok_or_else(|| damaged("does not decompress"))?)
+        decode(&decompress(&packed).ok_or_else(|| damaged("does not decompress"))?)
     }
 
     pub(crate) async fn read<T: DeserializeOwned>(&self, blob: Blob) -> Result<T> {

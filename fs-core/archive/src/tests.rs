@@ -6,7 +6,7 @@ use crate::format::{
     encode,
 };
 use crate::record::{Archive, Place, Record, Restore, Retention};
-use crate::repository::Repository;
+use crate::repository::{Repository, decompress, stated_length};
 use objects::{Store, Stores};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,7 +14,7 @@ use types::{Ace, Acl, FileKind, Guard, Mode, Time, Who};
 
 fn frozen<T: Serialize + DeserializeOwned + PartialEq>(value: &T, expected: &[&str]) {
     let bytes = encode(value).unwrap();
-    assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected.concat());
+    assert_eq!(hex::encode(&bytes), expected.concat());
     assert!(decode::<T>(&bytes).unwrap() == *value);
 }
 
@@ -117,6 +117,15 @@ fn a_sealed_blob_opens_only_in_its_place() {
     assert_eq!(open(("packs/a", 7)), Ok(summary(1)));
     for elsewhere in [("packs/a", 8), ("packs/b", 7)] {
         assert!(matches!(open(elsewhere), Err(ArchiveError::Damaged(_))));
+    }
+}
+
+#[test]
+fn a_short_blob_cannot_claim_much_memory() {
+    assert_eq!(stated_length(&[0, 0, 0, 0x40, 0]), None);
+    for length in [0, 1, 300, 16 << 20] {
+        let zeros = vec![0; length];
+        assert!(decompress(&lz4_flex::block::compress_prepend_size(&zeros)) == Some(zeros), "{length}");
     }
 }
 
