@@ -20,6 +20,8 @@ mod transport;
 
 pub use machine::{Credentials, Enrolment, delete_account, join};
 pub use membership::{Account, Machine, Mapping, Membership, Secret, Site};
+#[cfg(feature = "fuzz")]
+pub use netlogon::fuzz;
 pub use service::{Health, ServerCheck, Service, lookups};
 
 /// Why a request to a directory failed. The texts hold no secret.

@@ -3,6 +3,8 @@
 //! The nodes of a cluster share one account, so each new channel replaces the session key that the domain controller
 //! keeps for it. NetrLogonSamLogonEx with validation level 6 is used because it depends only on the connection's key.
 
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod logon;
 mod rpc;
 mod seal;

@@ -7,6 +7,8 @@
 
 mod acceptor;
 mod cipher;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
 mod keytab;
 mod mapping;
 mod messages;

@@ -59,6 +59,11 @@ impl<'a> Reader<'a> {
         Sid::read(&mut self.0)
     }
 
+    /// A SID to which a relative id can be appended.
+    fn domain_sid(&mut self) -> Option<Sid> {
+        self.sid().filter(|sid| sid.parts.len() < Sid::PARTS_MAX)
+    }
+
     /// An array of relative ids or pointers, each with its attributes.
     fn pairs(&mut self, is_present: bool) -> Option<Vec<(u32, u32)>> {
         let count = if is_present { self.u32()? } else { 0 };
@@ -99,7 +104,7 @@ impl LogonInfo {
         let rids = r.pairs(has_groups)?;
         r.text(has_server)?;
         r.text(has_domain)?;
-        let domain_sid = has_domain_sid.then(|| r.sid())??;
+        let domain_sid = has_domain_sid.then(|| r.domain_sid())??;
         let mut groups: Vec<Sid> = enabled(&domain_sid, rids).collect();
         let mut first_extra = None;
         for (_, attributes) in r.pairs(has_extra)?.into_iter().filter(|(pointer, _)| *pointer != 0) {
@@ -111,7 +116,7 @@ impl LogonInfo {
             }
         }
         if has_resource_sid {
-            let resource_domain = r.sid()?;
+            let resource_domain = r.domain_sid()?;
             groups.extend(enabled(&resource_domain, r.pairs(has_resources)?));
         }
         // Without a relative id, the first extra SID is the account's.
@@ -125,26 +130,26 @@ impl LogonInfo {
     }
 }
 
+/// Encoded by Samba 4.17, with a group that is for denial only, an extra SID and a resource group.
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) const SAMPLE: &str = "\
+    01100800cccccccca001000000000000000002000000000000000000000000000000000000000000000000000000000000000000\
+    0000000000000000000000000000000006000600040002000a000a00080002000000000000000000000000000000000000000000\
+    000000000000000000000000000000005004000001020000020000000c0002000000000000000000000000000000000000000000\
+    040006001000020008000a0014000200180002000000000000000000000000000000000000000000000000000000000000000000\
+    0000000000000000010000001c00020020000200010000002400020003000000000000000300000061006e006e00000005000000\
+    000000000500000041006e006e0020004200000002000000b004000007000000b104000010000000030000000000000002000000\
+    4400430005000000000000000400000043004f005200500004000000010400000000000515000000010000000200000003000000\
+    01000000280002000700000001000000010100000000001201000000040000000104000000000005150000000400000005000000\
+    06000000010000001405000007000020";
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Encoded by Samba 4.17, with a group that is for denial only, an extra SID and a resource group.
-    const SAMPLE: &str = "\
-        01100800cccccccca00100000000000000000200000000000000000000000000000000000000000000000000000000000000\
-        00000000000000000000000000000000000006000600040002000a000a000800020000000000000000000000000000000000\
-        00000000000000000000000000000000000000005004000001020000020000000c0002000000000000000000000000000000\
-        000000000000040006001000020008000a001400020018000200000000000000000000000000000000000000000000000000\
-        00000000000000000000000000000000010000001c0002002000020001000000240002000300000000000000030000006100\
-        6e006e00000005000000000000000500000041006e006e0020004200000002000000b004000007000000b104000010000000\
-        0300000000000000020000004400430005000000000000000400000043004f00520050000400000001040000000000051500\
-        0000010000000200000003000000010000002800020007000000010000000101000000000012010000000400000001040000\
-        0000000515000000040000000500000006000000010000001405000007000020";
-
     #[test]
     fn all_kinds_of_groups_are_merged_and_damage_causes_no_panic() {
-        let byte = |at| u8::from_str_radix(&SAMPLE[at..at + 2], 16).unwrap();
-        let buffer: Vec<u8> = (0..SAMPLE.len()).step_by(2).map(byte).collect();
+        let buffer = hex::decode(SAMPLE).unwrap();
         let info = LogonInfo::decode(&buffer).unwrap();
         assert_eq!((&*info.name, &*info.user.to_string()), ("ann", "S-1-5-21-1-2-3-1104"));
         let groups: Vec<String> = info.groups.iter().map(Sid::to_string).collect();
@@ -153,6 +158,19 @@ mod tests {
         for at in 0..buffer.len() - 8 {
             assert_eq!(LogonInfo::decode(&buffer[..at]), None);
             LogonInfo::decode(&[&buffer[..at], &[0xff], &buffer[at + 1..]].concat());
+        }
+    }
+
+    #[test]
+    fn a_domain_sid_must_have_room_for_a_relative_id() {
+        for domain in ["010000000200000003000000", "040000000500000006000000"] {
+            let with_parts = |parts: usize| {
+                let longer = format!("01{parts:02x}00000000000515000000{}", "07000000".repeat(parts - 1));
+                let sample = SAMPLE.replace(&format!("010400000000000515000000{domain}"), &longer);
+                LogonInfo::decode(&hex::decode(sample).unwrap())
+            };
+            assert!(with_parts(Sid::PARTS_MAX - 1).is_some());
+            assert_eq!(with_parts(Sid::PARTS_MAX), None);
         }
     }
 }

@@ -130,7 +130,7 @@ fn validation(reader: &mut Reader<'_>) -> Option<Validation> {
     let name = strings(reader, &names)?.swap_remove(0);
     let rids = firsts(reader, has_groups)?;
     strings(reader, &server_and_domain)?;
-    let domain = sid(reader)?;
+    let domain = sid(reader).filter(|sid| sid.parts.len() < Sid::PARTS_MAX)?;
     let in_domain = |rid: u32| Sid::new(domain.authority, &[&domain.parts[..], &[rid]].concat());
     let mut groups: Vec<Sid> = rids.into_iter().map(in_domain).collect();
     for _ in firsts(reader, has_extra_sids)?.into_iter().filter(|pointer| *pointer != 0) {
@@ -138,4 +138,44 @@ fn validation(reader: &mut Reader<'_>) -> Option<Validation> {
     }
     let (user, primary_group) = (in_domain(user), in_domain(primary_group));
     Some(Validation { name, user, primary_group, groups, session_key, is_guest: flags & LOGON_GUEST != 0 })
+}
+
+/// A reply that admits the user "ann" of a domain with this SID, with two groups and an extra SID.
+#[cfg(any(test, feature = "fuzz"))]
+pub(super) fn sample_reply(domain: &Sid) -> Vec<u8> {
+    let write_sid = |out: &mut Writer, sid: &Sid| {
+        let mut bytes = Vec::new();
+        sid.write(&mut bytes);
+        out.u32(sid.parts.len() as u32).bytes(&bytes);
+    };
+    let mut out = Writer::default();
+    // The times, the name and five absent strings.
+    out.u16(VALIDATION_SAM_INFO_4).pointer().bytes(&[0; 48]).u16(6).u16(8).pointer().bytes(&[0; 5 * 8]);
+    out.u32(0).u32(1104).u32(513).u32(2).pointer().u32(0).bytes(&[7; 16]);
+    // No server or domain name, the domain's SID, the extra SIDs, and twelve absent strings.
+    out.bytes(&[0; 2 * 8]).pointer().bytes(&[0; 40]).u32(1).pointer().bytes(&[0; 12 * 8]);
+    out.string("ann").u32(2).u32(513).u32(7).u32(1200).u32(7);
+    write_sid(&mut out, domain);
+    write_sid(out.u32(1).pointer().u32(7), &Sid::new(18, &[1]));
+    // Authoritative, no flags, and success.
+    out.u32(1).u32(0).u32(0).finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relative_ids_and_extra_sids_become_groups() {
+        let validation = reply(&sample_reply(&Sid::new(5, &[21, 1]))).unwrap().unwrap();
+        assert_eq!((&*validation.name, &*validation.user.to_string()), ("ann", "S-1-5-21-1-1104"));
+        let groups: Vec<String> = validation.groups.iter().map(Sid::to_string).collect();
+        assert_eq!(groups, ["S-1-5-21-1-513", "S-1-5-21-1-1200", "S-1-18-1"]);
+    }
+
+    #[test]
+    fn a_domain_sid_must_have_room_for_a_relative_id() {
+        assert!(reply(&sample_reply(&Sid::new(5, &[1; Sid::PARTS_MAX - 1]))).is_ok());
+        assert!(reply(&sample_reply(&Sid::new(5, &[1; Sid::PARTS_MAX]))).is_err());
+    }
 }

@@ -18,13 +18,13 @@ const EPT_MAP: u16 = 3;
 const TCP_FLOOR: u8 = 7;
 
 const REQUEST: u8 = 0;
-const RESPONSE: u8 = 2;
-const FAULT: u8 = 3;
+pub(super) const RESPONSE: u8 = 2;
+pub(super) const FAULT: u8 = 3;
 const BIND: u8 = 11;
-const BIND_ACK: u8 = 12;
+pub(super) const BIND_ACK: u8 = 12;
 const FIRST_FRAGMENT: u8 = 1;
 const LAST_FRAGMENT: u8 = 2;
-const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 8;
 const FRAGMENT_BYTES: u16 = 4280;
 /// Requests are one fragment. Real NTLMv2 responses take a few hundred bytes.
@@ -41,16 +41,68 @@ pub(super) struct Association {
 }
 
 /// A received fragment.
-struct Fragment {
+pub(super) struct Fragment {
     kind: u8,
     is_last: bool,
     /// What follows the common header.
-    body: Vec<u8>,
+    pub(super) body: Vec<u8>,
     signature_bytes: usize,
 }
 
-fn trailer(padding: usize) -> [u8; TRAILER_BYTES] {
+pub(super) fn trailer(padding: usize) -> [u8; TRAILER_BYTES] {
     [SECURE_CHANNEL[0], SECURE_CHANNEL[1], padding as u8, 0, 1, 0, 0, 0]
+}
+
+impl Fragment {
+    /// The caller fills the body, which has the length that the header states.
+    pub(super) fn with_header(header: [u8; HEADER_BYTES], expected_id: u32) -> io::Result<Fragment> {
+        let [5, 0, kind, flags, 0x10, _, _, _, a, b, c, d, call_id @ ..] = header else {
+            return Err(malformed());
+        };
+        let body_bytes = usize::from(u16::from_le_bytes([a, b])).checked_sub(HEADER_BYTES);
+        let body =
+            vec![0; body_bytes.filter(|_| call_id == expected_id.to_le_bytes()).ok_or_else(malformed)?];
+        Ok(Fragment {
+            kind,
+            is_last: flags & LAST_FRAGMENT != 0,
+            body,
+            signature_bytes: u16::from_le_bytes([c, d]).into(),
+        })
+    }
+
+    pub(super) fn accepts_bind(&self) -> bool {
+        let result = |mut reader: Reader<'_>| {
+            reader.bytes(8)?;
+            let address_bytes = reader.u16()?;
+            reader.bytes(address_bytes.into())?;
+            reader.u32()?;
+            reader.u16()
+        };
+        self.kind == BIND_ACK && result(Reader::new(&self.body)) == Some(0)
+    }
+
+    /// This fragment's part of a reply.
+    pub(super) fn stub(&self, sealer: Option<&mut Sealer>) -> io::Result<Vec<u8>> {
+        let payload = self.body.get(8..).ok_or_else(malformed)?;
+        match (self.kind, sealer) {
+            (FAULT, _) => {
+                Err(io::Error::other(format!("RPC fault {:#x}", Reader::new(payload).u32().unwrap_or(0))))
+            }
+            (RESPONSE, None) => Ok(payload.to_vec()),
+            (RESPONSE, Some(sealer)) => {
+                let data_bytes = payload.len().checked_sub(TRAILER_BYTES + self.signature_bytes);
+                let (data, rest) = payload.split_at(data_bytes.ok_or_else(malformed)?);
+                let mut stub = sealer.unseal(data, &rest[TRAILER_BYTES..])?;
+                // The signature does not cover this length, so it may remove no more than padding can be.
+                let padding = Some(usize::from(rest[2])).filter(|padding| *padding < 16);
+                stub.truncate(
+                    padding.and_then(|padding| stub.len().checked_sub(padding)).ok_or_else(malformed)?,
+                );
+                Ok(stub)
+            }
+            _ => Err(malformed()),
+        }
+    }
 }
 
 impl Association {
@@ -70,15 +122,7 @@ impl Association {
         let mut association = Association { stream: TcpStream::connect(address).await?, sealer, call_id: 0 };
         association.stream.set_nodelay(true)?;
         association.send(BIND, &body.finish(), greeting_bytes).await?;
-        let reply = association.receive().await?;
-        let result = |mut reader: Reader<'_>| {
-            reader.bytes(8)?;
-            let address_bytes = reader.u16()?;
-            reader.bytes(address_bytes.into())?;
-            reader.u32()?;
-            reader.u16()
-        };
-        if reply.kind != BIND_ACK || result(Reader::new(&reply.body)) != Some(0) {
+        if !association.receive().await?.accepts_bind() {
             return Err(io::Error::other("the server refuses the RPC bind"));
         }
         Ok(association)
@@ -95,19 +139,9 @@ impl Association {
     async fn receive(&mut self) -> io::Result<Fragment> {
         let mut header = [0; HEADER_BYTES];
         self.stream.read_exact(&mut header).await?;
-        let [5, 0, kind, flags, 0x10, _, _, _, a, b, c, d, call_id @ ..] = header else {
-            return Err(malformed());
-        };
-        let body_bytes = usize::from(u16::from_le_bytes([a, b])).checked_sub(HEADER_BYTES);
-        let mut body =
-            vec![0; body_bytes.filter(|_| call_id == self.call_id.to_le_bytes()).ok_or_else(malformed)?];
-        self.stream.read_exact(&mut body).await?;
-        Ok(Fragment {
-            kind,
-            is_last: flags & LAST_FRAGMENT != 0,
-            body,
-            signature_bytes: u16::from_le_bytes([c, d]).into(),
-        })
+        let mut fragment = Fragment::with_header(header, self.call_id)?;
+        self.stream.read_exact(&mut fragment.body).await?;
+        Ok(fragment)
     }
 
     pub(super) async fn call(&mut self, operation: u16, stub: &[u8]) -> io::Result<Vec<u8>> {
@@ -127,34 +161,12 @@ impl Association {
         let mut reply = Vec::new();
         while reply.len() < REPLY_BYTES_MAX {
             let fragment = self.receive().await?;
-            reply.extend(self.stub_of(&fragment)?);
+            reply.extend(fragment.stub(self.sealer.as_mut())?);
             if fragment.is_last {
                 return Ok(reply);
             }
         }
         Err(malformed())
-    }
-
-    fn stub_of(&mut self, fragment: &Fragment) -> io::Result<Vec<u8>> {
-        let payload = fragment.body.get(8..).ok_or_else(malformed)?;
-        match (fragment.kind, &mut self.sealer) {
-            (FAULT, _) => {
-                Err(io::Error::other(format!("RPC fault {:#x}", Reader::new(payload).u32().unwrap_or(0))))
-            }
-            (RESPONSE, None) => Ok(payload.to_vec()),
-            (RESPONSE, Some(sealer)) => {
-                let data_bytes = payload.len().checked_sub(TRAILER_BYTES + fragment.signature_bytes);
-                let (data, rest) = payload.split_at(data_bytes.ok_or_else(malformed)?);
-                let mut stub = sealer.unseal(data, &rest[TRAILER_BYTES..])?;
-                // The signature does not cover this length, so it may remove no more than padding can be.
-                let padding = Some(usize::from(rest[2])).filter(|padding| *padding < 16);
-                stub.truncate(
-                    padding.and_then(|padding| stub.len().checked_sub(padding)).ok_or_else(malformed)?,
-                );
-                Ok(stub)
-            }
-            _ => Err(malformed()),
-        }
     }
 }
 
@@ -174,14 +186,13 @@ pub(super) async fn netlogon_port(address: IpAddr) -> io::Result<u16> {
     let mut mapper =
         Association::bind(SocketAddr::new(address, ENDPOINT_MAPPER_PORT), ENDPOINT_MAPPER, None).await?;
     let reply = mapper.call(EPT_MAP, &request.finish()).await?;
-    // The handle, the counts, a pointer, the tower's two lengths and its number of floors come first.
-    reply
-        .get(50..)
-        .and_then(tcp_port)
-        .ok_or_else(|| io::Error::other("the endpoint mapper does not know Netlogon"))
+    tcp_port(&reply).ok_or_else(|| io::Error::other("the endpoint mapper does not know Netlogon"))
 }
 
-fn tcp_port(mut floors: &[u8]) -> Option<u16> {
+/// The port in a reply of the endpoint mapper.
+pub(super) fn tcp_port(reply: &[u8]) -> Option<u16> {
+    // The handle, the counts, a pointer, the tower's two lengths and its number of floors come first.
+    let mut floors = reply.get(50..)?;
     let mut side = || {
         let (length, rest) = floors.split_first_chunk()?;
         let side;
