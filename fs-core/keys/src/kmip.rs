@@ -1,6 +1,9 @@
 //! The three operations of KMIP 1.2 that a master key needs: Create, Activate and Get. Every server has them, whereas
 //! Encrypt and Decrypt are optional. Section numbers are those of the OASIS specification.
 
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+
 use crate::KeyServer;
 use crate::server::quoted;
 use crypto::Key;
@@ -82,6 +85,24 @@ fn find<'a>(items: &'a [u8], path: &[u8]) -> Option<&'a [u8]> {
     })
 }
 
+/// The items of the payload in the items of a response message.
+fn payload_of(reply: &[u8]) -> Result<Vec<u8>, String> {
+    let field = |tag| find(reply, &[tag::BATCH_ITEM, tag]);
+    if field(tag::RESULT_STATUS).ok_or("its reply is not KMIP")? != [0; 4] {
+        let reason = String::from_utf8_lossy(field(tag::RESULT_MESSAGE).unwrap_or_default());
+        return Err(format!("refused: {}", quoted(&reason)));
+    }
+    Ok(field(tag::RESPONSE_PAYLOAD).unwrap_or_default().to_vec())
+}
+
+fn identifier_in(payload: &[u8]) -> Option<&str> {
+    str::from_utf8(find(payload, &[tag::UNIQUE_IDENTIFIER])?).ok()
+}
+
+fn key_in(payload: &[u8]) -> Option<Key> {
+    Key::from_bytes(find(payload, &[tag::SYMMETRIC_KEY, tag::KEY_BLOCK, tag::KEY_VALUE, tag::KEY_MATERIAL])?)
+}
+
 pub(crate) struct Client<'a> {
     pub(crate) server: &'a KeyServer,
     pub(crate) certificate: &'a str,
@@ -113,16 +134,14 @@ impl Client<'_> {
         ];
         let kind = number(tag::OBJECT_TYPE, ENUMERATION, OBJECT_SYMMETRIC_KEY);
         let reply = self.call(CREATE, &[kind, structure(tag::TEMPLATE_ATTRIBUTE, &attributes)]).await?;
-        let identifier = find(&reply, &[tag::UNIQUE_IDENTIFIER]).and_then(|text| str::from_utf8(text).ok());
-        let identifier = identifier.ok_or("its reply names no key")?;
+        let identifier = identifier_in(&reply).ok_or("its reply names no key")?;
         self.call(ACTIVATE, &[item(tag::UNIQUE_IDENTIFIER, TEXT, identifier.as_bytes())]).await?;
         Ok(identifier.to_owned())
     }
 
     async fn get(&self, identifier: &[u8]) -> Result<Key, String> {
         let reply = self.call(GET, &[item(tag::UNIQUE_IDENTIFIER, TEXT, identifier)]).await?;
-        let material = find(&reply, &[tag::SYMMETRIC_KEY, tag::KEY_BLOCK, tag::KEY_VALUE, tag::KEY_MATERIAL]);
-        Ok(material.and_then(Key::from_bytes).ok_or("its key is no raw symmetric key of 256 bits")?)
+        Ok(key_in(&reply).ok_or("its key is no raw symmetric key of 256 bits")?)
     }
 
     /// Returns the items of the response payload.
@@ -134,13 +153,7 @@ impl Client<'_> {
         let parts = [structure(tag::REQUEST_HEADER, &header), structure(tag::BATCH_ITEM, &batch)];
         let connector = TlsConnector::from(Arc::new(self.tls()?));
         let reply = self.exchange(connector, &structure(tag::REQUEST_MESSAGE, &parts)).await;
-        let reply = reply.map_err(|error| error.to_string())?;
-        let field = |tag| find(&reply, &[tag::BATCH_ITEM, tag]);
-        if field(tag::RESULT_STATUS).ok_or("its reply is not KMIP")? != [0; 4] {
-            let reason = String::from_utf8_lossy(field(tag::RESULT_MESSAGE).unwrap_or_default());
-            return Err(format!("refused: {}", quoted(&reason)));
-        }
-        Ok(field(tag::RESPONSE_PAYLOAD).unwrap_or_default().to_vec())
+        payload_of(&reply.map_err(|error| error.to_string())?)
     }
 
     async fn exchange(&self, connector: TlsConnector, request: &[u8]) -> std::io::Result<Vec<u8>> {

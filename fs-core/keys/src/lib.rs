@@ -13,6 +13,8 @@ mod vault;
 
 pub use envelope::Envelope;
 pub use keyring::Keyring;
+#[cfg(feature = "fuzz")]
+pub use kmip::fuzz;
 pub use server::{KeyServer, Service};
 
 use crypto::{Cipher, Key};

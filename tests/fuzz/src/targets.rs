@@ -53,6 +53,16 @@ pub const TARGETS: &[Target] = &[
     Target { name: "keys", run: keys::run, seeds: keys::seeds },
     #[cfg(feature = "core")]
     Target { name: "config", run: text::config, seeds: text::config_seeds },
+    #[cfg(feature = "core")]
+    Target { name: "pac", run: kerberos::fuzz::decode, seeds: kerberos::fuzz::seeds },
+    #[cfg(feature = "core")]
+    Target { name: "netlogon", run: directory::fuzz::decode, seeds: directory::fuzz::seeds },
+    #[cfg(feature = "core")]
+    Target { name: "kmip", run: ::keys::fuzz::decode, seeds: ::keys::fuzz::seeds },
+    #[cfg(feature = "core")]
+    Target { name: "s3_policy", run: s3::fuzz::decode, seeds: s3::fuzz::seeds },
+    #[cfg(feature = "core")]
+    Target { name: "archive", run: archive::fuzz::decode, seeds: archive::fuzz::seeds },
     Target { name: "smb", run: smb::frame, seeds: smb::frame_seeds },
     Target { name: "ntlmssp", run: smb_support::ntlmssp, seeds: smb_support::ntlmssp_seeds },
     Target { name: "spnego", run: smb_support::spnego, seeds: smb_support::spnego_seeds },

@@ -61,6 +61,11 @@ replays! {
     commands "commands" 10
     keys "keys" 10
     config "config" 20
+    pac "pac" 2000
+    netlogon "netlogon" 1000
+    kmip "kmip" 2000
+    s3_policy "s3_policy" 500
+    archive "archive" 500
     smb "smb" 1000
     ntlmssp "ntlmssp" 1000
     spnego "spnego" 1000
