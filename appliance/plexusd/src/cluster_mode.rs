@@ -7,8 +7,7 @@ mod addresses;
 mod api;
 mod enrol;
 mod forward;
-mod integrity;
-mod inventory;
+
 mod mount_tokens;
 mod owner;
 mod owner_api;

@@ -1,7 +1,6 @@
 //! The core on its drives: opens them, and starts shard and frontend on top.
 
 use crate::memory;
-use crate::rebuild;
 use config::Config;
 use control::cluster_map;
 use control::data_directory::DataDirectory;
@@ -36,7 +35,7 @@ pub(crate) struct Core {
     pub(crate) files: Arc<Files>,
     pub(crate) drives: Arc<DriveManager>,
     pub(crate) headrooms: Arc<Headrooms>,
-    pub(crate) rebuilt: Arc<rebuild::Progress>,
+    pub(crate) rebuilt: Arc<repair::Progress>,
     background: [JoinHandle<()>; 3],
 }
 
@@ -85,9 +84,14 @@ impl Core {
             // A missing half must be recorded before anything is acknowledged without it.
             drives.move_failed_replicas().await?;
         }
-        let rebuilt = Arc::new(rebuild::Progress::default());
+        let rebuilt = Arc::new(repair::Progress::default());
         let background = [
-            tokio::spawn(rebuild::run(drives.clone(), files.clone(), rebuilt.clone(), config.into())),
+            tokio::spawn(repair::run(
+                drives.clone(),
+                files.clone(),
+                rebuilt.clone(),
+                repair_settings(config),
+            )),
             tokio::spawn(replica_monitor::run(drives.clone())),
             tokio::spawn(headrooms::run(headrooms.clone(), {
                 let drives = drives.clone();
@@ -160,4 +164,10 @@ pub(crate) async fn start_frontend(
 pub(crate) fn filesystem_owner() -> Cred {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
+}
+
+/// The options of the repair task.
+pub(crate) fn repair_settings(config: &Config) -> repair::Settings {
+    let rate = config.rebuild_rate.and_then(|rate| std::num::NonZeroU64::new(rate.0));
+    repair::Settings { rate, replace_after: config.cluster_replace_after }
 }

@@ -3,7 +3,6 @@
 use crate::capacity::Sums;
 use crate::core::{Files, Shared};
 use crate::fsck::{Checker, Subject};
-use crate::rebuild;
 use admin::{
     Background, Capacity, ControlError, CreateFilesystem, DataCache, DeleteFilesystem, DriveFault, ErrorKind,
     FailuresLeft, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job, Recounted, Removal,
@@ -13,7 +12,7 @@ use drive::DriveStat;
 use env::Random;
 use server::RemoveError;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
 use std::time::Instant;
 use types::{Cred, FileId, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
@@ -25,7 +24,7 @@ const UNMOUNT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 pub(crate) struct CoreAdmin {
     pub(crate) files: Arc<Files>,
     shared: Arc<Shared>,
-    pub(crate) rebuilt: Arc<rebuild::Progress>,
+    pub(crate) rebuilt: Arc<repair::Progress>,
     quotas: crate::quota_admin::QuotaAdmin,
     checker: Checker,
     tier: crate::tier_admin::TierAdmin,
@@ -70,7 +69,7 @@ impl CoreAdmin {
         (files, shared): (Arc<Files>, Arc<Shared>),
         storage: Arc<dyn Subject>,
         object_stores: crate::object_stores::ObjectStoreTable,
-        rebuilt: Arc<rebuild::Progress>,
+        rebuilt: Arc<repair::Progress>,
         random: Arc<dyn Random>,
     ) -> CoreAdmin {
         let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
@@ -110,10 +109,11 @@ impl CoreAdmin {
         let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
         let data = self.files.compressed().await.map_err(|e| failed("accounts", e))?;
         let stripes = self.files.stripe_totals().await.map_err(|e| failed("accounts", e))?;
-        let layout = self.rebuilt.status(&self.checker.map(), (damage == 0).then_some(stripes.data)).await;
+        let map = self.checker.map();
+        let layout = self.rebuilt.status(&map, (damage == 0).then_some(stripes.data)).await;
         Ok(Status {
             health,
-            layout: Some(layout),
+            layout: Some(crate::layout_admin::report(&map, layout)),
             failures_left: FailuresLeft {
                 data: small(parity.saturating_sub(damage)),
                 metadata: small(metadata.unwrap_or(0)),
@@ -166,23 +166,22 @@ impl CoreAdmin {
     }
 
     pub(crate) async fn fsck(&self) -> Result<FsckReport, ControlError> {
-        let _still = self.rebuilt.still.lock().await;
+        let _paused = self.rebuilt.pause_moves().await;
         // Nothing has moved under a map without tables.
-        let has_copies =
-            self.rebuilt.has_copies.load(Ordering::Relaxed) && !self.checker.map().tables.is_empty();
+        let has_copies = self.rebuilt.has_copies() && !self.checker.map().tables.is_empty();
         self.checker.run(has_copies).await
     }
 
     async fn background(&self) -> Result<Background, ControlError> {
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
         let server::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
-        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+
         let job = |bytes, left| Job { bytes, left: Some(left) };
         Ok(Background {
             freed: job(freed, taken.garbage),
             folded: job(folded, taken.unfolded),
             cleaned: job(cleaned, taken.dead),
-            rebuilt: job(get(&self.rebuilt.written), self.rebuilt.rebuild_left()),
+            rebuilt: job(self.rebuilt.rebuilt(), self.rebuilt.rebuild_left()),
             recounted: Recounted {
                 passes: checks.passes,
                 differences: checks.differences,

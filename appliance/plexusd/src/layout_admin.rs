@@ -2,10 +2,10 @@
 //! and finish an upgrade.
 
 use crate::core_admin::{CoreAdmin, failed};
-use crate::rebuild::bytes_needed;
 use admin::{ControlError, ErrorKind, LayoutStatus, NodeRelease, SetProtection, UpgradeStatus};
 use cluster::{ClusterMap, MapError, Scheme};
 use node::cluster_node::Release;
+use repair::bytes_needed;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
@@ -84,11 +84,40 @@ impl CoreAdmin {
         let scheme = request.protection.trim().to_ascii_lowercase().parse::<Scheme>();
         let scheme = scheme.map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
         require_upgrade(self.files.cluster_version())?;
-        let still = tokio::time::timeout(STILL_TIMEOUT, self.rebuilt.still.lock()).await;
+        let still = tokio::time::timeout(STILL_TIMEOUT, self.rebuilt.pause_moves()).await;
         let still = still
             .map_err(|_| ControlError::new(ErrorKind::Conflict, "fsck is running; try again after it"))?;
         let stored =
             bytes_needed(&self.files, map, scheme).await.map_err(|error| failed("accounts", error))?;
         Ok((scheme, stored, still))
+    }
+}
+
+/// The repair task's status as the API reports it.
+pub(crate) fn report(map: &ClusterMap, status: repair::Status) -> LayoutStatus {
+    let repair::Status { nodes, unreadable_bytes, bytes_by_failures_left, work } = status;
+    let share = |(node, data::NodeWork { stored, rebuilt, moved, reencoded })| admin::NodeShare {
+        node,
+        stored,
+        rebuilt,
+        moved,
+        reencoded,
+    };
+    let work = work.map(|repair::Work { kind, done, left, seconds_left, waiting }| {
+        let kind = match kind {
+            repair::WorkKind::Planning => admin::WorkKind::Planning,
+            repair::WorkKind::Rebuild => admin::WorkKind::Rebuild,
+            repair::WorkKind::Rebalance => admin::WorkKind::Rebalance,
+            repair::WorkKind::Reencode => admin::WorkKind::Reencode,
+            repair::WorkKind::Remove => admin::WorkKind::Remove,
+        };
+        admin::LayoutWork { kind, done, left, seconds_left, waiting }
+    });
+    LayoutStatus {
+        nodes: nodes.into_iter().map(share).collect(),
+        protection: map.scheme.to_string(),
+        unreadable_bytes,
+        bytes_by_failures_left,
+        work,
     }
 }

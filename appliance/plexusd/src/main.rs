@@ -37,7 +37,7 @@ mod management;
 mod memory;
 mod object_stores;
 mod quota_admin;
-mod rebuild;
+
 mod s3_certificate;
 mod s3_keys;
 mod setup;

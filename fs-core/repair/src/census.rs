@@ -1,7 +1,7 @@
 //! Counts how many bytes survive how many more failures, when `status` asks and some stripes lack chunks.
 
 use super::stripes::failures_left;
-use super::{MapKeeper, StripeWalk, Worker};
+use super::{StripeWalk, Worker};
 use std::time::Instant;
 use types::FsError;
 
@@ -15,7 +15,7 @@ pub(super) struct Census {
     pub(super) unreadable: u64,
 }
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     pub(super) async fn take_censuses(&self) {
         loop {
             self.progress.census_wanted.notified().await;

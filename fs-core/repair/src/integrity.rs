@@ -14,7 +14,7 @@ impl OwnerCall for CountDamage {
 }
 
 /// Answers [`counters`] from now on. Call on every owner.
-pub(super) fn answer(store: &StripeStore, owners: &Owners) {
+pub fn answer(store: &StripeStore, owners: &Owners) {
     let store = store.clone();
     owners.handle(move |CountDamage| {
         let Counters { found, repaired, .. } = store.counters();
@@ -23,7 +23,7 @@ pub(super) fn answer(store: &StripeStore, owners: &Owners) {
 }
 
 /// The counters of `store`, with the damage that the other owners have found.
-pub(super) async fn counters(store: &StripeStore, owners: &Owners) -> Counters {
+pub async fn counters(store: &StripeStore, owners: &Owners) -> Counters {
     let mut sum = store.counters();
     // This fails only when the tenure ends.
     for (found, repaired) in owners.call_others(CountDamage).await.unwrap_or_default() {

@@ -3,16 +3,17 @@
 //! A node that was restored from a backup or a snapshot looks like one that was only switched off. Until its
 //! current run has passed this check, its drives do not count towards the redundancy.
 
-use crate::core::Files;
-use crate::rebuild::{StripeWalk, cells_of, repair};
+use crate::Failure;
+use crate::stripes::{StripeWalk, cells_of, repair};
 use cluster::CellState;
 use control::topology::node_of_drive;
 use data::ChunkPeer;
 use drive::service::LIST_MAX;
 use drive::{ChunkKey, DriveReply, DriveRequest};
 use node::cluster_node::Ownership;
+use server::Frontend;
 use std::collections::BTreeMap;
-use std::error::Error;
+
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -22,10 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
-type Failure = Box<dyn Error + Send + Sync>;
-
 /// Checks each new run of each node, until the task is aborted.
-pub(super) async fn run(ownership: Arc<Ownership>, files: Arc<Files>) {
+#[env::boxed]
+pub async fn run(ownership: Arc<Ownership>, files: Arc<Frontend>) {
     let mut pause = RETRY_PAUSE.0;
     loop {
         sleep(POLL_INTERVAL).await;
@@ -47,7 +47,7 @@ pub(super) async fn run(ownership: Arc<Ownership>, files: Arc<Files>) {
     }
 }
 
-async fn check(ownership: &Ownership, files: &Files, node: u32) -> Result<(), Failure> {
+async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(), Failure> {
     // Stripes that were written to the node's earlier run must be committed to be found.
     files.stripes_landed().await?;
     let (store, observed) = (ownership.store(), ownership.observe(&ownership.node().reports()));

@@ -1,24 +1,29 @@
 //! The keeper of the cluster map, as the background task sees it: a single node's drives, or a cluster's owner.
 
 use super::{Failure, Progress};
-use crate::core::Files;
+use async_trait::async_trait;
 use cluster::{ClusterMap, DriveState, Scheme};
 use control::topology::drive_number;
 use data::{StripeStore, Workers};
 use node::cluster_node::{Ownership, RemoteWorkers};
 use node::drives::DriveManager;
+use server::Frontend;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use types::limits::BLOCK_BYTES;
 use types::{DriveId, FsError};
 
+/// A change of the cluster map. It may be applied again if the map changes meanwhile.
+pub type MapEdit<'a> = dyn Fn(&mut ClusterMap) + Send + Sync + 'a;
+
 /// Stores the cluster map, and knows the state of its drives.
-pub(crate) trait MapKeeper: Send + Sync + 'static {
+#[async_trait]
+pub trait MapKeeper: Send + Sync + 'static {
     /// The stripe store, which has the current map.
     fn store(&self) -> &StripeStore;
     /// Waits for the next change of the map.
-    fn changed(&self) -> impl Future<Output = ()> + Send;
+    async fn changed(&self);
     /// The drives that take reads and writes.
     fn serving(&self) -> BTreeSet<DriveId>;
     /// Whether all restarted nodes have been found to have their chunks.
@@ -28,24 +33,21 @@ pub(crate) trait MapKeeper: Send + Sync + 'static {
     /// The nodes that have not answered for at least `silence`.
     fn silent_nodes(&self, silence: Duration) -> Vec<u32>;
     /// Takes drives out of service for good, as `drive fail` does.
-    fn give_up(&self, drives: &[DriveId]) -> impl Future<Output = Result<(), Failure>> + Send;
+    async fn give_up(&self, drives: &[DriveId]) -> Result<(), Failure>;
     /// Changes the map. When this returns, with or without an error, the store has the map that is durable.
-    fn edit(
-        &self,
-        edit: impl Fn(&mut ClusterMap) + Send + Sync,
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+    async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure>;
     /// Removes emptied drives, and begins a change of the protection that was waiting for nodes. Returns what such a
     /// change is still waiting for.
-    fn settle(
+    async fn settle(
         &self,
         map: &ClusterMap,
-        files: &Files,
+        files: &Frontend,
         progress: &Progress,
-    ) -> impl Future<Output = Result<Option<String>, Failure>> + Send;
+    ) -> Result<Option<String>, Failure>;
 }
 
 /// The bytes on drives that all data take once they have `scheme`; an upper bound if they must be re-encoded.
-pub(crate) async fn bytes_needed(files: &Files, map: &ClusterMap, scheme: Scheme) -> Result<u64, FsError> {
+pub async fn bytes_needed(files: &Frontend, map: &ClusterMap, scheme: Scheme) -> Result<u64, FsError> {
     let totals = files.stripe_totals().await?;
     // A header for each chunk, and at most a block of padding.
     let per_chunk_index = totals.data / scheme.data() as u64 + totals.count * 2 * BLOCK_BYTES as u64;
@@ -54,6 +56,7 @@ pub(crate) async fn bytes_needed(files: &Files, map: &ClusterMap, scheme: Scheme
     Ok(stored + files.set_aside() + files.promised())
 }
 
+#[async_trait]
 impl MapKeeper for DriveManager {
     fn store(&self) -> &StripeStore {
         DriveManager::store(self)
@@ -87,17 +90,18 @@ impl MapKeeper for DriveManager {
         Ok(())
     }
 
-    async fn edit(&self, edit: impl Fn(&mut ClusterMap) + Send + Sync) -> Result<(), Failure> {
+    async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure> {
         Ok(self.edit_map(edit).await?)
     }
 
-    async fn settle(&self, _: &ClusterMap, _: &Files, _: &Progress) -> Result<Option<String>, Failure> {
+    async fn settle(&self, _: &ClusterMap, _: &Frontend, _: &Progress) -> Result<Option<String>, Failure> {
         self.settle_replicas().await?;
         self.finish_drains().await?;
         Ok(None)
     }
 }
 
+#[async_trait]
 impl MapKeeper for Ownership {
     fn store(&self) -> &StripeStore {
         Ownership::store(self)
@@ -132,14 +136,14 @@ impl MapKeeper for Ownership {
         Ok(changed.await?)
     }
 
-    async fn edit(&self, edit: impl Fn(&mut ClusterMap) + Send + Sync) -> Result<(), Failure> {
+    async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure> {
         Ok(self.edit_map(edit).await?)
     }
 
     async fn settle(
         &self,
         map: &ClusterMap,
-        files: &Files,
+        files: &Frontend,
         progress: &Progress,
     ) -> Result<Option<String>, Failure> {
         if map.drives.iter().any(|drive| drive.state == DriveState::Draining) {
@@ -163,7 +167,7 @@ impl MapKeeper for Ownership {
             )));
         }
         let stored = bytes_needed(files, map, topology.scheme).await?;
-        let _still = progress.still.lock().await;
+        let _paused = progress.pause_moves().await;
         let spread = self.change(|now, _| now.set_protection(now.scheme, stored)).await;
         Ok(spread.err().map(|error| format!("the data cannot be spread yet: {error}")))
     }

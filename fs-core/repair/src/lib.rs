@@ -1,12 +1,18 @@
-//! The background task that brings the data in line with the cluster map.
+//! Makes the stored chunks match the cluster map.
 //!
-//! It does one thing at a time, in this order: `refill` rebuilds lost chunks, `rebalance` moves cells to new drives and
-//! off draining ones, and `reencode` rewrites stripes after a change of the protection. That they never overlap is what
-//! makes it safe to delete stray copies. Nothing is remembered beside the map, so a crash only costs repeated work.
+//! The task [`run`] does one thing at a time, in this order: `refill` rebuilds lost chunks, `rebalance` moves
+//! cells to new drives and off draining ones, and `reencode` rewrites stripes after a change of the
+//! protection. They never overlap, so it is safe to delete stray copies. The cluster map is the only stored
+//! state, so a crash only costs repeated work.
 //!
-//! This task plans and records. The chunks are read and written by the nodes that receive them ([`Dispatcher`]).
+//! This task plans and records. The nodes that receive the chunks read and write them ([`Dispatcher`]). In a
+//! cluster, [`inventory`] also checks the chunks of each restarted node.
+
+#![forbid(unsafe_code)]
 
 mod census;
+pub mod integrity;
+pub mod inventory;
 mod keeper;
 mod progress;
 mod rebalance;
@@ -16,21 +22,20 @@ mod siblings;
 mod stripes;
 mod watchdog;
 
-pub(crate) use keeper::{MapKeeper, bytes_needed};
-pub(crate) use progress::Progress;
-pub(crate) use siblings::join_stores;
-pub(crate) use stripes::{StripeWalk, cells_of, repair};
+pub use keeper::{MapEdit, MapKeeper, bytes_needed};
+pub use progress::{Progress, Status, Work, WorkKind};
+pub use siblings::join_stores;
 
-use crate::core::Files;
-use admin::WorkKind;
 use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
 use data::Dispatcher;
+use server::Frontend;
 use std::error::Error;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use stripes::{StripeWalk, cells_of};
 use types::{DriveId, GroupId};
 
 /// The pause after a step that failed; it doubles up to the second.
@@ -39,20 +44,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a condition is checked that no change of the map announces.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-type Failure = Box<dyn Error + Send + Sync>;
+/// Why a step failed. It is logged and shown in the status, and the step is repeated.
+pub type Failure = Box<dyn Error + Send + Sync>;
 
 /// The options that the task obeys.
 #[derive(Clone, Copy)]
-pub(crate) struct Settings {
-    rate: Option<NonZeroU64>,
-    replace_after: Duration,
-}
-
-impl From<&config::Config> for Settings {
-    fn from(config: &config::Config) -> Settings {
-        let rate = config.rebuild_rate.and_then(|rate| NonZeroU64::new(rate.0));
-        Settings { rate, replace_after: config.cluster_replace_after }
-    }
+pub struct Settings {
+    /// The limit on bytes per second; `None` for no limit.
+    pub rate: Option<NonZeroU64>,
+    /// How long a drive or node may be out before it is taken out of service.
+    pub replace_after: Duration,
 }
 
 /// The outcome of a step.
@@ -63,19 +64,20 @@ enum Next {
     Idle,
 }
 
-struct Worker<K> {
-    keeper: Arc<K>,
-    files: Arc<Files>,
+struct Worker {
+    keeper: Arc<dyn MapKeeper>,
+    files: Arc<Frontend>,
     progress: Arc<Progress>,
     dispatcher: Dispatcher,
     /// An earlier run or owner was re-encoding.
     has_resumed: bool,
 }
 
-/// Works whenever there is something to do; ends only when it is stopped, at any moment.
-pub(crate) async fn run(
-    keeper: Arc<impl MapKeeper>,
-    files: Arc<Files>,
+/// Works whenever there is something to do. It never ends, and may be dropped at any moment.
+#[env::boxed]
+pub async fn run(
+    keeper: Arc<dyn MapKeeper>,
+    files: Arc<Frontend>,
     progress: Arc<Progress>,
     settings: Settings,
 ) {
@@ -87,7 +89,7 @@ pub(crate) async fn run(
     tokio::join!(worker.work(), worker.take_censuses(), worker.watch(settings.replace_after));
 }
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     async fn work(&self) {
         let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
         loop {

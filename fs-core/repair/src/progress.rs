@@ -2,24 +2,24 @@
 
 use super::census::Census;
 use super::refill::Cursor;
-use admin::{LayoutStatus, LayoutWork, NodeShare, WorkKind};
+
 use cluster::ClusterMap;
 use data::{Dispatcher, NodeWork};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard, Notify, watch};
 
 /// How long `status` waits for a new census before it shows the last one.
 const CENSUS_WAIT: Duration = Duration::from_millis(300);
 
-/// All amounts are bytes of chunks with their headers.
-pub(crate) struct Progress {
+/// The progress of the task. All amounts are bytes of chunks with their headers.
+pub struct Progress {
     /// Rebuilt since the start.
     pub(crate) written: AtomicU64,
-    /// Held by `fsck`. No cell changes its drive, no table is added and no copying begins meanwhile.
-    pub(crate) still: AsyncMutex<()>,
+    /// See [`Progress::pause_moves`].
+    moves: AsyncMutex<()>,
     /// Drives may have copies of chunks that no stripe names.
     pub(crate) has_copies: AtomicBool,
     job: Mutex<Option<Job>>,
@@ -30,6 +30,48 @@ pub(crate) struct Progress {
     pub(super) census: watch::Sender<Option<Census>>,
     pub(super) census_wanted: Notify,
     pub(super) dispatcher: OnceLock<Dispatcher>,
+}
+
+/// A kind of job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WorkKind {
+    /// The cluster map has changed, and the task has yet to decide what to do.
+    Planning,
+    /// Rebuilding lost chunks.
+    Rebuild,
+    /// Moving cells between drives.
+    Rebalance,
+    /// Rewriting stripes with another protection.
+    Reencode,
+    /// Waiting to remove an emptied drive.
+    Remove,
+}
+
+/// The job in progress.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Work {
+    /// Its kind.
+    pub kind: WorkKind,
+    /// The bytes that are done.
+    pub done: u64,
+    /// The bytes that are left.
+    pub left: u64,
+    /// An estimate from the speed since it last resumed.
+    pub seconds_left: Option<u64>,
+    /// Why it is stalled.
+    pub waiting: Option<String>,
+}
+
+/// The protection of the stored data, and the work on it.
+pub struct Status {
+    /// The work of each node, by its id.
+    pub nodes: Vec<(u32, NodeWork)>,
+    /// The bytes of data in stripes that lack too many chunks; `None` before the first census.
+    pub unreadable_bytes: Option<u64>,
+    /// The bytes of data, indexed by the further failures that they survive.
+    pub bytes_by_failures_left: Option<Vec<u64>>,
+    /// `None` if there is nothing to do.
+    pub work: Option<Work>,
 }
 
 struct Job {
@@ -45,7 +87,7 @@ impl Default for Progress {
     fn default() -> Progress {
         Progress {
             written: AtomicU64::new(0),
-            still: AsyncMutex::default(),
+            moves: AsyncMutex::default(),
             // An earlier run may have left some.
             has_copies: AtomicBool::new(true),
             job: Mutex::default(),
@@ -75,7 +117,7 @@ impl Progress {
         }
     }
 
-    /// The job of this kind, or else the one under way, stands still.
+    /// The job of this kind, or else the one under way, is stalled.
     pub(super) fn stall(&self, kind: Option<WorkKind>, why: String) {
         let mut job = self.job.lock();
         let old = job.take().filter(|old| kind.is_none_or(|kind| kind == old.kind));
@@ -90,17 +132,32 @@ impl Progress {
     }
 
     pub(super) async fn begin_copying(&self) {
-        let _still = self.still.lock().await;
+        let _paused = self.pause_moves().await;
         self.has_copies.store(true, Ordering::Relaxed);
     }
 
-    /// What the rebuild has left.
-    pub(crate) fn rebuild_left(&self) -> u64 {
+    /// Until the guard is dropped, no cell changes its drive, no table is added and no copying begins.
+    pub async fn pause_moves(&self) -> MutexGuard<'_, ()> {
+        self.moves.lock().await
+    }
+
+    /// Whether drives may have copies of chunks that no stripe names.
+    pub fn has_copies(&self) -> bool {
+        self.has_copies.load(Ordering::Relaxed)
+    }
+
+    /// The bytes rebuilt since the start.
+    pub fn rebuilt(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that are still to be rebuilt.
+    pub fn rebuild_left(&self) -> u64 {
         self.job.lock().as_ref().filter(|job| job.kind == WorkKind::Rebuild).map_or(0, |job| job.left)
     }
 
-    /// `whole` is the bytes of data in all stripes, if none of them lacks a chunk.
-    pub(crate) async fn status(&self, map: &ClusterMap, whole: Option<u64>) -> LayoutStatus {
+    /// The current status. `whole` is the bytes of data in all stripes, if none of them lacks a chunk.
+    pub async fn status(&self, map: &ClusterMap, whole: Option<u64>) -> Status {
         let census = match whole.filter(|_| map.former_tables().is_empty() && !map.table().per_drive) {
             Some(bytes) => {
                 self.census.send_replace(None);
@@ -115,31 +172,25 @@ impl Progress {
                 census.borrow().clone()
             }
         };
-        let share = |(node, NodeWork { stored, rebuilt, moved, reencoded })| NodeShare {
-            node,
-            stored,
-            rebuilt,
-            moved,
-            reencoded,
-        };
-        LayoutStatus {
-            nodes: self.dispatcher.get().into_iter().flat_map(Dispatcher::work).map(share).collect(),
-            protection: map.scheme.to_string(),
+
+        Status {
+            nodes: self.dispatcher.get().into_iter().flat_map(Dispatcher::work).collect(),
+
             unreadable_bytes: census.as_ref().map(|census| census.unreadable),
             bytes_by_failures_left: census.map(|census| census.by_failures_left),
             work: self.work(map.epoch),
         }
     }
 
-    fn work(&self, epoch: u64) -> Option<LayoutWork> {
+    fn work(&self, epoch: u64) -> Option<Work> {
         let job = self.job.lock();
         let Some(Job { kind, done, left, resumed: (since, before), waiting }) = &*job else {
             let planning =
-                LayoutWork { kind: WorkKind::Planning, done: 0, left: 0, seconds_left: None, waiting: None };
+                Work { kind: WorkKind::Planning, done: 0, left: 0, seconds_left: None, waiting: None };
             return (self.finished.load(Ordering::Relaxed) < epoch).then_some(planning);
         };
         let seconds_left = (waiting.is_none() && done > before)
             .then(|| (since.elapsed().as_secs_f64() * *left as f64 / (done - before) as f64).ceil() as u64);
-        Some(LayoutWork { kind: *kind, done: *done, left: *left, seconds_left, waiting: waiting.clone() })
+        Some(Work { kind: *kind, done: *done, left: *left, seconds_left, waiting: waiting.clone() })
     }
 }

@@ -1,19 +1,19 @@
 //! Carries out a plan of moves, a few cells at a time.
 
-use super::{Failure, MapKeeper, Worker};
-use admin::WorkKind;
+use super::{Failure, Worker};
+use crate::WorkKind;
 use cluster::{CellMove, ClusterMap, Rebalance};
 use std::collections::BTreeSet;
 
 /// Rows whose cells switch to their new drives in one change of the map: two for each node, and at least so many.
 const BATCH_ROWS_MIN: usize = 8;
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     /// Ends early, without an error, if anything else changes the map.
     pub(super) async fn rebalance(&self, map: &ClusterMap, plan: &Rebalance) -> Result<(), Failure> {
         let store = self.keeper.store();
         if map.tables.is_empty() || map.table().parts != plan.parts {
-            return self.keeper.edit(|now| now.split(plan.parts)).await;
+            return self.keeper.edit(&|now| now.split(plan.parts)).await;
         }
         let cells = map.shares().values().sum::<u64>().max(1);
         let cell_bytes = self.files.stripe_totals().await?.stored / cells;
@@ -26,9 +26,9 @@ impl<K: MapKeeper> Worker<K> {
             let copies =
                 self.dispatcher.copy_cells(epoch, &moves, &|bytes| self.progress.advance(bytes)).await?;
             {
-                let _still = self.progress.still.lock().await;
+                let _paused = self.progress.pause_moves().await;
                 let apply = |now: &mut ClusterMap| _ = now.epoch == epoch && now.apply_moves(&moves);
-                copies.switch(self.keeper.edit(apply)).await??;
+                copies.switch(self.keeper.edit(&apply)).await??;
             }
             let sources: BTreeSet<_> =
                 moves.iter().map(|step| (step.from, map.group_of_row(step.row))).collect();

@@ -3,12 +3,11 @@
 //! A stripe keeps its id, its length and its pieces, so clones and snapshots need no attention. Its old chunks are
 //! freed only after its record names the new ones. A table is dropped only when the drives have no chunk of it.
 
-use super::{Failure, MapKeeper, Next, StripeWalk, Worker};
-use crate::core::Files;
-use admin::WorkKind;
+use super::{Failure, Next, StripeWalk, Worker};
+use crate::WorkKind;
 use cluster::ClusterMap;
 use data::{DataError, Dispatcher, Purpose, StripePlace};
-use server::{PlacedStripe, placed, stripe_place};
+use server::{Frontend, PlacedStripe, placed, stripe_place};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The old places of rewritten stripes, each with the time at which it may be freed.
 type Superseded = VecDeque<(Instant, StripePlace)>;
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     /// One pass over all stripes. It ends early if the map changes.
     pub(super) async fn reencode(&self, map: &ClusterMap) -> Result<Next, Failure> {
         // A write that picked its group under an older map.
@@ -132,7 +131,7 @@ impl<K: MapKeeper> Worker<K> {
                 return Err("chunks of deleted files have yet to be freed".into());
             }
         }
-        self.keeper.edit(|now| now.drop_tables(map.former_tables())).await?;
+        self.keeper.edit(&|now| now.drop_tables(map.former_tables())).await?;
         tracing::info!(protection = %map.scheme, "all stripes are re-encoded");
         if self.has_resumed && !needs_audit {
             // A crash leaves a few new chunks for good if their stripe dies before it is rewritten.
@@ -159,7 +158,7 @@ fn stored_bytes(stripe: &PlacedStripe) -> u64 {
 /// Rewrites one stripe and returns its old place; `None` if it has died meanwhile.
 async fn rewrite(
     dispatcher: Dispatcher,
-    files: Arc<Files>,
+    files: Arc<Frontend>,
     (fs, stripe): (FsId, PlacedStripe),
     purpose: Purpose,
 ) -> Result<Option<StripePlace>, Failure> {

@@ -1,8 +1,8 @@
 //! Rebuilds the chunks that filling cells lack: first those of the stripes that can lose the fewest others.
 
 use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
-use super::{Failure, MapKeeper, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
-use admin::WorkKind;
+use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
+use crate::WorkKind;
 use cluster::{CellState, ClusterMap};
 use server::PlacedStripe;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +84,7 @@ fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize), DriveId)> 
     })
 }
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     /// One pass over all stripes; `None` if no cell is filling.
     pub(super) async fn refill(&self, map: &ClusterMap) -> Result<Option<Next>, Failure> {
         let Some((_, first)) = filling(map).next() else { return Ok(None) };
@@ -105,7 +105,7 @@ impl<K: MapKeeper> Worker<K> {
                 now.filled(row, at, map.groups[row].cells[at].epoch);
             }
         };
-        self.keeper.edit(record).await?;
+        self.keeper.edit(&record).await?;
         if lacking.is_empty() { Ok(Some(Next::Again)) } else { Err("some chunks cannot be rebuilt".into()) }
     }
 

@@ -27,7 +27,7 @@ impl Siblings for OtherOwners {
 }
 
 /// Every owner calls this. The first one's rebuilds and moves wait until the others have.
-pub(crate) fn join_stores(store: &StripeStore, owners: &Owners) {
+pub fn join_stores(store: &StripeStore, owners: &Owners) {
     if owners.is_alone() {
         return;
     }

@@ -1,9 +1,8 @@
 //! Walks over all live stripes, judges their damage, and repairs one.
 
-use crate::core::Files;
 use cluster::{CellState, ClusterMap};
 use data::{DataError, RepairReport, StripePlace, StripeStore};
-use server::{PlacedStripe, stripe_place};
+use server::{Frontend, PlacedStripe, stripe_place};
 use std::collections::BTreeSet;
 use types::{DriveId, FsError, FsId, StripeId};
 
@@ -12,13 +11,13 @@ const PAGE: usize = 256;
 
 /// All live stripes, in the order of filesystem and id.
 pub(crate) struct StripeWalk<'a> {
-    files: &'a Files,
+    files: &'a Frontend,
     filesystems: BTreeSet<FsId>,
     from: StripeId,
 }
 
 impl<'a> StripeWalk<'a> {
-    pub(crate) async fn new(files: &'a Files) -> Result<StripeWalk<'a>, FsError> {
+    pub(crate) async fn new(files: &'a Frontend) -> Result<StripeWalk<'a>, FsError> {
         let filesystems = files.filesystems_with_stripes().await?.into_iter().collect();
         Ok(StripeWalk { files, filesystems, from: StripeId(0) })
     }
@@ -76,14 +75,19 @@ pub(crate) struct Repaired {
 }
 
 /// Repairs one stripe.
-pub(crate) async fn repair(store: &StripeStore, files: &Files, fs: FsId, stripe: PlacedStripe) -> Repaired {
+pub(crate) async fn repair(
+    store: &StripeStore,
+    files: &Frontend,
+    fs: FsId,
+    stripe: PlacedStripe,
+) -> Repaired {
     repair_with(store, files, (fs, stripe), |at| async move { store.repair(&at).await }).await
 }
 
 /// The same, with `run` in the place of [`StripeStore::repair`].
 pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataError>>>(
     store: &StripeStore,
-    files: &Files,
+    files: &Frontend,
     (fs, stripe): (FsId, PlacedStripe),
     run: impl FnOnce(StripePlace) -> F,
 ) -> Repaired {

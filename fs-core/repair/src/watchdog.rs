@@ -4,7 +4,7 @@
 //! normally and have space for all its chunks, and stripes that are readable without it. The last parity is given up
 //! only for a drive that no longer reads.
 
-use super::{Failure, MapKeeper, Worker, bytes_needed, in_service};
+use super::{Failure, Worker, bytes_needed, in_service};
 use cluster::{ClusterMap, DriveState};
 use control::topology::{drive_number, node_of_drive};
 use parking_lot::Mutex;
@@ -145,7 +145,7 @@ impl Drop for Raised {
     }
 }
 
-impl<K: MapKeeper> Worker<K> {
+impl Worker {
     pub(super) async fn watch(&self, limit: Duration) {
         let (store, raised) = (self.keeper.store(), Raised);
         let mut next_attempt = Instant::now();

@@ -66,6 +66,7 @@ pub const PLACES: &[Place] = &[
     place("server", 5, &[]),
     place("archive", 5, &["server"]),
     place("node", 5, &["server"]),
+    place("repair", 5, &["server", "node"]),
     only("client", 5, &["types", "access", "locking", "env", "vfs", "fabric", "rpc", "direct"]),
     only(
         "nfs",

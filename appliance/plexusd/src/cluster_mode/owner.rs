@@ -5,9 +5,8 @@
 
 use super::owner_api::OwnerAdmin;
 use super::{Context, STOP_TIMEOUT, forward};
-use crate::core::{Files, Shared, start_frontend};
+use crate::core::{Files, Shared, repair_settings, start_frontend};
 use crate::core_admin::CoreAdmin;
-use crate::rebuild;
 use control::documents::Documents;
 use control::topology::node_of_voter;
 use metadata::Tenure;
@@ -113,7 +112,7 @@ async fn serve(
     let shared = Coherent::for_cluster(files.clone(), mount_registry(&ownership).await?).among_owners();
     crate::core_admin::follow(&files, &shared, context.object_stores.clone());
     crate::fsck::answer_checks(&ownership);
-    super::integrity::answer(ownership.store(), owners);
+    repair::integrity::answer(ownership.store(), owners);
     let _mounts = context.clients.add(Arc::new(crate::clients::Mounts(files.clone(), shared.clone())));
     let outliving = tokio::spawn({
         let shared = shared.clone();
@@ -129,7 +128,7 @@ async fn serve(
     let cluster_work = if owners.is_first() {
         Some(start_cluster_work(&context, &ownership, (&files, &shared), has_lease, &daemon))
     } else {
-        rebuild::join_stores(ownership.store(), owners);
+        repair::join_stores(ownership.store(), owners);
         None
     };
     match owners.is_alone() {
@@ -174,9 +173,9 @@ fn start_cluster_work(
     daemon: &tokio::runtime::Handle,
 ) -> (forward::Served, Trigger) {
     let Context { config, node, random, .. } = &**context;
-    tokio::spawn(super::inventory::run(ownership.clone(), files.clone()));
-    let rebuilt = Arc::new(rebuild::Progress::default());
-    tokio::spawn(rebuild::run(ownership.clone(), files.clone(), rebuilt.clone(), config.into()));
+    tokio::spawn(repair::inventory::run(ownership.clone(), files.clone()));
+    let rebuilt = Arc::new(repair::Progress::default());
+    tokio::spawn(repair::run(ownership.clone(), files.clone(), rebuilt.clone(), repair_settings(config)));
     tokio::spawn(super::addresses::assigner::run(context.addresses.clone()));
     let core = CoreAdmin::new(
         (files.clone(), shared.clone()),

@@ -88,7 +88,7 @@ impl OwnerAdmin {
                 faults.push(DriveFault { drive: drive_number(drive.id), reason, repaired: false });
             }
         }
-        let counters = super::integrity::counters(self.ownership.store(), self.ownership.owners()).await;
+        let counters = repair::integrity::counters(self.ownership.store(), self.ownership.owners()).await;
         let in_map = drives().filter(|drive| map.drive(drive.id).is_some());
         Ok(StorageStatus {
             parity: topology.scheme.parity(),
