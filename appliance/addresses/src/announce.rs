@@ -1,4 +1,4 @@
-//! Tells the neighbours that an address is now on this interface, so that they update their caches.
+//! Announces to the neighbours that an address is now on this interface, so that they update their caches.
 
 use super::interfaces::Interface;
 use nix::errno::Errno;

@@ -1,7 +1,7 @@
 //! The owner's part: assigns the floating addresses to nodes that are up.
 
 use super::AddressStore;
-use node::floating::table::NodeView;
+use crate::table::NodeView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ const DOWN_AFTER: Duration = Duration::from_millis(1500);
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Runs until the tenure's runtime drops it.
-pub(in crate::cluster_mode) async fn run(store: Arc<AddressStore>) {
+#[env::boxed]
+pub async fn run(store: Arc<AddressStore>) {
     let node = &store.node;
     let mut up_since: BTreeMap<u32, Instant> = BTreeMap::new();
     loop {

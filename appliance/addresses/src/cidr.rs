@@ -1,11 +1,13 @@
 //! An IP address with the prefix length of its subnet.
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// A unicast address and a prefix length, written `192.0.2.10/24`.
+/// A unicast address and a prefix length, written `192.0.2.10/24`. It is not an [`IpNet`], since the table
+/// stores these two fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Cidr {
     ip: IpAddr,
@@ -26,24 +28,6 @@ pub enum CidrError {
     NotHost,
 }
 
-/// The address in the high bits of a number, and its width in bits.
-fn bits(ip: IpAddr) -> (u128, u8) {
-    match ip {
-        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96, 32),
-        IpAddr::V6(ip) => (ip.to_bits(), 128),
-    }
-}
-
-/// Whether two addresses agree in their first `prefix` bits.
-pub(super) fn same_subnet(one: IpAddr, other: IpAddr, prefix: u8) -> bool {
-    one.is_ipv4() == other.is_ipv4() && (bits(one).0 ^ bits(other).0).leading_zeros() >= u32::from(prefix)
-}
-
-/// The prefix length of a netmask.
-pub(super) fn prefix_of(mask: IpAddr) -> u8 {
-    bits(mask).0.leading_ones() as u8
-}
-
 impl Cidr {
     /// The address.
     #[must_use]
@@ -57,12 +41,12 @@ impl Cidr {
         self.prefix
     }
 
-    fn is_host(self) -> bool {
+    fn is_host(self, subnet: IpNet) -> bool {
         let is_special = match self.ip {
+            // Subnets of one or two addresses have no network or broadcast address (RFC 3021).
             IpAddr::V4(ip) => {
-                let host_mask = u32::MAX.checked_shr(u32::from(self.prefix)).unwrap_or(0);
-                // Subnets of one or two addresses have no network or broadcast address (RFC 3021).
-                ip.is_broadcast() || (host_mask > 1 && [0, host_mask].contains(&(ip.to_bits() & host_mask)))
+                ip.is_broadcast()
+                    || (self.prefix < 31 && [subnet.network(), subnet.broadcast()].contains(&self.ip))
             }
             IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some(),
         };
@@ -76,10 +60,11 @@ impl FromStr for Cidr {
     fn from_str(text: &str) -> Result<Cidr, CidrError> {
         let (ip, prefix) = text.split_once('/').ok_or(CidrError::Syntax)?;
         let ip: IpAddr = ip.parse().map_err(|_| CidrError::Syntax)?;
-        let width = bits(ip).1;
-        let prefix = prefix.parse().ok().filter(|prefix| (1..=width).contains(prefix));
-        let cidr = Cidr { ip, prefix: prefix.ok_or(CidrError::Prefix(width))? };
-        if cidr.is_host() { Ok(cidr) } else { Err(CidrError::NotHost) }
+        let subnet =
+            prefix.parse().ok().filter(|prefix| *prefix > 0).and_then(|prefix| IpNet::new(ip, prefix).ok());
+        let subnet = subnet.ok_or(CidrError::Prefix(IpNet::from(ip).max_prefix_len()))?;
+        let cidr = Cidr { ip, prefix: subnet.prefix_len() };
+        if cidr.is_host(subnet) { Ok(cidr) } else { Err(CidrError::NotHost) }
     }
 }
 

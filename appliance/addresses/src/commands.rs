@@ -1,9 +1,9 @@
 //! `plexus address add`, `list` and `remove`.
 
-use super::{AddressStore, failed};
+use crate::Cidr;
+use crate::store::{AddressStore, failed};
+use crate::table::{Entry, Problem, TableError};
 use admin::{AddAddress, AddressProblem, AddressReport, Addresses, ControlError, ErrorKind};
-use node::floating::Cidr;
-use node::floating::table::{Entry, Problem, TableError};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -41,15 +41,13 @@ fn report(entry: &Entry) -> AddressReport {
 }
 
 impl AddressStore {
-    pub(in crate::cluster_mode) fn list(&self) -> Result<Addresses, ControlError> {
+    /// All floating addresses, as this node's copy of the table has them.
+    pub fn list(&self) -> Result<Addresses, ControlError> {
         Ok(Addresses { addresses: self.read()?.1.entries.iter().map(report).collect() })
     }
 
     /// Returns once a node serves the address. An address that no node can hold is removed again.
-    pub(in crate::cluster_mode) async fn add(
-        &self,
-        request: AddAddress,
-    ) -> Result<AddressReport, ControlError> {
+    pub async fn add(&self, request: AddAddress) -> Result<AddressReport, ControlError> {
         let invalid =
             |error| ControlError::new(ErrorKind::Invalid, format!("{:?}: {error}", request.address));
         let address: Cidr = request.address.parse().map_err(invalid)?;
@@ -73,7 +71,7 @@ impl AddressStore {
     }
 
     /// Returns once the address is gone and its NFS clients are ended.
-    pub(in crate::cluster_mode) async fn remove(&self, text: &str) -> Result<(), ControlError> {
+    pub async fn remove(&self, text: &str) -> Result<(), ControlError> {
         let ip = text.parse::<IpAddr>().or_else(|_| text.parse().map(Cidr::ip));
         let ip =
             ip.map_err(|_| ControlError::new(ErrorKind::Invalid, format!("{text:?} is not an IP address")))?;

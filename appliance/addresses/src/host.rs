@@ -12,7 +12,8 @@ use std::path::Path;
 /// `ARPHRD_ETHER`.
 const ETHERNET: u16 = 1;
 
-pub(crate) fn ip_of(address: Option<SockaddrStorage>) -> Option<IpAddr> {
+/// The IP address in a socket address, if it has one.
+pub fn ip_of(address: Option<SockaddrStorage>) -> Option<IpAddr> {
     let address = address?;
     let v4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
     v4.or(address.as_sockaddr_in6().map(|address| IpAddr::from(address.ip())))
@@ -40,8 +41,8 @@ fn describe(name: &str, up: bool) -> NetworkInterface {
     }
 }
 
-/// By name, without loopback.
-pub(crate) fn list() -> io::Result<Vec<NetworkInterface>> {
+/// The interfaces by name, without loopback.
+pub fn list() -> io::Result<Vec<NetworkInterface>> {
     let mut interfaces = BTreeMap::new();
     for entry in without_loopback()? {
         // An IPv4 address with a label is listed as `eth0:label`.
@@ -61,7 +62,7 @@ pub(crate) fn list() -> io::Result<Vec<NetworkInterface>> {
 }
 
 /// An address at which a client reaches a listener. For one on all addresses, that is the machine's first.
-pub(crate) fn reachable(listener: SocketAddr) -> SocketAddr {
+pub fn reachable(listener: SocketAddr) -> SocketAddr {
     if !listener.ip().is_unspecified() {
         return listener;
     }

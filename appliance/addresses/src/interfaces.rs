@@ -1,7 +1,8 @@
 //! The machine's network interfaces, and the choice of one for an address.
 
 use super::AddressError;
-use super::cidr::{Cidr, prefix_of, same_subnet};
+use super::cidr::Cidr;
+use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::socket::{LinkAddr, SockaddrStorage};
@@ -31,7 +32,10 @@ impl Interface {
 
     /// The longest prefix among its subnets that contain `ip`.
     fn best_match(&self, ip: IpAddr) -> Option<u8> {
-        let subnets = self.addresses.iter().filter(|(own, prefix)| same_subnet(*own, ip, *prefix));
+        let subnets = self
+            .addresses
+            .iter()
+            .filter(|(own, prefix)| IpNet::new(*own, *prefix).is_ok_and(|subnet| subnet.contains(&ip)));
         subnets.map(|(_, prefix)| *prefix).max()
     }
 }
@@ -60,7 +64,8 @@ pub(super) fn all() -> io::Result<Vec<Interface>> {
             }
         };
         if let Some((ip, mask)) = ip_of(entry.address).zip(ip_of(entry.netmask)) {
-            interfaces[at].addresses.push((ip, prefix_of(mask)));
+            // The kernel stores a prefix length, so every mask has one.
+            interfaces[at].addresses.extend(ipnet::ip_mask_to_prefix(mask).map(|prefix| (ip, prefix)));
         } else if let Some(link) = entry.address.as_ref().and_then(SockaddrStorage::as_link_addr) {
             interfaces[at].ethernet = Some(*link).filter(|link| link.hatype() == ETHERNET);
         }

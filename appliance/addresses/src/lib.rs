@@ -1,18 +1,28 @@
 //! Floating addresses: IP addresses that move between the nodes of a cluster.
 //!
-//! [`table`] says which node has which address. [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the kernel
-//! drops the address when the daemon is killed or stopped, and another node can take it. The first refreshes
-//! also announce the address to the neighbours. This needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+//! [`table`] records which node has which address. [`AddressStore`] reads and changes that table, and the
+//! first owner runs the [`assigner`].
+//!
+//! [`HeldAddress`] puts an address on an interface with a short lifetime, and must be refreshed. So the
+//! kernel drops the address when the daemon is killed or stopped, and another node can take it. The first
+//! refreshes also announce the address to the neighbours. This needs `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+
+#![forbid(unsafe_code)]
 
 mod announce;
+pub mod assigner;
 mod cidr;
+mod commands;
+pub mod host;
 mod interfaces;
 mod netlink;
 mod reset;
+mod store;
 pub mod table;
 
 pub use cidr::{Cidr, CidrError};
 pub use reset::reset_connection;
+pub use store::AddressStore;
 
 use interfaces::Interface;
 use rustix::thread::CapabilitySet;

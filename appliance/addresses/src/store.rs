@@ -1,40 +1,34 @@
-//! Floating addresses in the daemon.
-//!
-//! [`AddressStore`] reads and changes their table. The owner runs [`assigner`], every node runs [`holder`], and
-//! [`commands`] serves the administrator.
+//! This node's copy of the table of floating addresses, which is a document of the cluster.
 
-pub(super) mod assigner;
-pub(super) mod commands;
-pub(super) mod holder;
-
+use crate::table::{AddressTable, DOCUMENT};
 use admin::{ControlError, ErrorKind};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
 use node::cluster_node::ClusterNode;
-use node::floating::table::{AddressTable, DOCUMENT};
 use parking_lot::Mutex;
 use rpc::wire::Holding;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// This node's access to the table of floating addresses.
-pub(crate) struct AddressStore {
-    node: Arc<ClusterNode>,
+pub struct AddressStore {
+    pub(crate) node: Arc<ClusterNode>,
     /// The version that was decoded last, because the owner consults the table for every request.
     decoded: Mutex<(u64, Result<Arc<AddressTable>, String>)>,
 }
 
-fn failed(why: impl std::fmt::Display) -> ControlError {
+pub(crate) fn failed(why: impl std::fmt::Display) -> ControlError {
     ControlError::new(ErrorKind::Failed, why.to_string())
 }
 
 impl AddressStore {
-    pub(super) fn new(node: Arc<ClusterNode>) -> AddressStore {
+    /// For the documents of `node`.
+    pub fn new(node: Arc<ClusterNode>) -> AddressStore {
         AddressStore { node, decoded: Mutex::new((0, Ok(Arc::default()))) }
     }
 
     /// This node's copy of the table, and its version.
-    fn read(&self) -> Result<(u64, Arc<AddressTable>), ControlError> {
+    pub(crate) fn read(&self) -> Result<(u64, Arc<AddressTable>), ControlError> {
         let mut decoded = self.decoded.lock();
         if let Some(document) = self.node.get(DOCUMENT).filter(|document| document.version != decoded.0) {
             *decoded = (document.version, snapshot::decode(&document.content).map(Arc::new));
@@ -46,12 +40,12 @@ impl AddressStore {
     }
 
     /// This node's copy of the table; empty if it cannot be read.
-    fn table(&self) -> Arc<AddressTable> {
+    pub fn table(&self) -> Arc<AddressTable> {
         self.read().map(|(_, table)| table).unwrap_or_default()
     }
 
     /// Applies `change`, again if another node changed the table meanwhile.
-    async fn update<R>(&self, change: impl Fn(&mut AddressTable) -> R) -> Result<R, ControlError> {
+    pub async fn update<R>(&self, change: impl Fn(&mut AddressTable) -> R) -> Result<R, ControlError> {
         loop {
             let (version, old) = self.read()?;
             let mut new = AddressTable::clone(&old);
@@ -68,17 +62,17 @@ impl AddressStore {
     }
 
     /// Whether no later generation of the address has begun. Only the owner's answer is certain.
-    pub(super) fn is_current(&self, holding: Holding) -> bool {
+    pub fn is_current(&self, holding: Holding) -> bool {
         self.table().entry(holding.server_id).is_some_and(|entry| entry.generation == holding.generation)
     }
 
     /// Whether `ip` is a floating address.
-    pub(crate) fn contains(&self, ip: IpAddr) -> bool {
+    pub fn contains(&self, ip: IpAddr) -> bool {
         self.table().find(ip).is_some()
     }
 
     /// Whether `ip` is a floating address that has been assigned to a node.
-    pub(crate) fn is_floating(&self, ip: IpAddr) -> bool {
+    pub fn is_floating(&self, ip: IpAddr) -> bool {
         self.table().find(ip).is_some_and(|entry| entry.generation > 0)
     }
 }

@@ -18,7 +18,7 @@ const REPLY_BYTES_MAX: usize = 256 << 20;
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody is there.
+    /// No daemon listens on the socket.
     #[error("cannot connect to the daemon at {}: {source}; is plexusd running on this data directory (--data, PLEXUS_DATA)?", path.display())]
     Absent {
         /// The socket.
@@ -34,7 +34,7 @@ pub enum ClientError {
         /// Why.
         source: io::Error,
     },
-    /// The daemon said no.
+    /// The daemon refused the call.
     #[error(transparent)]
     Refused(#[from] ControlError),
     /// The connection broke, or the reply is not one.

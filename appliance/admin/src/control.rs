@@ -1,367 +1,437 @@
-//! The table of operations. Each line yields a [`Control`] method, a route, a [`Client`](crate::Client) method, a
+//! The table of operations. Each line yields a method of its group's handler, a route, a [`Client`] method, a
 //! [`ControlCall`], an event-log entry and an OpenAPI operation.
 //!
 //! ```text
-//! /// What it does; this text goes into the OpenAPI document.
-//! method(PLACE argument: Type, ..) -> Reply, VERB "/v1/path/{argument}", Admin | ReadOnly | Public;
+//! group Name: Handler {
+//!     /// What it does; this text goes into the OpenAPI document.
+//!     method(PLACE argument: Type, ..) -> Reply, VERB "/v1/path/{argument}", Admin | ReadOnly | Public, SCOPE;
+//! }
 //! ```
 //!
 //! `PLACE` is `path`, `query`, `body` (JSON), or `fields` for a struct whose fields are path and query parameters.
 //! A `query` argument is optional if it is an `Option` or a `bool`. A `GET` must change nothing, and `ReadOnly`
-//! must reveal no secret and no file content. The event log omits fields by name: see `event_details.rs`. An operation
-//! is closed to tenants until `tenancy/rules.rs` lists it.
+//! must reveal no secret and no file content. The event log omits fields by name: see `event_details.rs`.
+//!
+//! `SCOPE` is what keeps the operation inside a tenant: see `tenancy/rules.rs`. An operation that names a path on
+//! the server, an outbound URL or a user of the host is `CLUSTER` or `reserved()`.
 
+use crate::tenancy::rules::{AWARE, CLUSTER, OWN, shared};
 use crate::*;
 
 crate::declare::operations! {
-    /// Health, capacity and what was found and repaired.
-    status() -> Status, GET "/v1/status", ReadOnly;
-    /// Checks metadata and data while they are in use.
-    fsck() -> FsckReport, POST "/v1/fsck", Admin;
-    /// Where the chunks of a file are; the path begins with the filesystem's name.
-    placement(query path: String) -> ChunkPlaces, GET "/v1/placement", ReadOnly;
+    /// Health and the drives of the whole node or cluster. In a cluster, any node passes these on to the
+    /// first owner.
+    group Storage: StorageHandler {
+        /// Health, capacity and what was found and repaired.
+        status() -> Status, GET "/v1/status", ReadOnly, CLUSTER;
+        /// All drives.
+        drives() -> Drives, GET "/v1/drives", ReadOnly, CLUSTER;
+        /// Takes a drive out of service, as if it had failed.
+        drive_fail(path id: u32) -> (), POST "/v1/drives/{id}/fail", Admin, CLUSTER;
+        /// Puts an empty drive in the place of one that is lost.
+        drive_replace(path id: u32) -> (), POST "/v1/drives/{id}/replace", Admin, CLUSTER;
+        /// Moves a drive's data to the others in the background, then erases and removes it.
+        drive_remove(path id: u32) -> (), DELETE "/v1/drives/{id}", Admin, CLUSTER;
+        /// Removes all drives of a node in the same way.
+        node_drain(path id: u32) -> (), POST "/v1/nodes/{id}/drain", Admin, CLUSTER;
+        /// Changes the protection. Existing data are re-encoded in the background.
+        protection_set(body request: SetProtection) -> (), PUT "/v1/protection", Admin, CLUSTER;
+        /// Switches to the newest cluster version. Older releases cannot open the data afterwards.
+        upgrade_finish() -> UpgradeStatus, POST "/v1/upgrade/finish", Admin, CLUSTER;
+        /// Removes a filesystem and all that is in it; its space is freed in the background.
+        filesystem_delete(fields request: DeleteFilesystem) -> Removal,
+            DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
+        /// Permanently removes a node that is down or drained.
+        node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
+        /// The errors and latency of each drive that is open.
+        drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly, CLUSTER;
+    }
 
-    /// All drives.
-    drives() -> Drives, GET "/v1/drives", ReadOnly;
-    /// Takes a drive out of service, as if it had failed.
-    drive_fail(path id: u32) -> (), POST "/v1/drives/{id}/fail", Admin;
-    /// Puts an empty drive in the place of one that is lost.
-    drive_replace(path id: u32) -> (), POST "/v1/drives/{id}/replace", Admin;
-    /// Creates a drive in a directory of the node that is asked. It takes its share of the data in the background.
-    drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin;
-    /// Moves a drive's data to the others in the background, then erases and removes it.
-    drive_remove(path id: u32) -> (), DELETE "/v1/drives/{id}", Admin;
-    /// Removes all drives of a node in the same way.
-    node_drain(path id: u32) -> (), POST "/v1/nodes/{id}/drain", Admin;
-    /// Changes the protection. Existing data are re-encoded in the background.
-    protection_set(body request: SetProtection) -> (), PUT "/v1/protection", Admin;
-    /// The cluster version in use, and the release of each node.
-    upgrade_status() -> UpgradeStatus, GET "/v1/upgrade", ReadOnly;
-    /// Switches to the newest cluster version. Older releases cannot open the data afterwards.
-    upgrade_finish() -> UpgradeStatus, POST "/v1/upgrade/finish", Admin;
+    /// Membership, floating addresses and mount tokens. The node that is asked answers.
+    group Node: NodeHandler {
+        /// Where the chunks of a file are; the path begins with the filesystem's name.
+        placement(query path: String) -> ChunkPlaces,
+            GET "/v1/placement", ReadOnly, shared(&["/path"], &[]).reserved();
+        /// Creates a drive in a directory of the node that is asked. It takes its share of the data in the
+        /// background.
+        drive_add(body request: AddDrive) -> Drive, POST "/v1/drives", Admin, CLUSTER;
+        /// The cluster version in use, and the release of each node.
+        upgrade_status() -> UpgradeStatus, GET "/v1/upgrade", ReadOnly, CLUSTER;
+        /// All floating addresses.
+        addresses() -> Addresses, GET "/v1/addresses", ReadOnly, AWARE.reserved();
+        /// Adds a floating address.
+        address_add(body request: AddAddress) -> AddressReport, POST "/v1/addresses", Admin, AWARE.reserved();
+        /// Removes a floating address, and ends its NFS clients.
+        address_remove(path ip: String) -> (), DELETE "/v1/addresses/{ip}", Admin, AWARE.reserved();
+        /// All mount tokens, without their secrets.
+        mount_tokens() -> MountTokens,
+            GET "/v1/mount-tokens", ReadOnly, shared(&[], &["/tokens/*/name", "/tokens/*/filesystem"]);
+        /// Creates a mount token.
+        mount_token_create(body request: CreateMountToken) -> MountTokenReport,
+            POST "/v1/mount-tokens", Admin,
+            shared(&["/request/name", "/request/filesystem"], &["/name", "/filesystem"]);
+        /// Revokes a mount token and ends its mounts.
+        mount_token_revoke(path name: String) -> (),
+            DELETE "/v1/mount-tokens/{name}", Admin, shared(&["/name"], &[]);
+        /// Issues a one-time join token.
+        cluster_token() -> JoinTokenReport, POST "/v1/cluster/tokens", Admin, CLUSTER;
+        /// How many nodes are to own metadata shards, and which do.
+        cluster_owners() -> OwnersReport, GET "/v1/cluster/owners", ReadOnly, CLUSTER;
+        /// Sets how many nodes own metadata shards. The shards move in the background, and clients pause
+        /// briefly.
+        cluster_owners_set(body request: SetOwners) -> OwnersReport, PUT "/v1/cluster/owners", Admin, CLUSTER;
+        /// All nodes.
+        nodes() -> Nodes, GET "/v1/nodes", ReadOnly, CLUSTER;
+    }
 
-    /// Whether this node has its drives.
-    setup_state() -> SetupState, GET "/v1/setup", ReadOnly;
-    /// Gives an unconfigured node its drives. It starts serving after the reply.
-    setup(body request: Setup) -> SetupReport, POST "/v1/setup", Admin;
-    /// This node's block devices.
-    disks() -> Disks, GET "/v1/disks", ReadOnly;
-    /// Formats a disk of this node and adds it as a drive.
-    disk_add(body request: AddDisk) -> (), POST "/v1/disks/add", Admin;
-    /// Formats a disk of this node and rebuilds a failed drive on it.
-    disk_replace(body request: ReplaceDisk) -> (), POST "/v1/disks/replace", Admin;
+    /// The change from a single node to a node of a cluster.
+    group Enrolment: EnrolmentHandler {
+        /// Makes this daemon the first node of a new cluster. It restarts after the reply.
+        cluster_create(body request: CreateCluster) -> NodeReport, POST "/v1/cluster", Admin, CLUSTER;
+        /// Makes this daemon a node of an existing cluster. It restarts after the reply.
+        cluster_join(body request: JoinCluster) -> NodeReport, POST "/v1/cluster/join", Admin, CLUSTER;
+    }
 
-    /// This node's network interfaces and, on an appliance, its network settings.
-    network() -> NetworkReport, GET "/v1/network", ReadOnly;
-    /// Tries network settings on this appliance, just after the reply. They are undone unless they are confirmed.
-    network_set(body request: SetNetwork) -> NetworkReport, PUT "/v1/network", Admin;
-    /// Keeps the network settings that are being tried.
-    network_confirm() -> NetworkReport, POST "/v1/network/confirm", Admin;
-    /// Ends a trial: the former network settings return just after the reply.
-    network_undo() -> NetworkReport, POST "/v1/network/undo", Admin;
+    /// The block devices of the node that is asked.
+    group Disks: DiskHandler {
+        /// Whether this node has its drives.
+        setup_state() -> SetupState, GET "/v1/setup", ReadOnly, CLUSTER;
+        /// Gives an unconfigured node its drives. It starts serving after the reply.
+        setup(body request: Setup) -> SetupReport, POST "/v1/setup", Admin, CLUSTER;
+        /// This node's block devices.
+        disks() -> Disks, GET "/v1/disks", ReadOnly, CLUSTER;
+        /// Formats a disk of this node and adds it as a drive.
+        disk_add(body request: AddDisk) -> (), POST "/v1/disks/add", Admin, CLUSTER;
+        /// Formats a disk of this node and rebuilds a failed drive on it.
+        disk_replace(body request: ReplaceDisk) -> (), POST "/v1/disks/replace", Admin, CLUSTER;
+    }
 
-    /// All filesystems.
-    filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly;
-    /// Creates a filesystem.
-    filesystem_create(body request: CreateFilesystem) -> FilesystemReport, POST "/v1/filesystems", Admin;
-    /// Removes a filesystem and all that is in it; its space is freed in the background.
-    filesystem_delete(fields request: DeleteFilesystem) -> Removal, DELETE "/v1/filesystems/{name}", Admin;
+    /// Lists, creates and checks filesystems, on the frontend.
+    group Filesystems: FilesystemHandler {
+        /// Checks metadata and data while they are in use.
+        fsck() -> FsckReport, POST "/v1/fsck", Admin, CLUSTER;
+        /// All filesystems.
+        filesystems() -> Filesystems, GET "/v1/filesystems", ReadOnly, shared(&[], &["/filesystems/*/name"]);
+        /// Creates a filesystem.
+        filesystem_create(body request: CreateFilesystem) -> FilesystemReport,
+            POST "/v1/filesystems", Admin, shared(&["/request/name"], &["/name"]);
+    }
 
-    /// The snapshots and snapshot schedules of a filesystem.
-    snapshots(path name: String) -> SnapshotList, GET "/v1/filesystems/{name}/snapshots", ReadOnly;
-    /// Takes a snapshot.
-    snapshot_create(path name: String, body request: CreateSnapshot) -> SnapshotReport,
-        POST "/v1/filesystems/{name}/snapshots", Admin;
-    /// Deletes a snapshot that is not locked; its space is freed in the background.
-    snapshot_delete(path name: String, path snapshot: String) -> SnapshotReport,
-        DELETE "/v1/filesystems/{name}/snapshots/{snapshot}", Admin;
-    /// Locks a snapshot, or extends its lock.
-    snapshot_lock(path name: String, path snapshot: String, body request: LockSnapshot) -> SnapshotReport,
-        PUT "/v1/filesystems/{name}/snapshots/{snapshot}/lock", Admin;
-    /// Makes the filesystem equal to a snapshot, and replies when that is done.
-    snapshot_restore(path name: String, path snapshot: String, body request: RestoreSnapshot) -> SnapshotReport,
-        POST "/v1/filesystems/{name}/snapshots/{snapshot}/restore", Admin;
-    /// Creates a writable filesystem that shares the data of a snapshot.
-    snapshot_clone(path name: String, path snapshot: String, body request: CreateClone) -> CloneReport,
-        POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin;
-    /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
-    snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
-        -> SnapshotDiff, GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin;
-    /// Adds a snapshot schedule, or replaces the one of the same name.
-    snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)
-        -> SnapshotSchedule, PUT "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
-    /// Removes a snapshot schedule; its snapshots stay.
-    snapshot_schedule_remove(path name: String, path schedule: String) -> SnapshotSchedule,
-        DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin;
-    /// The filesystems' archives of snapshots in object stores, and the restores in progress.
-    archives() -> Archives, GET "/v1/archives", ReadOnly;
-    /// Gives a filesystem an archive, or changes it. The reply has its key.
-    archive_set(path name: String, body request: SetArchive) -> ArchiveAccess,
-        PUT "/v1/filesystems/{name}/archive", Admin;
-    /// Forgets a filesystem's archive and its key; the objects stay in the store.
-    archive_remove(path name: String) -> (), DELETE "/v1/filesystems/{name}/archive", Admin;
-    /// Requests the upload of a snapshot, which runs in the background.
-    archive_upload(path name: String, path snapshot: String) -> (),
-        PUT "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin;
-    /// Deletes a snapshot from the archive; its objects are deleted in the background.
-    archive_delete(path name: String, path snapshot: String) -> (),
-        DELETE "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin;
-    /// The snapshots in any cluster's archive.
-    archive_show(body request: ArchiveAccess) -> ArchivedSnapshots, POST "/v1/archives/show", Admin;
-    /// Restores an archived snapshot into a new or empty filesystem, in the background.
-    archive_restore(path name: String, body request: RestoreArchive) -> ArchivedSnapshot,
-        POST "/v1/filesystems/{name}/archive/restore", Admin;
-    /// Reads an archive whole and checks it, in the background.
-    archive_verify(body request: VerifyArchive) -> ArchiveVerification, POST "/v1/archives/verifications", Admin;
-    /// The running verifications of archives, and the last that have ended.
-    archive_verifications() -> ArchiveVerifications, GET "/v1/archives/verifications", ReadOnly;
+    /// Snapshots, their schedules and clones, on the frontend.
+    group Snapshots: SnapshotHandler {
+        /// The snapshots and snapshot schedules of a filesystem.
+        snapshots(path name: String) -> SnapshotList,
+            GET "/v1/filesystems/{name}/snapshots", ReadOnly, shared(&["/name"], &[]);
+        /// Takes a snapshot.
+        snapshot_create(path name: String, body request: CreateSnapshot) -> SnapshotReport,
+            POST "/v1/filesystems/{name}/snapshots", Admin, shared(&["/name"], &[]);
+        /// Deletes a snapshot that is not locked; its space is freed in the background.
+        snapshot_delete(path name: String, path snapshot: String) -> SnapshotReport,
+            DELETE "/v1/filesystems/{name}/snapshots/{snapshot}", Admin, shared(&["/name"], &[]);
+        /// Locks a snapshot, or extends its lock.
+        snapshot_lock(path name: String, path snapshot: String, body request: LockSnapshot) -> SnapshotReport,
+            PUT "/v1/filesystems/{name}/snapshots/{snapshot}/lock", Admin, shared(&["/name"], &[]).reserved();
+        /// Makes the filesystem equal to a snapshot, and replies when that is done.
+        snapshot_restore(path name: String, path snapshot: String, body request: RestoreSnapshot)
+            -> SnapshotReport,
+            POST "/v1/filesystems/{name}/snapshots/{snapshot}/restore", Admin, shared(&["/name"], &[]);
+        /// Creates a writable filesystem that shares the data of a snapshot.
+        snapshot_clone(path name: String, path snapshot: String, body request: CreateClone) -> CloneReport,
+            POST "/v1/filesystems/{name}/snapshots/{snapshot}/clones", Admin, shared(&["/name"], &["/name"]);
+        /// The paths that differ between a snapshot and the newer snapshot `to`, or the live files.
+        snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
+            -> SnapshotDiff,
+            GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin, shared(&["/name"], &[]);
+        /// Adds a snapshot schedule, or replaces the one of the same name.
+        snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)
+            -> SnapshotSchedule,
+            PUT "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin, shared(&["/name"], &[]);
+        /// Removes a snapshot schedule; its snapshots stay.
+        snapshot_schedule_remove(path name: String, path schedule: String) -> SnapshotSchedule,
+            DELETE "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin, shared(&["/name"], &[]);
+    }
 
-    /// The quotas of all tenants and filesystems, with their usage.
-    all_quotas() -> AllQuotas, GET "/v1/quotas", ReadOnly;
-    /// The quotas of a filesystem, with their usage.
-    quotas(path name: String) -> QuotaList, GET "/v1/filesystems/{name}/quotas", ReadOnly;
-    /// Adds a quota, or replaces its limits. Existing files are counted in the background.
-    quota_set(path name: String, body request: SetQuota) -> QuotaReport, PUT "/v1/filesystems/{name}/quotas", Admin;
-    /// Removes the quota of a directory, a user or a group, or else that of the whole filesystem.
-    quota_remove(path name: String, query directory: Option<String>, query uid: Option<u32>, query gid: Option<u32>)
-        -> QuotaReport, DELETE "/v1/filesystems/{name}/quotas", Admin;
-    /// The quotas of tenants, with their usage.
-    tenant_quotas() -> QuotaList, GET "/v1/tenant-quotas", ReadOnly;
-    /// Adds a quota over all filesystems of a tenant, or replaces its limits.
-    tenant_quota_set(path name: String, body limits: QuotaLimits) -> QuotaReport,
-        PUT "/v1/tenant-quotas/{name}", Admin;
-    /// Removes a tenant's quota.
-    tenant_quota_remove(path name: String) -> QuotaReport, DELETE "/v1/tenant-quotas/{name}", Admin;
+    /// Archives of snapshots, on the frontend.
+    group Archives: ArchiveHandler {
+        /// The filesystems' archives of snapshots in object stores, and the restores in progress.
+        archives() -> Archives, GET "/v1/archives", ReadOnly, CLUSTER;
+        /// Gives a filesystem an archive, or changes it. The reply has its key.
+        archive_set(path name: String, body request: SetArchive) -> ArchiveAccess,
+            PUT "/v1/filesystems/{name}/archive", Admin, CLUSTER;
+        /// Forgets a filesystem's archive and its key; the objects stay in the store.
+        archive_remove(path name: String) -> (), DELETE "/v1/filesystems/{name}/archive", Admin, CLUSTER;
+        /// Requests the upload of a snapshot, which runs in the background.
+        archive_upload(path name: String, path snapshot: String) -> (),
+            PUT "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin, CLUSTER;
+        /// Deletes a snapshot from the archive; its objects are deleted in the background.
+        archive_delete(path name: String, path snapshot: String) -> (),
+            DELETE "/v1/filesystems/{name}/archive/snapshots/{snapshot}", Admin, CLUSTER;
+        /// The snapshots in any cluster's archive.
+        archive_show(body request: ArchiveAccess) -> ArchivedSnapshots,
+            POST "/v1/archives/show", Admin, CLUSTER;
+        /// Restores an archived snapshot into a new or empty filesystem, in the background.
+        archive_restore(path name: String, body request: RestoreArchive) -> ArchivedSnapshot,
+            POST "/v1/filesystems/{name}/archive/restore", Admin, CLUSTER;
+        /// Reads an archive whole and checks it, in the background.
+        archive_verify(body request: VerifyArchive) -> ArchiveVerification,
+            POST "/v1/archives/verifications", Admin, CLUSTER;
+        /// The running verifications of archives, and the last that have ended.
+        archive_verifications() -> ArchiveVerifications, GET "/v1/archives/verifications", ReadOnly, CLUSTER;
+    }
 
-    /// All object stores, without their credentials.
-    object_stores() -> ObjectStores, GET "/v1/object-stores", ReadOnly;
-    /// Adds an object store, after writing, reading and deleting an object in it.
-    object_store_add(body request: AddObjectStore) -> (), POST "/v1/object-stores", Admin;
-    /// Replaces an object store's credentials, after testing them.
-    object_store_set_credentials(path name: String, body request: SetStoreCredentials) -> (),
-        PUT "/v1/object-stores/{name}/credentials", Admin;
-    /// Removes an object store that no policy and no tiered data need.
-    object_store_remove(path name: String) -> (), DELETE "/v1/object-stores/{name}", Admin;
-    /// The tier policies, what has moved, and the state of the object stores.
-    tier_status() -> TierStatus, GET "/v1/tier", ReadOnly;
-    /// Moves a filesystem's cold data to an object store, in place of any earlier policy.
-    tier_policy_set(path filesystem: String, body request: SetTierPolicy) -> (),
-        PUT "/v1/tier/policies/{filesystem}", Admin;
-    /// Stops moving a filesystem's data. What has moved stays readable.
-    tier_policy_remove(path filesystem: String) -> (), DELETE "/v1/tier/policies/{filesystem}", Admin;
-    /// The running and recent jobs of the tier, with their progress.
-    tier_jobs() -> TierJobs, GET "/v1/tier/jobs", ReadOnly;
-    /// Starts counting, fetching or releasing the data of a file or directory.
-    tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin;
+    /// Quotas, on the frontend.
+    group Quotas: QuotaHandler {
+        /// The quotas of all tenants and filesystems, with their usage.
+        all_quotas() -> AllQuotas, GET "/v1/quotas", ReadOnly, shared(&[], &["/filesystems/*/name"]);
+        /// The quotas of a filesystem, with their usage.
+        quotas(path name: String) -> QuotaList,
+            GET "/v1/filesystems/{name}/quotas", ReadOnly, shared(&["/name"], &[]);
+        /// Adds a quota, or replaces its limits. Existing files are counted in the background.
+        quota_set(path name: String, body request: SetQuota) -> QuotaReport,
+            PUT "/v1/filesystems/{name}/quotas", Admin, shared(&["/name"], &[]);
+        /// Removes the quota of a directory, a user or a group, or else that of the whole filesystem.
+        quota_remove(path name: String, query directory: Option<String>, query uid: Option<u32>, query gid: Option<u32>)
+            -> QuotaReport,
+            DELETE "/v1/filesystems/{name}/quotas", Admin, shared(&["/name"], &[]);
+        /// The quotas of tenants, with their usage.
+        tenant_quotas() -> QuotaList, GET "/v1/tenant-quotas", ReadOnly, CLUSTER;
+        /// Adds a quota over all filesystems of a tenant, or replaces its limits.
+        tenant_quota_set(path name: String, body limits: QuotaLimits) -> QuotaReport,
+            PUT "/v1/tenant-quotas/{name}", Admin, CLUSTER;
+        /// Removes a tenant's quota.
+        tenant_quota_remove(path name: String) -> QuotaReport,
+            DELETE "/v1/tenant-quotas/{name}", Admin, CLUSTER;
+    }
 
-    /// Changes a filesystem's compression or key server, or encrypts it.
-    filesystem_set_encoding(path name: String, body request: SetEncoding) -> EncodingReport,
-        PUT "/v1/filesystems/{name}/encoding", Admin;
-    /// The key file and the key servers, without secrets.
-    encryption() -> EncryptionStatus, GET "/v1/encryption", ReadOnly;
-    /// Creates the key file and encrypts all metadata, unless that is done, and returns the recovery key.
-    encryption_enable() -> RecoveryKey, POST "/v1/encryption/enable", Admin;
-    /// Returns the recovery key. It is a POST so that the event log records it.
-    recovery_key() -> RecoveryKey, POST "/v1/encryption/recovery-key", Admin;
-    /// Returns the next recovery key. The current one stays sufficient until the rotation is finished.
-    key_rotation_begin() -> RecoveryKey, POST "/v1/encryption/rotation", Admin;
-    /// Rewraps all keys under the next recovery key, and drops the former one. No data are rewritten.
-    key_rotation_finish(body request: FinishRotation) -> (), POST "/v1/encryption/rotation/finish", Admin;
-    /// Adds a key server, or replaces the one of the same name.
-    key_server_set(body request: SetKeyServer) -> KeyServerReport, PUT "/v1/key-servers", Admin;
-    /// Has a key server make a new master key, and rewraps the keys of its filesystems.
-    key_server_rotate(path name: String) -> KeyServerReport, POST "/v1/key-servers/{name}/rotate", Admin;
-    /// Removes a key server that no filesystem uses.
-    key_server_remove(path name: String) -> (), DELETE "/v1/key-servers/{name}", Admin;
+    /// Object stores and the object tier, on the frontend.
+    group Tier: TierHandler {
+        /// All object stores, without their credentials.
+        object_stores() -> ObjectStores, GET "/v1/object-stores", ReadOnly, CLUSTER;
+        /// Adds an object store, after writing, reading and deleting an object in it.
+        object_store_add(body request: AddObjectStore) -> (), POST "/v1/object-stores", Admin, CLUSTER;
+        /// Replaces an object store's credentials, after testing them.
+        object_store_set_credentials(path name: String, body request: SetStoreCredentials) -> (),
+            PUT "/v1/object-stores/{name}/credentials", Admin, CLUSTER;
+        /// Removes an object store that no policy and no tiered data need.
+        object_store_remove(path name: String) -> (), DELETE "/v1/object-stores/{name}", Admin, CLUSTER;
+        /// The tier policies, what has moved, and the state of the object stores.
+        tier_status() -> TierStatus, GET "/v1/tier", ReadOnly, CLUSTER;
+        /// Moves a filesystem's cold data to an object store, in place of any earlier policy.
+        tier_policy_set(path filesystem: String, body request: SetTierPolicy) -> (),
+            PUT "/v1/tier/policies/{filesystem}", Admin, CLUSTER;
+        /// Stops moving a filesystem's data. What has moved stays readable.
+        tier_policy_remove(path filesystem: String) -> (),
+            DELETE "/v1/tier/policies/{filesystem}", Admin, CLUSTER;
+        /// The running and recent jobs of the tier, with their progress.
+        tier_jobs() -> TierJobs, GET "/v1/tier/jobs", ReadOnly, CLUSTER;
+        /// Starts counting, fetching or releasing the data of a file or directory.
+        tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin, CLUSTER;
+    }
 
-    /// All NFS exports.
-    exports() -> Exports, GET "/v1/exports", ReadOnly;
-    /// Adds an export, or changes the one of the same path.
-    export_set(body export: SetExport) -> (), PUT "/v1/exports", Admin;
-    /// Removes what was set for the export of this path.
-    export_remove(query path: String) -> (), DELETE "/v1/exports", Admin;
+    /// Compression, keys and key servers, on the frontend.
+    group Encryption: EncryptionHandler {
+        /// Changes a filesystem's compression or key server, or encrypts it.
+        filesystem_set_encoding(path name: String, body request: SetEncoding) -> EncodingReport,
+            PUT "/v1/filesystems/{name}/encoding", Admin, shared(&["/name"], &[]);
+        /// The key file and the key servers, without secrets.
+        encryption() -> EncryptionStatus, GET "/v1/encryption", ReadOnly, CLUSTER;
+        /// Creates the key file and encrypts all metadata, unless that is done, and returns the recovery key.
+        encryption_enable() -> RecoveryKey, POST "/v1/encryption/enable", Admin, CLUSTER;
+        /// Returns the recovery key. It is a POST so that the event log records it.
+        recovery_key() -> RecoveryKey, POST "/v1/encryption/recovery-key", Admin, CLUSTER;
+        /// Returns the next recovery key. The current one stays sufficient until the rotation is finished.
+        key_rotation_begin() -> RecoveryKey, POST "/v1/encryption/rotation", Admin, CLUSTER;
+        /// Rewraps all keys under the next recovery key, and drops the former one. No data are rewritten.
+        key_rotation_finish(body request: FinishRotation) -> (),
+            POST "/v1/encryption/rotation/finish", Admin, CLUSTER;
+        /// Adds a key server, or replaces the one of the same name.
+        key_server_set(body request: SetKeyServer) -> KeyServerReport, PUT "/v1/key-servers", Admin, CLUSTER;
+        /// Has a key server make a new master key, and rewraps the keys of its filesystems.
+        key_server_rotate(path name: String) -> KeyServerReport,
+            POST "/v1/key-servers/{name}/rotate", Admin, CLUSTER;
+        /// Removes a key server that no filesystem uses.
+        key_server_remove(path name: String) -> (), DELETE "/v1/key-servers/{name}", Admin, CLUSTER;
+    }
 
-    /// The Kerberos keys, without their secrets, and the rules that map principals to users.
-    kerberos() -> KerberosReport, GET "/v1/kerberos", ReadOnly;
-    /// Changes the options of Kerberos.
-    kerberos_set(body request: SetKerberos) -> (), PUT "/v1/kerberos", Admin;
-    /// Imports the AES keys of a keytab. They replace the earlier keys of the same principals.
-    kerberos_import(body request: ImportKeytab) -> KerberosReport, POST "/v1/kerberos/keys", Admin;
-    /// Removes the imported keys of a service principal.
-    kerberos_remove(query principal: String) -> (), DELETE "/v1/kerberos/keys", Admin;
-    /// Adds a rule that maps a principal to a user, or replaces the one for the same principal.
-    kerberos_map(body rule: KerberosRule) -> (), PUT "/v1/kerberos/rules", Admin;
-    /// Removes the rule for a principal.
-    kerberos_unmap(query principal: String) -> (), DELETE "/v1/kerberos/rules", Admin;
+    /// The settings and clients of one tenant's protocol servers. The node that is asked answers.
+    group Heads: HeadsHandler {
+        /// All NFS exports.
+        exports() -> Exports, GET "/v1/exports", ReadOnly, OWN;
+        /// Adds an export, or changes the one of the same path.
+        export_set(body export: SetExport) -> (), PUT "/v1/exports", Admin, OWN;
+        /// Removes what was set for the export of this path.
+        export_remove(query path: String) -> (), DELETE "/v1/exports", Admin, OWN;
+        /// The Kerberos keys, without their secrets, and the rules that map principals to users.
+        kerberos() -> KerberosReport, GET "/v1/kerberos", ReadOnly, OWN;
+        /// Changes the options of Kerberos.
+        kerberos_set(body request: SetKerberos) -> (), PUT "/v1/kerberos", Admin, OWN;
+        /// Imports the AES keys of a keytab. They replace the earlier keys of the same principals.
+        kerberos_import(body request: ImportKeytab) -> KerberosReport, POST "/v1/kerberos/keys", Admin, OWN;
+        /// Removes the imported keys of a service principal.
+        kerberos_remove(query principal: String) -> (), DELETE "/v1/kerberos/keys", Admin, OWN;
+        /// Adds a rule that maps a principal to a user, or replaces the one for the same principal.
+        kerberos_map(body rule: KerberosRule) -> (), PUT "/v1/kerberos/rules", Admin, OWN;
+        /// Removes the rule for a principal.
+        kerberos_unmap(query principal: String) -> (), DELETE "/v1/kerberos/rules", Admin, OWN;
+        /// The filesystems that are audited.
+        audits() -> Audits, GET "/v1/audits", ReadOnly, shared(&[], &["/audits/*/filesystem"]).reserved();
+        /// Sends a record of each change and refusal in a filesystem to a sink, in place of any earlier one.
+        audit_set(path filesystem: String, body request: SetAudit) -> (),
+            PUT "/v1/audits/{filesystem}", Admin, shared(&["/filesystem"], &[]).reserved();
+        /// Stops auditing a filesystem.
+        audit_remove(path filesystem: String) -> (),
+            DELETE "/v1/audits/{filesystem}", Admin, shared(&["/filesystem"], &[]).reserved();
+        /// All S3 access keys, without their secrets.
+        s3_keys() -> S3Keys, GET "/v1/s3/keys", ReadOnly, OWN;
+        /// Creates an S3 access key.
+        s3_key_create(body request: CreateS3Key) -> S3KeyReport, POST "/v1/s3/keys", Admin, OWN;
+        /// Deletes an S3 access key.
+        s3_key_delete(path access_key: String) -> (), DELETE "/v1/s3/keys/{access_key}", Admin, OWN;
+        /// All local users.
+        users() -> Users, GET "/v1/users", ReadOnly, OWN;
+        /// Creates a local user.
+        user_create(body request: CreateUser) -> UserReport, POST "/v1/users", Admin, OWN;
+        /// Changes a local user's password.
+        user_set_password(path name: String, body request: SetPassword) -> (),
+            PUT "/v1/users/{name}/password", Admin, OWN;
+        /// Deletes a local user.
+        user_delete(path name: String) -> (), DELETE "/v1/users/{name}", Admin, OWN;
+        /// The joined LDAP or Active Directory domain, and whether this node reaches it.
+        directory() -> DirectoryStatus, GET "/v1/directory", ReadOnly, OWN;
+        /// Joins a domain, or replaces the settings of the joined one.
+        directory_join(body request: JoinDirectory) -> DirectoryStatus,
+            POST "/v1/directory/join", Admin, OWN.reserved();
+        /// Leaves the domain, and returns its last state.
+        directory_leave(body request: LeaveDirectory) -> DirectoryStatus,
+            POST "/v1/directory/leave", Admin, OWN.reserved();
+        /// Connects from this node to each server of the domain.
+        directory_test() -> DirectoryTest, POST "/v1/directory/test", Admin, OWN;
+        /// Has the directory check a user's password.
+        directory_check_login(body request: Login) -> UserExplanation,
+            POST "/v1/directory/check-login", Admin, OWN;
+        /// Changes the password of the computer account.
+        directory_rotate() -> (), POST "/v1/directory/rotate", Admin, OWN;
+        /// Lets the members of a directory group log in with a role.
+        directory_role_set(body request: GroupRole) -> (), PUT "/v1/directory/roles", Admin, OWN;
+        /// Takes a directory group's role away.
+        directory_role_remove(query group: String) -> (), DELETE "/v1/directory/roles", Admin, OWN;
+        /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
+        explain_user(query name: String, query numeric: bool) -> UserExplanation,
+            GET "/v1/identity", ReadOnly, OWN;
+        /// All local groups.
+        groups() -> Groups, GET "/v1/groups", ReadOnly, OWN;
+        /// Creates a local group.
+        group_create(body request: CreateGroup) -> GroupReport, POST "/v1/groups", Admin, OWN;
+        /// Deletes a local group and ends its memberships.
+        group_delete(path name: String) -> (), DELETE "/v1/groups/{name}", Admin, OWN;
+        /// Adds a local user to a group.
+        group_add_member(path name: String, path user: String) -> (),
+            PUT "/v1/groups/{name}/members/{user}", Admin, OWN;
+        /// Removes a local user from a group.
+        group_remove_member(path name: String, path user: String) -> (),
+            DELETE "/v1/groups/{name}/members/{user}", Admin, OWN;
+        /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.
+        explain_access(query path: String, query user: String) -> AccessReport,
+            GET "/v1/access", ReadOnly, OWN;
+        /// The NFSv4, SMB and FUSE clients of all nodes.
+        clients() -> Clients, GET "/v1/clients", ReadOnly, CLUSTER;
+        /// Ends a client's opens, locks and leases.
+        client_close(path id: String) -> (), DELETE "/v1/clients/{id}", Admin, CLUSTER;
+        /// The opens, leases and locks of a file; the path begins with the filesystem's name.
+        locks(query path: String) -> FileLocks, GET "/v1/locks", ReadOnly, OWN;
+        /// All SMB shares.
+        shares() -> Shares, GET "/v1/shares", ReadOnly, OWN;
+        /// Adds an SMB share, or changes the one of the same name.
+        share_set(body request: SetShare) -> ShareReport, PUT "/v1/shares", Admin, OWN;
+        /// Removes an SMB share.
+        share_remove(path name: String) -> (), DELETE "/v1/shares/{name}", Admin, OWN;
+        /// All S3 buckets: those that are published, and those that S3 clients have created.
+        buckets() -> Buckets, GET "/v1/buckets", ReadOnly, OWN;
+        /// Publishes a directory as an S3 bucket, or changes the published one of the same name.
+        bucket_set(body request: SetBucket) -> BucketReport, PUT "/v1/buckets", Admin, OWN;
+        /// Stops publishing a directory. Its files stay.
+        bucket_remove(path name: String) -> (), DELETE "/v1/buckets/{name}", Admin, OWN;
+    }
 
-    /// The filesystems that are audited.
-    audits() -> Audits, GET "/v1/audits", ReadOnly;
-    /// Sends a record of each change and refusal in a filesystem to a sink, in place of any earlier one.
-    audit_set(path filesystem: String, body request: SetAudit) -> (), PUT "/v1/audits/{filesystem}", Admin;
-    /// Stops auditing a filesystem.
-    audit_remove(path filesystem: String) -> (), DELETE "/v1/audits/{filesystem}", Admin;
-
-    /// All S3 access keys, without their secrets.
-    s3_keys() -> S3Keys, GET "/v1/s3/keys", ReadOnly;
-    /// Creates an S3 access key.
-    s3_key_create(body request: CreateS3Key) -> S3KeyReport, POST "/v1/s3/keys", Admin;
-    /// Deletes an S3 access key.
-    s3_key_delete(path access_key: String) -> (), DELETE "/v1/s3/keys/{access_key}", Admin;
-
-    /// All local users.
-    users() -> Users, GET "/v1/users", ReadOnly;
-    /// Creates a local user.
-    user_create(body request: CreateUser) -> UserReport, POST "/v1/users", Admin;
-    /// Changes a local user's password.
-    user_set_password(path name: String, body request: SetPassword) -> (), PUT "/v1/users/{name}/password", Admin;
-    /// Deletes a local user.
-    user_delete(path name: String) -> (), DELETE "/v1/users/{name}", Admin;
-
-    /// The joined LDAP or Active Directory domain, and whether this node reaches it.
-    directory() -> DirectoryStatus, GET "/v1/directory", ReadOnly;
-    /// Joins a domain, or replaces the settings of the joined one.
-    directory_join(body request: JoinDirectory) -> DirectoryStatus, POST "/v1/directory/join", Admin;
-    /// Leaves the domain, and returns its last state.
-    directory_leave(body request: LeaveDirectory) -> DirectoryStatus, POST "/v1/directory/leave", Admin;
-    /// Connects from this node to each server of the domain.
-    directory_test() -> DirectoryTest, POST "/v1/directory/test", Admin;
-    /// Has the directory check a user's password.
-    directory_check_login(body request: Login) -> UserExplanation, POST "/v1/directory/check-login", Admin;
-    /// Changes the password of the computer account.
-    directory_rotate() -> (), POST "/v1/directory/rotate", Admin;
-    /// Lets the members of a directory group log in with a role.
-    directory_role_set(body request: GroupRole) -> (), PUT "/v1/directory/roles", Admin;
-    /// Takes a directory group's role away.
-    directory_role_remove(query group: String) -> (), DELETE "/v1/directory/roles", Admin;
-    /// A user's ids and groups, and where it is defined. `numeric` leaves out the names of the groups.
-    explain_user(query name: String, query numeric: bool) -> UserExplanation, GET "/v1/identity", ReadOnly;
-
-    /// All local groups.
-    groups() -> Groups, GET "/v1/groups", ReadOnly;
-    /// Creates a local group.
-    group_create(body request: CreateGroup) -> GroupReport, POST "/v1/groups", Admin;
-    /// Deletes a local group and ends its memberships.
-    group_delete(path name: String) -> (), DELETE "/v1/groups/{name}", Admin;
-    /// Adds a local user to a group.
-    group_add_member(path name: String, path user: String) -> (), PUT "/v1/groups/{name}/members/{user}", Admin;
-    /// Removes a local user from a group.
-    group_remove_member(path name: String, path user: String) -> (), DELETE "/v1/groups/{name}/members/{user}", Admin;
-    /// A user's rights on a file, and what decides each; the path begins with the filesystem's name.
-    explain_access(query path: String, query user: String) -> AccessReport, GET "/v1/access", ReadOnly;
-    /// The NFSv4, SMB and FUSE clients of all nodes.
-    clients() -> Clients, GET "/v1/clients", ReadOnly;
-    /// Ends a client's opens, locks and leases.
-    client_close(path id: String) -> (), DELETE "/v1/clients/{id}", Admin;
-    /// The opens, leases and locks of a file; the path begins with the filesystem's name.
-    locks(query path: String) -> FileLocks, GET "/v1/locks", ReadOnly;
-
-    /// All floating addresses.
-    addresses() -> Addresses, GET "/v1/addresses", ReadOnly;
-    /// Adds a floating address.
-    address_add(body request: AddAddress) -> AddressReport, POST "/v1/addresses", Admin;
-    /// Removes a floating address, and ends its NFS clients.
-    address_remove(path ip: String) -> (), DELETE "/v1/addresses/{ip}", Admin;
-
-    /// All SMB shares.
-    shares() -> Shares, GET "/v1/shares", ReadOnly;
-    /// Adds an SMB share, or changes the one of the same name.
-    share_set(body request: SetShare) -> ShareReport, PUT "/v1/shares", Admin;
-    /// Removes an SMB share.
-    share_remove(path name: String) -> (), DELETE "/v1/shares/{name}", Admin;
-
-    /// All S3 buckets: those that are published, and those that S3 clients have created.
-    buckets() -> Buckets, GET "/v1/buckets", ReadOnly;
-    /// Publishes a directory as an S3 bucket, or changes the published one of the same name.
-    bucket_set(body request: SetBucket) -> BucketReport, PUT "/v1/buckets", Admin;
-    /// Stops publishing a directory. Its files stay.
-    bucket_remove(path name: String) -> (), DELETE "/v1/buckets/{name}", Admin;
-
-    /// All mount tokens, without their secrets.
-    mount_tokens() -> MountTokens, GET "/v1/mount-tokens", ReadOnly;
-    /// Creates a mount token.
-    mount_token_create(body request: CreateMountToken) -> MountTokenReport, POST "/v1/mount-tokens", Admin;
-    /// Revokes a mount token and ends its mounts.
-    mount_token_revoke(path name: String) -> (), DELETE "/v1/mount-tokens/{name}", Admin;
-
-    /// All tenants.
-    tenants() -> Tenants, GET "/v1/tenants", ReadOnly;
-    /// Creates a tenant, with an empty filesystem and an SMB share that are both named `default`.
-    tenant_create(body request: CreateTenant) -> TenantReport, POST "/v1/tenants", Admin;
-    /// Changes a tenant's addresses or limits.
-    tenant_set(path name: String, body request: SetTenant) -> TenantReport, PUT "/v1/tenants/{name}", Admin;
-    /// Deletes a tenant with its settings and administrators. With `force` it may still have files, and with
-    /// `retained` also objects under S3 object lock.
-    tenant_delete(path name: String, query force: bool, query retained: bool) -> (), DELETE "/v1/tenants/{name}", Admin;
-    /// The addresses, usage and limits of the request's tenant.
-    tenant() -> TenantReport, GET "/v1/tenant", ReadOnly;
-
-    /// Makes this daemon the first node of a new cluster. It restarts after the reply.
-    cluster_create(body request: CreateCluster) -> NodeReport, POST "/v1/cluster", Admin;
-    /// Issues a one-time join token.
-    cluster_token() -> JoinTokenReport, POST "/v1/cluster/tokens", Admin;
-    /// Makes this daemon a node of an existing cluster. It restarts after the reply.
-    cluster_join(body request: JoinCluster) -> NodeReport, POST "/v1/cluster/join", Admin;
-    /// How many nodes are to own metadata shards, and which do.
-    cluster_owners() -> OwnersReport, GET "/v1/cluster/owners", ReadOnly;
-    /// Sets how many nodes own metadata shards. The shards move in the background, and clients pause briefly.
-    cluster_owners_set(body request: SetOwners) -> OwnersReport, PUT "/v1/cluster/owners", Admin;
-
-    /// All nodes.
-    nodes() -> Nodes, GET "/v1/nodes", ReadOnly;
-    /// Permanently removes a node that is down or drained.
-    node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin;
-
-    /// Whether the first administrator has yet to be created.
-    login_state() -> LoginState, GET "/v1/login", Public;
-    /// Starts a browser session and sets its cookie.
-    login(body request: Login) -> Session, POST "/v1/login", Public;
-    /// Creates the first administrator with the one-time password, and starts a browser session.
-    first_login(body request: FirstLogin) -> Session, POST "/v1/first-login", Public;
-    /// Ends the caller's browser session.
-    logout() -> (), POST "/v1/logout", ReadOnly;
-    /// The caller's name and role.
-    session() -> Session, GET "/v1/session", ReadOnly;
-    /// Changes the password of the administrator who is logged in, and ends that administrator's sessions.
-    session_set_password(body request: ChangePassword) -> (), PUT "/v1/session/password", ReadOnly;
-
-    /// All administrators.
-    administrators() -> Administrators, GET "/v1/administrators", Admin;
-    /// Creates an administrator.
-    administrator_create(body request: CreateAdministrator) -> Administrator, POST "/v1/administrators", Admin;
-    /// Changes an administrator's role or password, and ends a lock-out on this node.
-    administrator_set(path name: String, body request: SetAdministrator) -> (), PUT "/v1/administrators/{name}", Admin;
-    /// Deletes an administrator.
-    administrator_delete(path name: String) -> (), DELETE "/v1/administrators/{name}", Admin;
-    /// All API tokens, without their secrets.
-    api_tokens() -> ApiTokens, GET "/v1/api-tokens", Admin;
-    /// Creates an API token.
-    api_token_create(body request: CreateApiToken) -> ApiToken, POST "/v1/api-tokens", Admin;
-    /// Revokes an API token.
-    api_token_revoke(path name: String) -> (), DELETE "/v1/api-tokens/{name}", Admin;
-
-    /// The newest events of all nodes: `limit` of them, 100 by default and 1000 at most.
-    events(query limit: Option<u32>) -> Events, GET "/v1/events", ReadOnly;
-    /// The active alerts.
-    alerts() -> Alerts, GET "/v1/alerts", ReadOnly;
-    /// The mail servers and webhooks that receive alerts, without their secrets.
-    alert_sinks() -> AlertSinks, GET "/v1/alert-sinks", Admin;
-    /// Adds an alert sink, or replaces the one of the same name.
-    alert_sink_set(body request: SetAlertSink) -> (), PUT "/v1/alert-sinks", Admin;
-    /// Removes an alert sink.
-    alert_sink_remove(path name: String) -> (), DELETE "/v1/alert-sinks/{name}", Admin;
-    /// Sends a test message to an alert sink and returns the server's reply.
-    alert_sink_test(path name: String) -> Delivery, POST "/v1/alert-sinks/{name}/test", Admin;
-    /// The errors and latency of each drive that is open.
-    drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly;
-    /// Throughput, operations and latency of all nodes in the last `seconds`: 300 by default, 3600 at most.
-    performance(query seconds: Option<u32>) -> Performance, GET "/v1/performance", ReadOnly;
-    /// This node's metrics in the Prometheus text format.
-    metrics() -> Download, GET "/metrics", ReadOnly;
-
-    /// The configuration as one document, which holds secrets.
-    backup() -> Backup, GET "/v1/backup", Admin;
-    /// Replaces the configuration with that of a backup.
-    restore(body backup: Backup) -> Restored, POST "/v1/restore", Admin;
-    /// A tar archive of the state and settings, without secrets.
-    support_bundle() -> Download, GET "/v1/support-bundle", Admin;
+    /// Logins, tenants, the network, monitoring and backups. They work before the node has drives.
+    group Management: ManagementHandler {
+        /// This node's network interfaces and, on an appliance, its network settings.
+        network() -> NetworkReport, GET "/v1/network", ReadOnly, CLUSTER;
+        /// Tries network settings on this appliance, just after the reply. They are undone unless they are
+        /// confirmed.
+        network_set(body request: SetNetwork) -> NetworkReport, PUT "/v1/network", Admin, CLUSTER;
+        /// Keeps the network settings that are being tried.
+        network_confirm() -> NetworkReport, POST "/v1/network/confirm", Admin, CLUSTER;
+        /// Ends a trial: the former network settings return just after the reply.
+        network_undo() -> NetworkReport, POST "/v1/network/undo", Admin, CLUSTER;
+        /// All tenants.
+        tenants() -> Tenants, GET "/v1/tenants", ReadOnly, CLUSTER;
+        /// Creates a tenant, with an empty filesystem and an SMB share that are both named `default`.
+        tenant_create(body request: CreateTenant) -> TenantReport, POST "/v1/tenants", Admin, CLUSTER;
+        /// Changes a tenant's addresses or limits.
+        tenant_set(path name: String, body request: SetTenant) -> TenantReport,
+            PUT "/v1/tenants/{name}", Admin, CLUSTER;
+        /// Deletes a tenant with its settings and administrators. With `force` it may still have files, and
+        /// with `retained` also objects under S3 object lock.
+        tenant_delete(path name: String, query force: bool, query retained: bool) -> (),
+            DELETE "/v1/tenants/{name}", Admin, CLUSTER;
+        /// The addresses, usage and limits of the request's tenant.
+        tenant() -> TenantReport, GET "/v1/tenant", ReadOnly, AWARE;
+        /// Whether the first administrator has yet to be created.
+        login_state() -> LoginState, GET "/v1/login", Public, CLUSTER;
+        /// Starts a browser session and sets its cookie.
+        login(body request: Login) -> Session, POST "/v1/login", Public, CLUSTER;
+        /// Creates the first administrator with the one-time password, and starts a browser session.
+        first_login(body request: FirstLogin) -> Session, POST "/v1/first-login", Public, CLUSTER;
+        /// Ends the caller's browser session.
+        logout() -> (), POST "/v1/logout", ReadOnly, AWARE;
+        /// The caller's name and role.
+        session() -> Session, GET "/v1/session", ReadOnly, AWARE;
+        /// Changes the password of the administrator who is logged in, and ends that administrator's
+        /// sessions.
+        session_set_password(body request: ChangePassword) -> (), PUT "/v1/session/password", ReadOnly, AWARE;
+        /// All administrators.
+        administrators() -> Administrators,
+            GET "/v1/administrators", Admin, shared(&[], &["/administrators/*/name"]);
+        /// Creates an administrator.
+        administrator_create(body request: CreateAdministrator) -> Administrator,
+            POST "/v1/administrators", Admin, shared(&["/request/name"], &["/name"]);
+        /// Changes an administrator's role or password, and ends a lock-out on this node.
+        administrator_set(path name: String, body request: SetAdministrator) -> (),
+            PUT "/v1/administrators/{name}", Admin, shared(&["/name"], &[]);
+        /// Deletes an administrator.
+        administrator_delete(path name: String) -> (),
+            DELETE "/v1/administrators/{name}", Admin, shared(&["/name"], &[]);
+        /// All API tokens, without their secrets.
+        api_tokens() -> ApiTokens, GET "/v1/api-tokens", Admin, shared(&[], &["/tokens/*/name"]);
+        /// Creates an API token.
+        api_token_create(body request: CreateApiToken) -> ApiToken,
+            POST "/v1/api-tokens", Admin, shared(&["/request/name"], &["/name"]);
+        /// Revokes an API token.
+        api_token_revoke(path name: String) -> (),
+            DELETE "/v1/api-tokens/{name}", Admin, shared(&["/name"], &[]);
+        /// The newest events of all nodes: `limit` of them, 100 by default and 1000 at most.
+        events(query limit: Option<u32>) -> Events, GET "/v1/events", ReadOnly, CLUSTER;
+        /// The active alerts.
+        alerts() -> Alerts, GET "/v1/alerts", ReadOnly, CLUSTER;
+        /// The mail servers and webhooks that receive alerts, without their secrets.
+        alert_sinks() -> AlertSinks, GET "/v1/alert-sinks", Admin, CLUSTER;
+        /// Adds an alert sink, or replaces the one of the same name.
+        alert_sink_set(body request: SetAlertSink) -> (), PUT "/v1/alert-sinks", Admin, CLUSTER;
+        /// Removes an alert sink.
+        alert_sink_remove(path name: String) -> (), DELETE "/v1/alert-sinks/{name}", Admin, CLUSTER;
+        /// Sends a test message to an alert sink and returns the server's reply.
+        alert_sink_test(path name: String) -> Delivery, POST "/v1/alert-sinks/{name}/test", Admin, CLUSTER;
+        /// Throughput, operations and latency of all nodes in the last `seconds`: 300 by default, 3600 at
+        /// most.
+        performance(query seconds: Option<u32>) -> Performance, GET "/v1/performance", ReadOnly, CLUSTER;
+        /// This node's metrics in the Prometheus text format.
+        metrics() -> Download, GET "/metrics", ReadOnly, CLUSTER;
+        /// The configuration as one document, which holds secrets.
+        backup() -> Backup, GET "/v1/backup", Admin, CLUSTER;
+        /// Replaces the configuration with that of a backup.
+        restore(body backup: Backup) -> Restored, POST "/v1/restore", Admin, CLUSTER;
+        /// A tar archive of the state and settings, without secrets.
+        support_bundle() -> Download, GET "/v1/support-bundle", Admin, CLUSTER;
+    }
 }

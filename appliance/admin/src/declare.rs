@@ -3,14 +3,42 @@
 //! Server and client do not have code per operation: both convert between HTTP and a [`ControlCall`] as JSON, by
 //! the operation's [`Operation`](crate::Operation).
 
-use crate::{Control, ControlCall, ControlError, ErrorKind};
+use crate::{ControlCall, ControlError, ErrorKind};
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::pin::Pin;
+use std::marker::PhantomData;
 
 /// The pending reply to a [`ControlCall`], as JSON.
-pub type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ControlError>> + Send + 'a>>;
+pub type Answer<'a> = BoxFuture<'a, Result<Value, ControlError>>;
+
+/// The daemon as its administrators see it.
+pub trait Control: Send + Sync + 'static {
+    /// Passes `call` to the handler of its group: see [`ControlCall::route`].
+    fn call(&self, call: ControlCall) -> Answer<'_>;
+}
+
+/// A call that belongs to the group with the handler `H`. Only [`ControlCall::route`] makes one.
+pub struct GroupCall<H: ?Sized>(ControlCall, PhantomData<H>);
+
+impl<H: ?Sized> GroupCall<H> {
+    pub(crate) fn new(call: ControlCall) -> GroupCall<H> {
+        GroupCall(call, PhantomData)
+    }
+
+    /// See [`ControlCall::unsupported`].
+    #[must_use]
+    pub fn unsupported(&self) -> Answer<'static> {
+        self.0.unsupported()
+    }
+}
+
+impl<H: ?Sized> From<GroupCall<H>> for ControlCall {
+    fn from(call: GroupCall<H>) -> ControlCall {
+        call.0
+    }
+}
 
 /// The type of a path or query parameter.
 pub trait Parameter {
@@ -47,29 +75,23 @@ macro_rules! by_value {
 
 by_value!(bool, u8, u16, u32, u64, i64);
 
-pub(crate) async fn decoded<T: DeserializeOwned>(answer: Answer<'_>) -> Result<T, ControlError> {
-    serde_json::from_value(answer.await?)
+pub(crate) fn decoded<T: DeserializeOwned>(reply: Value) -> Result<T, ControlError> {
+    serde_json::from_value(reply)
         .map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot decode a reply: {error}")))
 }
 
-pub(crate) async fn encoded<T: Serialize>(
-    reply: impl Future<Output = Result<T, ControlError>>,
-) -> Result<Value, ControlError> {
-    serde_json::to_value(reply.await?)
-        .map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot encode a reply: {error}")))
+pub(crate) fn encoded<'a, T: Serialize + 'a>(reply: BoxFuture<'a, Result<T, ControlError>>) -> Answer<'a> {
+    Box::pin(async move {
+        serde_json::to_value(reply.await?)
+            .map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot encode a reply: {error}")))
+    })
 }
 
 impl ControlCall {
-    /// Like [`ControlCall::run`], but `None` if `control` does not implement the operation.
-    pub async fn try_run<C: Control>(&self, control: &C) -> Option<Result<Value, ControlError>> {
-        let result = self.clone().run(control).await;
-        (result.as_ref().err() != Some(&self.not_yet())).then_some(result)
-    }
-
-    /// The error for an operation that is not implemented.
+    /// The answer of a [`Control`] that has no handler for this call.
     #[must_use]
-    pub fn not_yet(&self) -> ControlError {
-        ControlError::not_yet(&self.operation().name.replace('_', " "))
+    pub fn unsupported(&self) -> Answer<'static> {
+        Box::pin(std::future::ready(Err(ControlError::not_yet(&self.operation().name.replace('_', " ")))))
     }
 }
 
@@ -89,70 +111,106 @@ macro_rules! argument {
 
 macro_rules! operations {
     ($(
-        $(#[doc = $doc:literal])*
-        $method:ident($($place:ident $argument:ident: $type:ty),*) -> $reply:ty, $verb:ident $path:literal, $access:ident;
+        $(#[doc = $group_doc:literal])*
+        group $group:ident: $handler:ident {$(
+            $(#[doc = $doc:literal])*
+            $method:ident($($place:ident $argument:ident: $type:ty),*) -> $reply:ty,
+                $verb:ident $path:literal, $access:ident, $tenancy:expr;
+        )*}
     )*) => {
-        /// The daemon as its administrators see it. A method that is left out goes to [`Control::otherwise`].
-        pub trait Control: Send + Sync + 'static {
-            /// Answers the operations that have no method here, usually by passing them on to another
-            /// `Control`. By default they fail with [`ErrorKind::NotYet`].
-            fn otherwise(&self, call: ControlCall) -> Answer<'_> {
-                Box::pin(std::future::ready(Err(call.not_yet())))
+        $(
+            $(#[doc = $group_doc])*
+            #[async_trait::async_trait]
+            pub trait $handler: Send + Sync {
+                $($(#[doc = $doc])*
+                async fn $method(&self, $($argument: $type),*) -> Result<$reply, ControlError>;)*
             }
 
-            $($(#[doc = $doc])*
-            fn $method(&self, $($argument: $type),*) -> impl Future<Output = Result<$reply, ControlError>> + Send {
-                $crate::declare::decoded::<$reply>(self.otherwise(ControlCall::$method { $($argument),* }))
-            })*
-        }
+            impl GroupCall<dyn $handler> {
+                /// Calls the method on `handler` and returns its reply as JSON.
+                pub fn run(self, handler: &dyn $handler) -> Answer<'_> {
+                    match ControlCall::from(self) {
+                        $(ControlCall::$method { $($argument),* } => {
+                            $crate::declare::encoded(handler.$method($($argument),*))
+                        })*
+                        other => unreachable!("{} is of another group", other.operation().name),
+                    }
+                }
+            }
+        )*
 
-        /// A call of a [`Control`] method as data, so that it can be passed on, also to another node.
+        /// A call of an operation as data, so that it can be passed on, also to another node.
         #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
         #[allow(non_camel_case_types, reason = "each variant has the name of its method")]
         pub enum ControlCall {
-            $($(#[doc = $doc])*
-            $method {
+            $($($(#[doc = $doc])* $method {
                 $(#[doc = concat!("The argument `", stringify!($argument), "`.")] $argument: $type,)*
-            },)*
+            },)*)*
+        }
+
+        /// A call, by the group that handles it.
+        pub enum Routed {
+            $($(#[doc = $group_doc])* $group(GroupCall<dyn $handler>),)*
+        }
+
+        impl From<Routed> for ControlCall {
+            fn from(routed: Routed) -> ControlCall {
+                match routed {
+                    $(Routed::$group(call) => call.into(),)*
+                }
+            }
         }
 
         #[allow(non_camel_case_types, reason = "each variant has the name of its method")]
-        enum Index { $($method,)* }
+        enum Index {
+            $($($method,)*)*
+        }
 
         /// All operations.
-        pub static OPERATIONS: &[Operation] = &[$(Operation {
+        pub static OPERATIONS: &[Operation] = &[$($(Operation {
             name: stringify!($method),
             description: concat!($($doc),*),
+            group: stringify!($group),
             verb: stringify!($verb),
             path: $path,
             access: Access::$access,
+            tenancy: $tenancy,
             arguments: &[$($crate::operation::Argument {
                 name: stringify!($argument),
                 place: $crate::declare::argument!(place $place),
                 describe: $crate::operation::Type::of::<$type>,
             }),*],
             reply: $crate::operation::Type::of::<$reply>,
-        }),*];
+        },)*)*];
 
         impl ControlCall {
-            /// Calls the method on `control` and returns its reply as JSON.
-            pub fn run<C: Control>(self, control: &C) -> Answer<'_> {
+            /// Sorts the call into its group. A [`Control`] matches on the result.
+            #[must_use]
+            pub fn route(self) -> Routed {
                 match self {
-                    $(ControlCall::$method { $($argument),* } => {
-                        Box::pin($crate::declare::encoded(control.$method($($argument),*)))
-                    })*
+                    $($(ControlCall::$method { .. })|* => Routed::$group(GroupCall::new(self)),)*
                 }
             }
 
             /// Its declaration.
             #[must_use]
             pub fn operation(&self) -> &'static Operation {
-                &OPERATIONS[match self { $(ControlCall::$method { .. } => Index::$method as usize,)* }]
+                &OPERATIONS[match self {
+                    $($(ControlCall::$method { .. } => Index::$method as usize,)*)*
+                }]
             }
         }
 
+        /// Typed calls, for code that builds on other operations.
+        impl dyn Control {
+            $($($(#[doc = $doc])*
+            pub async fn $method(&self, $($argument: $type),*) -> Result<$reply, ControlError> {
+                $crate::declare::decoded(self.call(ControlCall::$method { $($argument),* }).await?)
+            })*)*
+        }
+
         impl Client {
-            $($(#[doc = $doc])*
+            $($($(#[doc = $doc])*
             ///
             /// # Errors
             /// See [`ClientError`].
@@ -164,7 +222,7 @@ macro_rules! operations {
                     $($argument: $crate::declare::argument!(owned $place $type, $argument)),*
                 })
                 .await
-            })*
+            })*)*
         }
     };
 }

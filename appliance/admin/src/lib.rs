@@ -1,8 +1,9 @@
 //! The administration interface of the daemon: JSON over HTTP, and a client for it.
 //!
-//! `control.rs` declares each operation once. The same routes are served on a Unix socket in the data directory,
-//! which needs no login, and over HTTP and HTTPS, which need a token or a session. The daemon implements
-//! [`Control`]; an operation that it leaves out answers "not yet".
+//! `control.rs` declares each operation once. The same routes are served on a Unix socket in the data
+//! directory, which needs no login, and over HTTP and HTTPS, which need a token or a session. The daemon
+//! implements one handler trait for each group of operations, and a [`Control`] that passes each call to its
+//! handler.
 
 #![forbid(unsafe_code)]
 
@@ -22,6 +23,7 @@ mod disks;
 mod encryption;
 mod endpoint;
 mod error;
+pub mod errors;
 mod event_details;
 mod files;
 mod guard;
@@ -57,8 +59,8 @@ pub use buckets::{BucketReport, Buckets, SetBucket};
 pub use client::{Client, ClientError};
 pub use clients::*;
 pub use cluster::*;
-pub use control::{Control, ControlCall, OPERATIONS};
-pub use declare::{Answer, Parameter};
+pub use control::*;
+pub use declare::{Answer, Control, GroupCall, Parameter};
 pub use directory::*;
 pub use disks::{
     AddDisk, DiskReport, DiskState, Disks, ReplaceDisk, Setup, SetupReport, SetupState, SmartState,
@@ -78,7 +80,7 @@ pub use operation::{Download, Operation};
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use quotas::*;
 pub use report::*;
-pub use server::{AdminDoors, AdminError};
+pub use server::{AdminError, AdminListeners};
 pub use shares::*;
 pub use snapshots::*;
 pub use socket::socket_path;

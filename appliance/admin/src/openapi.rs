@@ -1,7 +1,7 @@
 //! The OpenAPI document, made from the table of operations and the schemas that utoipa derives.
 
 use crate::operation::Type;
-use crate::tenancy::{self, Open, Rule};
+use crate::tenancy::{self, Open};
 use crate::{Access, ControlError, OPERATIONS, Operation};
 use serde_json::{Map, Value, json};
 
@@ -78,7 +78,7 @@ fn describe(operation: &Operation, schemas: &mut Map<String, Value>) -> Value {
         json!({ "name": it.name, "in": place, "required": it.required, "schema": it.schema })
     });
     described["parameters"] = parameters.collect();
-    tenancy::describe(&mut described, Rule::open(operation.name));
+    tenancy::describe(&mut described, operation.tenancy.open);
     if let Some(body) = operation.body() {
         let content = content(reference((body.describe)(), schemas));
         described["requestBody"] = json!({ "required": true, "content": content });

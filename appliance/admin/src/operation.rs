@@ -12,12 +12,15 @@ pub struct Operation {
     /// The name of its method.
     pub name: &'static str,
     pub(crate) description: &'static str,
+    /// The name of its group.
+    pub group: &'static str,
     /// Its HTTP method.
     pub verb: &'static str,
     /// Its path, with parameters in braces.
     pub path: &'static str,
     /// The least role that may call it.
     pub access: Access,
+    pub(crate) tenancy: crate::tenancy::Rule,
     pub(crate) arguments: &'static [Argument],
     pub(crate) reply: fn() -> Type,
 }

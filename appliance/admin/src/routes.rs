@@ -2,8 +2,10 @@
 
 use crate::event_details::{details, shortened};
 use crate::guard::{CALLER, Guard, Peer};
-use crate::tenancy::{Open, Rule, Tenant};
-use crate::{Access, Answer, ControlCall, ControlError, Download, ErrorKind, OPERATIONS, Operation, openapi};
+use crate::tenancy::{Open, Tenant};
+use crate::{
+    Access, Control, ControlCall, ControlError, Download, ErrorKind, OPERATIONS, Operation, openapi,
+};
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequestParts, Query, RawPathParams, Request, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, SET_COOKIE};
@@ -33,10 +35,12 @@ const DEFAULT_HEADERS: [(&str, &str); 6] = [
     ("content-security-policy", "default-src 'none'; sandbox"),
 ];
 
-/// Runs a call on the daemon's `Control`.
-pub(crate) type Run = Arc<dyn Fn(ControlCall) -> Answer<'static> + Send + Sync>;
-
-pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Open, Router)>, document: Value) -> Router {
+pub(crate) fn router(
+    control: Arc<dyn Control>,
+    guard: Guard,
+    added: Vec<(Access, Open, Router)>,
+    document: Value,
+) -> Router {
     let document = Arc::new(document);
     let own = Router::new()
         .route(openapi::PATH, get(move || std::future::ready(Json(document.clone()))))
@@ -51,8 +55,8 @@ pub(crate) fn router(run: Run, guard: Guard, added: Vec<(Access, Open, Router)>,
             "DELETE" => MethodFilter::DELETE,
             _ => MethodFilter::POST,
         };
-        let (run, guard) = (run.clone(), guard.clone());
-        let handler = move |request: Request| handle(operation, run.clone(), guard.clone(), request);
+        let (control, guard) = (control.clone(), guard.clone());
+        let handler = move |request: Request| handle(operation, control.clone(), guard.clone(), request);
         router = router.route(operation.path, on(filter, handler));
     }
     for (access, open, routes) in added.into_iter().filter(|(.., routes)| routes.has_routes()) {
@@ -103,24 +107,29 @@ async fn guarded(
         .unwrap_or_else(|error| ControlError::new(ErrorKind::Failed, error.to_string()).into_response())
 }
 
-async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: Request) -> Response {
+async fn handle(
+    operation: &'static Operation,
+    control: Arc<dyn Control>,
+    guard: Guard,
+    request: Request,
+) -> Response {
     let (mut parts, body) = request.into_parts();
     let caller = match guard.admit(operation.access, &parts) {
         Ok(caller) => caller,
         Err(refusal) => return refusal.into_response(),
     };
-    let tenant =
-        match Tenant::of(&mut parts, caller.as_ref(), Rule::open(operation.name), guard.tenants.as_ref()) {
-            Ok(tenant) => tenant,
-            Err(error) => return error.into_response(),
-        };
+    let tenant = match Tenant::of(&mut parts, caller.as_ref(), operation.tenancy.open, guard.tenants.as_ref())
+    {
+        Ok(tenant) => tenant,
+        Err(error) => return error.into_response(),
+    };
     let call = match parse(operation, &mut parts, body).await {
         Ok(call) => call,
         Err(error) => return error.into_response(),
     };
     let peer = Peer::of(&parts);
     let result = if operation.is_read() && !matches!(call, ControlCall::backup {}) {
-        CALLER.scope(caller, tenant.run(&run, call)).await
+        CALLER.scope(caller, tenant.run(&*control, call)).await
     } else {
         let (actor, details) = match &call {
             ControlCall::login { request } => (shortened(&request.name), String::new()),
@@ -129,7 +138,7 @@ async fn handle(operation: &'static Operation, run: Run, guard: Guard, request: 
         };
         // A task of its own, so that the change is finished and logged even if the client disconnects.
         let change = tokio::spawn(async move {
-            let result = CALLER.scope(caller, tenant.run(&run, call)).await;
+            let result = CALLER.scope(caller, tenant.run(&*control, call)).await;
             let error = result.as_ref().err().map(|error| shortened(&error.message));
             guard.record(&actor, peer, operation.name, tenant.in_details(details), error).await;
             result

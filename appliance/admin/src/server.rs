@@ -1,11 +1,11 @@
 //! The listeners: a Unix socket in the data directory, HTTP and HTTPS.
 
 use crate::guard::{Gate, Guard, Peer};
-use crate::routes::{Run, router};
+use crate::routes::router;
 use crate::socket::short_path;
 use crate::tenancy::{Open, TenantServers};
 use crate::token::Token;
-use crate::{Access, Control, ControlCall, openapi};
+use crate::{Access, Control, openapi};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -49,7 +49,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 /// Why the interface cannot be offered.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The TCP address cannot be had.
+    /// The TCP address cannot be bound.
     #[error("admin.listen = {address}: {source}; another program may have the port")]
     Listen {
         /// The address.
@@ -57,13 +57,13 @@ pub enum AdminError {
         /// Why.
         source: io::Error,
     },
-    /// The socket or the token in the data folder cannot be made.
+    /// The socket or the token in the data directory cannot be created.
     #[error("cannot open the administration socket in the data directory: {0}")]
-    Folder(#[from] io::Error),
+    Directory(#[from] io::Error),
 }
 
 /// The listeners, open but not yet served.
-pub struct AdminDoors {
+pub struct AdminListeners {
     unix: UnixListener,
     tcp: TcpListener,
     tls: Option<(TcpListener, Acceptor)>,
@@ -74,14 +74,15 @@ pub struct AdminDoors {
     offered: (bool, bool),
 }
 
-impl AdminDoors {
-    /// Opens both doors. The caller holds the lock of the data folder: a socket that is there is stale.
+impl AdminListeners {
+    /// Opens the socket and the TCP port. The caller holds the lock of the data directory, so an existing socket
+    /// is stale.
     ///
     /// # Errors
-    /// When a door cannot be opened.
-    pub async fn open(data: &Path, listen: SocketAddr) -> Result<AdminDoors, AdminError> {
+    /// When either cannot be opened.
+    pub async fn open(data: &Path, listen: SocketAddr) -> Result<AdminListeners, AdminError> {
         let token = Token::of(data)?;
-        let (path, _folder) = short_path(data)?;
+        let (path, _directory) = short_path(data)?;
         match std::fs::remove_file(&path) {
             Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err.into()),
             _ => {}
@@ -92,7 +93,7 @@ impl AdminDoors {
             .await
             .map_err(|source| AdminError::Listen { address: listen, source })?;
         let guard = Guard { token, gate: None, tenants: None };
-        Ok(AdminDoors {
+        Ok(AdminListeners {
             unix,
             tcp,
             tls: None,
@@ -113,8 +114,8 @@ impl AdminDoors {
 
     /// Chooses what is served on the network. With neither, the ports are closed; the socket always serves all.
     #[must_use]
-    pub fn offering(self, api: bool, metrics: bool) -> AdminDoors {
-        AdminDoors { offered: (api, metrics), ..self }
+    pub fn offering(self, api: bool, metrics: bool) -> AdminListeners {
+        AdminListeners { offered: (api, metrics), ..self }
     }
 
     /// Also serves HTTPS on `listener`.
@@ -123,41 +124,41 @@ impl AdminDoors {
         self,
         listener: TcpListener,
         acceptor: impl Fn() -> TlsAcceptor + Send + Sync + 'static,
-    ) -> AdminDoors {
-        AdminDoors { tls: Some((listener, Arc::new(acceptor))), ..self }
+    ) -> AdminListeners {
+        AdminListeners { tls: Some((listener, Arc::new(acceptor))), ..self }
     }
 
     /// Admits the sessions and API tokens of `gate`, and logs changes there.
     #[must_use]
-    pub fn with_gate(mut self, gate: Arc<dyn Gate>) -> AdminDoors {
+    pub fn with_gate(mut self, gate: Arc<dyn Gate>) -> AdminListeners {
         self.guard.gate = Some(gate);
         self
     }
 
     /// Adds routes that are not in the table of operations. They must have no fallback.
     #[must_use]
-    pub fn with_routes(mut self, access: Access, routes: Router) -> AdminDoors {
+    pub fn with_routes(mut self, access: Access, routes: Router) -> AdminListeners {
         self.added.push((access, Open::No, routes));
         self
     }
 
-    /// As [`AdminDoors::with_routes`], for routes that keep to [`crate::tenant`] and are open to its administrators.
+    /// As [`AdminListeners::with_routes`], for routes that keep to [`crate::tenant`] and are open to its administrators.
     #[must_use]
-    pub fn with_tenant_routes(mut self, access: Access, routes: Router) -> AdminDoors {
+    pub fn with_tenant_routes(mut self, access: Access, routes: Router) -> AdminListeners {
         self.added.push((access, Open::ToItsAdministrators, routes));
         self
     }
 
     /// Serves the requests of tenants other than `default`.
     #[must_use]
-    pub fn with_tenants(mut self, tenants: Arc<dyn TenantServers>) -> AdminDoors {
+    pub fn with_tenants(mut self, tenants: Arc<dyn TenantServers>) -> AdminListeners {
         self.guard.tenants = Some(tenants);
         self
     }
 
     /// Adds the description of such routes to the OpenAPI document.
     #[must_use]
-    pub fn with_openapi(mut self, document: utoipa::openapi::OpenApi) -> AdminDoors {
+    pub fn with_openapi(mut self, document: utoipa::openapi::OpenApi) -> AdminListeners {
         openapi::merge(&mut self.document, &json!(document));
         self
     }
@@ -167,17 +168,13 @@ impl AdminDoors {
     ///
     /// # Errors
     /// Those of the sockets.
-    pub async fn serve<C: Control>(
+    pub async fn serve(
         self,
-        control: Arc<C>,
+        control: Arc<dyn Control>,
         stop: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
-        let run: Run = Arc::new(move |call: ControlCall| {
-            let control = control.clone();
-            Box::pin(async move { call.run(&*control).await })
-        });
         let (ended, end) = watch::channel(());
-        let listeners = self.start(run, &end)?;
+        let listeners = self.start(control, &end)?;
         stop.await;
         drop(ended);
         // Dropping the tasks closes the connections that are left.
@@ -185,8 +182,8 @@ impl AdminDoors {
         Ok(())
     }
 
-    fn start(self, run: Run, end: &watch::Receiver<()>) -> io::Result<JoinSet<()>> {
-        let routes = router(run, self.guard, self.added, self.document);
+    fn start(self, control: Arc<dyn Control>, end: &watch::Receiver<()>) -> io::Result<JoinSet<()>> {
+        let routes = router(control, self.guard, self.added, self.document);
         let mut listeners = JoinSet::new();
         listeners.spawn(accept(self.unix, |_| Peer::Socket, None, routes.clone(), end.clone()));
         let routes = match self.offered {

@@ -1,4 +1,4 @@
-//! The Unix socket in the data folder, however long the folder's path is.
+//! The Unix socket in the data directory, however long its path is.
 
 use std::fs::File;
 use std::io;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const SUN_PATH_MAX: usize = 107;
 const NAME: &str = "admin.sock";
 
-/// Where the socket of a data folder is.
+/// Where the socket of a data directory is.
 #[must_use]
 pub fn socket_path(data: &Path) -> PathBuf {
     data.join(NAME)
@@ -21,7 +21,7 @@ pub(crate) fn short_path(data: &Path) -> io::Result<(PathBuf, Option<File>)> {
     if path.as_os_str().len() <= SUN_PATH_MAX {
         return Ok((path, None));
     }
-    let folder = File::open(data)?;
-    let path = PathBuf::from(format!("/proc/self/fd/{}/{NAME}", folder.as_raw_fd()));
-    Ok((path, Some(folder)))
+    let directory = File::open(data)?;
+    let path = PathBuf::from(format!("/proc/self/fd/{}/{NAME}", directory.as_raw_fd()));
+    Ok((path, Some(directory)))
 }

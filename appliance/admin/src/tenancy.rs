@@ -1,14 +1,13 @@
 //! Keeps a request inside its tenant.
 //!
-//! A request's tenant is that of its caller. A cluster administrator has none, and chooses one with `?tenant=`. The
-//! operations that exist inside a tenant are listed in [`rules`]; all others are refused there.
+//! A request's tenant is that of its caller. A cluster administrator has none, and chooses one with
+//! `?tenant=`. The table of operations gives each operation one of the [`rules`].
 
-mod rules;
+pub(crate) mod rules;
 
 pub(crate) use rules::{Open, Rule};
 
-use crate::routes::Run;
-use crate::{Answer, ControlCall, ControlError, ErrorKind, Session};
+use crate::{Answer, Control, ControlCall, ControlError, ErrorKind, Session};
 use axum::http::request::Parts;
 use rules::Scope;
 use serde_json::{Value, json};
@@ -93,8 +92,8 @@ impl Tenant {
         TENANT.scope(self.name.clone(), work)
     }
 
-    /// Runs a call in this tenant; `run` is the daemon.
-    pub(crate) async fn run(&self, run: &Run, call: ControlCall) -> Result<Value, ControlError> {
+    /// Runs a call in this tenant; `daemon` serves the tenant `default` and the cluster.
+    pub(crate) async fn run(&self, daemon: &dyn Control, call: ControlCall) -> Result<Value, ControlError> {
         if crate::caller().is_some_and(|caller| caller.tenant.is_some()) {
             let arguments = call.arguments();
             let is_set = |value: &Value| !value.is_null() && *value != 0;
@@ -107,16 +106,20 @@ impl Tenant {
                 ));
             }
         }
-        let scope = Rule::of(call.operation().name).map(|rule| &rule.scope);
-        match (scope, &self.servers) {
-            (Some(Scope::Own), Some(servers)) => servers.clone().run(self.name.clone(), call).await,
-            (Some(Scope::Shared { arguments, reply }), _) => {
+        match (call.operation().tenancy.scope, &self.servers) {
+            (Scope::Own, Some(servers)) => servers.clone().run(self.name.clone(), call).await,
+            (Scope::Shared { arguments, reply }, _) => {
                 let call = self.qualify(&call, arguments)?;
-                let mut value = self.scope(run(call)).await.map_err(|error| self.localize_error(error))?;
+                let mut value = self
+                    .scope(async { daemon.call(call).await })
+                    .await
+                    .map_err(|error| self.localize_error(error))?;
                 reply.iter().for_each(|pointer| _ = self.localize(&mut value, pointer));
                 Ok(value)
             }
-            _ => self.scope(run(call)).await,
+            (Scope::Own, None) | (Scope::Aware | Scope::Cluster, _) => {
+                self.scope(async { daemon.call(call).await }).await
+            }
         }
     }
 

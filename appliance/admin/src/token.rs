@@ -1,4 +1,4 @@
-//! The token that opens the TCP door: in the data folder, for those who may read it.
+//! The token that admits a caller on the network. It is a file in the data directory.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ const RANDOM_BYTES: usize = 32;
 pub(crate) struct Token(String);
 
 impl Token {
-    /// The token of a data folder; made, readable by its owner alone, when there is none.
+    /// The token of a data directory. If there is none, it is created with mode 0600.
     pub(crate) fn of(data: &Path) -> io::Result<Token> {
         let path = data.join(NAME);
         match File::open(&path) {
@@ -31,7 +31,7 @@ impl Token {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 let mut random = [0; RANDOM_BYTES];
                 File::open("/dev/urandom")?.read_exact(&mut random)?;
-                let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+                let text = hex::encode(random);
                 let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
                 file.write_all(text.as_bytes())?;
                 file.sync_all()?;

@@ -1,12 +1,13 @@
-//! Client and server over real sockets: what is implemented answers, all else says "not yet".
+//! Client and listeners over real sockets.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
 use admin::{
-    AdminDoors, Background, Capacity, ChunkPlaces, Client, ClientError, Control, ControlCall, ControlError,
-    CreateFilesystem, DeleteFilesystem, ErrorKind, FailuresLeft, FilesystemReport, Health, Integrity,
-    Removal, SetExport, Status,
+    AdminListeners, Answer, Background, Capacity, ChunkPlaces, Client, ClientError, Control, ControlCall,
+    ControlError, CreateFilesystem, DeleteFilesystem, ErrorKind, FailuresLeft, FilesystemReport, Health,
+    Integrity, Removal, SetExport, Status,
 };
+use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -20,8 +21,8 @@ struct Small {
     asked: Mutex<Vec<String>>,
 }
 
-impl Control for Small {
-    async fn status(&self) -> Result<Status, ControlError> {
+impl Small {
+    fn status(&self) -> Result<Status, ControlError> {
         Ok(Status {
             health: Health::Healthy,
             layout: None,
@@ -44,32 +45,49 @@ impl Control for Small {
         })
     }
 
-    async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
+    fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
         self.asked.lock().unwrap().push(path);
         Ok(ChunkPlaces { chunks: Vec::new() })
     }
 
-    async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
+    fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
         Err(ControlError::new(ErrorKind::Conflict, format!("{} is there already", request.name)))
     }
 
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+    fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         let DeleteFilesystem { name, force, retained } = request;
         self.asked.lock().unwrap().push(format!("{name} {force} {retained}"));
         Ok(Removal { id: 1, name, inodes: 0, left: 0 })
     }
 }
 
+impl Control for Small {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        let reply = match call {
+            ControlCall::status {} => self.status().map(|reply| json!(reply)),
+            ControlCall::placement { path } => self.placement(path).map(|reply| json!(reply)),
+            ControlCall::filesystem_create { request } => {
+                self.filesystem_create(request).map(|reply| json!(reply))
+            }
+            ControlCall::filesystem_delete { request } => {
+                self.filesystem_delete(request).map(|reply| json!(reply))
+            }
+            other => return other.unsupported(),
+        };
+        Box::pin(std::future::ready(reply))
+    }
+}
+
 /// Runs `test` against a daemon on `data`, then stops it and waits for its end.
-async fn with_doors<F: Future<Output = ()>>(
+async fn with_listeners<F: Future<Output = ()>>(
     data: &Path,
     test: impl FnOnce(Client, SocketAddr, Arc<Small>) -> F,
 ) {
-    let doors = AdminDoors::open(data, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await.unwrap();
-    let address = doors.address().unwrap();
+    let listeners = AdminListeners::open(data, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await.unwrap();
+    let address = listeners.address().unwrap();
     let control = Arc::new(Small::default());
     let (stop, stopped) = oneshot::channel::<()>();
-    let serving = doors.serve(Arc::clone(&control), async {
+    let serving = listeners.serve(control.clone(), async {
         let _ = stopped.await;
     });
     let running = async {
@@ -81,9 +99,9 @@ async fn with_doors<F: Future<Output = ()>>(
 }
 
 #[tokio::test]
-async fn what_is_there_answers_and_the_rest_says_not_yet() {
+async fn replies_and_refusals_reach_the_client() {
     let data = tempfile::tempdir().unwrap();
-    with_doors(data.path(), async |client, _, control| {
+    with_listeners(data.path(), async |client, _, control| {
         let status = client.status().await.unwrap();
         assert_eq!((status.health, status.capacity.total), (Health::Healthy, 10));
         client.placement("default/a b/ü?&#%/c").await.unwrap();
@@ -128,36 +146,36 @@ async fn a_forwarded_call_reaches_its_method() {
     let forward = |call: ControlCall| {
         serde_json::from_slice::<ControlCall>(&serde_json::to_vec(&call).unwrap()).unwrap()
     };
-    let status = forward(ControlCall::status {}).run(&control).await.unwrap();
+    let status = control.call(forward(ControlCall::status {})).await.unwrap();
     assert!(status.get("cluster").is_none());
-    assert_eq!(serde_json::from_value::<Status>(status).unwrap(), control.status().await.unwrap());
-    forward(ControlCall::placement { path: "default/a".to_owned() }).run(&control).await.unwrap();
+    assert_eq!(serde_json::from_value::<Status>(status).unwrap(), control.status().unwrap());
+    control.call(forward(ControlCall::placement { path: "default/a".to_owned() })).await.unwrap();
     assert_eq!(*control.asked.lock().unwrap(), ["default/a"]);
-    let refused = forward(ControlCall::node_remove { id: 2 }).run(&control).await;
+    let refused = control.call(forward(ControlCall::node_remove { id: 2 })).await;
     assert_eq!(refused.unwrap_err().kind, ErrorKind::NotYet);
 }
 
 #[tokio::test]
-async fn no_daemon_is_said_with_what_to_do() {
+async fn an_absent_daemon_is_reported_with_a_hint() {
     let data = tempfile::tempdir().unwrap();
     let err = Client::new(data.path()).status().await.unwrap_err().to_string();
     assert!(err.contains("cannot connect to the daemon at") && err.contains("--data"), "{err}");
 }
 
 #[tokio::test]
-async fn a_data_folder_of_any_length_has_its_socket() {
+async fn a_data_directory_of_any_length_has_its_socket() {
     let data = tempfile::tempdir().unwrap();
     let deep = data.path().join("d".repeat(100)).join("e".repeat(100));
     std::fs::create_dir_all(&deep).unwrap();
-    with_doors(&deep, async |client, _, _| assert!(client.status().await.is_ok())).await;
+    with_listeners(&deep, async |client, _, _| assert!(client.status().await.is_ok())).await;
     // A socket that a killed daemon left does not stop the next one.
-    with_doors(&deep, async |client, _, _| assert!(client.status().await.is_ok())).await;
+    with_listeners(&deep, async |client, _, _| assert!(client.status().await.is_ok())).await;
 }
 
 #[tokio::test]
-async fn the_address_wants_the_token_and_the_folder_keeps_it() {
+async fn the_address_wants_the_token_and_the_directory_keeps_it() {
     let data = tempfile::tempdir().unwrap();
-    with_doors(data.path(), async |_, address, _| {
+    with_listeners(data.path(), async |_, address, _| {
         let mode =
             |name: &str| std::fs::metadata(data.path().join(name)).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode("admin.token"), mode("admin.sock")), (0o600, 0o600));
@@ -180,18 +198,18 @@ async fn the_address_wants_the_token_and_the_folder_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_busy_port_is_said() {
+async fn a_busy_port_is_reported() {
     let data = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let err = AdminDoors::open(data.path(), address).await.err().unwrap().to_string();
+    let err = AdminListeners::open(data.path(), address).await.err().unwrap().to_string();
     assert!(err.contains(&address.to_string()) && err.contains("another program"), "{err}");
 }
 
 #[tokio::test]
-async fn nonsense_on_the_socket_is_refused_and_the_door_stays_open() {
+async fn nonsense_on_the_socket_is_refused_and_it_stays_open() {
     let data = tempfile::tempdir().unwrap();
-    with_doors(data.path(), async |client, _, _| {
+    with_listeners(data.path(), async |client, _, _| {
         for text in [
             "\0\0\0\0\r\n\r\n",
             "GET /v1/nothing HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n",
@@ -216,11 +234,34 @@ async fn nonsense_on_the_socket_is_refused_and_the_door_stays_open() {
 async fn a_request_without_an_end_does_not_keep_the_daemon() {
     let data = tempfile::tempdir().unwrap();
     let mut streams = Vec::new();
-    with_doors(data.path(), async |client, _, _| {
+    with_listeners(data.path(), async |client, _, _| {
         let mut stream = tokio::net::UnixStream::connect(admin::socket_path(data.path())).await.unwrap();
         stream.write_all(b"GET /v1/sta").await.unwrap();
         streams.push(stream);
         assert!(client.status().await.is_ok());
     })
     .await;
+}
+
+struct Enrolment;
+
+#[async_trait::async_trait]
+impl admin::EnrolmentHandler for Enrolment {
+    async fn cluster_create(&self, _: admin::CreateCluster) -> Result<admin::NodeReport, ControlError> {
+        Err(ControlError::new(ErrorKind::Conflict, "create"))
+    }
+
+    async fn cluster_join(&self, request: admin::JoinCluster) -> Result<admin::NodeReport, ControlError> {
+        Err(ControlError::new(ErrorKind::Conflict, request.token))
+    }
+}
+
+#[tokio::test]
+async fn a_call_is_routed_to_its_group_and_reaches_the_handler() {
+    let request = admin::JoinCluster { token: "secret".to_owned(), address: None, domain: None };
+    let admin::Routed::Enrolment(call) = ControlCall::cluster_join { request }.route() else {
+        panic!("another group")
+    };
+    assert_eq!(call.run(&Enrolment).await.unwrap_err().message, "secret");
+    assert!(matches!(ControlCall::all_quotas {}.route(), admin::Routed::Quotas(_)));
 }

@@ -1,16 +1,18 @@
 //! The audited filesystems: their stored table, and an outbox with a sink for each.
 
+#![forbid(unsafe_code)]
+
 mod line;
 mod outbox;
 mod sink;
 
-use crate::table::{Table, TableError};
-use crate::table_file;
 use admin::{AuditReport, ControlError, ErrorKind, SetAudit};
 use control::documents::Documents;
 use outbox::Outbox;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use settings::table::{Table, TableError};
+use settings::table_file;
 use sink::Sink;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -77,7 +79,8 @@ impl Outboxes {
 }
 
 /// Ends all records with `audit_stop`, and gives the sinks a moment to take them.
-pub(crate) async fn stop() {
+#[env::boxed]
+pub async fn stop() {
     let all = std::mem::take(&mut *OUTBOXES.all.write());
     all.values().for_each(|outbox| outbox.close());
     let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
@@ -89,19 +92,21 @@ pub(crate) async fn stop() {
 }
 
 /// The stored table.
-pub(crate) struct AuditStore(Arc<Table<Row>>);
+pub struct AuditStore(Arc<Table<Row>>);
 
 impl AuditStore {
-    pub(crate) fn open(data: &Path) -> Result<AuditStore, TableError> {
+    /// The table of a single node.
+    pub fn open(data: &Path) -> Result<AuditStore, TableError> {
         table_file::open(data, NAME, Vec::new()).map(AuditStore)
     }
 
-    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<AuditStore, TableError> {
+    /// The table of a cluster.
+    pub fn replicated(documents: Arc<dyn Documents>) -> Result<AuditStore, TableError> {
         Table::replicated(documents, table_file::format(NAME), Vec::new()).map(AuditStore)
     }
 
     /// Begins to record. The table of the tenant `default` lists the filesystems of all tenants.
-    pub(crate) fn start(&self) {
+    pub fn start(&self) {
         // A change may be published on the runtime of a tenure, which ends.
         let runtime = Handle::current();
         vfs::audit::install(&OUTBOXES);
@@ -109,22 +114,24 @@ impl AuditStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.0.refresh();
     }
 
-    pub(crate) fn list(&self) -> Vec<AuditReport> {
+    /// The audited filesystems, with the state of this node's outboxes.
+    pub fn list(&self) -> Vec<AuditReport> {
         self.refresh();
         OUTBOXES.all.read().values().map(|outbox| outbox.report()).collect()
     }
 
-    pub(crate) async fn set(
+    /// Audits a filesystem, in place of any earlier sink.
+    pub async fn set(
         &self,
         files: &dyn Vfs,
         filesystem: String,
         request: SetAudit,
     ) -> Result<(), ControlError> {
-        crate::shares::resolve(files, &filesystem, "/").await?;
+        settings::shares::resolve(files, &filesystem, "/").await?;
         let sink = Sink::checked(request).await.map_err(|why| ControlError::new(ErrorKind::Invalid, why))?;
         let set = move |rows: &mut Vec<Row>| {
             rows.retain(|row| row.filesystem != filesystem);
@@ -138,7 +145,8 @@ impl AuditStore {
         self.0.update(set).await
     }
 
-    pub(crate) async fn remove(&self, filesystem: String) -> Result<(), ControlError> {
+    /// Stops auditing a filesystem.
+    pub async fn remove(&self, filesystem: String) -> Result<(), ControlError> {
         let remove = move |rows: &mut Vec<Row>| {
             let missing = || ControlError::new(ErrorKind::NotFound, format!("{filesystem:?} is not audited"));
             rows.remove(rows.iter().position(|row| row.filesystem == filesystem).ok_or_else(missing)?);

@@ -28,7 +28,7 @@ pub(super) fn fields(record: &Record) -> Fields {
     for (name, path) in [("path", &record.path), ("new_path", &record.new_path)] {
         let Some(path) = path else { continue };
         add(name, Some(String::from_utf8_lossy(path).into()));
-        add(&format!("{name}_hex"), str::from_utf8(path).is_err().then(|| hex(path).into()));
+        add(&format!("{name}_hex"), str::from_utf8(path).is_err().then(|| hex::encode(path).into()));
     }
     let (result, reason) = match &record.outcome {
         Outcome::Done => ("ok", None),
@@ -38,12 +38,4 @@ pub(super) fn fields(record: &Record) -> Fields {
     add("result", Some(result.into()));
     add("reason", reason.map(Value::from));
     fields
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }

@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Outbox {
     filesystem: String,
     pub(super) sink: Sink,
-    /// Tells this outbox's sequence numbers from those of other runs and nodes.
+    /// Separates this outbox's sequence numbers from those of other runs and nodes.
     stream: String,
     queue: Mutex<Queue>,
     pushed: Notify,

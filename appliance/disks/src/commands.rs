@@ -2,20 +2,22 @@
 
 use super::{Formatted, Inventory, link, refusal};
 use admin::{
-    AddDisk, AddDrive, Answer, Control, ControlCall, ControlError, Disks, DriveState, ErrorKind, ReplaceDisk,
-    Setup, SetupReport, SetupState,
+    AddDisk, AddDrive, ControlError, DiskHandler, Disks, DriveState, ErrorKind, NodeHandler, ReplaceDisk,
+    Setup, SetupReport, SetupState, StorageHandler,
 };
+use async_trait::async_trait;
 use config::Size;
 use control::topology::BAYS_MAX;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Adds the disk operations to a node's other operations.
-pub(crate) struct WithDisks<C>(Arc<Node<C>>);
+/// Handles the disk operations of a node that has its drives.
+pub struct DiskAdmin(Arc<Node>);
 
-struct Node<C> {
-    control: C,
+struct Node {
+    storage: Arc<dyn StorageHandler>,
+    node: Arc<dyn NodeHandler>,
     data: PathBuf,
     /// The id of the drive in `drive-0`.
     first_drive: u32,
@@ -23,29 +25,35 @@ struct Node<C> {
     formatting: Mutex<()>,
 }
 
-impl<C: Control> WithDisks<C> {
-    pub(crate) fn new(control: C, data: PathBuf, first_drive: u32) -> WithDisks<C> {
-        WithDisks(Arc::new(Node { control, data, first_drive, formatting: Mutex::new(()) }))
+impl DiskAdmin {
+    /// `storage` and `node` handle the drives that the disks become. `first_drive` is the id of the drive in `drive-0`.
+    pub fn new(
+        storage: Arc<dyn StorageHandler>,
+        node: Arc<dyn NodeHandler>,
+        data: PathBuf,
+        first_drive: u32,
+    ) -> DiskAdmin {
+        DiskAdmin(Arc::new(Node { storage, node, data, first_drive, formatting: Mutex::new(()) }))
     }
 }
 
-impl<C: Control> Node<C> {
+impl Node {
     async fn add(&self, AddDisk { disk, erase }: AddDisk) -> Result<(), ControlError> {
         let _formatting = self.formatting.lock().await;
         // A node that cannot take a drive now must not erase a disk first.
-        self.control.drives().await?;
+        self.storage.drives().await?;
         let inventory = Inventory::take(Some(&self.data), false).await?;
         let chosen = inventory.choose(&[disk], erase.as_slice(), None)?;
         for Formatted { directory, drive_bytes, .. } in inventory.format(&chosen).await? {
             let request = AddDrive { path: directory.display().to_string(), size: Some(drive_bytes) };
-            self.control.drive_add(request).await?;
+            self.node.drive_add(request).await?;
         }
         Ok(())
     }
 
     async fn replace(&self, ReplaceDisk { drive: id, disk, erase }: ReplaceDisk) -> Result<(), ControlError> {
         let _formatting = self.formatting.lock().await;
-        let drives = self.control.drives().await?.drives;
+        let drives = self.storage.drives().await?.drives;
         let drive = drives.iter().find(|drive| drive.id == id);
         let drive =
             drive.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no drive {id}")))?;
@@ -74,7 +82,7 @@ impl<C: Control> Node<C> {
             )));
         }
         // This refuses if the data need the old disk, before that is erased or forgotten.
-        match self.control.drive_fail(id).await {
+        match self.storage.drive_fail(id).await {
             Err(error) if !error.message.contains("out of service already") => return Err(error),
             _ => {}
         }
@@ -82,28 +90,30 @@ impl<C: Control> Node<C> {
             link(&self.data, number, &disk.uuid)
                 .map_err(|error| refusal(format!("{}: {error}", path.display())))?;
         }
-        self.control.drive_replace(id).await
+        self.storage.drive_replace(id).await
     }
 }
 
 /// Runs to its end even if the caller goes away.
-pub(crate) async fn to_the_end<T: Send + 'static>(
+pub async fn to_the_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, ControlError>> + Send + 'static,
 ) -> Result<T, ControlError> {
     tokio::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
 }
 
-impl<C: Control> Control for WithDisks<C> {
-    fn otherwise(&self, call: ControlCall) -> Answer<'_> {
-        call.run(&self.0.control)
-    }
+/// The refusal of a second setup.
+pub fn already_configured() -> ControlError {
+    ControlError::new(ErrorKind::Conflict, "this node has its drives already; `plexus disk add` adds more")
+}
 
+#[async_trait]
+impl DiskHandler for DiskAdmin {
     async fn setup_state(&self) -> Result<SetupState, ControlError> {
         Ok(SetupState { configured: true })
     }
 
     async fn setup(&self, _: Setup) -> Result<SetupReport, ControlError> {
-        Err(crate::setup::already_configured())
+        Err(already_configured())
     }
 
     async fn disks(&self) -> Result<Disks, ControlError> {

@@ -3,15 +3,16 @@
 
 mod directories;
 
-pub(crate) use directories::recover;
+pub use directories::recover;
 
 use super::{detached, devices, link, links, private_directory};
-use crate::tenants::storage;
 use control::data_directory::COPY_FILE;
 use crypto::cluster_key;
 use directories::Target;
 use env::durable;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use settings::tenants::storage;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -107,7 +108,7 @@ impl State {
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
-    FILES.into_iter().chain(crate::heads::Settings::NAMES).chain(crate::management::TABLES)
+    FILES.into_iter().chain(settings::HEAD_TABLES).chain(settings::MANAGEMENT_TABLES)
 }
 
 /// With the tables of the tenants.
@@ -122,12 +123,13 @@ fn stamps(data: &Path) -> Vec<Option<(u64, i64, i64)>> {
 }
 
 /// Keeps the copies current until `stop` is ready, and then writes the last change.
-pub(crate) async fn keep(data: PathBuf, stop: impl Future<Output = ()>) {
+#[env::boxed]
+pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
     let newest = watch::Sender::new(Vec::new());
     let (mut seen, mut generation) = ((BTreeMap::new(), Vec::new(), false), 0);
     let (mut writers, mut stopping) = (JoinSet::new(), false);
     let mut targets: Vec<(Target, AbortHandle)> = Vec::new();
-    tokio::pin!(stop);
+
     loop {
         let now = (links(&data), stamps(&data), cluster_key::get().is_some());
         if now != seen {
@@ -203,18 +205,8 @@ async fn write(target: Target, mut newest: watch::Receiver<Vec<u8>>) {
     }
 }
 
-/// Installs the cluster key if these mounted volumes are encrypted, and makes `recovery_key` the node's key file.
-pub(crate) async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Result<(), String> {
-    let parse = |text: admin::Password| crypto::Key::from_text(&text.0).ok_or("the recovery key is mistyped");
-    let key = recovery_key.map(parse).transpose()?;
-    let drives = uuids.iter().map(|uuid| private_directory(uuid).join(super::DRIVE)).collect();
-    let keys = crate::encryption::node_keys().map_err(|error| error.message)?;
-    let loaded = keys.blocking(move |ring| ring.load_from(drives, key)).await;
-    loaded.map_err(|why| format!("{why}, or give it to `plexus setup --recover SET --recovery-key-stdin`"))
-}
-
 /// Fills an unconfigured data directory from the newest copy on these mounted volumes. Returns the number of drives.
-pub(crate) fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
+pub fn restore(data: &Path, uuids: &[String]) -> Result<u16, String> {
     let copies: BTreeMap<&String, State> =
         uuids.iter().filter_map(|uuid| Some((uuid, State::read(uuid)?))).collect();
     let newest = copies.values().max_by_key(|state| state.generation);

@@ -17,7 +17,7 @@ const LABEL_PREFIX: &str = "plexus-";
 
 /// A whole block device.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Device {
+pub struct Device {
     pub(crate) path: String,
     pub(crate) model: Option<String>,
     pub(crate) serial: Option<String>,

@@ -1,10 +1,12 @@
 //! Whole disks as drives. Each has a file system that is mounted by its UUID, and `drive-N` is a link into it.
 
-pub(crate) mod commands;
-pub(crate) mod copies;
+#![forbid(unsafe_code)]
+
+pub mod commands;
+pub mod copies;
 mod devices;
-pub(crate) mod service;
-pub(crate) mod smart;
+pub mod service;
+pub mod smart;
 mod volumes;
 
 use admin::{ControlError, DiskReport, DiskState, Disks, ErrorKind};
@@ -31,6 +33,11 @@ fn private_directory(uuid: &str) -> PathBuf {
     Path::new(ROOT).join(uuid).join(PRIVATE)
 }
 
+/// The drive's directory on a mounted volume.
+pub fn drive_directory(uuid: &str) -> PathBuf {
+    private_directory(uuid).join(DRIVE)
+}
+
 /// The volume that a path leads into.
 fn volume_of(target: &Path) -> Option<String> {
     let uuid = target.strip_prefix(ROOT).ok()?.iter().next()?.to_str()?;
@@ -47,19 +54,19 @@ fn links(data: &Path) -> BTreeMap<u16, String> {
 }
 
 /// Durably makes `drive-N` a link to a volume, in place of another link.
-pub(crate) fn link(data: &Path, number: u16, uuid: &str) -> io::Result<()> {
+pub fn link(data: &Path, number: u16, uuid: &str) -> io::Result<()> {
     let (staged, path) = (data.join("link.new"), data.join(format!("drive-{number}")));
     match std::fs::remove_file(&staged) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    std::os::unix::fs::symlink(private_directory(uuid).join(DRIVE), &staged)?;
+    std::os::unix::fs::symlink(drive_directory(uuid), &staged)?;
     std::fs::rename(&staged, &path)?;
     env::durable::sync_parent(&path)
 }
 
 /// Removes the links that an interrupted setup left.
-pub(crate) fn unlink_all(data: &Path) -> io::Result<()> {
+pub fn unlink_all(data: &Path) -> io::Result<()> {
     links(data).keys().try_for_each(|number| std::fs::remove_file(data.join(format!("drive-{number}"))))
 }
 
@@ -74,7 +81,8 @@ async fn detached<T: Send + 'static>(
 }
 
 /// Mounts the disks of a data directory. One that stays absent is a missing drive, like any other.
-pub(crate) async fn mount_linked(data: &Path) {
+#[env::boxed]
+pub async fn mount_linked(data: &Path) {
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
     let uptime =
         Duration::from_secs(uptime.split('.').next().and_then(|text| text.parse().ok()).unwrap_or(0));
@@ -93,28 +101,30 @@ pub(crate) async fn mount_linked(data: &Path) {
     }
 }
 
-pub(crate) fn refusal(why: String) -> ControlError {
+/// The error for a request that the disks rule out.
+pub fn refusal(why: String) -> ControlError {
     ControlError::new(ErrorKind::Conflict, why)
 }
 
 /// The machine's disks at one moment.
-pub(crate) struct Inventory {
+pub struct Inventory {
     devices: Vec<Device>,
     links: BTreeMap<u16, String>,
 }
 
 /// A disk that has been formatted and mounted.
-pub(crate) struct Formatted {
-    pub(crate) uuid: String,
+pub struct Formatted {
+    /// The UUID of its file system.
+    pub uuid: String,
     /// The drive's empty directory.
     pub(crate) directory: PathBuf,
-    /// The drive size that leaves room for metadata.
-    pub(crate) drive_bytes: u64,
+    /// The drive size that leaves space for metadata.
+    pub drive_bytes: u64,
 }
 
 impl Inventory {
     /// Without `data`, no disk counts as a drive.
-    pub(crate) async fn take(data: Option<&Path>, smart: bool) -> Result<Inventory, ControlError> {
+    pub async fn take(data: Option<&Path>, smart: bool) -> Result<Inventory, ControlError> {
         // Each listing runs programs as root for every disk.
         static LISTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _listing = LISTING.lock().await;
@@ -136,7 +146,7 @@ impl Inventory {
     }
 
     /// `drive_id` gives the id of the drive in `drive-N`.
-    pub(crate) fn report(&self, drive_id: impl Fn(u16) -> Option<u32>) -> Disks {
+    pub fn report(&self, drive_id: impl Fn(u16) -> Option<u32>) -> Disks {
         let report = |device: &Device| DiskReport {
             id: self.id(device).to_owned(),
             path: device.path.clone(),
@@ -172,7 +182,7 @@ impl Inventory {
     }
 
     /// The named disks, if all may be formatted. The disk of the failed `drive-N` given as `replaced` may be reused.
-    pub(crate) fn choose(
+    pub fn choose(
         &self,
         names: &[String],
         erase: &[String],
@@ -212,7 +222,7 @@ impl Inventory {
     }
 
     /// Formats disks side by side, into the set of this node's other disks.
-    pub(crate) async fn format(&self, chosen: &[&Device]) -> Result<Vec<Formatted>, ControlError> {
+    pub async fn format(&self, chosen: &[&Device]) -> Result<Vec<Formatted>, ControlError> {
         let mut own = self.devices.iter().filter(|device| self.number(device).is_some());
         let set = own.find_map(|device| Some(device.volume.as_ref()?.set.clone()));
         let set = set.unwrap_or_else(|| format!("{:08x}", SystemRandom.next() as u32));
@@ -227,7 +237,7 @@ impl Inventory {
         }
         let prepare = |uuid: Result<String, ControlError>| {
             let uuid = uuid?;
-            let directory = private_directory(&uuid).join(DRIVE);
+            let directory = drive_directory(&uuid);
             let failed = |error: io::Error| refusal(format!("{}: {error}", directory.display()));
             std::fs::create_dir(&directory)
                 .and_then(|()| env::durable::sync_parent(&directory))
@@ -239,7 +249,7 @@ impl Inventory {
     }
 
     /// Mounts the disks of a set, and returns their volumes.
-    pub(crate) async fn mount_set(&self, set: &str) -> Result<Vec<String>, ControlError> {
+    pub async fn mount_set(&self, set: &str) -> Result<Vec<String>, ControlError> {
         let volumes = self.devices.iter().filter_map(|device| device.volume.as_ref());
         let uuids: Vec<String> =
             volumes.filter(|volume| volume.set == set).map(|volume| volume.uuid.clone()).collect();
@@ -253,7 +263,7 @@ impl Inventory {
 }
 
 /// Logs and metadata share the file system: they get a tenth of it and 1 GiB, but at most half.
-pub(crate) fn drive_bytes(free: u64) -> u64 {
+pub fn drive_bytes(free: u64) -> u64 {
     let metadata = (free / 10 + (1 << 30)).min(free / 2);
     (free - metadata).min(256 << 40) >> 20 << 20
 }

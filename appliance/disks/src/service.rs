@@ -73,7 +73,7 @@ fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
 }
 
 /// Answers one request on the connection that is standard input and output.
-pub(crate) fn serve() -> io::Result<()> {
+pub fn serve() -> io::Result<()> {
     let uid = rustix::net::sockopt::socket_peercred(io::stdin())?.uid.as_raw();
     let request: Request = read(io::stdin())?;
     let mut output = io::stdout();

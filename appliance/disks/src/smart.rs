@@ -10,7 +10,8 @@ const KIND: &str = "disk_failing";
 const INTERVAL: Duration = Duration::from_secs(1800);
 
 /// Runs for as long as the daemon.
-pub(crate) async fn watch(data: PathBuf) {
+#[env::boxed]
+pub async fn watch(data: PathBuf) {
     loop {
         if !links(&data).is_empty()
             && let Ok(inventory) = Inventory::take(Some(&data), true).await

@@ -1,4 +1,4 @@
-//! Makes and mounts the file systems of drives. Needs root, and trusts nothing that the daemon says.
+//! Makes and mounts the file systems of drives. Needs root, and trusts nothing that the daemon sends.
 
 use super::devices::{self, Device, run};
 use super::{PRIVATE, ROOT};

@@ -4,7 +4,7 @@ mod locks;
 mod sources;
 
 pub(crate) use locks::file_locks;
-pub(crate) use sources::Mounts;
+pub use sources::Mounts;
 
 use admin::{ClientReport, Clients, ControlError, ErrorKind};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ const SERVICE: &str = "clients/1";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that has clients.
-pub(crate) trait Source: Send + Sync {
+pub trait Source: Send + Sync {
     /// Its clients, with their handles of `file`.
     fn list(&self, file: Option<FileId>) -> Vec<Listed>;
     /// Closes a client. False if it has none of this id.
@@ -32,7 +32,7 @@ pub(crate) trait Source: Send + Sync {
 
 /// A client, and the names under which the owner knows what it holds.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Listed {
+pub struct Listed {
     report: ClientReport,
     client: Option<ClientId>,
     handles: Vec<u64>,
@@ -54,7 +54,7 @@ struct Answer {
 
 /// The servers of this node, and the way to the other nodes.
 #[derive(Default)]
-pub(crate) struct ClientDirectory {
+pub struct ClientDirectory {
     sources: Mutex<Vec<Weak<dyn Source>>>,
     node: Option<Arc<ClusterNode>>,
 }
@@ -65,13 +65,13 @@ fn limits() -> Limits {
 
 impl ClientDirectory {
     /// The directory of a cluster's node, which answers the other nodes while the registration lives.
-    pub(crate) fn for_cluster(node: &Arc<ClusterNode>) -> (Arc<ClientDirectory>, Registration) {
+    pub fn for_cluster(node: &Arc<ClusterNode>) -> (Arc<ClientDirectory>, Registration) {
         let directory = Arc::new(ClientDirectory { sources: Mutex::default(), node: Some(node.clone()) });
         (directory.clone(), node.port().register(SERVICE, Access::Nodes, directory, limits()))
     }
 
     /// Adds a server for as long as it lives, and returns it.
-    pub(crate) fn add(&self, source: Arc<dyn Source>) -> Arc<dyn Source> {
+    pub fn add(&self, source: Arc<dyn Source>) -> Arc<dyn Source> {
         let mut sources = self.sources.lock();
         sources.retain(|source| source.strong_count() > 0);
         sources.push(Arc::downgrade(&source));

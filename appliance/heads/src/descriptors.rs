@@ -2,12 +2,12 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Descriptors for drives, maps, logs, administrators and mounts.
-const OWN: usize = 1024;
-/// With few descriptors at most so large a part of them is for ourselves.
-const OWN_PART: usize = 2;
+/// Descriptors reserved for drives, metadata stores, logs, administrators and mounts.
+const RESERVED: usize = 1024;
+/// Under a low limit, at most one descriptor in so many is reserved.
+const RESERVED_DIVISOR: usize = 2;
 
-/// Raises the limit of descriptors as far as this process may, and says how far that is.
+/// Raises the soft limit on descriptors to the hard one, and returns it.
 pub(crate) fn raise() -> usize {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -20,9 +20,9 @@ pub(crate) fn raise() -> usize {
     limit.current.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// How many of `wanted` connections fit, so that drives can still be opened when all of them are there.
+/// How many of `wanted` connections fit beside the reserved descriptors.
 pub(crate) fn connections(wanted: usize, descriptors: usize) -> usize {
-    let fit = descriptors.saturating_sub(OWN.min(descriptors / OWN_PART));
+    let fit = descriptors.saturating_sub(RESERVED.min(descriptors / RESERVED_DIVISOR));
     if fit < wanted {
         tracing::warn!(
             descriptors,

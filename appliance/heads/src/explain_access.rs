@@ -41,7 +41,7 @@ pub(crate) async fn explain(
             .directory()
             .user(user)
             .await
-            .map_err(crate::directories::unavailable)?
+            .map_err(settings::directories::unavailable)?
             .map(|user| user.cred()),
         local => local,
     };

@@ -1,8 +1,8 @@
 //! `plexus explain user`: where a name is defined, and the ids that it has in every protocol.
 
-use crate::s3_keys::S3Keys;
-use crate::users::UserStore;
 use admin::{ControlError, ErrorKind, UserExplanation, UserGroup, UserSource};
+use settings::s3_keys::S3Keys;
+use settings::users::UserStore;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::Cred;

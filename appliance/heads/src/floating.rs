@@ -4,7 +4,7 @@
 //! moves. The kernel prefers them to a listener on the wildcard address, if both allow the port to be shared.
 
 use super::{Heads, ServerIdentity, nfs_config};
-use crate::smb::{SmbListener, SmbService};
+use crate::smb_service::{SmbListener, SmbService};
 use config::Config;
 use rustix::net::sockopt;
 use std::io;
@@ -100,7 +100,7 @@ impl Heads {
         for pause in RESET_PAUSES {
             tokio::time::sleep(pause).await;
             for peer in nfs.former_peers() {
-                if let Err(error) = node::floating::reset_connection(local, peer) {
+                if let Err(error) = addresses::reset_connection(local, peer) {
                     tracing::debug!(%peer, %error, "cannot reset a connection to the former holder of an address");
                 }
                 tokio::task::consume_budget().await;

@@ -1,91 +1,12 @@
-//! What administrators set for the protocol servers: exports, S3 keys, users and shares.
+//! Handles the operations on the settings and the clients of one tenant's protocol servers.
 
 use super::Heads;
-use crate::audit::AuditStore;
-use crate::buckets::BucketStore;
-use crate::core::DEFAULT_FILESYSTEM;
-use crate::exports::Loaded;
-use crate::kerberos_store::{self, KerberosStore};
-use crate::s3_keys::S3Keys;
-use crate::shares::ShareStore;
-use crate::users::UserStore;
-use admin::{ControlError, DeleteFilesystem, ErrorKind, Removal};
-use config::Config;
-use control::documents::Documents;
-use env::Random;
+use admin::{ControlError, DeleteFilesystem, ErrorKind, HeadsHandler, Removal};
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use serve::Export;
-use std::error::Error;
-use std::sync::Arc;
+use settings::DEFAULT_FILESYSTEM;
 use vfs::Vfs;
-
-/// The tables, before the servers start.
-pub(crate) struct Settings {
-    pub(super) audits: AuditStore,
-    pub(super) exports: Loaded,
-    pub(super) kerberos: KerberosStore,
-    pub(super) keys: Arc<S3Keys>,
-    pub(super) users: Arc<UserStore>,
-    pub(super) shares: Arc<ShareStore>,
-    pub(super) buckets: BucketStore,
-}
-
-impl Settings {
-    /// Their files on a single node, and their documents in a cluster.
-    pub(crate) const NAMES: [&str; 9] = [
-        "audits",
-        "buckets",
-        "exports",
-        kerberos_store::NAME,
-        "s3-keys",
-        "users",
-        "directory",
-        "groups",
-        "shares",
-    ];
-
-    /// From a single node's data directory.
-    pub(crate) fn read(
-        config: &Config,
-        cluster: [u8; 16],
-        random: Arc<dyn Random>,
-    ) -> Result<Self, Box<dyn Error>> {
-        let keys = Arc::new(S3Keys::read(&config.data, cluster, random)?);
-        let users = Arc::new(UserStore::open(&config.data)?);
-        let shares = Arc::new(ShareStore::open(&config.data)?);
-        let buckets = BucketStore::open(&config.data)?;
-        Ok(Settings {
-            audits: AuditStore::open(&config.data)?,
-            exports: Loaded::read(&config.data, config.exports.clone())?,
-            kerberos: KerberosStore::open(&config.data, users.table.clone())?,
-            keys,
-            users,
-            shares,
-            buckets,
-        })
-    }
-
-    /// From a cluster's documents.
-    pub(crate) fn replicated(
-        config: &Config,
-        documents: Arc<dyn Documents>,
-        cluster: [u8; 16],
-        random: Arc<dyn Random>,
-    ) -> Result<Self, Box<dyn Error>> {
-        let keys = Arc::new(S3Keys::replicated(documents.clone(), cluster, random)?);
-        let users = Arc::new(UserStore::replicated(documents.clone())?);
-        let shares = Arc::new(ShareStore::replicated(documents.clone())?);
-        let buckets = BucketStore::replicated(documents.clone())?;
-        Ok(Settings {
-            audits: AuditStore::replicated(documents.clone())?,
-            kerberos: KerberosStore::replicated(documents.clone(), users.table.clone())?,
-            exports: Loaded::replicated(documents, config.exports.clone())?,
-            keys,
-            users,
-            shares,
-            buckets,
-        })
-    }
-}
 
 impl Heads {
     /// Puts the changes of other nodes in force.
@@ -100,10 +21,10 @@ impl Heads {
     }
 
     /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
-    pub(crate) async fn delete_filesystem(
+    pub async fn delete_filesystem(
         &self,
         request: &DeleteFilesystem,
-        delete: impl Future<Output = Result<Removal, ControlError>>,
+        delete: BoxFuture<'_, Result<Removal, ControlError>>,
     ) -> Result<Removal, ControlError> {
         let name = &request.name;
         let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
@@ -140,8 +61,8 @@ impl Heads {
     }
 }
 
-/// The operations that every node answers with its own protocol servers.
-impl admin::Control for Heads {
+#[async_trait]
+impl HeadsHandler for Heads {
     async fn exports(&self) -> Result<admin::Exports, ControlError> {
         Ok(admin::Exports { exports: self.exports.list().await })
     }
@@ -213,7 +134,7 @@ impl admin::Control for Heads {
     async fn s3_key_create(&self, request: admin::CreateS3Key) -> Result<admin::S3KeyReport, ControlError> {
         self.users.refresh();
         if request.user.as_ref().is_some_and(|user| self.users.table.get(user).is_some()) {
-            crate::shares::require_format_3(&*self.files, "S3 keys of Plexus users").await?;
+            settings::shares::require_format_3(&*self.files, "S3 keys of Plexus users").await?;
         }
         self.keys.create(request).await
     }

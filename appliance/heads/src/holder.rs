@@ -1,19 +1,21 @@
-//! Every node's part: reports which floating addresses it could hold, and serves those assigned to it.
+//! Reports which floating addresses this node could hold, and serves those assigned to it.
 //!
 //! A node serves an address for one generation, over a session of its own that the owner refuses from the next
 //! generation on. Whenever the node is unsure that the address is still its own, it gives the address up, and
 //! claims a new generation if the table allows. The NFS clients then reclaim their state as after a move.
 
-use super::super::{Context, STOP_TIMEOUT};
-use crate::heads::{AddressServers, Heads, random_id};
-use crate::tenants::servers::TenantHeads;
+use crate::floating::AddressServers;
+use crate::tenants::TenantHeads;
+use crate::{Heads, random_id};
+use addresses::table::{AddressTable, Entry, Problem};
+use addresses::{AddressError, AddressStore, HeldAddress, LIFETIME, REFRESH_INTERVAL};
 use client::{Address, ClientOptions, VfsClient};
 use control::documents::Documents;
+use env::Random;
 use node::cluster_node::ClusterNode;
-use node::floating::table::{AddressTable, Entry, Problem};
-use node::floating::{self, AddressError, HeldAddress, LIFETIME, REFRESH_INTERVAL};
 use rpc::wire::Holding;
 use serve::Shutdown;
+use settings::tenants::Tenants;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +33,23 @@ const RETRY_AFTER: Duration = Duration::from_secs(600);
 /// How long a stopping node waits for the owner to take its addresses.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a stopping node waits for the connections to an address to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The parts of the daemon that the holder uses.
+pub struct Context {
+    /// This node.
+    pub node: Arc<ClusterNode>,
+    /// The table of floating addresses.
+    pub addresses: Arc<AddressStore>,
+    /// The tenants, each of which has its own addresses.
+    pub tenants: Arc<Tenants>,
+    /// For the ids of sessions.
+    pub random: Arc<dyn Random>,
+}
+
 struct Holder {
-    context: Arc<Context>,
+    context: Context,
     heads: Arc<Heads>,
     tenant_heads: Arc<TenantHeads>,
 }
@@ -45,12 +62,8 @@ struct Serving {
 }
 
 /// Runs until `stopped`, and then hands the addresses over.
-pub(in crate::cluster_mode) async fn run(
-    context: Arc<Context>,
-    heads: Arc<Heads>,
-    tenant_heads: Arc<TenantHeads>,
-    stopped: Shutdown,
-) {
+#[env::boxed]
+pub async fn run(context: Context, heads: Arc<Heads>, tenant_heads: Arc<TenantHeads>, stopped: Shutdown) {
     let holder = Arc::new(Holder { context, heads, tenant_heads });
     let (mut tasks, mut stop) = (BTreeMap::new(), stopped.clone());
     tokio::select! {
@@ -99,7 +112,7 @@ impl Holder {
         tasks: &mut BTreeMap<u32, JoinHandle<Result<(), Problem>>>,
         stopped: &Shutdown,
     ) {
-        let Context { node, addresses, .. } = &*self.context;
+        let Context { node, addresses, .. } = &self.context;
         let (id, mut changes) = (node.id(), node.changes());
         let mut failures: BTreeMap<u32, (Problem, Instant)> = BTreeMap::new();
         loop {
@@ -138,7 +151,8 @@ impl Holder {
 
     /// Why this node could not hold the address now.
     fn check(&self, entry: &Entry) -> Option<Problem> {
-        match floating::check(entry.address, entry.interface.as_deref()).map_err(|error| problem_of(&error)) {
+        match addresses::check(entry.address, entry.interface.as_deref()).map_err(|error| problem_of(&error))
+        {
             Err(problem) if problem != Problem::InUse || entry.generation == 0 => Some(problem),
             // Once assigned, the address is on this machine because a daemon has put it there.
             _ => (!self.heads.serves_at(entry.address.ip())).then_some(Problem::OnlyLoopback),
@@ -147,7 +161,7 @@ impl Holder {
 
     /// Claims a generation of the address, and serves it until that ends.
     async fn hold(self: Arc<Self>, server_id: u32, mut stopped: Shutdown) -> Result<(), Problem> {
-        let Context { node, addresses, random, .. } = &*self.context;
+        let Context { node, addresses, random, .. } = &self.context;
         let claimed = tokio::select! {
             () = stopped.fired() => return Ok(()),
             claimed = addresses.update(|table| table.claim(server_id, node.id())) => claimed,
@@ -181,7 +195,7 @@ impl Holder {
                 tracing::info!(address = %entry.address, "gave up a floating address");
             }
             if !is_closed && stopped.is_fired() {
-                drop(timeout(STOP_TIMEOUT / 2, servers).await);
+                drop(timeout(CLOSE_TIMEOUT, servers).await);
             }
         }
         outcome
@@ -189,7 +203,7 @@ impl Holder {
 
     /// Returns when a later generation has begun, or this node is cut off from the majority.
     async fn lost(&self, holding: Holding) {
-        let Context { node, addresses, .. } = &*self.context;
+        let Context { node, addresses, .. } = &self.context;
         let (mut changes, mut in_contact) = (node.changes(), Instant::now());
         while addresses.is_current(holding) {
             if has_majority(node) {

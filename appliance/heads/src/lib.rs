@@ -1,38 +1,49 @@
 //! The NFS, SMB and S3 servers, over a single node's own frontend or over a cluster's owner.
 
+#![forbid(unsafe_code)]
+
+pub mod clients;
+mod descriptors;
+mod explain_access;
+mod explain_user;
 mod floating;
+mod handlers;
+pub mod holder;
 mod nfs3;
-mod settings;
+mod s3_certificate;
+mod smb_service;
+mod tables;
+mod tenants;
+mod webhooks;
 
-pub(crate) use floating::AddressServers;
-pub(crate) use settings::Settings;
+pub use tables::Settings;
+pub use tenants::TenantHeads;
 
-use crate::args::Options;
 use crate::clients::{ClientDirectory, Source};
-use crate::cluster_mode::AddressStore;
-use crate::core::DEFAULT_FILESYSTEM;
-use crate::descriptors;
-use crate::exports::Exports;
-use crate::interfaces::reachable;
 use crate::s3_certificate::S3Certificate;
-use crate::s3_keys::S3Keys;
-use crate::shares::ShareStore;
-use crate::smb::{SmbListener, SmbService};
-use crate::users::UserStore;
+use crate::smb_service::{SmbListener, SmbService};
 use crate::webhooks::webhooks;
-use config::{Config, GroupSource};
+use addresses::AddressStore;
+use addresses::host::reachable;
+use config::{Config, GroupSource, Overrides};
 use env::{Clock, Random};
 use nfs::NfsConfig;
 use s3::S3Config;
+use settings::DEFAULT_FILESYSTEM;
+use settings::exports::Exports;
+use settings::s3_keys::S3Keys;
+use settings::shares::ShareStore;
+use settings::users::UserStore;
 use std::error::Error;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use vfs::{ClientId, Confined, Tenancy, Vfs};
 
 /// The protocols' ports, and what else can be checked before the file system is open.
-pub(crate) struct Listeners {
+pub struct Listeners {
     /// `None` for a tenant other than `default`, which has listeners only at its addresses.
     nfs: Option<TcpListener>,
     nfs3: Option<nfs::Version3Sockets>,
@@ -41,36 +52,41 @@ pub(crate) struct Listeners {
     smb: SmbListener,
     webhooks: Vec<s3::Webhook>,
     /// For such a tenant, the servers of `default`, whose ports it uses.
-    beside: Option<Arc<Heads>>,
+    default: Option<Arc<Heads>>,
 }
 
-/// Who the servers are.
+/// The identity of a set of servers, and what they share with the rest of the daemon.
 #[derive(Clone)]
-pub(crate) struct ServerIdentity {
+pub struct ServerIdentity {
     /// The tenant that they serve.
-    pub(crate) tenancy: Arc<Tenancy>,
-    pub(crate) tenants: Arc<crate::tenants::Tenants>,
+    pub tenancy: Arc<Tenancy>,
+    /// All tenants.
+    pub tenants: Arc<settings::tenants::Tenants>,
     /// The cluster's id; another one for each tenant.
-    pub(crate) cluster: [u8; 16],
+    pub cluster: [u8; 16],
     /// The node's id, or the server id of an address; `None` for the tenant `default` on a single node.
-    pub(crate) node: Option<u32>,
+    pub node: Option<u32>,
     /// `None` on a single node.
-    pub(crate) addresses: Option<Arc<AddressStore>>,
-    pub(crate) clients: Arc<ClientDirectory>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) random: Arc<dyn Random>,
+    pub addresses: Option<Arc<AddressStore>>,
+    /// Where the servers register, so that their clients can be listed.
+    pub clients: Arc<ClientDirectory>,
+    /// The clock of the node or of its cluster.
+    pub clock: Arc<dyn Clock>,
+    /// For ids and secrets.
+    pub random: Arc<dyn Random>,
 }
 
 /// The running servers, as administration sees them.
-pub(crate) struct Heads {
-    pub(crate) files: Arc<Confined>,
+pub struct Heads {
+    /// The tenant's filesystems.
+    pub files: Arc<Confined>,
     pub(crate) exports: Arc<Exports>,
     pub(crate) keys: Arc<S3Keys>,
     pub(crate) users: Arc<UserStore>,
     pub(crate) shares: Arc<ShareStore>,
-    buckets: crate::buckets::BucketStore,
-    audits: crate::audit::AuditStore,
-    kerberos: crate::kerberos_store::KerberosStore,
+    buckets: settings::buckets::BucketStore,
+    audits: audit::AuditStore,
+    kerberos: settings::kerberos_store::KerberosStore,
     clients: Arc<ClientDirectory>,
     _nfs_clients: Arc<dyn Source>,
     nfs_server: nfs::Server,
@@ -90,7 +106,7 @@ pub(crate) struct Heads {
 }
 
 /// The servers' tasks.
-pub(crate) struct HeadTasks {
+pub struct HeadTasks {
     stop: serve::Trigger,
     listeners: JoinSet<()>,
     smb: SmbService,
@@ -98,18 +114,20 @@ pub(crate) struct HeadTasks {
 
 impl Listeners {
     /// No listeners, for a further tenant.
-    pub(crate) fn beside(default: &Arc<Heads>) -> Listeners {
-        let (smb, beside) = (SmbListener(None), Some(default.clone()));
-        Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks: Vec::new(), beside }
+    pub(crate) fn for_tenant(default: &Arc<Heads>) -> Listeners {
+        let (smb, default) = (SmbListener(None), Some(default.clone()));
+        Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks: Vec::new(), default }
     }
 
     /// No listeners, for a node without the role `frontend`.
-    pub(crate) fn none(config: &Config) -> Result<Listeners, Box<dyn Error>> {
+    pub fn none(config: &Config) -> Result<Listeners, Box<dyn Error>> {
         let (smb, webhooks) = (SmbListener(None), webhooks(config)?);
-        Ok(Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks, beside: None })
+        Ok(Listeners { nfs: None, nfs3: None, s3: None, s3_tls: None, smb, webhooks, default: None })
     }
 
-    pub(crate) async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
+    /// Opens the configured ports.
+    #[env::boxed]
+    pub async fn bind(config: &Config) -> Result<Listeners, Box<dyn Error>> {
         let nfs = listen("nfs", config.nfs_listen).await?;
         let nfs3 = nfs3::bind(config, nfs.local_addr()?).await?;
         let s3 = match config.s3_listen {
@@ -121,11 +139,12 @@ impl Listeners {
             None => None,
         };
         let smb = SmbListener::bind(config.smb_listen).await?;
-        Ok(Listeners { nfs: Some(nfs), nfs3, s3, s3_tls, smb, webhooks: webhooks(config)?, beside: None })
+        Ok(Listeners { nfs: Some(nfs), nfs3, s3, s3_tls, smb, webhooks: webhooks(config)?, default: None })
     }
 
     /// Starts the servers on the part of `files` that belongs to their tenant.
-    pub(crate) async fn serve(
+    #[env::boxed]
+    pub async fn serve(
         self,
         config: &Config,
         settings: Settings,
@@ -133,12 +152,12 @@ impl Listeners {
         identity: &ServerIdentity,
     ) -> Result<(Arc<Heads>, HeadTasks), Box<dyn Error>> {
         let Settings { audits, exports, kerberos, keys, users, shares, buckets } = settings;
-        if self.beside.is_some() {
+        if self.default.is_some() {
             keys.ignore_host_users();
         }
         keys.follow(&users);
         let files = Arc::new(Confined::new(files, identity.tenancy.clone()));
-        if self.beside.is_none() {
+        if self.default.is_none() {
             audits.start();
             let s3_tls = self.s3_tls.as_ref().map(|(listener, _)| listener);
             let listeners = [self.nfs.as_ref(), self.s3.as_ref(), s3_tls, self.smb.0.as_ref()];
@@ -174,7 +193,7 @@ impl Listeners {
             shares,
             buckets,
         };
-        if let Some(default) = &self.beside {
+        if let Some(default) = &self.default {
             heads.join(default);
         }
         let (stop, stopped) = serve::shutdown();
@@ -220,28 +239,29 @@ impl ServerIdentity {
 }
 
 /// An id that no other client or session has.
-pub(crate) fn random_id(random: &dyn Random) -> u128 {
+pub fn random_id(random: &dyn Random) -> u128 {
     let mut id = [0; 16];
     random.fill(&mut id);
     u128::from_be_bytes(id)
 }
 
 impl HeadTasks {
-    /// Completes if a listener ends before it was told to.
-    pub(crate) async fn failed(&mut self) -> Box<dyn Error> {
+    /// Completes if a listener ends before it was stopped.
+    pub async fn failed(&mut self) -> Box<dyn Error> {
         if self.listeners.join_next().await.is_none() {
             return std::future::pending().await;
         }
         "an NFS or S3 listener ended".into()
     }
 
-    /// Tells NFS and S3 to accept no more requests.
-    pub(crate) fn drain(&self) {
+    /// Makes NFS and S3 accept no more requests.
+    pub fn drain(&self) {
         self.stop.fire();
     }
 
     /// Returns when the requests in progress are answered and the SMB opens are closed.
-    pub(crate) async fn stop(mut self) -> Result<(), Box<dyn Error>> {
+    #[env::boxed]
+    pub async fn stop(mut self) -> Result<(), Box<dyn Error>> {
         self.drain();
         self.smb.stop().await?;
         while let Some(ended) = self.listeners.join_next().await {
@@ -274,7 +294,7 @@ impl Heads {
     }
 
     /// Adds this node's addresses to a status.
-    pub(crate) fn with_addresses(&self, status: admin::Status) -> admin::Status {
+    pub fn with_addresses(&self, status: admin::Status) -> admin::Status {
         let text = |address: SocketAddr| address.to_string();
         admin::Status {
             nfs: self.is_frontend.then(|| text(self.nfs)),
@@ -285,12 +305,12 @@ impl Heads {
     }
 
     /// The NFS server's address.
-    pub(crate) fn nfs_address(&self) -> SocketAddr {
+    pub fn nfs_address(&self) -> SocketAddr {
         self.nfs
     }
 
     /// The delivery of bucket events.
-    pub(crate) fn webhooks(&self) -> Vec<admin::Webhook> {
+    pub fn webhooks(&self) -> Vec<admin::Webhook> {
         let report = |own: s3::WebhookState| admin::Webhook {
             name: own.name,
             waiting: own.waiting,
@@ -302,7 +322,7 @@ impl Heads {
     }
 
     /// Prints the ready message, with a line for each protocol.
-    pub(crate) fn announce(&self, config: &Config) {
+    pub fn announce(&self, config: &Config) {
         let data = config.data.display();
         println!("plexus is ready");
         for path in self.export_paths.iter().filter(|_| self.is_frontend) {
@@ -317,17 +337,16 @@ impl Heads {
         {
             println!("  S3    {url}, with a key of: plexus --data {data} s3 key create NAME");
         }
-        self.smb.into_iter().for_each(|address| crate::smb::announce(&config.data, reachable(address)));
-        if config.cluster_roles.management {
-            crate::console::announce(config);
-        }
+        self.smb
+            .into_iter()
+            .for_each(|address| crate::smb_service::announce(&config.data, reachable(address)));
     }
 
     /// Handles SIGHUP: looks up the S3 keys' users again, and reads the certificate and the configured exports.
-    pub(crate) async fn reload(&self, options: &Options) {
-        let (file, overrides) = (options.config.as_deref(), options.overrides());
-        self.keys.look_again();
-        self.certificate.iter().for_each(|certificate| certificate.look_again(file, &overrides));
+    #[env::boxed]
+    pub async fn reload(&self, file: Option<&Path>, overrides: Overrides) {
+        self.keys.reload_users();
+        self.certificate.iter().for_each(|certificate| certificate.reload(file, &overrides));
         let config = match Config::load(file, &overrides) {
             Ok(config) => config,
             Err(error) => return tracing::error!(%error, "configuration not reloaded"),
@@ -350,7 +369,7 @@ fn nfs_config(config: &Config, exports: nfs::ExportTable, identity: &ServerIdent
     nfs.lease = config.nfs_lease;
     nfs.courtesy = config.nfs_lease;
     nfs.groups = (config.nfs_groups == GroupSource::Server).then_some(identity::host_user_by_uid);
-    nfs.scope = format!("plexus-{}", drive::directory::hex(&identity.cluster));
+    nfs.scope = format!("plexus-{}", hex::encode(identity.cluster));
     nfs.version3 = config.nfs_version3;
     nfs.server_id = identity.node;
     nfs

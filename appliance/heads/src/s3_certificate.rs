@@ -1,4 +1,4 @@
-//! The certificate of HTTPS: one that was given, or the cluster's own, which it signs itself.
+//! The certificate of the S3 server: the configured one, or a self-signed one.
 
 use config::{Config, Overrides};
 use s3::Certificates;
@@ -7,19 +7,19 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The cluster's own, in the data folder; for clients that are to trust it.
+/// The self-signed certificate in the data directory, for clients that are to trust it.
 const CERTIFICATE: &str = "s3-certificate.pem";
 /// Its key, which only the daemon reads.
 const KEY: &str = "s3-certificate-key.pem";
 
-/// What connections are met with.
+/// The certificate that the HTTPS listener presents.
 #[derive(Clone)]
 pub(crate) struct S3Certificate {
     pub(crate) in_force: Certificates,
 }
 
 impl S3Certificate {
-    /// What the configuration says; the cluster's own is made when it is not there.
+    /// Reads the configured certificate, or the self-signed one, which is created if it is missing.
     pub(crate) fn read(config: &Config) -> Result<S3Certificate, Box<dyn Error>> {
         let (chain, key) = files(config)?;
         let in_force =
@@ -27,8 +27,8 @@ impl S3Certificate {
         Ok(S3Certificate { in_force })
     }
 
-    /// Reads it again; what is wrong is logged, and the former stays.
-    pub(crate) fn look_again(&self, file: Option<&Path>, overrides: &Overrides) {
+    /// Reads the files again. On an error, which is logged, the previous certificate stays.
+    pub(crate) fn reload(&self, file: Option<&Path>, overrides: &Overrides) {
         let read = || -> Result<(), Box<dyn Error>> {
             let config = Config::load(file, overrides)?;
             let (chain, key) = files(&config)?;
@@ -57,7 +57,7 @@ fn files(config: &Config) -> Result<(Vec<u8>, Vec<u8>), Box<dyn Error>> {
     }
 }
 
-/// A certificate for the names and addresses that the head is called by.
+/// Signs a certificate for the names and addresses of the S3 server.
 fn make(config: &Config, chain: &Path, key: &Path) -> Result<(Vec<u8>, Vec<u8>), Box<dyn Error>> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     if let Some(host) = rustix::system::uname().nodename().to_str().ok().filter(|host| !host.is_empty()) {

@@ -1,10 +1,9 @@
 //! Starts and stops the SMB server.
 
-use crate::descriptors;
-use crate::heads::ServerIdentity;
-use crate::shares::ShareStore;
-use crate::users::UserStore;
+use crate::{ServerIdentity, descriptors};
 use config::{Config, SmbListen};
+use settings::shares::ShareStore;
+use settings::users::UserStore;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -55,7 +54,7 @@ impl SmbListener {
         files: Arc<dyn vfs::Vfs>,
         users: &UserStore,
         shares: &ShareStore,
-        kerberos: &crate::kerberos_store::KerberosStore,
+        kerberos: &settings::kerberos_store::KerberosStore,
     ) -> SmbService {
         let (stop, stopped) = serve::shutdown();
         let task = self.0.map(|listener| {
@@ -96,7 +95,7 @@ pub(crate) fn announce(data: &Path, address: SocketAddr) {
     println!(
         "  SMB   smbclient //{}/{} -p {} -U NAME, after: plexus --data {} user create NAME --uid N --gid N --password-stdin",
         address.ip(),
-        crate::core::DEFAULT_FILESYSTEM,
+        settings::DEFAULT_FILESYSTEM,
         address.port(),
         data.display()
     );

@@ -3,14 +3,14 @@
 //! A tenant has no listeners on the node's own addresses. It is served as a floating address is: by listeners on the
 //! node's ports at each of its addresses. Those that do not float are served here, whether or not the machine has them.
 
-use super::row::Address;
-use super::storage::{self, TenantDocuments};
-use super::{Pending, Servers, Tenant, Tenants};
-use crate::core_admin::failed;
-use crate::heads::{AddressServers, HeadTasks, Heads, Listeners, ServerIdentity, Settings};
-use admin::{Answer, ControlCall, ControlError, DeleteFilesystem, ErrorKind, Removal};
+use crate::floating::AddressServers;
+use crate::{HeadTasks, Heads, Listeners, ServerIdentity, Settings};
+use admin::errors::failed;
+use admin::{Answer, ControlCall, ControlError, DeleteFilesystem, ErrorKind, Removal, Routed};
 use config::{Config, GroupSource};
 use serve::Shutdown;
+use settings::tenants::row::Address;
+use settings::tenants::{Pending, Servers, Tenant, Tenants, storage};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use telemetry::alerts::{self, Severity};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use types::{Cookie, Cred};
-use vfs::{Ctx, ReadDir, Tenancy, Vfs};
+use vfs::{Ctx, ReadDir, Tenancy};
 
 /// The interval at which a server that could not start is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ struct Progress {
 }
 
 /// The servers of all tenants.
-pub(crate) struct TenantHeads {
+pub struct TenantHeads {
     tenants: Arc<Tenants>,
     default: Arc<Served>,
     /// All but `default`.
@@ -70,13 +70,14 @@ pub(crate) struct TenantHeads {
 
 impl TenantHeads {
     /// Starts the other tenants beside the tenant `default`, whose servers are `heads`.
-    pub(crate) async fn start(config: &Config, identity: &ServerIdentity, heads: Arc<Heads>) -> Arc<Self> {
+    #[env::boxed]
+    pub async fn start(config: &Config, identity: &ServerIdentity, heads: Arc<Heads>) -> Arc<Self> {
         let default = Arc::new(Served { heads, config: config.clone(), identity: identity.clone() });
         let (tenants, served) = (identity.tenants.clone(), watch::Sender::new(Vec::new()));
         let all = Arc::new(TenantHeads { tenants, default, served, running: Mutex::default() });
         all.reconcile().await;
         let weak = Arc::downgrade(&all);
-        all.tenants.servers.send_replace(Some(weak.clone() as Weak<dyn Servers>));
+        all.tenants.set_servers(weak.clone() as Weak<dyn Servers>);
         let mut changes = all.tenants.changes();
         tokio::spawn(async move {
             while let Some(all) = weak.upgrade() {
@@ -86,6 +87,11 @@ impl TenantHeads {
             }
         });
         all
+    }
+
+    /// The files of a tenant, if its servers have started.
+    pub fn files_of(&self, tenant: &str) -> Option<Arc<vfs::Confined>> {
+        Some(self.started(tenant)?.heads.files.clone())
     }
 
     /// The servers of a tenant, if they have started.
@@ -107,14 +113,15 @@ impl TenantHeads {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh_settings(&self) {
+    pub fn refresh_settings(&self) {
         self.tenants.rows.refresh();
         let others = self.served.borrow().clone();
         others.iter().chain([&self.default]).for_each(|served| served.heads.refresh_settings());
     }
 
     /// Runs [`Heads::run_s3_jobs`] for every tenant until `stopped`.
-    pub(crate) async fn run_s3_jobs(self: Arc<Self>, mut stopped: Shutdown) {
+    #[env::boxed]
+    pub async fn run_s3_jobs(self: Arc<Self>, mut stopped: Shutdown) {
         let (mut changes, mut tasks) = (self.served.subscribe(), JoinSet::new());
         let mut jobs: Vec<(Arc<Served>, serve::Trigger)> = Vec::new();
         loop {
@@ -139,7 +146,8 @@ impl TenantHeads {
     }
 
     /// Stops the servers of all tenants but `default`. Their clients reclaim after the next start.
-    pub(crate) async fn stop(&self) {
+    #[env::boxed]
+    pub async fn stop(&self) {
         let (running, progress) = &mut *self.running.lock().await;
         progress.is_stopped = true;
         self.tenants.all().iter().for_each(|tenant| tenant.limiter.set(None, None));
@@ -244,15 +252,13 @@ impl TenantHeads {
         let (node, tenancy) = (Some(self.server_id(0)), tenant.tenancy.clone());
         let identity = ServerIdentity { cluster, node, tenancy, ..identity.clone() };
         let random = identity.random.clone();
-        let settings = match self.tenants.documents.clone() {
-            Some(all) => {
-                Settings::replicated(&config, Arc::new(TenantDocuments { all, id }), cluster, random)
-            }
+        let settings = match self.tenants.documents_of(id) {
+            Some(documents) => Settings::replicated(&config, documents, cluster, random),
             None => Settings::read(&config, cluster, random),
         }
         .map_err(|error| error.to_string())?;
         let files = heads.files.unconfined().clone();
-        let started = Listeners::beside(heads).serve(&config, settings, files, &identity).await;
+        let started = Listeners::for_tenant(heads).serve(&config, settings, files, &identity).await;
         let (heads, tasks) = started.map_err(|error| error.to_string())?;
         Ok(Running { id, served: Arc::new(Served { heads, config, identity }), tasks, addresses: Vec::new() })
     }
@@ -284,6 +290,10 @@ impl Servers for TenantHeads {
     fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static> {
         Box::pin(async move {
             let served = self.get(&tenant).await?;
+            let name = call.operation().name;
+            let Routed::Heads(call) = call.route() else {
+                return Err(ControlError::not_yet(&name.replace('_', " ")));
+            };
             call.run(&*served.heads).await
         })
     }

@@ -1,14 +1,14 @@
-//! The targets of bucket notifications, with who vouches for those that are reached by HTTPS.
+//! The targets of bucket notifications, with the certificate authorities for those that use HTTPS.
 
 use config::{Config, Webhook};
 use s3::{Authorities, CertificateError};
 use std::cell::LazyCell;
 use std::error::Error;
 
-/// Those that the machine trusts, read for whoever needs them first.
+/// The system's authorities, read when the first webhook needs them.
 type System = LazyCell<Result<Authorities, CertificateError>>;
 
-/// All of them.
+/// The configured webhooks.
 pub(crate) fn webhooks(config: &Config) -> Result<Vec<s3::Webhook>, Box<dyn Error>> {
     let system = System::new(of_system);
     config.s3_webhooks.iter().map(|own| webhook(own, &system)).collect()

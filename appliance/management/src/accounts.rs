@@ -2,16 +2,16 @@
 
 use super::passwords::{hash, random_text, sha256};
 use super::{check_name, conflict, invalid, not_found};
-use crate::table::Table;
 use admin::{
     Administrator, ApiToken, ControlError, CreateAdministrator, CreateApiToken, Password, Role, Session,
     SetAdministrator, unix_now,
 };
 use serde::{Deserialize, Serialize};
+use settings::table::Table;
 use std::sync::Arc;
 
-pub(super) const ADMINISTRATORS: &str = "administrators";
-pub(super) const TOKENS: &str = "api-tokens";
+pub(super) const ADMINISTRATORS: &str = settings::ADMINISTRATORS_TABLE;
+pub(super) const TOKENS: &str = settings::API_TOKENS_TABLE;
 /// Of each table, so that it fits into a cluster's document.
 const ROWS_MAX: usize = 500;
 /// Of each table, for each tenant.
@@ -96,7 +96,7 @@ impl Accounts {
             if position(rows, &account.name).is_ok() {
                 return Err(conflict(format!("administrator {} already exists", account.name)));
             }
-            check_room(rows.iter().map(|row| &row.name), &account.name, "administrators")?;
+            check_count(rows.iter().map(|row| &row.name), &account.name, "administrators")?;
             rows.push(account.clone());
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(account.clone())
@@ -183,7 +183,7 @@ impl Accounts {
             if rows.iter().any(|row| row.name == token.name) {
                 return Err(conflict(format!("API token {} already exists", token.name)));
             }
-            check_room(rows.iter().map(|row| &row.name), &token.name, "API tokens")?;
+            check_count(rows.iter().map(|row| &row.name), &token.name, "API tokens")?;
             rows.push(token.clone());
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(())
@@ -212,7 +212,7 @@ pub(super) fn tenant_of(name: &str) -> Option<String> {
 }
 
 /// Refuses a `new` row if its tenant, or the cluster, has too many.
-fn check_room<'a>(
+fn check_count<'a>(
     names: impl Iterator<Item = &'a String>,
     new: &str,
     what: &str,
@@ -239,10 +239,10 @@ fn position(rows: &[Account], name: &str) -> Result<usize, ControlError> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::table_file::open;
+    use settings::table_file::open;
     use std::path::Path;
 
-    pub(in crate::management) fn accounts(data: &Path) -> Accounts {
+    pub(crate) fn accounts(data: &Path) -> Accounts {
         Accounts::new(
             open(data, ADMINISTRATORS, Vec::new()).unwrap(),
             open(data, TOKENS, Vec::new()).unwrap(),

@@ -3,13 +3,12 @@
 //! A backup holds each table as the text that is stored, with that table's own version and checksum.
 
 use super::accounts::{self, Account};
-use super::{Daemon, Front, TABLES, backup_schedules, conflict, failed, invalid};
-use crate::heads::Settings;
-use crate::table::registry;
-use crate::tenants::{self, row, storage};
-use admin::{Backup, Compression, Control, ControlError, CreateFilesystem, Restored};
+use super::{Daemon, Front, backup_schedules, conflict, failed, invalid};
+use admin::{Backup, Compression, ControlError, CreateFilesystem, Restored};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use settings::table::registry;
+use settings::tenants::{self, row, storage};
 use std::collections::BTreeMap;
 
 const FORMAT: &str = "plexus-backup";
@@ -33,7 +32,7 @@ struct Content {
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
-    Settings::NAMES.into_iter().chain(TABLES)
+    settings::HEAD_TABLES.into_iter().chain(settings::MANAGEMENT_TABLES)
 }
 
 async fn filesystems(daemon: &Daemon) -> Result<Vec<String>, ControlError> {
@@ -57,7 +56,7 @@ pub(super) async fn create(front: &Front) -> Result<Backup, ControlError> {
     }
     let capacities: Vec<(String, u64)> = front.capacities().await?.into_iter().collect();
     if !capacities.is_empty() {
-        tables.insert(CAPACITIES.to_owned(), crate::table_file::encode_as(CAPACITIES, 1, &capacities)?);
+        tables.insert(CAPACITIES.to_owned(), settings::table_file::encode_as(CAPACITIES, 1, &capacities)?);
     }
     let schedules = backup_schedules::save(daemon, &filesystems).await?;
     tables.extend(schedules.map(|text| (backup_schedules::TABLE.to_owned(), text)));
@@ -114,7 +113,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
     let Content { filesystems: mut missing, encodings, mut tables, .. } = content(backup)?;
     let present = filesystems(daemon).await?;
     let capacities =
-        tables.remove(CAPACITIES).map(|text| crate::table_file::decode_up_to(CAPACITIES, 1, &text));
+        tables.remove(CAPACITIES).map(|text| settings::table_file::decode_up_to(CAPACITIES, 1, &text));
     let capacities: Vec<(String, u64)> = capacities.transpose().map_err(refused)?.unwrap_or_default();
     let tenants = take_tenants(front, &mut tables).await?;
     let schedules = match tables.remove(backup_schedules::TABLE) {
@@ -148,16 +147,16 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             refused(format!("the backup's table {name} is damaged, too large or of a newer release"))
         })?;
         if name == "exports" {
-            crate::exports::check_with(&config.exports, &text).map_err(refused)?;
+            settings::exports::check_with(&config.exports, &text).map_err(refused)?;
         }
         let text = match name.as_str() {
-            crate::object_stores::TABLE => {
-                crate::object_stores::merged(&table.text()?, &text).map_err(refused)?
+            settings::object_stores::TABLE => {
+                settings::object_stores::merged(&table.text()?, &text).map_err(refused)?
             }
-            stored if stored.rsplit('/').next() == Some(crate::directories::NAME) => {
+            stored if stored.rsplit('/').next() == Some(settings::directories::NAME) => {
                 match registry::find(stored) {
                     Some(present) => {
-                        crate::directories::restored(&present.text()?, &text).map_err(refused)?
+                        settings::directories::restored(&present.text()?, &text).map_err(refused)?
                     }
                     None => text,
                 }
@@ -165,7 +164,7 @@ pub(super) async fn restore(front: &Front, backup: Backup) -> Result<Restored, C
             _ => text,
         };
         // A backup from before the first login must not open the first login again.
-        let decode = crate::table_file::format::<Account>(accounts::ADMINISTRATORS).decode;
+        let decode = settings::table_file::format::<Account>(accounts::ADMINISTRATORS).decode;
         if name != accounts::ADMINISTRATORS
             || decode(&name, &text).is_ok_and(|rows| accounts::has_admin(&rows))
         {

@@ -4,10 +4,10 @@
 //! a removed one whose snapshots are still there.
 
 use super::Daemon;
-use crate::{snapshot_admin, table_file};
-use admin::{Control, ControlError, ErrorKind, SetSnapshotSchedule, SnapshotReport, SnapshotSchedule};
+use admin::{ControlError, ErrorKind, SetSnapshotSchedule, SnapshotReport, SnapshotSchedule};
 use namespace::snapshots::SCHEDULES_MAX;
 use serde::{Deserialize, Serialize};
+use settings::table_file;
 
 /// A table that exists only in backups.
 pub(super) const TABLE: &str = "snapshot-schedules";
@@ -57,7 +57,7 @@ pub(super) async fn missing(daemon: &Daemon, text: &str, filesystems: &[String])
     let mut rows: Vec<Row> = table_file::decode_up_to(TABLE, VERSION, text)
         .map_err(|_| format!("the backup's table {TABLE} is damaged or of a newer release"))?;
     for row in &rows {
-        snapshot_admin::check_schedule(&row.name, &row.rule()).map_err(|error| error.message)?;
+        settings::snapshots::check_schedule(&row.name, &row.rule()).map_err(|error| error.message)?;
     }
     let mut missing = Vec::new();
     for filesystem in filesystems {

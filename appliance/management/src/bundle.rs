@@ -1,7 +1,7 @@
 //! The support bundle: a tar archive of what the read-only role may see, the options, and facts about the machine.
 
 use super::{Front, event_log, failed, host_name};
-use admin::{Access, Control, ControlCall, ControlError, Download, OPERATIONS};
+use admin::{Access, Control, ControlCall, ControlError, Download, ManagementHandler, OPERATIONS};
 use serde_json::json;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ pub(super) async fn create(front: &Front) -> Result<Download, ControlError> {
         }
         let front = front.clone();
         reads.spawn(async move {
-            let reply = tokio::time::timeout(TIMEOUT, call.run(&front))
+            let reply = tokio::time::timeout(TIMEOUT, front.call(call))
                 .await
                 .unwrap_or_else(|_| Err(failed("timed out")));
             (

@@ -76,7 +76,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// Signs a certificate for this machine's name and its present addresses.
 fn create(config: &Config, [chain, key]: &[PathBuf; 2]) -> Result<(), Box<dyn Error>> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let of_interfaces = entries.filter_map(|entry| crate::interfaces::ip_of(entry.address));
+    let of_interfaces = entries.filter_map(|entry| addresses::host::ip_of(entry.address));
     let listens = config.admin_tls_listen.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
     let mut names: Vec<String> = of_interfaces.chain(listens).map(|ip| ip.to_string()).collect();
     names.extend(["localhost".to_owned(), host_name()]);

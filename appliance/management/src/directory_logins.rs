@@ -6,12 +6,12 @@
 use super::logins::{Failures, SESSION_SECONDS, SESSIONS_MAX, wrong_login};
 use super::passwords::{random_text, sha256};
 use super::{Daemon, Front};
-use crate::tenants::Tenants;
 use admin::{
-    Control, ControlError, ErrorKind, Login, Role, Session, TenantServers, UserExplanation, UserSource,
-    unix_now,
+    Answer, Control, ControlCall, ControlError, ErrorKind, Login, Role, Session, TenantServers,
+    UserExplanation, UserSource, unix_now,
 };
 use parking_lot::Mutex;
+use settings::tenants::Tenants;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +48,19 @@ pub(super) struct DirectoryLogins {
 fn directory_of(front: &Front, tenant: &Tenant) -> Daemon {
     let Some((name, _)) = tenant.clone() else { return front.daemon.clone() };
     let tenants = front.state.tenants.clone();
-    Daemon(Arc::new(move |call| tenants.clone().run(name.clone(), call)))
+    Arc::new(TenantDaemon { tenants, name })
+}
+
+/// The protocol servers of one tenant.
+struct TenantDaemon {
+    tenants: Arc<Tenants>,
+    name: String,
+}
+
+impl Control for TenantDaemon {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        self.tenants.clone().run(self.name.clone(), call)
+    }
 }
 
 fn full_name(tenant: &Tenant, user: &str) -> String {
@@ -99,7 +111,7 @@ impl DirectoryLogins {
         }
         let checked = daemon.directory_check_login(login).await;
         if checked.as_ref().err().is_none_or(|error| error.kind == ErrorKind::Unavailable) {
-            self.failures.lock().forget(&user_name);
+            self.failures.lock().clear(&user_name);
         }
         let UserExplanation { name, uid, role, .. } = checked.map_err(refusal)?;
         let (secret, expires) = (random_text(52), unix_now() + SESSION_SECONDS);

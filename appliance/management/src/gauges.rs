@@ -1,30 +1,13 @@
 //! The metrics that are read at each scrape. Reference: docs/reference/metrics.md.
 
-use super::Front;
-use admin::{Control, Drive, DriveHealth, DriveState, DrivesHealth, Health, Severity, Status};
-use data::StripeStore;
-use drive::DriveStat;
+use super::{Front, storage_gauges};
+use admin::{Drive, DriveHealth, DriveState, Health, Severity, Status};
 use node::cluster_node::ClusterNode;
 use std::time::Duration;
 use telemetry::Scrape;
-use types::DriveId;
 
 /// Below Prometheus's default timeout, so that a node without an owner still reports its own figures.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The report on open drives, each given with its number.
-pub(crate) fn drive_health(
-    store: &StripeStore,
-    drives: impl Iterator<Item = (u32, DriveId, DriveStat)>,
-) -> DrivesHealth {
-    let report = |(number, id, stat): (u32, DriveId, DriveStat)| DriveHealth {
-        id: number,
-        errors: stat.errors,
-        damaged_chunks: stat.corrupt,
-        latency_ms: store.drive_latency(id).map(|latency| latency.as_secs_f64() * 1e3),
-    };
-    DrivesHealth { drives: drives.map(report).collect() }
-}
 
 pub(super) async fn render(Front { state, daemon }: &Front) -> String {
     let read = async {
@@ -80,12 +63,12 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
         let Some((status, drives, health, filesystems)) = &storage else { return };
         of_status(scrape, status);
         quotas.iter().for_each(|quotas| super::quota_gauges::add(scrape, quotas));
-        tier.iter().for_each(|tier| crate::tier_admin::add_metrics(scrape, tier));
+        tier.iter().for_each(|tier| storage_gauges::of_tier(scrape, tier));
         super::tenants::gauges(scrape, state, &filesystems.filesystems);
         for drive in &drives.drives {
             of_drive(scrape, drive, health.drives.iter().find(|health| health.id == drive.id));
         }
-        archives.iter().for_each(|archives| crate::archive_admin::gauges(scrape, archives));
+        archives.iter().for_each(|archives| storage_gauges::of_archives(scrape, archives));
         for filesystem in &filesystems.filesystems {
             let labels = [("filesystem", filesystem.name.as_str())];
             filesystem.encoding.iter().for_each(|encoding| of_encoding(scrape, &labels, encoding));
@@ -159,7 +142,7 @@ fn of_status(scrape: &Scrape, status: &Status) {
             left.into(),
         );
     }
-    status.layout.iter().for_each(|layout| crate::layout_admin::add_metrics(scrape, layout));
+    status.layout.iter().for_each(|layout| storage_gauges::of_layout(scrape, layout));
     let scrubbed_since = background.scrubbed.since.and_then(|since| u64::try_from(since).ok());
     for (name, help, value) in [
         ("plexus_uptime_seconds", "Time since the daemon started.", Some(status.uptime_seconds)),

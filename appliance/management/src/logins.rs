@@ -6,14 +6,14 @@
 
 use super::accounts::{Account, Accounts, first_login_is_over, tenant_of};
 use super::passwords::{admit_login, in_turn, random_text, sha256, verify};
-use crate::table::{Table, TableError};
-use crate::table_file;
 use admin::{
     ChangePassword, ControlError, CreateAdministrator, ErrorKind, FirstLogin, Login, Password, Role, Session,
     SetAdministrator, unix_now,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use settings::table::{Table, TableError};
+use settings::table_file;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Failures {
         *failures = (failures.0 + 1, now);
     }
 
-    pub(super) fn forget(&self, name: &str) {
+    pub(super) fn clear(&self, name: &str) {
         self.0.lock().remove(&name.to_ascii_lowercase());
     }
 }
@@ -146,7 +146,7 @@ impl Logins {
             let is_right = verify(&password, account.as_ref().map(|account| account.password_hash.as_str()));
             let account = account?;
             match is_right {
-                true => failures.forget(&account.name),
+                true => failures.clear(&account.name),
                 false => failures.add(&account.name, Instant::now()),
             }
             is_right.then_some(account)
@@ -199,14 +199,14 @@ impl Logins {
     }
 
     pub(super) fn unlock(&self, name: &str) {
-        self.failures.forget(name);
+        self.failures.clear(name);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::management::accounts::tests::accounts;
+    use crate::accounts::tests::accounts;
 
     #[test]
     fn a_lock_out_begins_with_the_fifth_failure_and_ends_by_itself() {

@@ -9,7 +9,7 @@ use super::conditions::{self, StorageRules};
 use super::peers::Question;
 use super::sinks::Change;
 use super::{Front, State};
-use admin::{Alert, Control, ErrorKind, Event, Health};
+use admin::{Alert, ErrorKind, Event, Health};
 use env::Clock;
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
@@ -98,7 +98,7 @@ impl Active {
     }
 }
 
-/// What a node tells the reporting node.
+/// A node's reply to the reporting node.
 #[derive(Serialize, Deserialize)]
 pub(super) struct NodeAlerts {
     node: u32,

@@ -4,7 +4,7 @@
 //! connection to [`SOCKET`]. That program validates the request, applies it, and undoes it unless it is confirmed.
 
 use super::{Front, backup_schedules, conflict, failed, host_name};
-use admin::{ApplianceNetwork, Control, ControlError, ErrorKind, NetworkReport, NetworkSettings, SetNetwork};
+use admin::{ApplianceNetwork, ControlError, ErrorKind, NetworkReport, NetworkSettings, SetNetwork};
 use serde::Serialize;
 use std::io;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ pub(super) async fn call(request: Request) -> Result<NetworkReport, ControlError
         ));
     }
     let appliance = reply.transpose()?;
-    let interfaces = tokio::task::spawn_blocking(crate::interfaces::list).await.map_err(failed)?;
+    let interfaces = tokio::task::spawn_blocking(addresses::host::list).await.map_err(failed)?;
     let interfaces = interfaces.map_err(|error| failed(format!("cannot list the interfaces: {error}")))?;
     Ok(NetworkReport { host: host_name(), interfaces, appliance })
 }

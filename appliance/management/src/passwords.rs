@@ -75,5 +75,5 @@ pub(super) fn random_text(characters: usize) -> String {
 
 /// The form in which a random secret is stored and compared. Comparing digests leaks nothing through timing.
 pub(super) fn sha256(secret: &str) -> String {
-    digest(&SHA256, secret.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(&SHA256, secret.as_bytes()))
 }

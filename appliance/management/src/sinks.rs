@@ -4,7 +4,6 @@
 //! waits in it goes out as one message, which is repeated until the server accepts it.
 
 use super::{check_name, conflict, host_name, invalid, not_found};
-use crate::table::Table;
 use admin::{
     Alert, AlertSink, ControlError, Delivery, Endpoint, MailSecurity, MailSink, SetAlertSink, Severity,
     Trust, WebhookSink,
@@ -14,6 +13,7 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
 use parking_lot::Mutex;
 use serde::Serialize;
+use settings::table::Table;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Its rows are `SetAlertSink`. Format: docs/formats/administration.md.
-pub(super) const TABLE: &str = "alert-sinks";
+pub(super) const TABLE: &str = settings::ALERT_SINKS_TABLE;
 const SINKS_MAX: usize = 32;
 const SINK_BYTES_MAX: usize = 4096;
 /// Older changes are dropped.

@@ -1,7 +1,7 @@
 //! A tenant's capacity, which is the hard limit on bytes of its quota.
 
 use super::{Front, conflict, invalid};
-use admin::{AllQuotas, Control, ControlError, ErrorKind, QuotaLimits};
+use admin::{AllQuotas, ControlError, ErrorKind, QuotaLimits};
 use std::collections::BTreeMap;
 
 /// That of any quota.
@@ -44,7 +44,7 @@ impl Front {
 
     /// Refuses a clone in a tenant that is at its capacity. A clone's data can be overwritten whatever the quota says,
     /// so each takes space.
-    pub(super) async fn check_room_for_clone(&self, origin: &str) -> Result<(), ControlError> {
+    pub(super) async fn check_space_for_clone(&self, origin: &str) -> Result<(), ControlError> {
         let tenant = vfs::tenant::of(origin);
         if tenant == vfs::tenant::DEFAULT {
             return Ok(());

@@ -1,12 +1,12 @@
 //! `plexus tenant`, and the operations of the cluster whose effect depends on a tenant.
 
 use super::{Front, conflict, invalid, tenant_capacity};
-use crate::tenants::row::{self, Row};
 use admin::{
-    AddAddress, AddressReport, Addresses, Control, ControlError, CreateFilesystem, CreateTenant,
-    DeleteFilesystem, ErrorKind, FilesystemReport, Removal, SetTenant, TenantReport,
+    AddAddress, AddressReport, Addresses, ControlError, CreateFilesystem, CreateTenant, DeleteFilesystem,
+    ErrorKind, FilesystemReport, Removal, SetTenant, TenantReport,
 };
 use env::{Random, SystemRandom};
+use settings::tenants::row::{self, Row};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use telemetry::Scrape;
@@ -133,7 +133,7 @@ impl Front {
         };
         self.change_tenants(add).await?;
         let first = CreateFilesystem {
-            name: tenant::qualified(&name, crate::core::DEFAULT_FILESYSTEM),
+            name: tenant::qualified(&name, settings::DEFAULT_FILESYSTEM),
             ..Default::default()
         };
         if let Err(error) = self.daemon.filesystem_create(first).await {
@@ -248,12 +248,12 @@ impl Front {
     ) -> Result<(), ControlError> {
         let mut names: Vec<_> = self.filesystems_of(tenant).await?.into_iter().map(|it| it.name).collect();
         // The tenant needs that one for as long as it stays.
-        names.sort_by_key(|name| tenant::local(name) == crate::core::DEFAULT_FILESYSTEM);
+        names.sort_by_key(|name| tenant::local(name) == settings::DEFAULT_FILESYSTEM);
         for name in names {
             let request = DeleteFilesystem { name, force, retained };
             match self.state.tenants.find(tenant) {
                 // As `filesystem delete` does it, with the exports and shares, in case a later one is refused.
-                Some(_) if force && tenant::local(&request.name) != crate::core::DEFAULT_FILESYSTEM => {
+                Some(_) if force && tenant::local(&request.name) != settings::DEFAULT_FILESYSTEM => {
                     self.delete_filesystem(request).await?
                 }
                 _ => self.daemon.filesystem_delete(request).await?,

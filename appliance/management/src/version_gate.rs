@@ -23,7 +23,7 @@ fn new_feature(call: &ControlCall) -> Option<&'static str> {
 }
 
 /// `daemon` is asked for the cluster's version only if it matters.
-pub(super) async fn check(daemon: &impl Control, call: &ControlCall) -> Result<(), ControlError> {
+pub(super) async fn check(daemon: &dyn Control, call: &ControlCall) -> Result<(), ControlError> {
     match new_feature(call) {
         Some(feature) if daemon.upgrade_status().await?.version < namespace::VERSION_3 => {
             Err(ControlError::new(

@@ -4,13 +4,9 @@
 //! when the document `cluster-key` names it, and each node then follows that document. A node that lacks a master key,
 //! because it has just joined, asks the others. Master keys themselves are never in a document, and so on no drive.
 
-mod filesystems;
-mod key_servers;
-mod unlock;
+#![forbid(unsafe_code)]
 
-pub(crate) use filesystems::EncodingAdmin;
-
-use crate::errors::{conflict, invalid};
+use admin::errors::conflict;
 use admin::{ControlError, ErrorKind};
 use bytes::Bytes;
 use config::Config;
@@ -36,8 +32,9 @@ const QUIET_ATTEMPTS: u32 = 20;
 static KEYS: OnceLock<NodeKeys> = OnceLock::new();
 
 /// This node's master keys.
-pub(crate) struct NodeKeys {
-    pub(crate) ring: Keyring,
+pub struct NodeKeys {
+    /// The key file.
+    pub ring: Keyring,
     node: OnceLock<Arc<ClusterNode>>,
 }
 
@@ -68,19 +65,21 @@ fn parse(texts: &[String]) -> Vec<Key> {
 }
 
 /// Installs the cluster key if the drives are encrypted. Call it before anything on them is read.
-pub(crate) async fn load(config: &Config) -> Result<(), String> {
+#[env::boxed]
+pub async fn load(config: &Config) -> Result<(), String> {
     let key_file = config.encryption_key_file.clone().unwrap_or_else(|| config.data.join("encryption.key"));
     let ring = Keyring::new(key_file, config.data.clone());
     KEYS.get_or_init(|| NodeKeys { ring, node: OnceLock::new() }).blocking(Keyring::load).await
 }
 
 /// This node's keys, after [`load`].
-pub(crate) fn node_keys() -> Result<&'static NodeKeys, ControlError> {
+pub fn node_keys() -> Result<&'static NodeKeys, ControlError> {
     KEYS.get().ok_or_else(|| failed("the key file has not been read"))
 }
 
 /// Serves the other nodes and follows the cluster's document, for as long as the process runs.
-pub(crate) async fn follow(node: Arc<ClusterNode>) {
+#[env::boxed]
+pub async fn follow(node: Arc<ClusterNode>) {
     let Some(keys) = KEYS.get() else { return };
     keys.node.get_or_init(|| node.clone());
     let _service = node.port().register(SERVICE, Access::Nodes, Arc::new(Service(keys)), limits());
@@ -109,7 +108,7 @@ pub(crate) async fn follow(node: Arc<ClusterNode>) {
 
 impl NodeKeys {
     /// Runs `work`, which blocks on the disk, to its end.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub async fn blocking<T: Send + 'static>(
         &'static self,
         work: impl FnOnce(&Keyring) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
@@ -117,7 +116,7 @@ impl NodeKeys {
     }
 
     /// The envelope in force, after catching up with the cluster's, and the version of the document that has it.
-    async fn current(&'static self) -> Result<(Option<Envelope>, u64), ControlError> {
+    pub async fn current(&'static self) -> Result<(Option<Envelope>, u64), ControlError> {
         let document = self.node.get().and_then(|node| node.get(ENVELOPE_FILE));
         if let Some(document) = &document {
             self.adopt(&document.content).await.map_err(failed)?;
@@ -162,7 +161,7 @@ impl NodeKeys {
 
     /// Makes `masters` the master keys of all nodes, in place of those that [`NodeKeys::current`] has returned. If there
     /// were none, this creates the cluster key.
-    async fn replace(
+    pub async fn replace(
         &'static self,
         (before, version): (Option<Envelope>, u64),
         masters: Vec<Key>,
@@ -176,7 +175,7 @@ impl NodeKeys {
                     "node {id} is down, and needs the new key: start it, or remove it"
                 )));
             }
-            tell_all(node, Request::Stage(masters.iter().map(Key::to_text).collect())).await?;
+            call_all(node, Request::Stage(masters.iter().map(Key::to_text).collect())).await?;
         }
         self.blocking(|ring| ring.stage(masters)).await.map_err(failed)?;
         if let Some(node) = node {
@@ -184,7 +183,7 @@ impl NodeKeys {
         }
         self.adopt(envelope.as_bytes()).await.map_err(failed)?;
         match node {
-            Some(node) => tell_all(node, Request::Adopt(envelope)).await,
+            Some(node) => call_all(node, Request::Adopt(envelope)).await,
             None => Ok(()),
         }
     }
@@ -204,7 +203,7 @@ async fn call(node: &ClusterNode, id: u32, request: Request) -> Reply {
     tokio::time::timeout(TIMEOUT, call).await.map_err(|_| "it does not answer")?
 }
 
-async fn tell_all(node: &ClusterNode, request: Request) -> Result<(), ControlError> {
+async fn call_all(node: &ClusterNode, request: Request) -> Result<(), ControlError> {
     for id in others(node) {
         call(node, id, request.clone()).await.map_err(|why| failed(format!("node {id}: {why}")))?;
     }

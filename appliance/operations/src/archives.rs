@@ -1,18 +1,20 @@
 //! The administration of archives, on a single node or on a cluster's owner.
 
-use crate::core::{Files, Shared, filesystem_owner};
-use crate::core_admin::failed;
+use crate::filesystem_owner;
+use admin::errors::failed;
 use admin::{
-    ArchiveAccess, ArchiveActivity, ArchiveReport, ArchiveVerification, ArchiveVerifications,
-    ArchivedSnapshot, ArchivedSnapshots, Archives, Control, ControlError, ErrorKind, Password,
-    RestoreArchive, SetArchive, VerifiedSnapshot, VerifyArchive,
+    ArchiveAccess, ArchiveActivity, ArchiveHandler, ArchiveReport, ArchiveVerification, ArchiveVerifications,
+    ArchivedSnapshot, ArchivedSnapshots, Archives, ControlError, ErrorKind, Password, RestoreArchive,
+    SetArchive, VerifiedSnapshot, VerifyArchive,
 };
 use archive::{Activity, ArchiveError, Archiver, Retention, Status, Summary, Verification};
+use async_trait::async_trait;
+use server::{Coherent, Frontend};
 use std::sync::Arc;
 use types::FsId;
 
 pub(crate) struct ArchiveAdmin {
-    files: Arc<Files>,
+    files: Arc<Frontend>,
     archiver: Archiver,
 }
 
@@ -71,7 +73,7 @@ fn verification(
 
 impl ArchiveAdmin {
     /// Also runs the uploads and restores, until this is dropped.
-    pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> ArchiveAdmin {
+    pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> ArchiveAdmin {
         ArchiveAdmin {
             files: files.clone(),
             archiver: Archiver::start(files, shared, files.object_stores().clone()),
@@ -99,13 +101,14 @@ impl ArchiveAdmin {
                 "the snapshot is of an encrypted filesystem: run `plexus filesystem create {name} --encrypted` first"
             ));
         }
-        let name = crate::snapshot_admin::name_beside("", name)?;
+        let name = crate::snapshots::name_in_tenant_of("", name)?;
         let made = self.files.make_filesystem_for(filesystem_owner(), &name, &env::SystemRandom).await;
         made.map_err(|error| failed(&name, error))
     }
 }
 
-impl Control for ArchiveAdmin {
+#[async_trait]
+impl ArchiveHandler for ArchiveAdmin {
     async fn archives(&self) -> Result<Archives, ControlError> {
         let mut archives = Vec::new();
         for (name, fs) in self.files.filesystems().await.map_err(|error| failed("filesystems", error))? {
@@ -177,21 +180,5 @@ impl Control for ArchiveAdmin {
     async fn archive_verifications(&self) -> Result<ArchiveVerifications, ControlError> {
         let verifications = self.archiver.verifications().into_iter().map(verification).collect();
         Ok(ArchiveVerifications { verifications })
-    }
-}
-
-/// The metrics of archives.
-pub(crate) fn gauges(scrape: &telemetry::Scrape, all: &Archives) {
-    for archive in &all.archives {
-        let (labels, snapshots) = ([("filesystem", archive.filesystem.as_str())], &archive.snapshots);
-        scrape.add("plexus_archive_snapshots", "Snapshots in the archive.", &labels, snapshots.len() as f64);
-        if let Some(missing) = archive.missing_bytes {
-            let help = "Bytes that the restore of a served filesystem has yet to fetch.";
-            scrape.add("plexus_archive_restore_missing_bytes", help, &labels, missing as f64);
-        }
-        if let Some(newest) = snapshots.iter().map(|it| it.created).max() {
-            let help = "When the newest snapshot in the archive was taken.";
-            scrape.add("plexus_archive_newest_snapshot_timestamp_seconds", help, &labels, newest as f64);
-        }
     }
 }

@@ -1,27 +1,27 @@
-//! Who has what of the drives: the sums of the map and those of the drives, brought together.
+//! Divides the used space into live data, garbage and orphans.
 //!
-//! The map says what the chunks of stripes take when all are there, drives say what is on them. What drives have
-//! beyond the map are orphans; what they have less is missing. Which of the two a difference is cannot be seen
-//! from sums where drives are away: then the orphans are those that were last counted one by one.
+//! The metadata record the size of all stripes, and the drives report what they store. An excess on the
+//! drives is orphans, and a deficit is missing chunks. While drives are missing, the sums cannot separate the
+//! two, so the orphans are taken from the last usage audit.
 
 use admin::Capacity;
 
 /// Bytes on drives.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sums {
-    /// What all drives in reach have for chunks.
+    /// The space for chunks on all reachable drives.
     pub(crate) total: u64,
-    /// What chunks take of that.
+    /// The part of it that chunks use.
     pub(crate) chunks: u64,
-    /// What logs and maps take beside.
+    /// The space that logs and metadata stores use in addition.
     pub(crate) metadata: u64,
-    /// What the map says that stripes with live pieces take.
+    /// The size of stripes with live pieces, by the metadata.
     pub(crate) live: u64,
-    /// What the map says that stripes to be freed take.
+    /// The size of stripes that are to be freed, by the metadata.
     pub(crate) garbage: u64,
-    /// Orphans when they were last counted.
+    /// The orphans that the last usage audit found.
     pub(crate) orphan: u64,
-    /// Drives are away, or not rebuilt yet.
+    /// Some drives are missing, or not rebuilt yet.
     pub(crate) degraded: bool,
 }
 
@@ -32,7 +32,7 @@ impl Sums {
         let known = if self.degraded { self.orphan.min(self.chunks) } else { 0 };
         let found = self.chunks - known;
         let missing = expected.saturating_sub(found);
-        // Where all drives are there, what is missing has just been freed and is about to be forgotten.
+        // With all drives present, missing chunks were just freed, and their records are about to go.
         let of_garbage =
             if self.degraded { share(missing, self.garbage, expected) } else { missing.min(self.garbage) };
         Capacity {

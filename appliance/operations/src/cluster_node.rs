@@ -1,43 +1,111 @@
 //! The administration of a cluster, through any of its nodes.
 
 use super::forward::{OWNER_TIMEOUT, no_owner, to_owner};
-use super::{Context, control_error};
-use crate::heads::Heads;
+use crate::errors::control_error;
+use crate::mount_tokens::MountTokenStore;
+use addresses::AddressStore;
 use admin::{
-    Control, ControlCall, ControlError, DeleteFilesystem, ErrorKind, NodeReport, NodeState, Removal, Status,
+    Answer, Control, ControlCall, ControlError, DeleteFilesystem, EnrolmentHandler, ErrorKind, NodeHandler,
+    NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
-use control::topology::{NodeRecord, Topology};
+use async_trait::async_trait;
+use control::topology::{BAYS_MAX, NodeRecord, Topology};
+use disks::commands::DiskAdmin;
+use env::Random;
+use heads::Heads;
+use node::cluster_node::ClusterNode;
 use serde::de::DeserializeOwned;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::watch;
 
-/// This node as the administration interface sees it.
-pub(super) struct NodeAdmin {
-    context: Arc<Context>,
+/// The protocol servers of the tenant `default`; `None` until the cluster has had an owner.
+pub(crate) type StartedHeads = watch::Receiver<Option<Arc<Heads>>>;
+
+/// What the handlers on every node of a cluster work with.
+pub struct NodeParts {
+    /// This node.
+    pub node: Arc<ClusterNode>,
+    /// Its protocol servers.
+    pub heads: StartedHeads,
+    /// The table of floating addresses.
+    pub addresses: Arc<AddressStore>,
+    /// The table of mount tokens.
+    pub mount_tokens: Arc<MountTokenStore>,
+    /// For the secrets of mount tokens.
+    pub random: Arc<dyn Random>,
+}
+
+/// Passes each call to its handler on this node, or to the first owner.
+pub struct ClusterMember {
+    admin: Arc<NodeAdmin>,
+    disks: DiskAdmin,
+}
+
+impl ClusterMember {
+    /// `data` is the data directory.
+    pub fn new(parts: NodeParts, data: PathBuf) -> ClusterMember {
+        let first_drive = parts.node.id() * u32::from(BAYS_MAX);
+        let admin = Arc::new(NodeAdmin { parts, started: Instant::now() });
+        ClusterMember { disks: DiskAdmin::new(admin.clone(), admin.clone(), data, first_drive), admin }
+    }
+}
+
+impl Control for ClusterMember {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        let admin = &*self.admin;
+        match call.route() {
+            Routed::Storage(call) => call.run(admin),
+            Routed::Node(call) => call.run(admin),
+            Routed::Enrolment(call) => call.run(admin),
+            Routed::Disks(call) => call.run(&self.disks),
+            Routed::Heads(call) => Box::pin(async move {
+                let heads = admin.heads().await?;
+                call.run(&*heads).await
+            }),
+            call @ (Routed::Filesystems(_)
+            | Routed::Snapshots(_)
+            | Routed::Archives(_)
+            | Routed::Quotas(_)
+            | Routed::Tier(_)
+            | Routed::Encryption(_)) => Box::pin(admin.forward(call.into())),
+            // The layer in front has answered these.
+            Routed::Management(call) => call.unsupported(),
+        }
+    }
+}
+
+/// Handles the operations of the node itself, and its part of those on the storage, which the first owner decides.
+struct NodeAdmin {
+    parts: NodeParts,
     started: Instant,
 }
 
 impl NodeAdmin {
-    pub(super) fn new(context: Arc<Context>) -> NodeAdmin {
-        NodeAdmin { context, started: Instant::now() }
-    }
-
     /// Waits for the protocol servers, which start with the first owner.
     async fn heads(&self) -> Result<Arc<Heads>, ControlError> {
-        let node = &self.context.node;
+        let node = &self.parts.node;
         if node.topology().layout.is_some() {
-            let mut heads = self.context.heads.subscribe();
+            let mut heads = self.parts.heads.clone();
             drop(tokio::time::timeout(OWNER_TIMEOUT, heads.wait_for(Option::is_some)).await);
         }
-        self.context.heads.borrow().clone().ok_or_else(|| no_owner(node))
+        self.parts.heads.borrow().clone().ok_or_else(|| no_owner(node))
+    }
+
+    /// Runs `call` on the first owner, once this node serves. Only a call that changes nothing is repeated.
+    async fn forward<T: DeserializeOwned>(&self, call: ControlCall) -> Result<T, ControlError> {
+        self.heads().await?;
+        let is_read_only = call.operation().is_read() || matches!(call, ControlCall::fsck {});
+        to_owner(&self.parts.node, call, is_read_only).await
     }
 
     async fn read<T: DeserializeOwned>(&self, call: ControlCall) -> Result<T, ControlError> {
-        to_owner(&self.context.node, call, true).await
+        to_owner(&self.parts.node, call, true).await
     }
 
     async fn change<T: DeserializeOwned>(&self, call: ControlCall) -> Result<T, ControlError> {
-        to_owner(&self.context.node, call, false).await
+        to_owner(&self.parts.node, call, false).await
     }
 
     /// Giving up the drive of the owner's voter ends the tenure before the owner can reply. The topology then
@@ -49,7 +117,7 @@ impl NodeAdmin {
     ) -> Result<(), ControlError> {
         let result: Result<(), ControlError> = self.change(call).await;
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Failed) {
-            let mut topology = self.context.node.watch_topology();
+            let mut topology = self.parts.node.watch_topology();
             if matches!(
                 tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(|now| is_done(now))).await,
                 Ok(Ok(_))
@@ -61,26 +129,13 @@ impl NodeAdmin {
     }
 
     fn is_a_node(&self) -> ControlError {
-        let id = self.context.node.id();
+        let id = self.parts.node.id();
         ControlError::new(ErrorKind::Conflict, format!("this daemon is already node {id} of a cluster"))
     }
 }
 
-impl Control for NodeAdmin {
-    /// This node's protocol servers, then the owner.
-    fn otherwise(&self, call: ControlCall) -> admin::Answer<'_> {
-        Box::pin(async move {
-            let heads = self.heads().await?;
-            match call.try_run(&*heads).await {
-                Some(result) => result,
-                None if call.operation().is_read() || matches!(call, ControlCall::fsck {}) => {
-                    self.read(call).await
-                }
-                None => self.change(call).await,
-            }
-        })
-    }
-
+#[async_trait]
+impl StorageHandler for NodeAdmin {
     async fn status(&self) -> Result<Status, ControlError> {
         let status: Status = self.read(ControlCall::status {}).await?;
         let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -89,27 +144,74 @@ impl Control for NodeAdmin {
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
-        let drive = self.context.node.topology().drive_numbered(id).ok();
+        let drive = self.parts.node.topology().drive_numbered(id).ok();
         let has_failed = |now: &Topology| drive.is_some_and(|drive| now.has_failed(drive));
         self.change_drive(ControlCall::drive_fail { id }, has_failed).await
     }
 
     async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
-        let old = self.context.node.topology().drive_numbered(id).ok();
+        let old = self.parts.node.topology().drive_numbered(id).ok();
         let is_replaced = |now: &Topology| now.drive_numbered(id).ok() != old;
         self.change_drive(ControlCall::drive_replace { id }, is_replaced).await
     }
 
+    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        let drive = self.parts.node.topology().drive_numbered(id).ok();
+        let is_leaving = |now: &Topology| drive.is_some_and(|drive| !now.is(drive, cluster::DriveState::Up));
+        self.change_drive(ControlCall::drive_remove { id }, is_leaving).await
+    }
+
+    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        self.parts.node.check_releases().await.map_err(control_error)?;
+        self.change(ControlCall::upgrade_finish {}).await
+    }
+
+    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        let delete = self.change(ControlCall::filesystem_delete { request: request.clone() });
+        let removal = self.heads().await?.delete_filesystem(&request, Box::pin(delete)).await?;
+        if let Err(error) = self.parts.mount_tokens.revoke_all_of(request.name).await {
+            tracing::warn!(%error, "the mount tokens of a deleted filesystem stay listed; they open nothing");
+        }
+        Ok(removal)
+    }
+
+    async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
+        let forming = self.parts.node.topology().layout.is_none();
+        match forming {
+            true => self.parts.node.remove_while_forming(id).await.map_err(control_error),
+            false => self.change(ControlCall::node_remove { id }).await,
+        }
+    }
+
+    async fn drives(&self) -> Result<admin::Drives, ControlError> {
+        self.forward(ControlCall::drives {}).await
+    }
+
+    async fn drive_health(&self) -> Result<admin::DrivesHealth, ControlError> {
+        self.forward(ControlCall::drive_health {}).await
+    }
+
+    async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
+        self.forward(ControlCall::node_drain { id }).await
+    }
+
+    async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
+        self.forward(ControlCall::protection_set { request }).await
+    }
+}
+
+#[async_trait]
+impl NodeHandler for NodeAdmin {
     async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
-        let node = self.context.node.clone();
-        crate::layout_admin::require_upgrade(node.cluster_version())?;
+        let node = self.parts.node.clone();
+        crate::layout::require_upgrade(node.cluster_version())?;
         self.heads().await?;
         // It runs to its end even if the caller goes away.
         let added =
             tokio::spawn(async move { node.add_drive(request.path.as_ref(), request.size).await }).await;
         let added = added.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
         let drive = added.map_err(control_error)?;
-        let mut topology = self.context.node.watch_topology();
+        let mut topology = self.parts.node.watch_topology();
         let is_in_map = |now: &Arc<Topology>| now.is(drive, cluster::DriveState::Up);
         drop(tokio::time::timeout(OWNER_TIMEOUT, topology.wait_for(is_in_map)).await);
         let id = control::topology::drive_number(drive);
@@ -119,37 +221,17 @@ impl Control for NodeAdmin {
         })
     }
 
-    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
-        let drive = self.context.node.topology().drive_numbered(id).ok();
-        let is_leaving = |now: &Topology| drive.is_some_and(|drive| !now.is(drive, cluster::DriveState::Up));
-        self.change_drive(ControlCall::drive_remove { id }, is_leaving).await
-    }
-
     /// Answered here, since the owner may run an older release.
     async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
-        Ok(super::owner_api::upgrade_status(&self.context.node).await)
-    }
-
-    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
-        self.context.node.check_releases().await.map_err(control_error)?;
-        self.change(ControlCall::upgrade_finish {}).await
+        Ok(crate::owner::upgrade_status(&self.parts.node).await)
     }
 
     async fn placement(&self, _: String) -> Result<admin::ChunkPlaces, ControlError> {
         Err(ControlError::not_yet("explain placement in a cluster"))
     }
 
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
-        let delete = self.change(ControlCall::filesystem_delete { request: request.clone() });
-        let removal = self.heads().await?.delete_filesystem(&request, delete).await?;
-        if let Err(error) = self.context.mount_tokens.revoke_all_of(request.name).await {
-            tracing::warn!(%error, "the mount tokens of a deleted filesystem stay listed; they open nothing");
-        }
-        Ok(removal)
-    }
-
     async fn mount_tokens(&self) -> Result<admin::MountTokens, ControlError> {
-        Ok(self.context.mount_tokens.list())
+        Ok(self.parts.mount_tokens.list())
     }
 
     async fn mount_token_create(
@@ -157,32 +239,21 @@ impl Control for NodeAdmin {
         request: admin::CreateMountToken,
     ) -> Result<admin::MountTokenReport, ControlError> {
         let heads = self.heads().await?;
-        self.context.mount_tokens.create(&**heads.files.unconfined(), &*self.context.random, request).await
+        self.parts.mount_tokens.create(&**heads.files.unconfined(), &*self.parts.random, request).await
     }
 
     async fn mount_token_revoke(&self, name: String) -> Result<(), ControlError> {
-        self.context.mount_tokens.revoke(name).await
-    }
-
-    async fn cluster_create(&self, _: admin::CreateCluster) -> Result<NodeReport, ControlError> {
-        Err(self.is_a_node())
-    }
-
-    async fn cluster_join(&self, _: admin::JoinCluster) -> Result<NodeReport, ControlError> {
-        Err(self.is_a_node())
+        self.parts.mount_tokens.revoke(name).await
     }
 
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
-        let (token, expires) = self.context.node.issue_join_token().await.map_err(control_error)?;
+        let (token, expires) = self.parts.node.issue_join_token().await.map_err(control_error)?;
         Ok(admin::JoinTokenReport { token: token.to_string(), expires })
     }
 
     async fn cluster_owners(&self) -> Result<admin::OwnersReport, ControlError> {
-        let node = &self.context.node;
-        Ok(admin::OwnersReport {
-            wanted: node.owner_count().to_string(),
-            owners: super::owner_api::owners(node),
-        })
+        let node = &self.parts.node;
+        Ok(admin::OwnersReport { wanted: node.owner_count().to_string(), owners: crate::owner::owners(node) })
     }
 
     async fn cluster_owners_set(
@@ -191,12 +262,12 @@ impl Control for NodeAdmin {
     ) -> Result<admin::OwnersReport, ControlError> {
         let count =
             request.owners.parse().map_err(|why: String| ControlError::new(ErrorKind::Invalid, why))?;
-        self.context.node.set_owner_count(count).await.map_err(control_error)?;
+        self.parts.node.set_owner_count(count).await.map_err(control_error)?;
         self.cluster_owners().await
     }
 
     async fn nodes(&self) -> Result<admin::Nodes, ControlError> {
-        let node = &self.context.node;
+        let node = &self.parts.node;
         let (topology, owner, shards) = (node.topology(), node.owner(), node.shards_by_node());
         let report = |member: &NodeRecord| NodeReport {
             id: member.id,
@@ -211,24 +282,27 @@ impl Control for NodeAdmin {
         Ok(admin::Nodes { nodes: topology.members().map(report).collect() })
     }
 
-    async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
-        let forming = self.context.node.topology().layout.is_none();
-        match forming {
-            true => self.context.node.remove_while_forming(id).await.map_err(control_error),
-            false => self.change(ControlCall::node_remove { id }).await,
-        }
-    }
-
     async fn addresses(&self) -> Result<admin::Addresses, ControlError> {
-        self.context.addresses.list()
+        self.parts.addresses.list()
     }
 
     async fn address_add(&self, request: admin::AddAddress) -> Result<admin::AddressReport, ControlError> {
         self.heads().await?;
-        self.context.addresses.add(request).await
+        self.parts.addresses.add(request).await
     }
 
     async fn address_remove(&self, ip: String) -> Result<(), ControlError> {
-        self.context.addresses.remove(&ip).await
+        self.parts.addresses.remove(&ip).await
+    }
+}
+
+#[async_trait]
+impl EnrolmentHandler for NodeAdmin {
+    async fn cluster_create(&self, _: admin::CreateCluster) -> Result<NodeReport, ControlError> {
+        Err(self.is_a_node())
+    }
+
+    async fn cluster_join(&self, _: admin::JoinCluster) -> Result<NodeReport, ControlError> {
+        Err(self.is_a_node())
     }
 }

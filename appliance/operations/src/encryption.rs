@@ -1,33 +1,38 @@
 //! The administration of compression and encryption, on a single node or on a cluster's owner.
 
-use super::unlock::{self, Problems};
-use super::{conflict, failed, invalid, node_keys};
-use crate::core::Files;
-use crate::core_admin::failed as failed_on;
+mod key_servers;
+mod unlock;
+
+use admin::errors::failed as failed_on;
+use admin::errors::{conflict, invalid};
 use admin::{
-    Compression, Control, ControlError, CreateFilesystem, ENCRYPTION_IS_OFF, EncodingReport,
+    Compression, ControlError, CreateFilesystem, ENCRYPTION_IS_OFF, EncodingReport, EncryptionHandler,
     EncryptionStatus, ErrorKind, FinishRotation, KEY_FILE, KeyServerReport, Password, RecoveryKey,
     SetEncoding, SetKeyServer,
 };
+use async_trait::async_trait;
 use crypto::Key;
 use env::Random;
 use keys::Envelope;
+use master_keys::node_keys;
 use namespace::encoding::{Codec, Settings, WrappedKey};
 use parking_lot::Mutex;
+use server::Frontend;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::JoinHandle;
 use types::{Cred, FsError, FsId};
+use unlock::Problems;
 
 /// What the administration shares with the task that unlocks filesystems.
-pub(super) struct Encodings {
-    pub(super) files: Arc<Files>,
+struct Encodings {
+    files: Arc<Frontend>,
     /// Held through each change of keys, their wrapping or the key servers.
-    pub(super) changing: AsyncMutex<()>,
-    pub(super) problems: Mutex<Problems>,
-    /// Has the task look at once.
-    pub(super) changed: Notify,
+    changing: AsyncMutex<()>,
+    problems: Mutex<Problems>,
+    /// Wakes the task.
+    changed: Notify,
 }
 
 /// Answers the operations on keys, and unlocks filesystems until it is dropped.
@@ -50,6 +55,10 @@ fn codec(compression: Compression) -> Codec {
     }
 }
 
+fn failed(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, why.to_string())
+}
+
 fn key_id(id: u64) -> String {
     format!("{id:016x}")
 }
@@ -69,7 +78,7 @@ fn masters(envelope: Option<&Envelope>) -> Vec<u64> {
 }
 
 impl Encodings {
-    pub(super) fn require_format(&self) -> Result<(), ControlError> {
+    fn require_format(&self) -> Result<(), ControlError> {
         match self.files.cluster_version() >= namespace::VERSION_3 {
             true => Ok(()),
             false => Err(conflict(
@@ -79,14 +88,14 @@ impl Encodings {
     }
 
     /// The id of the current master key.
-    pub(super) async fn require_enabled(&self) -> Result<u64, ControlError> {
+    async fn require_enabled(&self) -> Result<u64, ControlError> {
         self.require_format()?;
         let (envelope, _) = node_keys()?.current().await?;
         masters(envelope.as_ref()).first().copied().ok_or_else(|| conflict(ENCRYPTION_IS_OFF))
     }
 
     /// The filesystems that have a key, including deleted ones whose clones need it.
-    pub(super) async fn wrapped_keys(&self) -> Result<Vec<(FsId, WrappedKey)>, ControlError> {
+    async fn wrapped_keys(&self) -> Result<Vec<(FsId, WrappedKey)>, ControlError> {
         let all = self.files.all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
         Ok(all.into_iter().filter_map(|(fs, settings)| Some((fs, settings.key?))).collect())
     }
@@ -116,7 +125,7 @@ impl Encodings {
     }
 
     /// Replaces the wrapping of a filesystem's key, unless the filesystem is gone.
-    pub(super) async fn rewrap(&self, fs: FsId, key: WrappedKey) -> Result<(), ControlError> {
+    async fn rewrap(&self, fs: FsId, key: WrappedKey) -> Result<(), ControlError> {
         match self.files.change_encoding(fs, |settings| settings.key = Some(key)).await {
             Ok(()) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
             Err(error) => Err(failed_on("filesystems", error)),
@@ -125,7 +134,7 @@ impl Encodings {
 }
 
 impl EncodingAdmin {
-    pub(crate) fn start(files: Arc<Files>) -> EncodingAdmin {
+    pub(crate) fn start(files: Arc<Frontend>) -> EncodingAdmin {
         let (changing, problems, changed) = Default::default();
         let state = Arc::new(Encodings { files, changing, problems, changed });
         EncodingAdmin { unlocking: tokio::spawn(unlock::run(state.clone())), state }
@@ -195,7 +204,8 @@ impl EncodingAdmin {
     }
 }
 
-impl Control for EncodingAdmin {
+#[async_trait]
+impl EncryptionHandler for EncodingAdmin {
     async fn filesystem_set_encoding(
         &self,
         name: String,

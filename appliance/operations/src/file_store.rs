@@ -5,11 +5,12 @@
 mod path;
 mod transfer;
 
-use crate::errors::invalid;
+use admin::errors::invalid;
 use admin::{
-    ControlError, CopyFile, DeleteFile, ErrorKind, FileAt, FileEntry, FileListing, FileStore, FileType,
-    ListFiles, RenameFile, SetPermissions, UploadFile,
+    Access, AdminListeners, ControlError, CopyFile, DeleteFile, ErrorKind, FileAt, FileEntry, FileListing,
+    FileStore, FileType, ListFiles, RenameFile, SetPermissions, UploadFile,
 };
+use heads::TenantHeads;
 use path::{FilePath, decode, encode};
 use std::sync::Arc;
 use transfer::{FileDownload, FileUpload};
@@ -181,4 +182,15 @@ async fn empty_directory(vfs: &dyn Vfs, top: FileId) -> FsResult<()> {
             remove(dir, found.name, found.attr.file).await?;
         }
     }
+}
+
+/// Adds the file routes to `listeners`. `servers` returns `None` while the daemon serves no files.
+pub fn add_file_routes(
+    listeners: AdminListeners,
+    servers: Box<dyn Fn() -> Option<Arc<TenantHeads>> + Send + Sync>,
+) -> AdminListeners {
+    let vfs = move || Some(servers()?.files_of(&admin::tenant().ok()?)? as Arc<dyn Vfs>);
+    listeners
+        .with_tenant_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))
+        .with_openapi(admin::file_openapi())
 }

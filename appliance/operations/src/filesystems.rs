@@ -1,18 +1,18 @@
-//! The administration of the frontend, on a single node or on a cluster's owner: status and filesystems.
+//! Status and filesystems, on a single node or on the first owner of a cluster.
 
 use crate::capacity::Sums;
-use crate::core::{Files, Shared};
 use crate::fsck::{Checker, Subject};
+use admin::errors::failed;
 use admin::{
     Background, Capacity, ControlError, CreateFilesystem, DataCache, DeleteFilesystem, DriveFault, ErrorKind,
-    FailuresLeft, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job, Recounted, Removal,
-    Scrubbed, Status,
+    FailuresLeft, FilesystemHandler, FilesystemReport, Filesystems, FsckReport, Health, Integrity, Job,
+    Recounted, Removal, Scrubbed, Status,
 };
+use async_trait::async_trait;
 use drive::DriveStat;
 use env::Random;
-use server::RemoveError;
+use server::{Coherent, Frontend, RemoveError};
 use std::sync::Arc;
-
 use std::time::Instant;
 use types::{Cred, FileId, FsError, Name};
 use vfs::{Ctx, Lookup, Vfs};
@@ -20,16 +20,31 @@ use vfs::{Ctx, Lookup, Vfs};
 /// A mount's process outlives `umount` by a moment.
 const UNMOUNT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// The frontend as administrators see it.
+/// What the handlers on the frontend work with.
+pub struct CoreParts {
+    /// The frontend.
+    pub files: Arc<Frontend>,
+    /// The frontend behind the coherence layer.
+    pub shared: Arc<Coherent>,
+    /// The table of object stores.
+    pub object_stores: settings::object_stores::ObjectStoreTable,
+    /// The progress of the repair task.
+    pub rebuilt: Arc<repair::Progress>,
+    /// For new filesystems and probes of object stores.
+    pub random: Arc<dyn Random>,
+}
+
+/// The handlers of the groups that run on the frontend. Their background tasks end with it.
 pub(crate) struct CoreAdmin {
-    pub(crate) files: Arc<Files>,
-    shared: Arc<Shared>,
+    pub(crate) files: Arc<Frontend>,
+    shared: Arc<Coherent>,
     pub(crate) rebuilt: Arc<repair::Progress>,
-    quotas: crate::quota_admin::QuotaAdmin,
+    pub(crate) quotas: crate::quotas::QuotaAdmin,
     checker: Checker,
-    tier: crate::tier_admin::TierAdmin,
-    encodings: crate::encryption::EncodingAdmin,
-    snapshots: crate::snapshot_admin::SnapshotAdmin,
+    pub(crate) tier: crate::tier::TierAdmin,
+    pub(crate) encodings: crate::encryption::EncodingAdmin,
+    pub(crate) snapshots: crate::snapshots::SnapshotAdmin,
+    pub(crate) archives: crate::archives::ArchiveAdmin,
     random: Arc<dyn Random>,
     started: Instant,
 }
@@ -53,30 +68,26 @@ pub(crate) struct StorageStatus {
 }
 
 /// Makes an owner other than the first follow the administration: snapshots, removals and object stores.
-pub(crate) fn follow(
-    files: &Arc<Files>,
-    shared: &Arc<Shared>,
-    stores: crate::object_stores::ObjectStoreTable,
+pub fn follow(
+    files: &Arc<Frontend>,
+    shared: &Arc<Coherent>,
+    stores: settings::object_stores::ObjectStoreTable,
 ) {
     if !files.owners().is_first() {
         shared.answer_recalls();
-        crate::tier_admin::follow(files, stores);
+        crate::tier::follow(files, stores);
     }
 }
 
 impl CoreAdmin {
-    pub(crate) fn new(
-        (files, shared): (Arc<Files>, Arc<Shared>),
-        storage: Arc<dyn Subject>,
-        object_stores: crate::object_stores::ObjectStoreTable,
-        rebuilt: Arc<repair::Progress>,
-        random: Arc<dyn Random>,
-    ) -> CoreAdmin {
-        let snapshots = crate::snapshot_admin::SnapshotAdmin::start(&files, &shared);
+    pub(crate) fn new(parts: CoreParts, storage: Arc<dyn Subject>) -> CoreAdmin {
+        let CoreParts { files, shared, object_stores, rebuilt, random } = parts;
+        let snapshots = crate::snapshots::SnapshotAdmin::start(&files, &shared);
         CoreAdmin {
+            archives: crate::archives::ArchiveAdmin::start(&files, &shared),
             encodings: crate::encryption::EncodingAdmin::start(files.clone()),
-            quotas: crate::quota_admin::QuotaAdmin::start(&files, &shared),
-            tier: crate::tier_admin::TierAdmin::start(&files, object_stores, random.clone()),
+            quotas: crate::quotas::QuotaAdmin::start(&files, &shared),
+            tier: crate::tier::TierAdmin::start(&files, object_stores, random.clone()),
             files,
             shared,
             snapshots,
@@ -93,7 +104,7 @@ impl CoreAdmin {
         storage: impl Future<Output = Result<StorageStatus, ControlError>>,
     ) -> Result<Status, ControlError> {
         let mut background = self.background().await?;
-        // The metadata first, then the drives: chunks are written before, and freed before, it says so.
+        // The metadata first, then the drives: chunks are written and freed before the metadata record it.
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
         let storage = storage.await?;
         let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
@@ -113,7 +124,7 @@ impl CoreAdmin {
         let layout = self.rebuilt.status(&map, (damage == 0).then_some(stripes.data)).await;
         Ok(Status {
             health,
-            layout: Some(crate::layout_admin::report(&map, layout)),
+            layout: Some(crate::layout::report(&map, layout)),
             failures_left: FailuresLeft {
                 data: small(parity.saturating_sub(damage)),
                 metadata: small(metadata.unwrap_or(0)),
@@ -165,13 +176,6 @@ impl CoreAdmin {
         }
     }
 
-    pub(crate) async fn fsck(&self) -> Result<FsckReport, ControlError> {
-        let _paused = self.rebuilt.pause_moves().await;
-        // Nothing has moved under a map without tables.
-        let has_copies = self.rebuilt.has_copies() && !self.checker.map().tables.is_empty();
-        self.checker.run(has_copies).await
-    }
-
     async fn background(&self) -> Result<Background, ControlError> {
         let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
         let server::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
@@ -220,58 +224,6 @@ impl CoreAdmin {
         Ok(file)
     }
 
-    pub(crate) async fn filesystems(&self) -> Result<Filesystems, ControlError> {
-        let found = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
-        let mut filesystems = Vec::with_capacity(found.len());
-        let mut encodings = self.encodings.reports().await?;
-        for (name, id) in found {
-            let usage = self.files.usage_of(id).await.ok();
-            let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
-            let all = self.files.snapshots(id).snapshots;
-            let (snapshots, newest_snapshot) = (all.len() as u64, all.last().map(|it| it.created.seconds));
-            let origin = crate::snapshot_admin::origin(&self.files, id).await;
-            filesystems.push(FilesystemReport {
-                id: id.0,
-                name,
-                used,
-                inodes,
-                origin,
-                snapshots,
-                newest_snapshot,
-                encoding: encodings.remove(&id),
-            });
-        }
-        Ok(Filesystems { filesystems })
-    }
-
-    pub(crate) async fn filesystem_create(
-        &self,
-        request: CreateFilesystem,
-    ) -> Result<FilesystemReport, ControlError> {
-        let name = request.name.clone();
-        if !config::is_filesystem_name(vfs::tenant::local(&name)) {
-            let rule = "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"";
-            return Err(ControlError::new(ErrorKind::Invalid, rule));
-        }
-        let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
-        if known.iter().any(|(other, _)| *other == name) {
-            return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));
-        }
-        let owner = crate::core::filesystem_owner();
-        let fs = self.encodings.create(owner, &request, &*self.random).await?;
-        // Its root is all there is.
-        Ok(FilesystemReport {
-            id: fs.0,
-            name,
-            used: Some(0),
-            inodes: Some(1),
-            origin: None,
-            snapshots: 0,
-            newest_snapshot: None,
-            encoding: self.encodings.reports().await?.remove(&fs),
-        })
-    }
-
     /// Deletes a filesystem. The caller deals with its exports and shares.
     pub(crate) async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         let DeleteFilesystem { name, force, retained } = request;
@@ -313,45 +265,71 @@ impl CoreAdmin {
     }
 }
 
-/// The operations that need only the frontend. Each calls the inherent method of its name.
-impl admin::Control for CoreAdmin {
-    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
-        if call.operation().name.contains("quota") {
-            return call.run(&self.quotas);
-        }
-        if crate::tier_admin::TierAdmin::answers(&call) {
-            return call.run(&self.tier);
-        }
-        Box::pin(async move {
-            match call.try_run(&self.encodings).await {
-                Some(result) => result,
-                None => call.run(&self.snapshots).await,
-            }
-        })
-    }
+/// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
+const LOGIN_UID_MIN: u32 = 1000;
 
+/// The owner of a new filesystem's root directory: root, unless an ordinary user runs the daemon, who could
+/// otherwise create nothing through a mount.
+pub fn filesystem_owner() -> Cred {
+    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
+}
+
+#[async_trait]
+impl FilesystemHandler for CoreAdmin {
     async fn fsck(&self) -> Result<FsckReport, ControlError> {
-        CoreAdmin::fsck(self).await
+        let _paused = self.rebuilt.pause_moves().await;
+        // Nothing has moved under a map without tables.
+        let has_copies = self.rebuilt.has_copies() && !self.checker.map().tables.is_empty();
+        self.checker.run(has_copies).await
     }
 
     async fn filesystems(&self) -> Result<Filesystems, ControlError> {
-        CoreAdmin::filesystems(self).await
+        let found = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
+        let mut filesystems = Vec::with_capacity(found.len());
+        let mut encodings = self.encodings.reports().await?;
+        for (name, id) in found {
+            let usage = self.files.usage_of(id).await.ok();
+            let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
+            let all = self.files.snapshots(id).snapshots;
+            let (snapshots, newest_snapshot) = (all.len() as u64, all.last().map(|it| it.created.seconds));
+            let origin = crate::snapshots::origin(&self.files, id).await;
+            filesystems.push(FilesystemReport {
+                id: id.0,
+                name,
+                used,
+                inodes,
+                origin,
+                snapshots,
+                newest_snapshot,
+                encoding: encodings.remove(&id),
+            });
+        }
+        Ok(Filesystems { filesystems })
     }
 
     async fn filesystem_create(&self, request: CreateFilesystem) -> Result<FilesystemReport, ControlError> {
-        CoreAdmin::filesystem_create(self, request).await
+        let name = request.name.clone();
+        if !config::is_filesystem_name(vfs::tenant::local(&name)) {
+            let rule = "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"";
+            return Err(ControlError::new(ErrorKind::Invalid, rule));
+        }
+        let known = self.files.filesystems().await.map_err(|e| failed("filesystems", e))?;
+        if known.iter().any(|(other, _)| *other == name) {
+            return Err(ControlError::new(ErrorKind::Conflict, format!("filesystem {name} already exists")));
+        }
+        let owner = filesystem_owner();
+        let fs = self.encodings.create(owner, &request, &*self.random).await?;
+        // It has only its root.
+        Ok(FilesystemReport {
+            id: fs.0,
+            name,
+            used: Some(0),
+            inodes: Some(1),
+            origin: None,
+            snapshots: 0,
+            newest_snapshot: None,
+            encoding: self.encodings.reports().await?.remove(&fs),
+        })
     }
-
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
-        CoreAdmin::filesystem_delete(self, request).await
-    }
-}
-
-pub(crate) fn failed(what: &str, error: FsError) -> ControlError {
-    let kind = match error {
-        FsError::NotFound | FsError::NotDirectory => ErrorKind::NotFound,
-        FsError::Invalid | FsError::WrongKind | FsError::IsDirectory => ErrorKind::Invalid,
-        _ => ErrorKind::Failed,
-    };
-    ControlError::new(kind, format!("{what}: {error}"))
 }

@@ -57,6 +57,10 @@ pub(super) async fn to_owner<T: DeserializeOwned>(
     call: ControlCall,
     is_read_only: bool,
 ) -> Result<T, ControlError> {
+    serde_json::from_str(&Box::pin(send(node, call, is_read_only)).await?).map_err(failed)
+}
+
+async fn send(node: &ClusterNode, call: ControlCall, is_read_only: bool) -> Reply {
     let (call, deadline) = (serde_json::to_string(&call).map_err(failed)?, Instant::now() + OWNER_TIMEOUT);
     while node.topology().layout.is_some() && Instant::now() < deadline {
         if let Some(address) = node.owner().and_then(|owner| node.address_of(owner))
@@ -65,7 +69,7 @@ pub(super) async fn to_owner<T: DeserializeOwned>(
             let client: Client<Call, Reply> = client;
             match client.call(Call(call.clone()), Bytes::new(), None).await {
                 Ok((Err(error), _)) if error.message == CHANGING => {}
-                Ok((reply, _)) => return serde_json::from_str(&reply?).map_err(failed),
+                Ok((reply, _)) => return reply,
                 Err(_) if is_read_only => {}
                 Err(error) => {
                     return Err(failed(format!(
@@ -80,45 +84,45 @@ pub(super) async fn to_owner<T: DeserializeOwned>(
 }
 
 /// Serves forwarded calls, and answers only while `has_lease`.
-pub(super) fn serve<C: Control>(
+pub(super) fn serve(
     node: &ClusterNode,
-    control: C,
+    control: Box<dyn Control>,
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
-) -> Served {
+) -> OwnerService {
     let is_open = Arc::new(RwLock::new(true));
     let service = Arc::new(Service { control, has_lease, is_open: is_open.clone() });
-    Served { is_open, _registration: node.port().register(SERVICE, Access::Nodes, service, limits()) }
+    OwnerService { is_open, _registration: node.port().register(SERVICE, Access::Nodes, service, limits()) }
 }
 
 /// The service, until it is dropped.
-pub(super) struct Served {
+pub struct OwnerService {
     is_open: Arc<RwLock<bool>>,
     _registration: Registration,
 }
 
-impl Served {
+impl OwnerService {
     /// Refuses further calls, and waits for a while for those in progress, one of which may be the reason.
-    pub(super) async fn drain(&self) {
+    pub async fn drain(&self) {
         if let Ok(mut is_open) = timeout(DRAIN_TIMEOUT, self.is_open.write()).await {
             *is_open = false;
         }
     }
 }
 
-struct Service<C> {
-    control: C,
+struct Service {
+    control: Box<dyn Control>,
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Every call holds it.
     is_open: Arc<RwLock<bool>>,
 }
 
-impl<C: Control> Handler<Call, Reply> for Service<C> {
+impl Handler<Call, Reply> for Service {
     async fn handle(&self, _: &Peer, Call(call): Call, _: Bytes) -> (Reply, Bytes) {
         let Some(_running) = self.is_open.try_read().ok().filter(|is_open| **is_open) else {
             return (Err(ControlError::new(ErrorKind::Conflict, CHANGING)), Bytes::new());
         };
         let reply = match serde_json::from_str::<ControlCall>(&call) {
-            Ok(call) => call.run(&self.control).await.map(|reply| reply.to_string()),
+            Ok(call) => self.control.call(call).await.map(|reply| reply.to_string()),
             Err(error) => Err(failed(format!("the owner does not know this call: {error}"))),
         };
         while !(self.has_lease)() {

@@ -1,8 +1,8 @@
-//! `plexus fsck`: has the independent reader look at this daemon's drives and map while they are in use.
+//! `plexus fsck`: runs the independent checker on the drives and the metadata while they are in use.
 
 mod owners;
 
-pub(crate) use owners::answer_checks;
+pub use owners::answer_checks;
 
 use admin::{ControlError, ErrorKind, FsckReport};
 use bytes::Bytes;
@@ -25,10 +25,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use types::{DriveId, ShardId};
 
-/// How often chunks in doubt are looked at again, and how long after the last time: longer in all than a
-/// stripe may take from its first chunk to its commit.
-const LOOKS: usize = 30;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+/// How often doubtful chunks are checked again, and at what interval. Together they exceed the time from a
+/// stripe's first chunk to its commit.
+const RECHECKS: usize = 30;
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The shards and drives of a single node, or of a cluster.
 pub(crate) trait Subject: Send + Sync {
@@ -83,7 +83,7 @@ impl Subject for Ownership {
     }
 }
 
-/// Checks, one at a time.
+/// Runs one check at a time, and remembers the result of the last.
 pub(crate) struct Checker {
     parts: Arc<dyn Subject>,
     one: Mutex<()>,
@@ -94,7 +94,7 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    /// Of everything that is open.
+    /// A checker of these shards and drives.
     pub(crate) fn new(parts: Arc<dyn Subject>) -> Checker {
         Checker { parts, one: Mutex::new(()), read: Arc::default(), lost: parking_lot::Mutex::default() }
     }
@@ -131,12 +131,12 @@ impl Checker {
 
     /// Records that the check under way has read, if there is one.
     pub(crate) fn reading(&self) -> Option<u64> {
-        // Whoever checks has the other ones.
+        // A running check holds the other references.
         (Arc::strong_count(&self.read) > 1).then(|| self.read.load(Ordering::Relaxed))
     }
 
-    /// Checks everything; only what stays wrong on a second look is damage. With `expects_copies`, data are being
-    /// moved, and chunks that no stripe wants are not reported.
+    /// Checks everything; only what is still wrong when checked again is damage. With `expects_copies`, data
+    /// are being moved, and chunks that no stripe names are not reported.
     pub(crate) async fn run(&self, expects_copies: bool) -> Result<FsckReport, ControlError> {
         let _one = self.one.lock().await;
         self.read.store(0, Ordering::Relaxed);
@@ -152,11 +152,11 @@ impl Checker {
             Ok((checked, shards, saw_all_drives))
         })
         .await?;
-        for _ in 0..LOOKS {
+        for _ in 0..RECHECKS {
             if !checked.has_doubts() {
                 break;
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
             let (parts, read) = (self.parts.clone(), self.read.clone());
             checked = blocking(move || {
                 let present = |drive: DriveId, key: ChunkKey| has(&*parts, drive, key);
@@ -183,7 +183,7 @@ impl Drop for Checker {
     }
 }
 
-/// The map of a shard as it is stored, and what of it was read.
+/// A shard's metadata store, and the count of records read from it.
 struct Stored(View, Arc<AtomicU64>);
 
 impl Stored {

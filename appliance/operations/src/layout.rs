@@ -1,19 +1,26 @@
 //! What a single node and a cluster's owner share of the commands that add and remove drives, change the protection
 //! and finish an upgrade.
 
-use crate::core_admin::{CoreAdmin, failed};
-use admin::{ControlError, ErrorKind, LayoutStatus, NodeRelease, SetProtection, UpgradeStatus};
-use cluster::{ClusterMap, MapError, Scheme};
+use crate::filesystems::CoreAdmin;
+use admin::errors::failed;
+use admin::{
+    ControlError, DriveHealth, DrivesHealth, ErrorKind, LayoutStatus, NodeRelease, SetProtection,
+    UpgradeStatus,
+};
+use cluster::{ClusterMap, Scheme};
+use data::StripeStore;
+use drive::DriveStat;
 use node::cluster_node::Release;
 use repair::bytes_needed;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
+use types::DriveId;
 
 /// How long a change of the protection waits for `fsck`, or for a move of cells to switch.
 const STILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Refuses a change that older releases could not read, until they are ruled out.
-pub(crate) fn require_upgrade(version: u32) -> Result<(), ControlError> {
+pub fn require_upgrade(version: u32) -> Result<(), ControlError> {
     if version >= namespace::VERSION_2 {
         return Ok(());
     }
@@ -21,14 +28,6 @@ pub(crate) fn require_upgrade(version: u32) -> Result<(), ControlError> {
         ErrorKind::Conflict,
         "this needs the new format; run `plexus upgrade finish` first",
     ))
-}
-
-/// The kind of error for a change that the cluster map refuses.
-pub(crate) fn kind_of(error: &MapError) -> ErrorKind {
-    match error {
-        MapError::Scheme(_) | MapError::Refused(_) => ErrorKind::Conflict,
-        _ => ErrorKind::Failed,
-    }
 }
 
 /// `nodes`: the id of each, whether it is up, and its release.
@@ -46,25 +45,6 @@ pub(crate) fn upgrade_status(
         version,
         newest_version: namespace::NEWEST_VERSION,
         nodes: nodes.into_iter().map(node).collect(),
-    }
-}
-
-/// The metrics of the data's protection, and of each node's share.
-pub(crate) fn add_metrics(scrape: &telemetry::Scrape, layout: &LayoutStatus) {
-    for (left, bytes) in layout.bytes_by_failures_left.iter().flatten().enumerate() {
-        let (name, help) =
-            ("plexus_data_bytes", "Data in stripes, by the further failures that they survive.");
-        scrape.add(name, help, &[("failures_left", &left.to_string())], *bytes as f64);
-    }
-    for share in &layout.nodes {
-        for (name, help, bytes) in [
-            ("plexus_node_stored_bytes", "Chunks on the node's drives.", share.stored),
-            ("plexus_node_rebuilt_bytes_total", "Chunks that the node has rebuilt.", share.rebuilt),
-            ("plexus_node_moved_bytes_total", "Chunks that the node has copied between drives.", share.moved),
-            ("plexus_node_reencoded_bytes_total", "Chunks that the node has re-encoded.", share.reencoded),
-        ] {
-            scrape.add(name, help, &[("node", &share.node.to_string())], bytes as f64);
-        }
     }
 }
 
@@ -120,4 +100,18 @@ pub(crate) fn report(map: &ClusterMap, status: repair::Status) -> LayoutStatus {
         bytes_by_failures_left,
         work,
     }
+}
+
+/// The report on open drives, each given with its number.
+pub(crate) fn drive_health(
+    store: &StripeStore,
+    drives: impl Iterator<Item = (u32, DriveId, DriveStat)>,
+) -> DrivesHealth {
+    let report = |(number, id, stat): (u32, DriveId, DriveStat)| DriveHealth {
+        id: number,
+        errors: stat.errors,
+        damaged_chunks: stat.corrupt,
+        latency_ms: store.drive_latency(id).map(|latency| latency.as_secs_f64() * 1e3),
+    };
+    DrivesHealth { drives: drives.map(report).collect() }
 }

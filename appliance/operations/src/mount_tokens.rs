@@ -1,10 +1,6 @@
 //! The cluster's mount tokens: validation, storage in a replicated document, and the grants that the owner
 //! enforces.
 
-use crate::shares::resolve;
-use crate::table::{Table, TableError};
-use crate::table_file;
-use crate::tenants::Tenants;
 use admin::{ControlError, CreateMountToken, ErrorKind, MountTokenReport};
 use control::documents::Documents;
 use control::tokens::{self, MountToken};
@@ -13,6 +9,10 @@ use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use server::{MountGrant, MountTokens, MountUser};
+use settings::shares::resolve;
+use settings::table::{Table, TableError};
+use settings::table_file;
+use settings::tenants::Tenants;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl Row {
 }
 
 /// This node's view of the mount tokens.
-pub(super) struct MountTokenStore {
+pub struct MountTokenStore {
     node: Arc<ClusterNode>,
     tenants: Arc<Tenants>,
     rows: Arc<Table<Row>>,
@@ -99,7 +99,8 @@ pub(super) struct MountTokenStore {
 }
 
 impl MountTokenStore {
-    pub(super) fn open(node: Arc<ClusterNode>, tenants: Arc<Tenants>) -> Result<MountTokenStore, TableError> {
+    /// Loads the table from the documents of `node`.
+    pub fn open(node: Arc<ClusterNode>, tenants: Arc<Tenants>) -> Result<MountTokenStore, TableError> {
         let rows = Table::replicated(node.clone(), table_file::format(DOCUMENT), Vec::new())?;
         let store = MountTokenStore { node, tenants, rows, grants: Arc::default() };
         let grants = store.grants.clone();

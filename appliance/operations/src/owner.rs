@@ -1,8 +1,15 @@
 //! The administration calls that the owner answers for the whole cluster.
 
-use super::{Context, control_error};
-use crate::core_admin::{CoreAdmin, StorageStatus};
-use admin::{ClusterStatus, Control, ControlError, DriveFault, DriveState, ErrorKind, Status};
+use crate::CoreParts;
+use crate::cluster_node::StartedHeads;
+use crate::errors::control_error;
+use crate::filesystems::{CoreAdmin, StorageStatus};
+use crate::forward::{self, OwnerService};
+use admin::{
+    Answer, ClusterStatus, Control, ControlCall, ControlError, DriveFault, DriveState, ErrorKind, Routed,
+    Status, StorageHandler,
+};
+use async_trait::async_trait;
 use cluster::CellState;
 use control::topology::repair::Observed;
 use control::topology::{drive_number, node_of_drive};
@@ -16,20 +23,47 @@ use tokio::time::{sleep, timeout};
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct OwnerAdmin {
-    context: Arc<Context>,
+/// Answers the calls that all nodes forward to the first owner, while `has_lease`.
+pub fn serve_as_owner(
+    parts: CoreParts,
+    ownership: Arc<Ownership>,
+    heads: StartedHeads,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+) -> OwnerService {
+    let (node, core) = (ownership.node().clone(), CoreAdmin::new(parts, ownership.clone()));
+    forward::serve(&node, Box::new(OwnerAdmin { heads, ownership, core }), has_lease)
+}
+
+struct OwnerAdmin {
+    heads: StartedHeads,
     ownership: Arc<Ownership>,
     core: CoreAdmin,
 }
 
-impl OwnerAdmin {
-    pub(super) fn new(context: Arc<Context>, ownership: Arc<Ownership>, core: CoreAdmin) -> OwnerAdmin {
-        OwnerAdmin { context, ownership, core }
+impl Control for OwnerAdmin {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        match call.route() {
+            Routed::Storage(call) => call.run(self),
+            Routed::Filesystems(call) => call.run(&self.core),
+            Routed::Snapshots(call) => call.run(&self.core.snapshots),
+            Routed::Archives(call) => call.run(&self.core.archives),
+            Routed::Quotas(call) => call.run(&self.core.quotas),
+            Routed::Tier(call) => call.run(&self.core.tier),
+            Routed::Encryption(call) => call.run(&self.core.encodings),
+            // No node forwards these.
+            call @ (Routed::Node(_)
+            | Routed::Enrolment(_)
+            | Routed::Disks(_)
+            | Routed::Heads(_)
+            | Routed::Management(_)) => ControlCall::from(call).unsupported(),
+        }
     }
+}
 
+impl OwnerAdmin {
     /// Waits until a node reports on the newest drive with this number.
     async fn formatted(&self, number: u32) -> Result<(), ControlError> {
-        let node = &self.context.node;
+        let node = self.ownership.node();
         loop {
             let (topology, reports) = (node.topology(), node.reports());
             let id = topology.drive_numbered(number).map_err(|error| control_error(error.into()))?;
@@ -49,9 +83,9 @@ impl OwnerAdmin {
     }
 
     async fn storage(&self) -> Result<StorageStatus, ControlError> {
-        let reports = self.context.node.detailed_reports().await;
+        let reports = self.ownership.node().detailed_reports().await;
         let (observed, map) = (self.ownership.observe(&reports), self.ownership.store().map());
-        let topology = self.context.node.topology();
+        let topology = self.ownership.node().topology();
         let to_spare = topology.layout.as_ref().and_then(|layout| observed.voters_to_spare(&layout.voters));
         let is_redundant = to_spare.is_some_and(|left| left >= topology.scheme.parity());
         let drives = || reports.values().flat_map(|report| &report.drives);
@@ -108,7 +142,7 @@ impl OwnerAdmin {
 /// The cluster version and the releases, as any node sees them.
 pub(super) async fn upgrade_status(node: &node::cluster_node::ClusterNode) -> admin::UpgradeStatus {
     let releases = node.releases().await.into_iter().map(|(id, release)| (id, node.is_up(id), release));
-    crate::layout_admin::upgrade_status(node.cluster_version(), releases)
+    crate::layout::upgrade_status(node.cluster_version(), releases)
 }
 
 /// The nodes that own shards, as any node sees them.
@@ -116,14 +150,11 @@ pub(super) fn owners(node: &node::cluster_node::ClusterNode) -> Vec<admin::Owner
     node.shards_by_node().into_iter().map(|(node, shards)| admin::OwnerReport { node, shards }).collect()
 }
 
-impl Control for OwnerAdmin {
-    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
-        call.run(&self.core)
-    }
-
+#[async_trait]
+impl StorageHandler for OwnerAdmin {
     async fn status(&self) -> Result<Status, ControlError> {
         let status = self.core.status(self.storage()).await?;
-        let (node, topology) = (&self.context.node, self.context.node.topology());
+        let (node, topology) = (self.ownership.node(), self.ownership.node().topology());
         let cluster = ClusterStatus {
             nodes: topology.members().count() as u32,
             nodes_up: node.reports().len() as u32,
@@ -131,13 +162,13 @@ impl Control for OwnerAdmin {
             owners: owners(node),
             protection: topology.scheme.to_string(),
         };
-        let webhooks = self.context.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
+        let webhooks = self.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
         Ok(Status { cluster: Some(cluster), webhooks, ..status })
     }
 
     async fn drives(&self) -> Result<admin::Drives, ControlError> {
-        let reports = self.context.node.detailed_reports().await;
-        let (topology, map) = (self.context.node.topology(), self.ownership.store().map());
+        let reports = self.ownership.node().detailed_reports().await;
+        let (topology, map) = (self.ownership.node().topology(), self.ownership.store().map());
         let cells = || map.groups.iter().flat_map(|group| &group.cells);
         let mut drives = Vec::new();
         for node in topology.members() {
@@ -170,11 +201,11 @@ impl Control for OwnerAdmin {
     }
 
     async fn drive_health(&self) -> Result<admin::DrivesHealth, ControlError> {
-        let reports = self.context.node.reports();
+        let reports = self.ownership.node().reports();
         let drives = reports.values().flat_map(|report| &report.drives);
         let open =
             drives.filter_map(|drive| Some((drive_number(drive.id), drive.id, drive.stat.clone().ok()?)));
-        Ok(crate::management::drive_health(self.ownership.store(), open))
+        Ok(crate::layout::drive_health(self.ownership.store(), open))
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
@@ -214,7 +245,7 @@ impl Control for OwnerAdmin {
 
     async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
         self.ownership.finish_upgrade().await.map_err(control_error)?;
-        Ok(upgrade_status(&self.context.node).await)
+        Ok(upgrade_status(self.ownership.node()).await)
     }
 
     async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
@@ -222,5 +253,12 @@ impl Control for OwnerAdmin {
             .change(|topology, observed| topology.remove_node(id, observed))
             .await
             .map_err(control_error)
+    }
+
+    async fn filesystem_delete(
+        &self,
+        request: admin::DeleteFilesystem,
+    ) -> Result<admin::Removal, ControlError> {
+        self.core.filesystem_delete(request).await
     }
 }

@@ -1,14 +1,13 @@
 //! The administration of quotas and their alerts, on a single node or on a cluster's owner.
 
-use crate::core::{Files, Shared};
-use crate::core_admin::failed;
-use crate::errors::invalid;
+use admin::errors::{failed, invalid};
 use admin::{
-    AllQuotas, Control, ControlError, ErrorKind, FilesystemQuotas, QuotaKind, QuotaLimits, QuotaList,
+    AllQuotas, ControlError, ErrorKind, FilesystemQuotas, QuotaHandler, QuotaKind, QuotaLimits, QuotaList,
     QuotaReport, QuotaState, QuotaUsage, SetQuota,
 };
+use async_trait::async_trait;
 use env::{Clock, SystemClock};
-use server::{QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
+use server::{Coherent, Frontend, QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,8 +24,8 @@ const ALERT_PERIOD: Duration = Duration::from_secs(5);
 const ALERT_QUOTAS: usize = 3;
 
 pub(crate) struct QuotaAdmin {
-    files: Arc<Files>,
-    shared: Arc<Shared>,
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
 }
 
 fn not_found(why: String) -> ControlError {
@@ -127,7 +126,7 @@ fn trouble(filesystem: &str, quotas: &[QuotaReport]) -> Option<String> {
 }
 
 /// Keeps one alert raised for each tenant and each filesystem whose quotas are not within their limits.
-async fn report_trouble(files: Weak<Files>, shared: Weak<Shared>) {
+async fn report_trouble(files: Weak<Frontend>, shared: Weak<Coherent>) {
     let mut raised: BTreeMap<String, Raised> = BTreeMap::new();
     loop {
         tokio::time::sleep(ALERT_PERIOD).await;
@@ -150,7 +149,7 @@ async fn report_trouble(files: Weak<Files>, shared: Weak<Shared>) {
 
 impl QuotaAdmin {
     /// Also keeps the alerts up to date, until the server is dropped.
-    pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> QuotaAdmin {
+    pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> QuotaAdmin {
         tokio::spawn(report_trouble(Arc::downgrade(files), Arc::downgrade(shared)));
         QuotaAdmin { files: files.clone(), shared: shared.clone() }
     }
@@ -212,7 +211,8 @@ impl QuotaAdmin {
     }
 }
 
-impl Control for QuotaAdmin {
+#[async_trait]
+impl QuotaHandler for QuotaAdmin {
     async fn all_quotas(&self) -> Result<AllQuotas, ControlError> {
         let mut filesystems = Vec::new();
         for (name, fs) in self.files.filesystems().await.map_err(|error| failed("filesystems", error))? {

@@ -1,53 +1,80 @@
 //! The administration of a single node.
 
-use crate::cluster_mode::Enroller;
-use crate::core::{Core, Shared};
-use crate::core_admin::{CoreAdmin, StorageStatus, failed};
-use crate::heads::Heads;
-use crate::layout_admin::{kind_of, require_upgrade, upgrade_status};
+use crate::CoreParts;
+use crate::errors::drive_error;
+use crate::filesystems::{CoreAdmin, StorageStatus};
+use crate::layout::{require_upgrade, upgrade_status};
+use admin::errors::failed;
 use admin::{
-    ChunkPlace, ChunkPlaces, Control, ControlError, DeleteFilesystem, DriveState, ErrorKind, NodeReport,
-    NodeState, Removal, Status,
+    Answer, ChunkPlace, ChunkPlaces, Control, ControlCall, ControlError, DeleteFilesystem, DriveState,
+    EnrolmentHandler, ErrorKind, NodeHandler, NodeReport, NodeState, Removal, Routed, Status, StorageHandler,
 };
+use async_trait::async_trait;
 use control::topology::drive_number;
+use disks::commands::DiskAdmin;
 use drive::ChunkKey;
 use drive::footprint::metadata_bytes;
-use env::Random;
-use node::bays::{Bay, BayError};
+use heads::Heads;
+use node::bays::Bay;
 use node::drives::{DriveChangeError, DriveFault, DriveManager};
 use node::headrooms::Headrooms;
+use std::path::PathBuf;
 use std::sync::Arc;
 use types::ChunkId;
 use types::limits::BLOCK_BYTES;
 
-/// The daemon as the administration interface sees it.
-pub(crate) struct Daemon {
+/// Passes each call to its handler on a single node.
+pub struct SingleNode {
+    daemon: Arc<Daemon>,
+    disks: DiskAdmin,
+    enrolment: Box<dyn EnrolmentHandler>,
+}
+
+impl SingleNode {
+    /// Starts the background tasks of the handlers. `data` is the data directory.
+    pub fn new(
+        parts: CoreParts,
+        (drives, headrooms): (Arc<DriveManager>, Arc<Headrooms>),
+        heads: Arc<Heads>,
+        enrolment: Box<dyn EnrolmentHandler>,
+        data: PathBuf,
+    ) -> SingleNode {
+        let daemon =
+            Arc::new(Daemon { core: CoreAdmin::new(parts, drives.clone()), drives, headrooms, heads });
+        SingleNode { disks: DiskAdmin::new(daemon.clone(), daemon.clone(), data, 0), daemon, enrolment }
+    }
+}
+
+impl Control for SingleNode {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        let Daemon { core, heads, .. } = &*self.daemon;
+        match call.route() {
+            Routed::Storage(call) => call.run(&*self.daemon),
+            Routed::Node(call) => call.run(&*self.daemon),
+            Routed::Enrolment(call) => call.run(&*self.enrolment),
+            Routed::Disks(call) => call.run(&self.disks),
+            Routed::Filesystems(call) => call.run(core),
+            Routed::Snapshots(call) => call.run(&core.snapshots),
+            Routed::Archives(call) => call.run(&core.archives),
+            Routed::Quotas(call) => call.run(&core.quotas),
+            Routed::Tier(call) => call.run(&core.tier),
+            Routed::Encryption(call) => call.run(&core.encodings),
+            Routed::Heads(call) => call.run(&**heads),
+            // The layer in front has answered these.
+            Routed::Management(call) => call.unsupported(),
+        }
+    }
+}
+
+/// Handles the operations on the drives and the node.
+struct Daemon {
     core: CoreAdmin,
     drives: Arc<DriveManager>,
     headrooms: Arc<Headrooms>,
     heads: Arc<Heads>,
-    enroller: Arc<Enroller>,
 }
 
 impl Daemon {
-    pub(crate) fn new(
-        core: &Core,
-        object_stores: crate::object_stores::ObjectStoreTable,
-        shared: Arc<Shared>,
-        heads: Arc<Heads>,
-        enroller: Arc<Enroller>,
-        random: Arc<dyn Random>,
-    ) -> Daemon {
-        let frontend = (core.files.clone(), shared);
-        Daemon {
-            core: CoreAdmin::new(frontend, core.drives.clone(), object_stores, core.rebuilt.clone(), random),
-            drives: core.drives.clone(),
-            headrooms: core.headrooms.clone(),
-            heads,
-            enroller,
-        }
-    }
-
     async fn storage(&self) -> Result<StorageStatus, ControlError> {
         let current = self.drives.current();
         let open = || current.bays.iter().filter_map(|bay| bay.open.as_ref().ok().map(|open| (bay, open)));
@@ -77,45 +104,20 @@ impl Daemon {
     }
 }
 
-/// Runs to its end, also when who asked goes away.
+/// Runs to its end, also if the caller goes away.
 async fn detached<T: Send + 'static>(
     change: impl Future<Output = Result<T, DriveChangeError>> + Send + 'static,
 ) -> Result<T, ControlError> {
     let ended = tokio::spawn(change).await;
-    ended.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?.map_err(refused)
-}
-
-pub(crate) fn refused(error: DriveChangeError) -> ControlError {
-    let kind = match &error {
-        DriveChangeError::NoSuchDrive(_) => ErrorKind::NotFound,
-        DriveChangeError::AlreadyFailed(_)
-        | DriveChangeError::InService(_)
-        | DriveChangeError::WouldLoseData(..)
-        | DriveChangeError::IdsExhausted(_)
-        | DriveChangeError::Refused(_)
-        | DriveChangeError::Bay(BayError::Occupied { .. }) => ErrorKind::Conflict,
-        DriveChangeError::Bay(BayError::Unsuitable { .. }) => ErrorKind::Invalid,
-        DriveChangeError::Map(error) => kind_of(error),
-        _ => ErrorKind::Failed,
-    };
-    ControlError::new(kind, error.to_string())
+    ended.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?.map_err(drive_error)
 }
 
 fn not_a_cluster() -> ControlError {
     ControlError::new(ErrorKind::Conflict, "this is a single node; `plexus cluster create` starts a cluster")
 }
 
-impl Control for Daemon {
-    /// The protocol servers, then the frontend.
-    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
-        Box::pin(async move {
-            match call.try_run(&*self.heads).await {
-                Some(result) => result,
-                None => call.run(&self.core).await,
-            }
-        })
-    }
-
+#[async_trait]
+impl StorageHandler for Daemon {
     async fn status(&self) -> Result<Status, ControlError> {
         let status = self.core.status(self.storage()).await?;
         Ok(self.heads.with_addresses(Status { webhooks: self.heads.webhooks(), ..status }))
@@ -154,7 +156,7 @@ impl Control for Daemon {
         let current = self.drives.current();
         let open =
             |bay: &Bay| Some((u32::from(bay.number), bay.drive, bay.open.as_ref().ok()?.chunks.stat()));
-        Ok(crate::management::drive_health(self.drives.store(), current.bays.iter().filter_map(open)))
+        Ok(crate::layout::drive_health(self.drives.store(), current.bays.iter().filter_map(open)))
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
@@ -165,14 +167,6 @@ impl Control for Daemon {
     async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
         let drives = self.drives.clone();
         detached(async move { drives.replace(id).await }).await
-    }
-
-    async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
-        require_upgrade(self.core.files.cluster_version())?;
-        let drives = self.drives.clone();
-        let id = detached(async move { drives.add(request.path.as_ref(), request.size).await }).await?;
-        let added = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);
-        added.ok_or_else(|| refused(DriveChangeError::NoSuchDrive(id)))
     }
 
     async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
@@ -192,15 +186,34 @@ impl Control for Daemon {
         detached(async move { drives.set_protection(scheme, stored).await }).await
     }
 
-    async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
-        let own = (1, true, Some(node::cluster_node::Release::own()));
-        Ok(upgrade_status(self.core.files.cluster_version(), [own]))
-    }
-
     async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
         let drives = self.drives.clone();
         detached(async move { drives.finish_upgrade().await }).await?;
         self.upgrade_status().await
+    }
+
+    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+        self.heads.delete_filesystem(&request, Box::pin(self.core.filesystem_delete(request.clone()))).await
+    }
+
+    async fn node_remove(&self, _: u32) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+}
+
+#[async_trait]
+impl NodeHandler for Daemon {
+    async fn drive_add(&self, request: admin::AddDrive) -> Result<admin::Drive, ControlError> {
+        require_upgrade(self.core.files.cluster_version())?;
+        let drives = self.drives.clone();
+        let id = detached(async move { drives.add(request.path.as_ref(), request.size).await }).await?;
+        let added = self.drives().await?.drives.into_iter().find(|drive| drive.id == id);
+        added.ok_or_else(|| drive_error(DriveChangeError::NoSuchDrive(id)))
+    }
+
+    async fn upgrade_status(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        let own = (1, true, Some(node::cluster_node::Release::own()));
+        Ok(upgrade_status(self.core.files.cluster_version(), [own]))
     }
 
     async fn placement(&self, path: String) -> Result<ChunkPlaces, ControlError> {
@@ -228,18 +241,6 @@ impl Control for Daemon {
             }
         }
         Ok(ChunkPlaces { chunks })
-    }
-
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
-        self.heads.delete_filesystem(&request, self.core.filesystem_delete(request.clone())).await
-    }
-
-    async fn cluster_create(&self, request: admin::CreateCluster) -> Result<NodeReport, ControlError> {
-        self.enroller.create(request).await
-    }
-
-    async fn cluster_join(&self, request: admin::JoinCluster) -> Result<NodeReport, ControlError> {
-        self.enroller.clone().join(request).await
     }
 
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
@@ -282,10 +283,6 @@ impl Control for Daemon {
             voter: true,
         };
         Ok(admin::Nodes { nodes: vec![only] })
-    }
-
-    async fn node_remove(&self, _: u32) -> Result<(), ControlError> {
-        Err(not_a_cluster())
     }
 
     async fn addresses(&self) -> Result<admin::Addresses, ControlError> {

@@ -1,27 +1,19 @@
 //! The administration of snapshots, on a single node or on a cluster's owner.
 
-use crate::core::{Files, Shared};
-use crate::core_admin::failed;
-use crate::errors::{conflict, invalid};
+use admin::errors::{conflict, failed, invalid};
 use admin::{
-    Control, ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot,
-    RestoreSnapshot, SetSnapshotSchedule, SnapshotDiff, SnapshotList, SnapshotReport, SnapshotSchedule,
+    ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot, RestoreSnapshot,
+    SetSnapshotSchedule, SnapshotDiff, SnapshotHandler, SnapshotList, SnapshotReport, SnapshotSchedule,
 };
+use async_trait::async_trait;
 use env::{Clock, SystemClock};
-use server::{ChangeKind, PathChange, RestoreError, SnapshotInfo};
+use server::{ChangeKind, Coherent, Frontend, PathChange, RestoreError, SnapshotInfo};
+use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{self, Severity};
 use types::{FileKind, FsError, FsId};
 
-const NAME_RULE: &str =
-    "letters, digits, \"-\", \"_\" or \".\", begins with a letter or digit, and does not end in \".\"";
-/// A scheduled snapshot's name adds 16 characters.
-const SCHEDULE_NAME_BYTES_MAX: usize = 48;
-const PERIOD_SECONDS_MIN: u64 = 60;
-const KEEP_MAX: u32 = 4000;
-/// A lock cannot be undone, so a time in the wrong unit is refused.
-const LOCK_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 /// Approximate bytes in one reply to a diff. JSON may need six times as many.
 const DIFF_BYTES: usize = 2 << 20;
 
@@ -29,9 +21,8 @@ const ALERT: &str = "snapshot_failed";
 const ALERT_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct SnapshotAdmin {
-    files: Arc<Files>,
-    shared: Arc<Shared>,
-    archives: crate::archive_admin::ArchiveAdmin,
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
 }
 
 /// The errors that all operations on a snapshot share.
@@ -47,7 +38,7 @@ fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
 }
 
 /// The stored name of a new filesystem in the tenant of the filesystem `other`.
-pub(crate) fn name_beside(other: &str, name: &str) -> Result<String, ControlError> {
+pub(crate) fn name_in_tenant_of(other: &str, name: &str) -> Result<String, ControlError> {
     let prefix = other.find(':').map_or("", |at| &other[..=at]);
     let local = name.strip_prefix(prefix).unwrap_or(name);
     if !config::is_filesystem_name(local) {
@@ -59,7 +50,7 @@ pub(crate) fn name_beside(other: &str, name: &str) -> Result<String, ControlErro
 }
 
 /// What a filesystem is a clone of.
-pub(crate) async fn origin(files: &Files, fs: FsId) -> Option<admin::CloneOrigin> {
+pub(crate) async fn origin(files: &Frontend, fs: FsId) -> Option<admin::CloneOrigin> {
     let server::CloneOrigin { filesystem, is_deleted, snapshot } = files.origin_of(fs).await.ok()??;
     let filesystem = filesystem.rsplit(':').next().unwrap_or_default().to_owned();
     Some(admin::CloneOrigin { filesystem, deleted: is_deleted, snapshot })
@@ -71,21 +62,6 @@ fn check_lock(until: i64) -> Result<(), ControlError> {
         return Ok(());
     }
     Err(invalid("a lock must end in the future, and within 100 years"))
-}
-
-pub(crate) fn check_schedule(name: &str, rule: &SetSnapshotSchedule) -> Result<(), ControlError> {
-    if rule.every_seconds < PERIOD_SECONDS_MIN
-        || !(1..=KEEP_MAX).contains(&rule.keep)
-        || rule.lock_seconds > LOCK_SECONDS_MAX
-    {
-        return Err(invalid(format!(
-            "a schedule needs a period of at least a minute, keeps 1 to {KEEP_MAX} snapshots, and locks for at most 100 years"
-        )));
-    }
-    if name.len() > SCHEDULE_NAME_BYTES_MAX || !namespace::snapshots::is_name(name) {
-        return Err(invalid(format!("a schedule name has 1 to {SCHEDULE_NAME_BYTES_MAX} {NAME_RULE}")));
-    }
-    Ok(())
 }
 
 fn report(info: SnapshotInfo) -> SnapshotReport {
@@ -100,10 +76,9 @@ fn schedule_report((name, rule): (String, server::SnapshotSchedule)) -> Snapshot
 }
 
 fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
-    let hex = || path.iter().map(|byte| format!("{byte:02x}")).collect();
     DiffEntry {
         path: String::from_utf8_lossy(&path).into_owned(),
-        path_hex: std::str::from_utf8(&path).is_err().then(hex),
+        path_hex: std::str::from_utf8(&path).is_err().then(|| hex::encode(&path)),
         change: match change {
             ChangeKind::Added => DiffChange::Added,
             ChangeKind::Removed => DiffChange::Removed,
@@ -128,7 +103,7 @@ impl Drop for Raised {
 }
 
 /// Keeps an alert raised for each filesystem whose schedule fails.
-async fn report_failures(files: Weak<Files>) {
+async fn report_failures(files: Weak<Frontend>) {
     let mut raised: Vec<Raised> = Vec::new();
     loop {
         tokio::time::sleep(ALERT_PERIOD).await;
@@ -160,11 +135,11 @@ async fn report_failures(files: Weak<Files>) {
 
 impl SnapshotAdmin {
     /// Also starts following the schedules, until the server is dropped.
-    pub(crate) fn start(files: &Arc<Files>, shared: &Arc<Shared>) -> SnapshotAdmin {
-        tokio::spawn(Shared::run_snapshot_schedules(Arc::downgrade(shared)));
+    pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> SnapshotAdmin {
+        tokio::spawn(Coherent::run_snapshot_schedules(Arc::downgrade(shared)));
         tokio::spawn(report_failures(Arc::downgrade(files)));
-        let archives = crate::archive_admin::ArchiveAdmin::start(files, shared);
-        SnapshotAdmin { files: files.clone(), shared: shared.clone(), archives }
+
+        SnapshotAdmin { files: files.clone(), shared: shared.clone() }
     }
 
     async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
@@ -174,11 +149,8 @@ impl SnapshotAdmin {
     }
 }
 
-impl Control for SnapshotAdmin {
-    fn otherwise(&self, call: admin::ControlCall) -> admin::Answer<'_> {
-        call.run(&self.archives)
-    }
-
+#[async_trait]
+impl SnapshotHandler for SnapshotAdmin {
     async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
         let fs = self.filesystem(&name).await?;
         let preserved_bytes = self.files.preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
@@ -261,7 +233,7 @@ impl Control for SnapshotAdmin {
         snapshot: String,
         request: admin::CreateClone,
     ) -> Result<admin::CloneReport, ControlError> {
-        let (origin, clone) = (self.filesystem(&name).await?, name_beside(&name, &request.name)?);
+        let (origin, clone) = (self.filesystem(&name).await?, name_in_tenant_of(&name, &request.name)?);
         let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),

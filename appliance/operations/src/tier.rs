@@ -1,20 +1,19 @@
 //! The administration of object stores and the object tier, on a single node or on a cluster's owner.
 
-use crate::core::Files;
-use crate::core_admin::failed;
-use crate::errors::conflict;
-use crate::object_stores::{ObjectStoreTable, Row, no_such_store};
+use admin::errors::{conflict, failed};
 use admin::{
-    AddObjectStore, Control, ControlCall, ControlError, DamagedObject, ErrorKind, ObjectStoreReport,
-    ObjectStores, SetStoreCredentials, SetTierPolicy, StartTierJob, TierJob, TierJobKind, TierJobs,
+    AddObjectStore, ControlError, DamagedObject, ErrorKind, ObjectStoreReport, ObjectStores,
+    SetStoreCredentials, SetTierPolicy, StartTierJob, TierHandler, TierJob, TierJobKind, TierJobs,
     TierPolicy, TierStatus, TieredFilesystem,
 };
+use async_trait::async_trait;
 use env::Random;
 use parking_lot::Mutex;
+use server::Frontend;
+use settings::object_stores::{ObjectStoreTable, Row, no_such_store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use telemetry::Scrape;
 use telemetry::alerts::{self, Severity};
 use types::{Cred, FileId, FsError, FsId, Name};
 use vfs::{Ctx, Lookup, Vfs};
@@ -30,7 +29,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const OUTAGE_ALERT: Duration = Duration::from_secs(5);
 
 pub(crate) struct TierAdmin {
-    files: Arc<Files>,
+    files: Arc<Frontend>,
     table: ObjectStoreTable,
     /// The rows from which the frontend's stores were opened.
     opened: Arc<Mutex<Vec<Row>>>,
@@ -57,7 +56,7 @@ impl Raised {
 }
 
 /// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
-async fn watch(files: Weak<Files>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
+async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
     let mut raised = Raised::default();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -88,7 +87,7 @@ async fn watch(files: Weak<Files>, table: ObjectStoreTable, opened: Arc<Mutex<Ve
 }
 
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
-pub(crate) fn follow(files: &Arc<Files>, table: ObjectStoreTable) {
+pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
     table.apply(files.object_stores(), &mut opened);
     tokio::spawn(async move {
@@ -100,7 +99,7 @@ pub(crate) fn follow(files: &Arc<Files>, table: ObjectStoreTable) {
     });
 }
 
-async fn names(files: &Files) -> Result<BTreeMap<FsId, String>, ControlError> {
+async fn names(files: &Frontend) -> Result<BTreeMap<FsId, String>, ControlError> {
     let known = files.filesystems().await.map_err(|error| failed("filesystems", error))?;
     Ok(known.into_iter().map(|(name, fs)| (fs, name)).collect())
 }
@@ -125,31 +124,13 @@ fn job_report(job: server::TierJob) -> TierJob {
     }
 }
 
-/// Reference: docs/reference/metrics.md.
-pub(crate) fn add_metrics(scrape: &Scrape, status: &TierStatus) {
-    for filesystem in &status.filesystems {
-        let labels = [("filesystem", filesystem.filesystem.as_str())];
-        scrape.add("plexus_tier_objects", "Objects in the tier.", &labels, filesystem.objects as f64);
-        scrape.add("plexus_tier_bytes", "Bytes of these objects.", &labels, filesystem.object_bytes as f64);
-        scrape.add("plexus_tier_live_bytes", "Live stripes in them.", &labels, filesystem.live_bytes as f64);
-    }
-    for store in &status.stores {
-        let (labels, is_up) = ([("store", store.name.as_str())], store.problem.is_none());
-        scrape.add("plexus_object_store_up", "Whether the last request succeeded.", &labels, is_up.into());
-    }
-    for (name, help, value) in [
-        ("plexus_tier_uploaded_bytes_total", "Bytes moved to the tier.", status.uploaded_bytes),
-        ("plexus_tier_downloaded_bytes_total", "Bytes read from the tier.", status.downloaded_bytes),
-        ("plexus_tier_deleted_objects_total", "Objects reclaimed.", status.deleted_objects),
-        ("plexus_tier_damaged_objects", "Objects that are missing or damaged.", status.damaged.len() as u64),
-    ] {
-        scrape.add(name, help, &[], value as f64);
-    }
-}
-
 impl TierAdmin {
     /// Gives the frontend its object stores, and keeps them equal to `table`.
-    pub(crate) fn start(files: &Arc<Files>, table: ObjectStoreTable, random: Arc<dyn Random>) -> TierAdmin {
+    pub(crate) fn start(
+        files: &Arc<Frontend>,
+        table: ObjectStoreTable,
+        random: Arc<dyn Random>,
+    ) -> TierAdmin {
         let this = TierAdmin {
             files: files.clone(),
             table,
@@ -160,11 +141,6 @@ impl TierAdmin {
         this.apply();
         tokio::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
         this
-    }
-
-    /// Whether `call` is one of its operations.
-    pub(crate) fn answers(call: &ControlCall) -> bool {
-        ["/v1/object-stores", "/v1/tier"].iter().any(|prefix| call.operation().path.starts_with(prefix))
     }
 
     fn apply(&self) {
@@ -204,7 +180,8 @@ impl TierAdmin {
     }
 }
 
-impl Control for TierAdmin {
+#[async_trait]
+impl TierHandler for TierAdmin {
     async fn object_stores(&self) -> Result<ObjectStores, ControlError> {
         Ok(ObjectStores { stores: self.stores(&self.files.tier_report()) })
     }
@@ -230,7 +207,7 @@ impl Control for TierAdmin {
             )));
         }
         if let Some(user) =
-            archive::user_of_store(&self.files, &name).await.map_err(crate::archive_admin::refused)?
+            archive::user_of_store(&self.files, &name).await.map_err(crate::archives::refused)?
         {
             return Err(conflict(format!("the object store {name} is in use by the archive of {user}")));
         }

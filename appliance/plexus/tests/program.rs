@@ -3,9 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
 
 use admin::{
-    AdminDoors, Background, Capacity, Control, ControlError, Damage, DeleteFilesystem, ErrorKind,
-    FailuresLeft, FsckReport, Health, Integrity, Removal, Status,
+    AdminListeners, Answer, Background, Capacity, Control, ControlCall, ControlError, Damage,
+    DeleteFilesystem, ErrorKind, FailuresLeft, FsckReport, Health, Integrity, Removal, Status,
 };
+use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Output};
@@ -36,15 +37,15 @@ impl Damaged {
     }
 }
 
-impl Control for Damaged {
-    async fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
+impl Damaged {
+    fn filesystem_delete(&self, request: DeleteFilesystem) -> Result<Removal, ControlError> {
         match (request.name.as_str(), request.force) {
             ("old", true) => Ok(Removal { id: 7, name: "old".to_owned(), inodes: 5, left: 8192 }),
             (name, _) => Err(ControlError::new(ErrorKind::Conflict, format!("{name} is mounted here"))),
         }
     }
 
-    async fn status(&self) -> Result<Status, ControlError> {
+    fn status(&self) -> Result<Status, ControlError> {
         Ok(Status {
             health: Health::Degraded,
             layout: None,
@@ -67,9 +68,23 @@ impl Control for Damaged {
         })
     }
 
-    async fn fsck(&self) -> Result<FsckReport, ControlError> {
+    fn fsck(&self) -> Result<FsckReport, ControlError> {
         let damage = Damage { kind: "orphan".to_owned(), what: "inode 9 has no name".to_owned() };
         Ok(FsckReport { inodes: 9, entries: 8, chunks: 7, removing: 0, damage: vec![damage] })
+    }
+}
+
+impl Control for Damaged {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        let reply = match call {
+            ControlCall::filesystem_delete { request } => {
+                self.filesystem_delete(request).map(|reply| json!(reply))
+            }
+            ControlCall::status {} => self.status().map(|reply| json!(reply)),
+            ControlCall::fsck {} => self.fsck().map(|reply| json!(reply)),
+            other => return other.unsupported(),
+        };
+        Box::pin(std::future::ready(reply))
     }
 }
 
@@ -78,9 +93,10 @@ fn with_daemon(arguments: &'static [&'static str]) -> Output {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
         let data = tempfile::tempdir().unwrap();
-        let doors = AdminDoors::open(data.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await.unwrap();
+        let listeners =
+            AdminListeners::open(data.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await.unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let serving = tokio::spawn(doors.serve(Arc::new(Damaged::default()), async {
+        let serving = tokio::spawn(listeners.serve(Arc::new(Damaged::default()), async {
             let _ = stopped.await;
         }));
         let path = data.path().to_owned();

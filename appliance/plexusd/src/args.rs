@@ -50,7 +50,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// What the command line says over the configuration file.
+    /// The flags that override the configuration file.
     pub(crate) fn overrides(&self) -> Overrides {
         let pairs = [
             ("data", &self.data),

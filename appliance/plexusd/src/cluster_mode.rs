@@ -3,30 +3,18 @@
 //! The node's drives, voter and protocol servers run for the whole time. The servers reach the owner through the
 //! cluster port, also when this node is the owner, so a change of owner is only a pause to them.
 
-mod addresses;
-mod api;
-mod enrol;
-mod forward;
-
-mod mount_tokens;
 mod owner;
-mod owner_api;
-
-pub(crate) use addresses::AddressStore;
-pub(crate) use enrol::Enroller;
 
 use crate::args::Options;
-use crate::heads::{Heads, Listeners, ServerIdentity, Settings, random_id};
-use crate::tenants::{Tenants, servers::TenantHeads};
-use admin::{AdminDoors, ControlError, ErrorKind};
-use api::NodeAdmin;
+use addresses::AddressStore;
+use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
-use control::documents::DocumentError;
-use control::topology::TopologyError;
 use env::{Random, SystemRandom};
-use mount_tokens::MountTokenStore;
-use node::cluster_node::{ClusterNode, NodeError};
+use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
+use node::cluster_node::ClusterNode;
+use operations::{ClusterMember, MountTokenStore, NodeParts};
+use settings::tenants::Tenants;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,10 +35,10 @@ struct Context {
     config: Config,
     node: Arc<ClusterNode>,
     addresses: Arc<AddressStore>,
-    clients: Arc<crate::clients::ClientDirectory>,
+    clients: Arc<heads::clients::ClientDirectory>,
     random: Arc<dyn Random>,
     mount_tokens: Arc<MountTokenStore>,
-    object_stores: crate::object_stores::ObjectStoreTable,
+    object_stores: settings::object_stores::ObjectStoreTable,
     /// `None` until the cluster has had an owner.
     heads: watch::Sender<Option<Arc<Heads>>>,
     tenants: Arc<Tenants>,
@@ -74,7 +62,7 @@ impl Context {
     }
 }
 
-/// Runs until told to stop.
+/// Runs until a signal stops it.
 pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn Error>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -90,25 +78,26 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let node =
         ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
     let scheme = node.topology().scheme.to_string();
-    tokio::spawn(crate::encryption::follow(node.clone()));
+    tokio::spawn(master_keys::follow(node.clone()));
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
     crate::shape::warn_of_node_differences(&node, &config, &options);
     write_endpoint(&config, &node)?;
-    let doors = AdminDoors::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
-    let management = crate::management::Management::open(&config, Some(node.clone())).await?;
+    let listeners =
+        AdminListeners::open(&config.data, config.admin_listen).await?.offering(has_api, has_metrics);
+    let management = management::Management::open(&config, Some(node.clone())).await?;
     let addresses = Arc::new(AddressStore::new(node.clone()));
     let mount_tokens = Arc::new(MountTokenStore::open(node.clone(), management.tenants())?);
     let _mount_nodes = server::serve_mount_nodes(node.port(), mount_tokens.clone());
     let _chunks = direct::serve(node.port(), node.direct_host(config.cluster_direct_io));
-    let (clients, _client_service) = crate::clients::ClientDirectory::for_cluster(&node);
+    let (clients, _client_service) = heads::clients::ClientDirectory::for_cluster(&node);
     let context = Arc::new(Context {
         clients,
         addresses,
         config,
         mount_tokens,
-        object_stores: crate::object_stores::ObjectStoreTable::replicated(node.clone())?,
+        object_stores: settings::object_stores::ObjectStoreTable::replicated(node.clone())?,
         node: node.clone(),
         random,
         heads: watch::Sender::new(None),
@@ -116,14 +105,22 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         tenant_heads: watch::Sender::new(None),
     });
     let of_console = context.tenant_heads.subscribe();
-    let doors = crate::console::add(doors, move || of_console.borrow().clone());
+    let listeners = crate::console::add(listeners, move || of_console.borrow().clone());
     let (stop, stopped) = serve::shutdown();
     let mut admin_stopped = stopped.clone();
-    let (data, first_drive) =
-        (context.config.data.clone(), node.id() * u32::from(control::topology::BAYS_MAX));
-    let control =
-        Arc::new(crate::disks::commands::WithDisks::new(NodeAdmin::new(context.clone()), data, first_drive));
-    let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
+    let parts = NodeParts {
+        node: node.clone(),
+        heads: context.heads.subscribe(),
+        addresses: context.addresses.clone(),
+        mount_tokens: context.mount_tokens.clone(),
+        random: context.random.clone(),
+    };
+    let control = Arc::new(ClusterMember::new(parts, context.config.data.clone()));
+    let admin = tokio::spawn(management.serve(
+        listeners,
+        control,
+        Box::pin(async move { admin_stopped.fired().await }),
+    ));
     let owner = tokio::spawn(owner::run(context.clone(), stopped));
     let mut background = JoinSet::new();
     background.spawn(keep_endpoint(context.clone()));
@@ -134,7 +131,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let of_client = node.clone();
     let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
-    let mut told_to_stop = async || {
+    let mut stop_signal = async || {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
@@ -143,7 +140,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let started = tokio::select! {
         started = start_heads(&context, files.clone()) => Some(started?),
         error = node.removed() => return Err(error.into()),
-        () = told_to_stop() => None,
+        () = stop_signal() => None,
     };
     let mut head_tasks = None;
     if let Some((heads, mut tasks)) = started {
@@ -153,19 +150,21 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         context.tenant_heads.send_replace(Some(tenant_heads.clone()));
         context.heads.send_replace(Some(heads.clone()));
         let (stop_holder, holder_stopped) = serve::shutdown();
-        let holder = tokio::spawn(addresses::holder::run(
-            context.clone(),
-            heads.clone(),
-            tenant_heads.clone(),
-            holder_stopped,
-        ));
-        heads.announce(&context.config);
+        let of_holder = holder::Context {
+            node: node.clone(),
+            addresses: context.addresses.clone(),
+            tenants: context.tenants.clone(),
+            random: context.random.clone(),
+        };
+        let holder =
+            tokio::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
+        crate::console::announce_ready(&heads, &context.config);
         loop {
             tokio::select! {
                 error = tasks.failed() => return Err(error),
                 error = node.removed() => return Err(error.into()),
-                () = told_to_stop() => break,
-                _ = hangup.recv() => heads.reload(&options).await,
+                () = stop_signal() => break,
+                _ = hangup.recv() => heads.reload(options.config.as_deref(), options.overrides()).await,
             }
         }
         stop_holder.fire();
@@ -189,7 +188,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     }
     stop.fire();
     owner.await?;
-    crate::audit::stop().await;
+    audit::stop().await;
     admin.await??;
     Ok(node.close().await?)
 }
@@ -198,7 +197,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
 async fn start_heads(
     context: &Context,
     files: Arc<VfsClient>,
-) -> Result<(Arc<Heads>, crate::heads::HeadTasks), Box<dyn Error>> {
+) -> Result<(Arc<Heads>, heads::HeadTasks), Box<dyn Error>> {
     let Context { config, node, random, .. } = context;
     if let Some(forming) = node.topology().forming() {
         println!("plexus is node {}; {forming}", node.id());
@@ -216,7 +215,7 @@ async fn start_heads(
     listeners.serve(config, settings, files, &identity).await
 }
 
-/// Tells mounts on this machine how to reach the owner.
+/// Records how mounts on this machine reach the owner.
 fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
     let nodes: Vec<_> = node.topology().members().map(|member| (member.id, member.address)).collect();
     rpc::ClusterEndpoint::write(&config.data, &node.credentials(), &nodes)
@@ -230,18 +229,4 @@ async fn keep_endpoint(context: Arc<Context>) {
         }
         let _ = timeout(ENDPOINT_REFRESH, topology.changed()).await;
     }
-}
-
-fn control_error(error: NodeError) -> ControlError {
-    let kind = match &error {
-        NodeError::Topology(TopologyError::NotFound(_)) => ErrorKind::NotFound,
-        NodeError::Topology(TopologyError::Invalid(_) | TopologyError::Scheme(_)) => ErrorKind::Invalid,
-        NodeError::Bay(node::bays::BayError::Unsuitable { .. }) => ErrorKind::Invalid,
-        NodeError::Bay(node::bays::BayError::Occupied { .. }) => ErrorKind::Conflict,
-        NodeError::Topology(_) | NodeError::Refused(_) | NodeError::Document(DocumentError::TooLarge(_)) => {
-            ErrorKind::Conflict
-        }
-        _ => ErrorKind::Failed,
-    };
-    ControlError::new(kind, error.to_string())
 }

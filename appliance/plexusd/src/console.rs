@@ -1,23 +1,20 @@
 //! Adds the web console and its file routes to the administration listeners.
 
-use crate::file_store::VfsFileStore;
-use crate::interfaces::reachable;
-use crate::tenants::servers::TenantHeads;
-use admin::{Access, AdminDoors};
+use addresses::host::reachable;
+use admin::{Access, AdminListeners};
 use config::Config;
+use heads::{Heads, TenantHeads};
 use std::sync::Arc;
 
 /// `servers` returns `None` while the daemon serves no files.
 pub(crate) fn add(
-    listeners: AdminDoors,
+    listeners: AdminListeners,
     servers: impl Fn() -> Option<Arc<TenantHeads>> + Send + Sync + 'static,
-) -> AdminDoors {
-    let vfs =
-        move || Some(servers()?.started(&admin::tenant().ok()?)?.heads.files.clone() as Arc<dyn vfs::Vfs>);
-    listeners
-        .with_routes(Access::Public, web_console::routes())
-        .with_tenant_routes(Access::Admin, admin::file_routes(VfsFileStore::new(vfs)))
-        .with_openapi(admin::file_openapi())
+) -> AdminListeners {
+    operations::add_file_routes(
+        listeners.with_routes(Access::Public, web_console::routes()),
+        Box::new(servers),
+    )
 }
 
 /// The console's lines of the ready message.
@@ -27,5 +24,13 @@ pub(crate) fn announce(config: &Config) {
     let password = config.data.join("first-password");
     if password.exists() {
         println!("        the first login needs the one-time password in {}", password.display());
+    }
+}
+
+/// Prints the ready message.
+pub(crate) fn announce_ready(heads: &Heads, config: &Config) {
+    heads.announce(config);
+    if config.cluster_roles.management {
+        announce(config);
     }
 }

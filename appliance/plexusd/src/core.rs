@@ -12,27 +12,17 @@ use node::drives::{DriveManager, DriveSet};
 use node::headrooms::{self, Headrooms};
 use node::replica_monitor;
 use node::shards::{self, Shards};
+use operations::filesystem_owner;
 use server::{DataPlane, Frontend, Options, Owners};
+use settings::DEFAULT_FILESYSTEM;
 use std::error::Error;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
-use types::{Cred, FsError};
-
-/// The name of the filesystem that every cluster has.
-pub(crate) const DEFAULT_FILESYSTEM: &str = "default";
-
-/// Lower user ids are system accounts (`UID_MIN` of login.defs(5)).
-const LOGIN_UID_MIN: u32 = 1000;
-
-/// The file system of this daemon.
-pub(crate) type Files = Frontend;
-
-/// The same, as all heads see it.
-pub(crate) type Shared = server::Coherent;
+use types::FsError;
 
 /// Everything below the heads.
 pub(crate) struct Core {
-    pub(crate) files: Arc<Files>,
+    pub(crate) files: Arc<Frontend>,
     pub(crate) drives: Arc<DriveManager>,
     pub(crate) headrooms: Arc<Headrooms>,
     pub(crate) rebuilt: Arc<repair::Progress>,
@@ -132,7 +122,7 @@ pub(crate) async fn start_frontend(
     config: &Config,
     clock: Arc<dyn Clock>,
     random: &dyn Random,
-) -> Result<Arc<Files>, String> {
+) -> Result<Arc<Frontend>, String> {
     let options = Options {
         dirty_bytes_max: config.memory_dirty.0,
         read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0),
@@ -157,13 +147,6 @@ pub(crate) async fn start_frontend(
         ),
         Err(error) => Err(error.to_string()),
     }
-}
-
-/// The owner of a new filesystem's root directory: root, unless an ordinary user runs the daemon, who could
-/// otherwise create nothing through a mount.
-pub(crate) fn filesystem_owner() -> Cred {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    if uid < LOGIN_UID_MIN { Cred::root() } else { Cred::user(uid, gid) }
 }
 
 /// The options of the repair task.

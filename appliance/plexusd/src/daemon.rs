@@ -1,17 +1,15 @@
 //! One run of the daemon as a single node: start, serve, reload on SIGHUP, drain on SIGTERM.
 
-use crate::another_life;
-use crate::api::Daemon;
 use crate::args::Options;
-use crate::cluster_mode::Enroller;
 use crate::core::Core;
-use crate::heads::{Listeners, ServerIdentity, Settings};
-use crate::shape;
-use crate::tenants::servers::TenantHeads;
-use admin::AdminDoors;
+use crate::enrol::{Enroller, EnrolmentAdmin};
+use crate::{restart, shape};
+use admin::AdminListeners;
 use config::Config;
 use control::data_directory::DataDirectory;
 use env::{Random, SystemClock, SystemRandom};
+use heads::{Listeners, ServerIdentity, Settings, TenantHeads};
+use operations::{CoreParts, SingleNode};
 use server::{Coherent, DelegationFile, LeaseMarker, MountRegistry, ServeOptions};
 use std::error::Error;
 use std::path::Path;
@@ -32,7 +30,7 @@ const TCP_ENDPOINT_FILE: &str = "vfs.tcp";
 /// The kernel's boot id. Unsynced writes to files are lost when it changes.
 const BOOT_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Runs until told to stop. After `cluster create` or `cluster join` the process restarts as a cluster node.
+/// Runs until a signal stops it. After `cluster create` or `cluster join` the process restarts as a cluster node.
 pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<dyn Error>> {
     let begun = Instant::now();
     let mut terminate = signal(SignalKind::terminate())?;
@@ -48,7 +46,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let listeners = Listeners::bind(&config).await?;
     let cluster = data_dir.cluster();
     let settings = Settings::read(&config, cluster, random.clone())?;
-    let object_stores = crate::object_stores::ObjectStoreTable::open(&config.data)?;
+    let object_stores = settings::object_stores::ObjectStoreTable::open(&config.data)?;
     if config.upgrade_automatic {
         data_dir.mark_upgraded()?;
     }
@@ -67,10 +65,10 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
         async move { shared.outlive().await }
     });
     let clock = Arc::new(SystemClock::new());
-    let clients = Arc::new(crate::clients::ClientDirectory::default());
-    let _mounts = clients.add(Arc::new(crate::clients::Mounts(core.files.clone(), shared.clone())));
-    let doors = AdminDoors::open(&config.data, config.admin_listen).await?;
-    let management = crate::management::Management::open(&config, None).await?;
+    let clients = Arc::new(heads::clients::ClientDirectory::default());
+    let _mounts = clients.add(Arc::new(heads::clients::Mounts(core.files.clone(), shared.clone())));
+    let admin_listeners = AdminListeners::open(&config.data, config.admin_listen).await?;
+    let management = management::Management::open(&config, None).await?;
     let tenants = management.tenants();
     let (tenancy, node, addresses) = (tenants.default_tenancy(), None, None);
     let identity =
@@ -82,21 +80,32 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let s3_jobs = tokio::spawn(tenant_heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
-    let control =
-        Daemon::new(&core, object_stores, shared.clone(), heads.clone(), enroller.clone(), random.clone());
-    let control = Arc::new(crate::disks::commands::WithDisks::new(control, config.data.clone(), 0));
+    let parts = CoreParts {
+        files: core.files.clone(),
+        shared: shared.clone(),
+        object_stores,
+        rebuilt: core.rebuilt.clone(),
+        random: random.clone(),
+    };
+    let (drives, enrolment) =
+        ((core.drives.clone(), core.headrooms.clone()), Box::new(EnrolmentAdmin(enroller.clone())));
+    let control = Arc::new(SingleNode::new(parts, drives, heads.clone(), enrolment, config.data.clone()));
     let of_console = tenant_heads.clone();
-    let doors = crate::console::add(doors, move || Some(of_console.clone()));
+    let admin_listeners = crate::console::add(admin_listeners, move || Some(of_console.clone()));
     let mut admin_stopped = stopped.clone();
-    let admin = tokio::spawn(management.serve(doors, control, async move { admin_stopped.fired().await }));
+    let admin = tokio::spawn(management.serve(
+        admin_listeners,
+        control,
+        Box::pin(async move { admin_stopped.fired().await }),
+    ));
 
     let options_of_mounts = ServeOptions { instance: random.next(), client_lease: config.nfs_lease };
     let mounts = serve_mounts(&config.data, shared.clone(), options_of_mounts, stopped)?;
 
-    heads.announce(&config);
+    crate::console::announce_ready(&heads, &config);
     // Without a service manager this does nothing.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-    let needed = another_life::needed(core.drives.clone());
+    let needed = restart::needed(core.drives.clone());
     tokio::pin!(needed);
     let restarts = loop {
         tokio::select! {
@@ -108,7 +117,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
                 tracing::error!("a metadata store failed and can be reopened: restarting the daemon");
                 return Err(restart());
             }
-            _ = hangup.recv() => heads.reload(&options).await,
+            _ = hangup.recv() => heads.reload(options.config.as_deref(), options.overrides()).await,
         }
     };
     if restarts {
@@ -127,7 +136,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     admin.await??;
     mounts.await?;
     s3_jobs.await?;
-    crate::audit::stop().await;
+    audit::stop().await;
     shared.end().await;
     enroller.close(core).await?;
     if restarts { Err(restart()) } else { Ok(()) }
@@ -135,7 +144,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
 
 /// Replaces this process with a new run. Returns only if that fails.
 fn restart() -> Box<dyn Error> {
-    format!("cannot restart automatically; restart plexusd: {}", another_life::begin()).into()
+    format!("cannot restart automatically; restart plexusd: {}", restart::exec_self()).into()
 }
 
 /// The boot id; if there is none, every boot counts as another.

@@ -4,11 +4,9 @@
 //! A node that joins formats its drives again, so it must hold no files, when asked and when it has stopped. The
 //! first node of a cluster keeps the files that it has, with its identity, its drives and one metadata replica.
 
-use super::control_error;
-use crate::core::{Core, DEFAULT_FILESYSTEM, Files, Shared};
-use crate::heads::Settings;
-use crate::tenants::storage;
-use admin::{ControlError, CreateCluster, ErrorKind, JoinCluster, NodeReport, NodeState};
+use crate::core::Core;
+use admin::{ControlError, CreateCluster, EnrolmentHandler, ErrorKind, JoinCluster, NodeReport, NodeState};
+use async_trait::async_trait;
 use bytes::Bytes;
 use cluster::Scheme;
 use config::{CLUSTER_PORT, Config};
@@ -19,6 +17,10 @@ use control::topology::{Adopted, Applicant, Topology};
 use env::SystemRandom;
 use node::cluster_node::join::{self, Enrolment};
 use node::drives::DriveManager;
+use operations::control_error;
+use server::{Coherent, Frontend};
+use settings::DEFAULT_FILESYSTEM;
+use settings::tenants::storage;
 use std::error::Error;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -50,22 +52,36 @@ enum Plan {
 pub(crate) struct Enroller {
     config: Config,
     former_cluster: [u8; 16],
-    files: Arc<Files>,
+    files: Arc<Frontend>,
     drives: Arc<DriveManager>,
-    shared: Arc<Shared>,
+    shared: Arc<Coherent>,
     /// Locked through each command.
     enrolment: Mutex<Option<Plan>>,
     enrolled: Notify,
 }
 
+/// Handles the two commands.
+pub(crate) struct EnrolmentAdmin(pub(crate) Arc<Enroller>);
+
+#[async_trait]
+impl EnrolmentHandler for EnrolmentAdmin {
+    async fn cluster_create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
+        self.0.create(request).await
+    }
+
+    async fn cluster_join(&self, request: JoinCluster) -> Result<NodeReport, ControlError> {
+        self.0.clone().join(request).await
+    }
+}
+
 impl Enroller {
-    pub(crate) fn new(config: &Config, former_cluster: [u8; 16], core: &Core, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(config: &Config, former_cluster: [u8; 16], core: &Core, shared: Arc<Coherent>) -> Self {
         let (enrolment, enrolled) = (Mutex::default(), Notify::new());
         let (files, drives) = (core.files.clone(), core.drives.clone());
         Enroller { config: config.clone(), former_cluster, files, drives, shared, enrolment, enrolled }
     }
 
-    pub(crate) async fn create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
+    async fn create(&self, request: CreateCluster) -> Result<NodeReport, ControlError> {
         let scheme = request.protection.as_deref().map(str::parse::<Scheme>).transpose().map_err(invalid)?;
         if !self.config.cluster_roles.compute {
             return Err(invalid("the first node's cluster.roles must include \"compute\" and \"drive\""));
@@ -75,8 +91,8 @@ impl Enroller {
         let slot = self.begin().await?;
         let shape = Shape { nodes: request.nodes.unwrap_or(DEFAULT_NODES), scheme, owners };
         if self.check_empty().await.is_err() || self.has_resized() {
-            crate::layout_admin::require_upgrade(self.files.cluster_version())?;
-            let voter = self.drives.voter_replica().map_err(crate::api::refused)?;
+            operations::require_upgrade(self.files.cluster_version())?;
+            let voter = self.drives.voter_replica().map_err(operations::drive_error)?;
             // A trial, so that the caller learns of a refusal.
             self.adopted(voter, &applicant, shape).await?;
             return Ok(self.finish(slot, applicant.clone(), Plan::KeepFiles(applicant, shape)));
@@ -87,7 +103,7 @@ impl Enroller {
     }
 
     /// Runs to its end even if the caller goes away, because the cluster may have admitted this node by then.
-    pub(crate) async fn join(self: Arc<Self>, request: JoinCluster) -> Result<NodeReport, ControlError> {
+    async fn join(self: Arc<Self>, request: JoinCluster) -> Result<NodeReport, ControlError> {
         let token: JoinToken = request.token.parse().map_err(invalid)?;
         let first = token.addresses.first().copied().unwrap_or(ELSEWHERE);
         let applicant = self.applicant(request.address, request.domain, first)?;
@@ -130,7 +146,7 @@ impl Enroller {
             Some(Plan::KeepFiles(applicant, shape)) => {
                 match core.close_after(async |drives| drives.hand_over().await).await? {
                     Ok(voter) => self.adopted(voter, &applicant, shape).await,
-                    Err(error) => Err(crate::api::refused(error)),
+                    Err(error) => Err(operations::drive_error(error)),
                 }
             }
         };
@@ -169,11 +185,8 @@ impl Enroller {
                 "this daemon is restarting as a cluster node",
             ));
         }
-        let filesystems = self
-            .files
-            .filesystems()
-            .await
-            .map_err(|error| crate::core_admin::failed("filesystems", error))?;
+        let filesystems =
+            self.files.filesystems().await.map_err(|error| admin::errors::failed("filesystems", error))?;
         if filesystems.iter().any(|(_, fs)| self.shared.mounts_of(*fs) > 0) {
             return Err(ControlError::new(ErrorKind::Conflict, "this node is mounted: unmount it first"));
         }
@@ -199,7 +212,7 @@ impl Enroller {
 
     /// The id of the default filesystem, if that is the only one and has neither files nor snapshots.
     async fn check_empty(&self) -> Result<types::FsId, ControlError> {
-        let failed = |error| crate::core_admin::failed("filesystems", error);
+        let failed = |error| admin::errors::failed("filesystems", error);
         let ctx = Ctx::new(Cred::root());
         let name = DEFAULT_FILESYSTEM.to_owned();
         let dir = self.files.filesystem(&ctx, vfs::Filesystem { name }).await.map_err(failed)?.root;
@@ -234,7 +247,7 @@ impl Enroller {
                 Some(Err(ControlError::new(ErrorKind::Failed, format!("cannot read {name}: {error}"))))
             }
         };
-        let tables = Settings::NAMES.into_iter().chain(crate::management::TABLES);
+        let tables = settings::HEAD_TABLES.into_iter().chain(settings::MANAGEMENT_TABLES);
         // Leaked, since the daemon is about to restart.
         let of_tenants = storage::tables_in(&self.config.data).into_iter().map(|name| &*name.leak());
         let names = tables.chain([crypto::cluster_key::ENVELOPE_FILE]).chain(of_tenants);

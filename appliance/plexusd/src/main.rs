@@ -4,60 +4,24 @@
 
 #![forbid(unsafe_code)]
 
-mod another_life;
-mod api;
-mod archive_admin;
 mod args;
-mod audit;
-mod buckets;
-mod capacity;
-mod clients;
 mod cluster_mode;
 mod console;
 mod core;
-mod core_admin;
 mod daemon;
-mod descriptors;
-mod directories;
-mod disks;
 #[cfg(test)]
 mod drive_failure_tests;
-mod encryption;
-mod errors;
-mod explain_access;
-mod explain_user;
-mod exports;
-mod file_store;
-mod fsck;
-mod heads;
-mod interfaces;
-mod kerberos_store;
-mod layout_admin;
-mod management;
+mod enrol;
 mod memory;
-mod object_stores;
-mod quota_admin;
-
-mod s3_certificate;
-mod s3_keys;
+mod restart;
 mod setup;
 mod shape;
-mod share_options;
-mod shares;
-mod smb;
-mod snapshot_admin;
-mod table;
-mod table_file;
-mod tenants;
-mod tier_admin;
-mod users;
-mod webhooks;
 
 use args::{Arguments, Command};
 use clap::{CommandFactory, Parser};
 use config::Config;
 use control::node_directory::NodeDirectory;
-use exports::ExportsError;
+use settings::exports::ExportsError;
 use std::process::ExitCode;
 
 const USAGE: u8 = 2;
@@ -140,7 +104,7 @@ fn main() -> ExitCode {
 
 async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn std::error::Error>> {
     disks::mount_linked(&config.data).await;
-    encryption::load(&config).await?;
+    master_keys::load(&config).await?;
     if disks::copies::recover(&config.data).await? {
         disks::mount_linked(&config.data).await;
     }
@@ -149,7 +113,10 @@ async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn s
     }
     tokio::spawn(disks::smart::watch(config.data.clone()));
     let (stop, mut stopped) = serve::shutdown();
-    let copies = tokio::spawn(disks::copies::keep(config.data.clone(), async move { stopped.fired().await }));
+    let copies = tokio::spawn(disks::copies::keep(
+        config.data.clone(),
+        Box::pin(async move { stopped.fired().await }),
+    ));
     if NodeDirectory::is_at(&config.data) {
         Box::pin(cluster_mode::run(config, options)).await?;
     } else {

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-/// Where nobody says how much there is.
+/// Assumed if the kernel reports nothing.
 const UNKNOWN: u64 = 2 << 30;
 
-/// Bytes that the machine has, or the control groups that this process is in let it have, where that is less.
+/// The machine's memory, or the limit of this process's control groups if that is less.
 pub(crate) fn bytes() -> u64 {
     let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
     let group = fs::read_to_string("/proc/self/cgroup")
@@ -20,7 +20,7 @@ fn total(meminfo: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The least that a group of version 2, or one above it, may have.
+/// The lowest `memory.max` of a control group of version 2 and its ancestors.
 fn limit(cgroup: &str, root: &Path) -> Option<u64> {
     let group = cgroup.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let own = root.join(group);
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_says_what_it_has_and_groups_what_they_let_have() {
+    fn meminfo_and_control_groups_are_parsed() {
         assert_eq!(total("MemTotal:       24578984 kB\nMemFree: 1 kB\n"), Some(24_578_984 * 1024));
         assert_eq!(total("MemFree: 1 kB\n"), None);
         let root = tempfile::tempdir().unwrap();

@@ -1,5 +1,7 @@
-//! When only another life of the daemon goes on: some shard has stopped, as the map of a drive has met an error of its disk, which
-//! has got over it. Clients take a restart for a pause.
+//! Restarts the daemon in place.
+//!
+//! A shard stops when its metadata store meets a disk error, and only a new run reopens the store once the
+//! disk has recovered. Clients see the restart as a pause.
 
 use drive::headroom::Headroom;
 use node::bays::OpenDrive;
@@ -11,17 +13,18 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked, and how often in a row it has to be so.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOKS: u32 = 3;
-/// How long a life lasts at least, however soon its maps fail.
-const LIFE: Duration = Duration::from_secs(10);
-/// Which part of the headroom must be left of a file system before a map is opened again that found it full: a few tables.
-const LEFT_PART: u64 = 2;
+/// The interval of the checks, and how many in a row must agree.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS: u32 = 3;
+/// The shortest run, however soon a store fails.
+const RUN_MIN: Duration = Duration::from_secs(10);
+/// A store that ran out of space is reopened when this fraction of the headroom is free: enough for a few
+/// tables.
+const HEADROOM_DIVISOR: u64 = 2;
 
-/// Becomes another life of the daemon, under the same number. Nothing is drained: threads may hang in what has failed, and
-/// whatever was acknowledged is in the log. Comes back only with why it cannot.
-pub(crate) fn begin() -> io::Error {
+/// Replaces this process by a new run with the same process id, and returns only on failure. Nothing is
+/// drained: threads may hang in the failed store, and all that was acknowledged is in the log.
+pub(crate) fn exec_self() -> io::Error {
     let mut arguments = std::env::args_os();
     let mut next = Command::new(std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()));
     if let Some(name) = arguments.next() {
@@ -30,19 +33,19 @@ pub(crate) fn begin() -> io::Error {
     next.args(arguments).exec()
 }
 
-/// Ends when another life is needed, and can begin.
+/// Completes when a restart is needed and can succeed.
 pub(crate) async fn needed(drives: Arc<DriveManager>) {
-    tokio::time::sleep(LIFE).await;
+    tokio::time::sleep(RUN_MIN).await;
     let mut seen = 0;
-    while seen < LOOKS {
-        tokio::time::sleep(LOOK).await;
+    while seen < POLLS {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let stopped = replica_status(drives.shards()).is_none();
-        seen = if stopped && one_has_got_over_it(&drives).await { seen + 1 } else { 0 };
+        seen = if stopped && failed_store_can_reopen(&drives).await { seen + 1 } else { 0 };
     }
 }
 
-/// Whether a map has failed, and its drive serves and has space.
-async fn one_has_got_over_it(drives: &DriveManager) -> bool {
+/// Whether a metadata store has failed on a drive that works and has space.
+async fn failed_store_can_reopen(drives: &DriveManager) -> bool {
     let current = drives.current();
     let failed = |(open, _): &(Arc<OpenDrive>, Headroom)| open.map.has_failed();
     let failed: Vec<(Arc<OpenDrive>, Headroom)> = current.store_drives().filter(failed).collect();
@@ -50,8 +53,9 @@ async fn one_has_got_over_it(drives: &DriveManager) -> bool {
         return false;
     }
     // A file system may take minutes to answer.
-    let is_enough =
-        |headroom: &Headroom| headroom.left().is_ok_and(|left| left.bytes >= headroom.whole / LEFT_PART);
+    let is_enough = |headroom: &Headroom| {
+        headroom.left().is_ok_and(|left| left.bytes >= headroom.whole / HEADROOM_DIVISOR)
+    };
     let has_space = move || failed.iter().any(|(_, headroom)| is_enough(headroom));
     tokio::task::spawn_blocking(has_space).await.unwrap_or(false)
 }

@@ -1,18 +1,19 @@
 //! The unconfigured daemon: it serves only the administration interface, until its drives are chosen.
 
 use crate::args::Options;
-use crate::disks::commands::to_the_end;
-use crate::disks::{self, Inventory, copies, refusal};
-use crate::errors::invalid;
-use crate::management::Management;
+use admin::errors::invalid;
 use admin::{
-    Access, AdminDoors, Answer, Control, ControlCall, ControlError, Disks, ErrorKind, Setup, SetupReport,
-    SetupState,
+    Access, AdminListeners, Answer, Control, ControlCall, ControlError, DiskHandler, Disks, ErrorKind,
+    Routed, Setup, SetupReport, SetupState,
 };
+use async_trait::async_trait;
 use config::{Config, Protection, Size};
 use control::data_directory::{DataDirectory, DataDirectoryError};
 use control::node_directory::NodeDirectory;
+use disks::commands::{already_configured, to_the_end};
+use disks::{Inventory, copies, refusal};
 use env::{SystemRandom, durable};
+use management::Management;
 use serde::{Deserialize, Serialize};
 use std::error::Error;
 use std::io;
@@ -36,7 +37,7 @@ struct Choice {
     protection: String,
 }
 
-/// Waits for the setup if the daemon is unconfigured, and puts its choice into `config`. False if told to stop.
+/// Waits for the setup if the daemon is unconfigured, and puts its choice into `config`. False if a signal stops it.
 pub(crate) async fn complete(config: &mut Config, options: &Options) -> Result<bool, Box<dyn Error>> {
     let given = config::given_options(options.config.as_deref(), &options.overrides());
     let (data, file) = (config.data.clone(), config.data.join(FILE));
@@ -76,7 +77,7 @@ async fn wait(config: &Config) -> Result<bool, Box<dyn Error>> {
     control::permissions::create_data_directory(data).map_err(io)?;
     let lock = durable::lock(&data.join("lock")).map_err(io)?;
     let lock = lock.ok_or_else(|| DataDirectoryError::InUse(data.clone()))?;
-    let listeners = AdminDoors::open(data, config.admin_listen).await?;
+    let listeners = AdminListeners::open(data, config.admin_listen).await?;
     let listeners = listeners.with_routes(Access::Public, web_console::routes());
     let management = Management::open(config, None).await?;
     let state = Arc::new(State { data: data.clone(), outcome: Mutex::default(), done: Notify::new() });
@@ -91,7 +92,7 @@ async fn wait(config: &Config) -> Result<bool, Box<dyn Error>> {
             _ = interrupt.recv() => stopped = true,
         }
     };
-    management.serve(listeners, Arc::new(Unconfigured(state.clone())), end).await?;
+    management.serve(listeners, Arc::new(Unconfigured(state.clone())), Box::pin(end)).await?;
     let outcome = *state.outcome.lock().await;
     drop(lock);
     if outcome == Some(Outcome::Recovered) && !NodeDirectory::is_at(data) {
@@ -116,39 +117,18 @@ struct State {
 
 struct Unconfigured(Arc<State>);
 
-impl Control for Unconfigured {
-    fn otherwise(&self, _: ControlCall) -> Answer<'_> {
-        let message = "this node has no drives yet: choose them in the console, or with `plexus setup`";
-        Box::pin(std::future::ready(Err(ControlError::new(ErrorKind::NotYet, message))))
-    }
-
-    async fn setup_state(&self) -> Result<SetupState, ControlError> {
-        Ok(SetupState { configured: false })
-    }
-
-    async fn disks(&self) -> Result<Disks, ControlError> {
-        Ok(Inventory::take(None, true).await?.report(|_| None))
-    }
-
-    async fn setup(&self, request: Setup) -> Result<SetupReport, ControlError> {
-        let state = self.0.clone();
-        to_the_end(async move {
-            let mut outcome = state.outcome.lock().await;
-            if outcome.is_some() {
-                return Err(already_configured());
-            }
-            let (report, how) = set_up(&state.data, request).await?;
-            *outcome = Some(how);
-            state.done.notify_one();
-            Ok(report)
-        })
-        .await
-    }
+fn no_drives() -> ControlError {
+    let message = "this node has no drives yet: choose them in the console, or with `plexus setup`";
+    ControlError::new(ErrorKind::NotYet, message)
 }
 
-/// The answer of every other daemon to a setup.
-pub(crate) fn already_configured() -> ControlError {
-    ControlError::new(ErrorKind::Conflict, "this node has its drives already; `plexus disk add` adds more")
+impl Control for Unconfigured {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        match call.route() {
+            Routed::Disks(call) => call.run(self),
+            _ => Box::pin(std::future::ready(Err(no_drives()))),
+        }
+    }
 }
 
 async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), ControlError> {
@@ -166,7 +146,7 @@ async fn set_up(data: &Path, request: Setup) -> Result<(SetupReport, Outcome), C
     }
     if let (Some(set), [], [], None, None) = (&recover, &disks[..], &erase[..], &protection, &size) {
         let uuids = Inventory::take(None, false).await?.mount_set(set).await?;
-        copies::unlock(&uuids, recovery_secret).await.map_err(refusal)?;
+        unlock(&uuids, recovery_secret).await.map_err(refusal)?;
         disks::unlink_all(data).map_err(failed)?;
         let drives = copies::restore(data, &uuids).map_err(refusal)?;
         return Ok((SetupReport { drives, drive_bytes: None, protection: None }, Outcome::Recovered));
@@ -221,4 +201,48 @@ fn choose_protection(text: Option<&str>, drives: u16) -> Result<Protection, Cont
         let fitting: Vec<String> = Protection::fitting(drives).iter().map(ToString::to_string).collect();
         invalid(format!("protection {text:?} does not fit {drives} drives; these do: {}", fitting.join(", ")))
     })
+}
+
+/// Installs the cluster key if these mounted volumes are encrypted, and makes `recovery_key` the node's key file.
+async fn unlock(uuids: &[String], recovery_key: Option<admin::Password>) -> Result<(), String> {
+    let parse = |text: admin::Password| crypto::Key::from_text(&text.0).ok_or("the recovery key is mistyped");
+    let key = recovery_key.map(parse).transpose()?;
+    let drives = uuids.iter().map(|uuid| disks::drive_directory(uuid)).collect();
+    let keys = master_keys::node_keys().map_err(|error| error.message)?;
+    let loaded = keys.blocking(move |ring| ring.load_from(drives, key)).await;
+    loaded.map_err(|why| format!("{why}, or give it to `plexus setup --recover SET --recovery-key-stdin`"))
+}
+
+#[async_trait]
+impl DiskHandler for Unconfigured {
+    async fn setup_state(&self) -> Result<SetupState, ControlError> {
+        Ok(SetupState { configured: false })
+    }
+
+    async fn disks(&self) -> Result<Disks, ControlError> {
+        Ok(Inventory::take(None, true).await?.report(|_| None))
+    }
+
+    async fn setup(&self, request: Setup) -> Result<SetupReport, ControlError> {
+        let state = self.0.clone();
+        to_the_end(async move {
+            let mut outcome = state.outcome.lock().await;
+            if outcome.is_some() {
+                return Err(already_configured());
+            }
+            let (report, how) = set_up(&state.data, request).await?;
+            *outcome = Some(how);
+            state.done.notify_one();
+            Ok(report)
+        })
+        .await
+    }
+
+    async fn disk_add(&self, _: admin::AddDisk) -> Result<(), ControlError> {
+        Err(no_drives())
+    }
+
+    async fn disk_replace(&self, _: admin::ReplaceDisk) -> Result<(), ControlError> {
+        Err(no_drives())
+    }
 }

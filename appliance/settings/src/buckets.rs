@@ -49,19 +49,20 @@ impl Row {
 }
 
 /// The stored table.
-pub(crate) struct BucketStore {
+pub struct BucketStore {
     rows: Arc<Table<Row>>,
     /// The current table, for the S3 server.
-    pub(crate) table: Published,
+    pub table: Published,
 }
 
 impl BucketStore {
-    pub(crate) fn open(data: &Path) -> Result<BucketStore, TableError> {
+    /// The table of a single node.
+    pub fn open(data: &Path) -> Result<BucketStore, TableError> {
         table_file::open_as(data, format(), Vec::new()).map(BucketStore::new)
     }
 
     /// The table of a cluster.
-    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<BucketStore, TableError> {
+    pub fn replicated(documents: Arc<dyn Documents>) -> Result<BucketStore, TableError> {
         Table::replicated(documents, format(), Vec::new()).map(BucketStore::new)
     }
 
@@ -75,17 +76,17 @@ impl BucketStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
     }
 
     /// The name of a bucket that is published from a filesystem.
-    pub(crate) fn any_of(&self, filesystem: &str) -> Option<String> {
+    pub fn any_of(&self, filesystem: &str) -> Option<String> {
         self.rows.rows().into_iter().find(|row| row.filesystem == filesystem).map(|row| row.name)
     }
 
     /// The published buckets, and those that S3 clients have created.
-    pub(crate) async fn list(&self, server: &s3::Server) -> Result<Vec<BucketReport>, ControlError> {
+    pub async fn list(&self, server: &s3::Server) -> Result<Vec<BucketReport>, ControlError> {
         self.refresh();
         let report = |BucketSummary { name, location, owner, is_published }| BucketReport {
             name,
@@ -98,7 +99,8 @@ impl BucketStore {
         Ok(server.buckets().await.map_err(failure)?.into_iter().map(report).collect())
     }
 
-    pub(crate) async fn set(
+    /// Publishes a directory, or changes the bucket of the same name.
+    pub async fn set(
         &self,
         files: &dyn Vfs,
         server: &s3::Server,
@@ -141,7 +143,7 @@ impl BucketStore {
     }
 
     /// Unpublishes a directory. Its files, versions and settings stay.
-    pub(crate) async fn remove(&self, name: String) -> Result<(), ControlError> {
+    pub async fn remove(&self, name: String) -> Result<(), ControlError> {
         let remove = move |rows: &mut Vec<Row>| {
             let message =
                 format!("no directory is published as {name:?}; other buckets are deleted through S3");
@@ -153,7 +155,7 @@ impl BucketStore {
     }
 
     /// Unpublishes the directories of a deleted filesystem.
-    pub(crate) async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
+    pub async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
         if self.any_of(&filesystem).is_none() {
             return Ok(());
         }

@@ -4,9 +4,9 @@ mod join;
 mod keeper;
 mod users;
 
-use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
+use admin::errors::invalid;
 use admin::{
     ControlError, DirectoryKind, DirectoryReport, DirectoryStatus, DirectoryTest, ErrorKind, GroupRole, Role,
 };
@@ -21,7 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-pub(crate) const NAME: &str = "directory";
+/// The table's name.
+pub const NAME: &str = "directory";
 
 /// The table has at most one. Format: docs/formats/directory.md.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -41,7 +42,7 @@ struct RoleRow {
 }
 
 /// The directory of one tenant.
-pub(crate) struct DirectoryStore {
+pub struct DirectoryStore {
     rows: Arc<Table<Row>>,
     directory: Arc<Directory>,
     running: Arc<Mutex<Option<Keeper>>>,
@@ -63,13 +64,13 @@ fn failure(error: directory::Error) -> ControlError {
 }
 
 /// For a lookup that cannot be answered.
-pub(crate) fn unavailable(error: identity::Unavailable) -> ControlError {
+pub fn unavailable(error: identity::Unavailable) -> ControlError {
     ControlError::new(ErrorKind::Unavailable, error.to_string())
 }
 
 /// The table of a backup, with the present passwords if it has the present computer account: the domain accepts no
 /// older ones.
-pub(crate) fn restored(present: &str, backup: &str) -> Result<String, ControlError> {
+pub fn restored(present: &str, backup: &str) -> Result<String, ControlError> {
     let format = table_file::format::<Row>(NAME);
     let decode =
         |text: &str| (format.decode)(NAME, text).map_err(|_| invalid("the directory's table is damaged"));
@@ -144,7 +145,8 @@ impl DirectoryStore {
         self.running.lock().as_ref().map(|keeper| keeper.service.clone()).ok_or_else(not_joined)
     }
 
-    pub(crate) fn status(&self) -> DirectoryStatus {
+    /// The joined domain, and whether this node reaches it.
+    pub fn status(&self) -> DirectoryStatus {
         let report = |Row { membership, roles }: Row| {
             let health = self.service().map(|service| service.health());
             let (machine, site) = (membership.machine(), &membership.site);
@@ -176,7 +178,8 @@ impl DirectoryStore {
         DirectoryStatus { directory: self.row().map(report) }
     }
 
-    pub(crate) async fn test(&self) -> Result<DirectoryTest, ControlError> {
+    /// Connects to each server of the domain.
+    pub async fn test(&self) -> Result<DirectoryTest, ControlError> {
         let checks = self.service()?.test().await.map_err(failure)?;
         let report = |check: directory::ServerCheck| admin::DirectoryServerTest {
             server: check.server,
@@ -185,7 +188,8 @@ impl DirectoryStore {
         Ok(DirectoryTest { servers: checks.into_iter().map(report).collect() })
     }
 
-    pub(crate) async fn rotate(&self) -> Result<(), ControlError> {
+    /// Changes the password of the computer account.
+    pub async fn rotate(&self) -> Result<(), ControlError> {
         keeper::rotate(&self.service()?, &self.rows, true).await
     }
 }

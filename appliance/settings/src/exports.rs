@@ -32,27 +32,41 @@ const FORMAT: Format<Export> = Format {
     write: durable::replace,
 };
 
-/// Why what was set cannot be used.
+/// Why the stored exports cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ExportsError {
+pub enum ExportsError {
+    /// The file cannot be read.
     #[error("{path}: {error}")]
-    Io { path: PathBuf, error: io::Error },
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// An export is invalid.
     #[error(transparent)]
     Damaged(#[from] ConfigError),
+    /// A stored export overlaps a configured one.
     #[error("{error}; change the configuration, or remove the export from {path}")]
-    Table { path: PathBuf, error: ExportError },
+    Table {
+        /// The file.
+        path: PathBuf,
+        /// The overlap.
+        error: ExportError,
+    },
+    /// The cluster's document cannot be read.
     #[error(transparent)]
     Document(#[from] TableError),
 }
 
 impl ExportsError {
-    /// Whether it is of what somebody has written, and not of the machine.
-    pub(crate) fn is_of_configuration(&self) -> bool {
+    /// Whether the administrator's settings are at fault, and not the machine.
+    pub fn is_of_configuration(&self) -> bool {
         !matches!(self, ExportsError::Io { .. } | ExportsError::Document(_))
     }
 }
 
-/// Both lists.
+/// The exports of the configuration, and those of `plexus export set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Lists {
     configured: Vec<Export>,
@@ -60,14 +74,14 @@ struct Lists {
 }
 
 /// The exports before the NFS server has started.
-pub(crate) struct Loaded {
+pub struct Loaded {
     rows: Arc<Table<Export>>,
     configured: Vec<Export>,
     table: ExportTable,
 }
 
 /// The exports of a running NFS server, which receives every change.
-pub(crate) struct Exports {
+pub struct Exports {
     rows: Arc<Table<Export>>,
     configured: Arc<Mutex<Vec<Export>>>,
     /// Keeps a reload and a change from each being checked against the state before the other.
@@ -76,11 +90,11 @@ pub(crate) struct Exports {
 }
 
 impl Lists {
-    /// What is in force, by path, and who has said so.
+    /// The exports in force by path, each with its source.
     fn merged(&self) -> BTreeMap<&str, (&Export, ExportSource)> {
         let configured = self.configured.iter().map(|export| (export, ExportSource::Configuration));
         let set = self.set.iter().map(|export| (export, ExportSource::Set));
-        // The later ones take the place of those before.
+        // Later entries replace earlier ones.
         configured.chain(set).map(|(export, source)| (export.path.as_str(), (export, source))).collect()
     }
 
@@ -112,7 +126,7 @@ impl Lists {
         for export in
             self.configured.iter().filter(|export| self.set.iter().any(|set| set.path == export.path))
         {
-            // The one that is there without a configuration is nobody's words.
+            // No administrator configured the default export.
             if *export != Export::default_filesystem() {
                 tracing::warn!(
                     path = export.path,
@@ -124,15 +138,15 @@ impl Lists {
 }
 
 /// Checks that the daemon could start with this stored text beside its configured exports.
-pub(crate) fn check_with(configured: &[Export], text: &str) -> Result<(), String> {
+pub fn check_with(configured: &[Export], text: &str) -> Result<(), String> {
     let lists = Lists { configured: configured.to_vec(), set: (FORMAT.decode)(FILE, text)? };
     lists.table().map(drop).map_err(|error| error.to_string())
 }
 
 impl Loaded {
-    /// What was set in the data folder, over what the configuration says.
-    pub(crate) fn read(folder: &Path, configured: Vec<Export>) -> Result<Loaded, ExportsError> {
-        let file = folder.join(FILE);
+    /// The exports that were set on a single node, over those of the configuration.
+    pub fn read(data: &Path, configured: Vec<Export>) -> Result<Loaded, ExportsError> {
+        let file = data.join(FILE);
         let set = match read(&file) {
             Ok(text) => config::read_exports(&file.display().to_string(), &text)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -141,11 +155,11 @@ impl Loaded {
         let lists = Lists { configured, set };
         let table = lists.table().map_err(|error| ExportsError::Table { path: file.clone(), error })?;
         lists.warn_of_overruled();
-        Ok(Loaded { rows: Table::in_file(folder, FORMAT, lists.set), configured: lists.configured, table })
+        Ok(Loaded { rows: Table::in_file(data, FORMAT, lists.set), configured: lists.configured, table })
     }
 
     /// The exports that were set in a cluster, over those of this node's configuration.
-    pub(crate) fn replicated(
+    pub fn replicated(
         documents: Arc<dyn Documents>,
         configured: Vec<Export>,
     ) -> Result<Loaded, ExportsError> {
@@ -161,18 +175,18 @@ impl Loaded {
     }
 
     /// The table to start the server with.
-    pub(crate) fn table(&self) -> ExportTable {
+    pub fn table(&self) -> ExportTable {
         self.table.clone()
     }
 
     /// The paths that clients mount.
-    pub(crate) fn paths(&self) -> Vec<String> {
+    pub fn paths(&self) -> Vec<String> {
         let lists = Lists::in_force(self.configured.clone(), self.rows.rows());
         lists.merged().keys().map(|path| (*path).to_owned()).collect()
     }
 
     /// Served by `server` out of `files` from now on.
-    pub(crate) fn served(self, server: Server, files: Arc<dyn Vfs>) -> Exports {
+    pub fn served(self, server: Server, files: Arc<dyn Vfs>) -> Exports {
         let configured = Arc::new(Mutex::new(self.configured));
         let current = configured.clone();
         self.rows.publish_to(move |set| {
@@ -191,7 +205,7 @@ impl Loaded {
 
 impl Exports {
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
     }
 
@@ -200,13 +214,13 @@ impl Exports {
         Lists::in_force(configured, self.rows.rows())
     }
 
-    /// All of them, by path.
-    pub(crate) async fn list(&self) -> Vec<ExportReport> {
+    /// All exports, by path.
+    pub async fn list(&self) -> Vec<ExportReport> {
         self.lists().merged().values().map(|(export, source)| ExportReport::new(export, *source)).collect()
     }
 
     /// Adds an export or changes one: stored first, then served.
-    pub(crate) async fn set(&self, change: SetExport) -> Result<(), ControlError> {
+    pub async fn set(&self, change: SetExport) -> Result<(), ControlError> {
         let apply = move |lists: &Lists| {
             let known = lists.merged().get(change.path.as_str()).map(|(export, _)| (*export).clone());
             changed(known, change.clone())
@@ -223,7 +237,7 @@ impl Exports {
     }
 
     /// Removes an export that was set.
-    pub(crate) async fn remove(&self, path: &str) -> Result<(), ControlError> {
+    pub async fn remove(&self, path: &str) -> Result<(), ControlError> {
         let path = path.to_owned();
         self.update(move |lists| {
             if !lists.set.iter().any(|export| export.path == path) {
@@ -243,7 +257,7 @@ impl Exports {
     }
 
     /// Paths under which a filesystem is exported.
-    pub(crate) async fn of(&self, filesystem: &str) -> Vec<String> {
+    pub async fn of(&self, filesystem: &str) -> Vec<String> {
         let lists = self.lists();
         let merged = lists.merged();
         let of = merged.values().filter(|(export, _)| export.filesystem_name() == filesystem);
@@ -251,7 +265,7 @@ impl Exports {
     }
 
     /// Removes the exports that were set for a filesystem.
-    pub(crate) async fn remove_of(&self, filesystem: &str) -> Result<(), ControlError> {
+    pub async fn remove_of(&self, filesystem: &str) -> Result<(), ControlError> {
         let filesystem = filesystem.to_owned();
         self.update(move |lists| {
             lists.set.retain(|export| export.filesystem_name() != filesystem);
@@ -261,7 +275,7 @@ impl Exports {
     }
 
     /// Takes over a configuration that was read again.
-    pub(crate) async fn reload(&self, configured: Vec<Export>) -> Result<(), ExportError> {
+    pub async fn reload(&self, configured: Vec<Export>) -> Result<(), ExportError> {
         let _changing = self.changing.lock().await;
         let lists = Lists { configured, set: self.rows.rows() };
         // In a cluster, as at a start, an overlap with an export that was set only hides the configured one.
@@ -308,7 +322,7 @@ impl Exports {
     }
 }
 
-/// An export with what has been said of it over what it was, or over the defaults.
+/// The `known` export, or a default one, with the fields of `change`.
 fn changed(known: Option<Export>, change: SetExport) -> Result<Export, ControlError> {
     let invalid = |error: ConfigError| ControlError::new(ErrorKind::Invalid, error.to_string());
     let SetExport { path, filesystem, clients, squash, anonymous, access, ports, security } = change;
@@ -372,37 +386,37 @@ mod tests {
     }
 
     #[test]
-    fn exports_that_do_not_go_together_end_the_start_and_say_where_they_are_from() {
-        let folder = tempfile::tempdir().unwrap();
+    fn overlapping_exports_end_the_start_and_name_their_file() {
+        let data = tempfile::tempdir().unwrap();
         let text = config::write_exports(&lists(&[], &["/a/b"]).set).unwrap();
-        std::fs::write(folder.path().join(FILE), text).unwrap();
-        let loaded = Loaded::read(folder.path(), lists(&["/c"], &[]).configured).unwrap();
+        std::fs::write(data.path().join(FILE), text).unwrap();
+        let loaded = Loaded::read(data.path(), lists(&["/c"], &[]).configured).unwrap();
         assert_eq!(loaded.paths(), ["/a/b", "/c"]);
-        let error = Loaded::read(folder.path(), lists(&["/a"], &[]).configured).err().unwrap().to_string();
+        let error = Loaded::read(data.path(), lists(&["/a"], &[]).configured).err().unwrap().to_string();
         assert!(error.contains("\"/a\" and \"/a/b\" overlap") && error.ends_with("/exports"), "{error}");
     }
 
     #[tokio::test]
     async fn in_a_cluster_an_export_that_was_set_hides_an_overlapping_configured_one() {
-        let folder = tempfile::tempdir().unwrap();
+        let data = tempfile::tempdir().unwrap();
         let Lists { configured, set } = lists(&["/a", "/c"], &["/a/b"]);
-        std::fs::write(folder.path().join(FILE), config::write_exports(&set).unwrap()).unwrap();
-        let documents = crate::table::tests::MemoryDocuments::importing(folder.path(), FILE).await;
+        std::fs::write(data.path().join(FILE), config::write_exports(&set).unwrap()).unwrap();
+        let documents = crate::table::tests::MemoryDocuments::importing(data.path(), FILE).await;
         assert_eq!(Loaded::replicated(documents, configured).unwrap().paths(), ["/a/b", "/c"]);
     }
 
     #[test]
-    fn what_is_not_said_stays() {
-        let said = |access: &str| SetExport {
+    fn fields_that_a_change_omits_stay() {
+        let change = |access: &str| SetExport {
             path: "/p".to_owned(),
             access: Some(access.to_owned()),
             ..SetExport::default()
         };
         let known = Export { squash: serve::Squash::All, ..Export::new("/p", "f") };
-        let export = changed(Some(known.clone()), said("ro")).unwrap();
+        let export = changed(Some(known.clone()), change("ro")).unwrap();
         assert_eq!(export, Export { access: serve::ExportAccess::ReadOnly, ..known.clone() });
-        assert_eq!(changed(None, said("ro")).unwrap_err().kind, ErrorKind::Invalid);
-        assert_eq!(changed(Some(known), said("no")).unwrap_err().kind, ErrorKind::Invalid);
+        assert_eq!(changed(None, change("ro")).unwrap_err().kind, ErrorKind::Invalid);
+        assert_eq!(changed(Some(known), change("no")).unwrap_err().kind, ErrorKind::Invalid);
         let new =
             SetExport { path: "/".to_owned(), filesystem: Some("f".to_owned()), ..SetExport::default() };
         assert_eq!(changed(None, new).unwrap_err().kind, ErrorKind::Invalid);

@@ -1,8 +1,8 @@
 //! Kerberos settings: imported keys, mapping rules and the NFSv4 domain.
 
-use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
+use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, ImportKeytab, KerberosKey, KerberosReport, KerberosRule, SetKerberos};
 use control::documents::Documents;
 use identity::LocalUsers;
@@ -58,18 +58,20 @@ fn settings(rows: &[Row]) -> kerberos::Settings {
 }
 
 /// The stored settings, and the service that obeys them.
-pub(crate) struct KerberosStore {
+pub struct KerberosStore {
     rows: Arc<Table<Row>>,
-    pub(crate) service: Arc<Kerberos>,
+    /// The acceptor of tickets, for the protocol servers.
+    pub service: Arc<Kerberos>,
 }
 
 impl KerberosStore {
-    pub(crate) fn open(data: &Path, users: Arc<LocalUsers>) -> Result<KerberosStore, TableError> {
+    /// The settings of a single node.
+    pub fn open(data: &Path, users: Arc<LocalUsers>) -> Result<KerberosStore, TableError> {
         Ok(KerberosStore::new(table_file::open(data, NAME, Vec::new())?, users))
     }
 
     /// The settings of a cluster.
-    pub(crate) fn replicated(
+    pub fn replicated(
         documents: Arc<dyn Documents>,
         users: Arc<LocalUsers>,
     ) -> Result<KerberosStore, TableError> {
@@ -84,11 +86,12 @@ impl KerberosStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
     }
 
-    pub(crate) fn report(&self) -> KerberosReport {
+    /// The settings, without secrets.
+    pub fn report(&self) -> KerberosReport {
         self.refresh();
         let (settings, account) =
             (self.service.settings(), self.service.users().directory().machine_account());
@@ -115,7 +118,7 @@ impl KerberosStore {
     }
 
     /// The file's keys replace all earlier ones of the same principals.
-    pub(crate) async fn import(&self, request: ImportKeytab) -> Result<KerberosReport, ControlError> {
+    pub async fn import(&self, request: ImportKeytab) -> Result<KerberosReport, ControlError> {
         let file = base64_simd::STANDARD.decode_to_vec(&request.keytab.0).ok();
         let mut keys = file.and_then(|file| kerberos::read_keytab(&file)).ok_or_else(|| {
             invalid("this is no keytab, or a damaged one; `ktadd` of kadmin and `ktpass` write such files")
@@ -136,12 +139,14 @@ impl KerberosStore {
         Ok(self.report())
     }
 
-    pub(crate) async fn remove_keys(&self, principal: String) -> Result<(), ControlError> {
+    /// Removes the imported keys of a principal.
+    pub async fn remove_keys(&self, principal: String) -> Result<(), ControlError> {
         let missing = format!("no key of {principal} was imported");
         self.remove(move |row| row.is_key_of(&principal), missing).await
     }
 
-    pub(crate) async fn map(&self, rule: KerberosRule) -> Result<(), ControlError> {
+    /// Adds a rule, or replaces the one for the same principal.
+    pub async fn map(&self, rule: KerberosRule) -> Result<(), ControlError> {
         let KerberosRule { principal, user } = rule;
         let (name, realm) = principal.split_once('@').unwrap_or_default();
         let is_part =
@@ -169,12 +174,14 @@ impl KerberosStore {
         self.replace(move |row| row.is_rule_for(&principal), vec![row]).await
     }
 
-    pub(crate) async fn unmap(&self, principal: String) -> Result<(), ControlError> {
+    /// Removes the rule for a principal.
+    pub async fn unmap(&self, principal: String) -> Result<(), ControlError> {
         let missing = format!("there is no rule for {principal}");
         self.remove(move |row| row.is_rule_for(&principal), missing).await
     }
 
-    pub(crate) async fn set(&self, request: SetKerberos) -> Result<(), ControlError> {
+    /// Sets the NFSv4 domain.
+    pub async fn set(&self, request: SetKerberos) -> Result<(), ControlError> {
         let domain = request.nfs_domain.to_ascii_lowercase();
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
         if !(1..=NAME_BYTES_MAX).contains(&domain.len()) || !domain.chars().all(is_allowed) {

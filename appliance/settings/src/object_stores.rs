@@ -1,8 +1,8 @@
 //! The table of named object stores, which the whole cluster shares. Format: docs/formats/tier.md.
 
-use crate::errors::conflict;
 use crate::table::{Table, TableError};
 use crate::table_file;
+use admin::errors::conflict;
 use admin::{AddObjectStore, ControlError, ErrorKind, ObjectStoreReport, SetStoreCredentials, StoreProvider};
 use control::documents::Documents;
 use objects::{Provider, Store, StoreError, StoreSettings, Stores};
@@ -12,13 +12,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const TABLE: &str = "object-stores";
+/// The table's name.
+pub const TABLE: &str = "object-stores";
 const STORES_MAX: usize = 32;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// An object store as stored, with its credentials.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Row {
+pub struct Row {
     name: String,
     provider: StoreProvider,
     endpoint: Option<String>,
@@ -55,13 +57,14 @@ impl Row {
     }
 }
 
-pub(crate) fn no_such_store(name: &str) -> ControlError {
+/// The error for an unknown name.
+pub fn no_such_store(name: &str) -> ControlError {
     ControlError::new(ErrorKind::NotFound, format!("there is no object store {name:?}"))
 }
 
 /// The table after a restore of `backup`. The stores that are `present` stay as they are, since they may hold the only
 /// copy of data.
-pub(crate) fn merged(present: &str, backup: &str) -> Result<String, &'static str> {
+pub fn merged(present: &str, backup: &str) -> Result<String, &'static str> {
     let (format, damaged) = (table_file::format::<Row>(TABLE), "the table of object stores is damaged");
     let mut rows = (format.decode)(TABLE, present).map_err(|_| damaged)?;
     rows.extend((format.decode)(TABLE, backup).map_err(|_| damaged)?);
@@ -76,19 +79,21 @@ pub(crate) fn merged(present: &str, backup: &str) -> Result<String, &'static str
 
 /// The stored table.
 #[derive(Clone)]
-pub(crate) struct ObjectStoreTable(Arc<Table<Row>>);
+pub struct ObjectStoreTable(Arc<Table<Row>>);
 
 impl ObjectStoreTable {
-    pub(crate) fn open(data: &Path) -> Result<ObjectStoreTable, TableError> {
+    /// The table of a single node.
+    pub fn open(data: &Path) -> Result<ObjectStoreTable, TableError> {
         table_file::open(data, TABLE, Vec::new()).map(ObjectStoreTable)
     }
 
-    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<ObjectStoreTable, TableError> {
+    /// The table of a cluster.
+    pub fn replicated(documents: Arc<dyn Documents>) -> Result<ObjectStoreTable, TableError> {
         Table::replicated(documents, table_file::format(TABLE), Vec::new()).map(ObjectStoreTable)
     }
 
     /// Makes `stores` equal to the table, unless that still has the rows `opened`.
-    pub(crate) fn apply(&self, stores: &Stores, opened: &mut Vec<Row>) {
+    pub fn apply(&self, stores: &Stores, opened: &mut Vec<Row>) {
         let rows = self.0.rows();
         if rows == *opened {
             return;
@@ -104,7 +109,8 @@ impl ObjectStoreTable {
         *opened = rows;
     }
 
-    pub(crate) fn list(&self) -> Vec<ObjectStoreReport> {
+    /// All stores, without their credentials.
+    pub fn list(&self) -> Vec<ObjectStoreReport> {
         let report = |Row { name, provider, endpoint, bucket, prefix, .. }| ObjectStoreReport {
             name,
             provider,
@@ -116,7 +122,8 @@ impl ObjectStoreTable {
         self.0.rows().into_iter().map(report).collect()
     }
 
-    pub(crate) async fn add(&self, request: AddObjectStore, nonce: u64) -> Result<(), ControlError> {
+    /// Adds a store after probing it with an object that is named after `nonce`.
+    pub async fn add(&self, request: AddObjectStore, nonce: u64) -> Result<(), ControlError> {
         let AddObjectStore {
             name,
             provider,
@@ -128,7 +135,7 @@ impl ObjectStoreTable {
             secret,
             ca_certificate,
         } = request;
-        crate::management::check_name(&name)?;
+        crate::names::check_name(&name)?;
         let row = Row {
             name,
             provider,
@@ -154,8 +161,8 @@ impl ObjectStoreTable {
         self.0.update(add).await
     }
 
-    /// The place stays, since objects are there.
-    pub(crate) async fn set_credentials(
+    /// Replaces a store's credentials after probing them. Its location stays, since objects are there.
+    pub async fn set_credentials(
         &self,
         name: &str,
         request: SetStoreCredentials,
@@ -177,7 +184,8 @@ impl ObjectStoreTable {
         self.0.update(set).await
     }
 
-    pub(crate) async fn remove(&self, name: String) -> Result<(), ControlError> {
+    /// Removes a store. The caller checks that nothing uses it.
+    pub async fn remove(&self, name: String) -> Result<(), ControlError> {
         let remove = move |rows: &mut Vec<Row>| {
             rows.remove(rows.iter().position(|row| row.name == name).ok_or_else(|| no_such_store(&name))?);
             Ok(())

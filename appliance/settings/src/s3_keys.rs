@@ -18,7 +18,7 @@ use types::Cred;
 
 /// The keys. Format: docs/formats/folder.md.
 const FILE: &str = "s3-keys";
-/// A file of more bytes is none of ours.
+/// A larger file is refused.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 const VERSION: u32 = 1;
 /// Adds `plexus_user`, and is written only if a key has it.
@@ -27,25 +27,37 @@ const VERSION_WITH_USERS: u32 = 2;
 const VERSION_WITH_DIRECTORY: u32 = 3;
 const KEYS_MAX: usize = 10_000;
 const NAME_CHARS_MAX: usize = 64;
-/// Whom an account uses files as when nobody has said so: nobody and nogroup.
+/// The default user of an account: nobody and nogroup.
 const NOBODY: u32 = 65_534;
-/// Of access keys: what nobody takes for another.
+/// The characters of keys; none can be mistaken for another.
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 const FORMAT: Format<Key> = Format { name: FILE, encode, decode, write: durable::replace_secret };
 
 /// Why the keys cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum S3KeysError {
+pub enum S3KeysError {
+    /// The file cannot be read.
     #[error("{path}: {error}")]
-    Io { path: PathBuf, error: io::Error },
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The file is damaged, or of a newer release.
     #[error("{path}: not a file of keys of this version: {why}")]
-    Damaged { path: PathBuf, why: String },
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        why: String,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Kept {
+struct KeyFile {
     version: u32,
     #[serde(default)]
     key: Vec<Key>,
@@ -72,7 +84,7 @@ struct Key {
 }
 
 /// The stored keys, and the accounts that are in force.
-pub(crate) struct S3Keys {
+pub struct S3Keys {
     rows: Arc<Table<Key>>,
     random: Arc<dyn Random>,
     resolver: Arc<Resolver>,
@@ -136,22 +148,18 @@ impl Resolver {
 
 impl S3Keys {
     /// The keys in the data directory.
-    pub(crate) fn read(
-        folder: &Path,
-        cluster: [u8; 16],
-        random: Arc<dyn Random>,
-    ) -> Result<S3Keys, S3KeysError> {
-        let path = folder.join(FILE);
+    pub fn read(data: &Path, cluster: [u8; 16], random: Arc<dyn Random>) -> Result<S3Keys, S3KeysError> {
+        let path = data.join(FILE);
         let keys = match text(&path) {
             Ok(text) => decode(FILE, &text).map_err(|why| S3KeysError::Damaged { path, why })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(S3KeysError::Io { path, error }),
         };
-        Ok(S3Keys::new(Table::in_file(folder, FORMAT, keys), cluster, random))
+        Ok(S3Keys::new(Table::in_file(data, FORMAT, keys), cluster, random))
     }
 
     /// The keys of a cluster.
-    pub(crate) fn replicated(
+    pub fn replicated(
         documents: Arc<dyn Documents>,
         cluster: [u8; 16],
         random: Arc<dyn Random>,
@@ -182,13 +190,13 @@ impl S3Keys {
     }
 
     /// For a tenant other than `default`: a user that is not the tenant's is known only as a number.
-    pub(crate) fn ignore_host_users(&self) {
+    pub fn ignore_host_users(&self) {
         self.resolver.ignores_host.store(true, Ordering::Relaxed);
         self.rows.republish();
     }
 
     /// Lets keys belong to these users, and follows their changes.
-    pub(crate) fn follow(&self, users: &crate::users::UserStore) {
+    pub fn follow(&self, users: &crate::users::UserStore) {
         self.resolver.plexus_users.get_or_init(|| users.table.clone());
         let rows = self.rows.clone();
         users.on_change(move || rows.republish());
@@ -197,12 +205,12 @@ impl S3Keys {
     }
 
     /// A user of this machine, by name or number. It may block.
-    pub(crate) fn host_user(&self, user: &str) -> Option<Cred> {
+    pub fn host_user(&self, user: &str) -> Option<Cred> {
         self.resolver.cred(user)
     }
 
     /// Deletes the keys of the local user `name` if there is no such user, so that a new one of that name gets none.
-    pub(crate) async fn delete_orphans(
+    pub async fn delete_orphans(
         &self,
         users: &Arc<crate::users::UserStore>,
         name: &str,
@@ -242,22 +250,22 @@ impl S3Keys {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
     }
 
     /// The accounts, for the S3 server.
-    pub(crate) fn accounts(&self) -> Accounts {
+    pub fn accounts(&self) -> Accounts {
         self.accounts.clone()
     }
 
     /// Looks up the accounts' users again.
-    pub(crate) fn look_again(&self) {
+    pub fn reload_users(&self) {
         self.rows.republish();
     }
 
     /// All keys, without secrets.
-    pub(crate) async fn list(&self) -> Vec<S3KeyReport> {
+    pub async fn list(&self) -> Vec<S3KeyReport> {
         let mut keys: Vec<_> = self.rows.rows().iter().map(|key| self.report(key, false)).collect();
         keys.sort_by(|a, b| (&a.name, &a.access_key).cmp(&(&b.name, &b.access_key)));
         keys
@@ -276,7 +284,7 @@ impl S3Keys {
     }
 
     /// Creates a key, and returns it once it is stored.
-    pub(crate) async fn create(&self, request: CreateS3Key) -> Result<S3KeyReport, ControlError> {
+    pub async fn create(&self, request: CreateS3Key) -> Result<S3KeyReport, ControlError> {
         let invalid = |why: &str| Err(ControlError::new(ErrorKind::Invalid, why));
         let CreateS3Key { name, user, email } = request;
         let plain = |c: char| !c.is_control() && c != '/' && c != ':';
@@ -335,7 +343,7 @@ impl S3Keys {
     }
 
     /// Deletes a key.
-    pub(crate) async fn delete(&self, access_key: &str) -> Result<(), ControlError> {
+    pub async fn delete(&self, access_key: &str) -> Result<(), ControlError> {
         let access_key = access_key.to_owned();
         let delete = move |keys: &mut Vec<Key>| {
             if !keys.iter().any(|key| key.access_key == access_key) {
@@ -347,7 +355,7 @@ impl S3Keys {
         self.rows.update(delete).await
     }
 
-    /// Letters and digits that nobody can guess: 5 bits each.
+    /// Random letters and digits, of 5 bits each.
     fn draw(&self, length: usize) -> String {
         let mut bytes = vec![0; length];
         self.random.fill(&mut bytes);
@@ -362,16 +370,16 @@ fn encode(_name: &str, keys: &[Key]) -> Result<String, ControlError> {
         _ => VERSION,
     };
     let version = keys.iter().map(version_of).max().unwrap_or(VERSION);
-    toml::to_string(&Kept { version, key: keys.to_vec() })
+    toml::to_string(&KeyFile { version, key: keys.to_vec() })
         .map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
 }
 
 fn decode(_name: &str, text: &str) -> Result<Vec<Key>, String> {
-    let kept: Kept = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-    if !matches!(kept.version, VERSION..=VERSION_WITH_DIRECTORY) {
-        return Err(format!("version {}", kept.version));
+    let file: KeyFile = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+    if !matches!(file.version, VERSION..=VERSION_WITH_DIRECTORY) {
+        return Err(format!("version {}", file.version));
     }
-    Ok(kept.key)
+    Ok(file.key)
 }
 
 fn text(file: &Path) -> io::Result<String> {
@@ -389,8 +397,8 @@ mod tests {
     use env::SystemRandom;
     use std::os::unix::fs::PermissionsExt;
 
-    fn open(folder: &Path) -> S3Keys {
-        S3Keys::read(folder, [7; 16], Arc::new(SystemRandom)).unwrap()
+    fn open(data: &Path) -> S3Keys {
+        S3Keys::read(data, [7; 16], Arc::new(SystemRandom)).unwrap()
     }
 
     fn ask(name: &str, user: Option<&str>) -> CreateS3Key {
@@ -399,27 +407,27 @@ mod tests {
 
     #[tokio::test]
     async fn keys_are_kept_for_their_owner_alone_and_their_account_stays_the_same() {
-        let folder = tempfile::tempdir().unwrap();
-        let keys = open(folder.path());
+        let data = tempfile::tempdir().unwrap();
+        let keys = open(data.path());
         let made = keys.create(ask("ann", Some("0"))).await.unwrap();
         let second = keys.create(ask("ann", None)).await.unwrap();
         assert_eq!((made.canonical_id.len(), second.user.as_str()), (64, "0"));
         assert_eq!(made.canonical_id, second.canonical_id);
-        let mode = std::fs::metadata(folder.path().join(FILE)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(data.path().join(FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let again = open(folder.path());
+        let again = open(data.path());
         assert_eq!(again.list().await.len(), 2);
         assert_eq!(again.list().await[0].secret_key, None);
         again.delete(&made.access_key).await.unwrap();
         assert_eq!(again.delete(&made.access_key).await.unwrap_err().kind, ErrorKind::NotFound);
-        assert_eq!(open(folder.path()).list().await[0].access_key, second.access_key);
+        assert_eq!(open(data.path()).list().await[0].access_key, second.access_key);
     }
 
     #[tokio::test]
     async fn imported_keys_are_the_same_on_all_nodes() {
-        let folder = tempfile::tempdir().unwrap();
-        let made = open(folder.path()).create(ask("ann", Some("0"))).await.unwrap();
-        let documents = crate::table::tests::MemoryDocuments::importing(folder.path(), FILE).await;
+        let data = tempfile::tempdir().unwrap();
+        let made = open(data.path()).create(ask("ann", Some("0"))).await.unwrap();
+        let documents = crate::table::tests::MemoryDocuments::importing(data.path(), FILE).await;
         let node = |()| S3Keys::replicated(documents.clone(), [7; 16], Arc::new(SystemRandom)).unwrap();
         let [one, other] = [(); 2].map(node);
         let second = other.create(ask("ann", None)).await.unwrap();
@@ -441,9 +449,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_makes_no_key_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let keys = open(folder.path());
+    async fn invalid_keys_are_refused() {
+        let data = tempfile::tempdir().unwrap();
+        let keys = open(data.path());
         for (name, user, kind) in [
             ("", None, ErrorKind::Invalid),
             ("a/b", None, ErrorKind::Invalid),
@@ -457,15 +465,14 @@ mod tests {
 
     #[test]
     fn a_file_of_another_version_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
+        let data = tempfile::tempdir().unwrap();
         for (text, why) in [
             ("version = 4\n", "version 4"),
             ("version = 1\nmore = 1\n", "unknown field"),
             ("", "missing field"),
         ] {
-            std::fs::write(folder.path().join(FILE), text).unwrap();
-            let error =
-                S3Keys::read(folder.path(), [0; 16], Arc::new(SystemRandom)).err().unwrap().to_string();
+            std::fs::write(data.path().join(FILE), text).unwrap();
+            let error = S3Keys::read(data.path(), [0; 16], Arc::new(SystemRandom)).err().unwrap().to_string();
             assert!(error.contains(why), "{error}");
         }
     }

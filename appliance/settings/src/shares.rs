@@ -1,10 +1,9 @@
 //! SMB shares: validation, storage in the data directory, and the table that the SMB server reads.
 
-use crate::core::DEFAULT_FILESYSTEM;
-use crate::errors::invalid;
 use crate::share_options::StoredOptions;
 use crate::table::{Format, Table, TableError};
-use crate::table_file;
+use crate::{DEFAULT_FILESYSTEM, table_file};
+use admin::errors::invalid;
 use admin::{ControlError, ErrorKind, SetShare, ShareReport};
 use control::documents::Documents;
 use serde::{Deserialize, Serialize};
@@ -66,19 +65,20 @@ fn format() -> Format<Row> {
 }
 
 /// The stored shares.
-pub(crate) struct ShareStore {
+pub struct ShareStore {
     rows: Arc<Table<Row>>,
     /// The current shares, for the SMB server.
-    pub(crate) table: Arc<Shares>,
+    pub table: Arc<Shares>,
 }
 
 impl ShareStore {
-    pub(crate) fn open(data: &Path) -> Result<ShareStore, TableError> {
+    /// The shares of a single node.
+    pub fn open(data: &Path) -> Result<ShareStore, TableError> {
         table_file::open_as(data, format(), vec![Row::initial()]).map(ShareStore::new)
     }
 
     /// The shares of a cluster.
-    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<ShareStore, TableError> {
+    pub fn replicated(documents: Arc<dyn Documents>) -> Result<ShareStore, TableError> {
         Table::replicated(documents, format(), vec![Row::initial()]).map(ShareStore::new)
     }
 
@@ -90,23 +90,24 @@ impl ShareStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
     }
 
-    pub(crate) fn list(&self) -> Vec<ShareReport> {
+    /// All shares.
+    pub fn list(&self) -> Vec<ShareReport> {
         self.rows.refresh();
         self.table.list().into_iter().map(ShareReport::from).collect()
     }
 
     /// The names of the shares of a filesystem.
-    pub(crate) fn of(&self, filesystem: &str) -> Vec<String> {
+    pub fn of(&self, filesystem: &str) -> Vec<String> {
         let shares = self.list().into_iter();
         shares.filter(|share| share.filesystem == filesystem).map(|share| share.name).collect()
     }
 
     /// Adds or changes a share. Its root must be a directory in `files`.
-    pub(crate) async fn set(&self, files: &dyn Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
+    pub async fn set(&self, files: &dyn Vfs, request: SetShare) -> Result<ShareReport, ControlError> {
         check_name(&request.name)?;
         loop {
             if let Some(report) = self.try_set(files, request.clone()).await? {
@@ -150,7 +151,8 @@ impl ShareStore {
         self.rows.update(store).await
     }
 
-    pub(crate) async fn remove(&self, name: &str) -> Result<(), ControlError> {
+    /// Removes a share.
+    pub async fn remove(&self, name: &str) -> Result<(), ControlError> {
         let name = name.to_owned();
         let remove = move |rows: &mut Vec<Row>| {
             let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no share {name:?}"));
@@ -162,7 +164,7 @@ impl ShareStore {
     }
 
     /// Removes the shares of a deleted filesystem, so that they do not expose a later one of the same name.
-    pub(crate) async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
+    pub async fn remove_of(&self, filesystem: String) -> Result<(), ControlError> {
         let remove = move |rows: &mut Vec<Row>| {
             rows.retain(|row| row.filesystem != filesystem);
             Ok(())
@@ -196,7 +198,7 @@ fn check_name(name: &str) -> Result<(), ControlError> {
 
 /// Fails before cluster version 2, when a node may run a release that would ignore a setting. The owner offers named
 /// streams exactly from that version on.
-pub(crate) async fn require_format_3(files: &dyn Vfs, what: &str) -> Result<(), ControlError> {
+pub async fn require_format_3(files: &dyn Vfs, what: &str) -> Result<(), ControlError> {
     let file = resolve(files, DEFAULT_FILESYSTEM, "/").await?.1;
     match files.list_streams(&Ctx::new(Cred::root()), vfs::ListStreams { file, only: None }).await {
         Ok(_) => Ok(()),
@@ -212,7 +214,7 @@ pub(crate) async fn require_format_3(files: &dyn Vfs, what: &str) -> Result<(), 
 
 /// Checks that `path` leads to a directory without passing a symbolic link, and returns it in normal form,
 /// with that directory.
-pub(crate) async fn resolve(
+pub async fn resolve(
     files: &dyn Vfs,
     filesystem: &str,
     path: &str,

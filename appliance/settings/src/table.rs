@@ -3,7 +3,7 @@
 //! A single node keeps the table in a file of its data directory. A cluster keeps the same text in a
 //! replicated document of the same name, which any node changes by compare-and-set.
 
-pub(crate) mod registry;
+pub mod registry;
 
 use admin::{ControlError, ErrorKind};
 use bytes::Bytes;
@@ -19,17 +19,19 @@ const ATTEMPTS_MAX: usize = 100;
 /// Why a table cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot load {place}: {reason}")]
-pub(crate) struct TableError {
+pub struct TableError {
     pub(crate) place: String,
     pub(crate) reason: String,
 }
 
 /// How a table is stored.
-pub(crate) struct Format<R> {
+pub struct Format<R> {
     /// The name of its file or document; the first argument of `encode` and `decode`.
     pub(crate) name: &'static str,
-    pub(crate) encode: fn(&str, &[R]) -> Result<String, ControlError>,
-    pub(crate) decode: fn(&str, &str) -> Result<Vec<R>, String>,
+    /// Makes the stored text.
+    pub encode: fn(&str, &[R]) -> Result<String, ControlError>,
+    /// Parses the stored text.
+    pub decode: fn(&str, &str) -> Result<Vec<R>, String>,
     /// Replaces the file durably, with the mode that it needs.
     pub(crate) write: fn(&Path, &[u8]) -> io::Result<()>,
 }
@@ -51,7 +53,7 @@ struct State<R> {
 }
 
 /// The rows, and the place that stores them.
-pub(crate) struct Table<R> {
+pub struct Table<R> {
     format: Format<R>,
     storage: Storage,
     state: Mutex<State<R>>,
@@ -66,7 +68,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     }
 
     /// A table of the cluster; without a document it holds `initial`.
-    pub(crate) fn replicated(
+    pub fn replicated(
         documents: Arc<dyn Documents>,
         format: Format<R>,
         initial: Vec<R>,
@@ -95,7 +97,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     }
 
     /// Passes all rows to `publish`, now and after each change. `publish` must not call this table.
-    pub(crate) fn publish_to(&self, publish: impl Fn(&[R]) + Send + Sync + 'static) {
+    pub fn publish_to(&self, publish: impl Fn(&[R]) + Send + Sync + 'static) {
         self.refresh();
         self.state.lock().publish = Some(Box::new(publish));
         self.republish();
@@ -110,13 +112,14 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
         matches!(self.storage, Storage::Cluster(_))
     }
 
-    pub(crate) fn rows(&self) -> Vec<R> {
+    /// A copy of the current rows.
+    pub fn rows(&self) -> Vec<R> {
         self.refresh();
         self.state.lock().rows.clone()
     }
 
     /// Publishes this node's copy of the document, if it is newer than the rows.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         let Storage::Cluster(documents) = &self.storage else { return };
         let Some(document) = documents.get(self.format.name) else { return };
         let mut state = self.state.lock();
@@ -144,7 +147,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
     /// another node changed the table first.
     ///
     /// This runs to its end even if the caller is cancelled, so the stored and the published rows do not diverge.
-    pub(crate) async fn update<T: Send + 'static>(
+    pub async fn update<T: Send + 'static>(
         self: &Arc<Self>,
         mut change: impl FnMut(&mut Vec<R>) -> Result<T, ControlError> + Send + 'static,
     ) -> Result<T, ControlError> {

@@ -16,12 +16,13 @@ use std::sync::Arc;
 const VERSION: u32 = 1;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-pub(crate) fn format<R: Serialize + DeserializeOwned>(name: &'static str) -> Format<R> {
+/// The format of version 1 for the table `name`.
+pub fn format<R: Serialize + DeserializeOwned>(name: &'static str) -> Format<R> {
     Format { name, encode, decode, write: durable::replace_secret }
 }
 
 /// Loads the file `name`; without one, the table holds `initial`.
-pub(crate) fn open<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
+pub fn open<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
     data: &Path,
     name: &'static str,
     initial: Vec<R>,
@@ -50,7 +51,8 @@ fn encode<R: Serialize>(name: &str, rows: &[R]) -> Result<String, ControlError> 
     encode_as(name, VERSION, rows)
 }
 
-pub(crate) fn encode_as<R: Serialize>(name: &str, version: u32, rows: &[R]) -> Result<String, ControlError> {
+/// The stored text of `rows`, marked with `version`.
+pub fn encode_as<R: Serialize>(name: &str, version: u32, rows: &[R]) -> Result<String, ControlError> {
     let failed =
         |why: String| ControlError::new(ErrorKind::Failed, format!("cannot write the {name}: {why}"));
     let body = serde_json::to_string(rows).map_err(|error| failed(error.to_string()))? + "\n";
@@ -70,11 +72,7 @@ fn decode<R: DeserializeOwned>(name: &str, text: &str) -> Result<Vec<R>, String>
 }
 
 /// Reads versions 1 to `newest`, whose rows differ only in optional fields.
-pub(crate) fn decode_up_to<R: DeserializeOwned>(
-    name: &str,
-    newest: u32,
-    text: &str,
-) -> Result<Vec<R>, String> {
+pub fn decode_up_to<R: DeserializeOwned>(name: &str, newest: u32, text: &str) -> Result<Vec<R>, String> {
     let damaged = |what: &str| {
         format!("the file is damaged ({what}); restore it, or remove it and create the {name} again")
     };

@@ -1,12 +1,11 @@
 //! The tenants other than `default`: their stored table, and what this process keeps for each.
 //!
-//! Every tenant gets the settings and the protocol servers that the tenant `default` has ([`servers`]), with tables
+//! Every tenant gets the settings and the protocol servers that the tenant `default` has (crate `heads`), with tables
 //! of its own ([`storage`]) and a view of only its filesystems ([`vfs::Confined`]). Design: docs/internals/tenants.md.
 
-mod limiter;
-pub(crate) mod row;
-pub(crate) mod servers;
-pub(crate) mod storage;
+pub mod limiter;
+pub mod row;
+pub mod storage;
 
 use crate::table::{Table, TableError};
 use crate::table_file;
@@ -23,28 +22,31 @@ use tokio::sync::watch;
 use vfs::Tenancy;
 
 /// The table's name.
-pub(crate) const TABLE: &str = "tenants";
+pub const TABLE: &str = "tenants";
 /// How long a command waits for the protocol servers, which in a cluster start with the first owner.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, ControlError>> + Send>>;
+/// The result of a call to [`Servers`].
+pub type Pending<T> = Pin<Box<dyn Future<Output = Result<T, ControlError>> + Send>>;
 
 /// One tenant.
 #[derive(Clone)]
-pub(crate) struct Tenant {
-    pub(crate) row: Row,
+pub struct Tenant {
+    /// Its stored settings.
+    pub row: Row,
     /// The same for as long as the tenant exists.
-    pub(crate) tenancy: Arc<Tenancy>,
-    pub(crate) limiter: Arc<Limiter>,
+    pub tenancy: Arc<Tenancy>,
+    /// Enforces its limits on this node.
+    pub limiter: Arc<Limiter>,
 }
 
-/// The protocol servers of all tenants, whatever file system they are on.
-pub(crate) trait Servers: Send + Sync {
+/// The protocol servers of all tenants.
+pub trait Servers: Send + Sync {
     /// Returns when this node's servers match the table, as far as they can be started.
     fn settle(self: Arc<Self>) -> Pending<()>;
     /// Runs a call on a tenant's servers.
     fn run(self: Arc<Self>, tenant: String, call: ControlCall) -> Answer<'static>;
-    /// Runs `delete` as [`crate::heads::Heads::delete_filesystem`] of the filesystem's tenant does.
+    /// Runs `delete` as `Heads::delete_filesystem` of the filesystem's tenant does.
     fn delete_filesystem(
         self: Arc<Self>,
         request: DeleteFilesystem,
@@ -59,8 +61,9 @@ pub(crate) trait Servers: Send + Sync {
 }
 
 /// This node's view of the tenants.
-pub(crate) struct Tenants {
-    pub(crate) rows: Arc<Table<Row>>,
+pub struct Tenants {
+    /// The stored table.
+    pub rows: Arc<Table<Row>>,
     /// `None` on a single node.
     documents: Option<Arc<dyn Documents>>,
     current: watch::Sender<Arc<[Tenant]>>,
@@ -70,10 +73,7 @@ pub(crate) struct Tenants {
 
 impl Tenants {
     /// From the cluster's `documents`, or without them from the data directory.
-    pub(crate) fn open(
-        data: &Path,
-        documents: Option<Arc<dyn Documents>>,
-    ) -> Result<Arc<Tenants>, TableError> {
+    pub fn open(data: &Path, documents: Option<Arc<dyn Documents>>) -> Result<Arc<Tenants>, TableError> {
         let rows = match &documents {
             Some(documents) => Table::replicated(documents.clone(), row::format(), Vec::new())?,
             None => table_file::open_as(data, row::format(), Vec::new())?,
@@ -86,33 +86,45 @@ impl Tenants {
     }
 
     /// All but `default`, by name.
-    pub(crate) fn all(&self) -> Arc<[Tenant]> {
+    pub fn all(&self) -> Arc<[Tenant]> {
         self.rows.refresh();
         self.current.borrow().clone()
     }
 
-    pub(crate) fn find(&self, name: &str) -> Option<Tenant> {
+    /// The tenant of this name, unless it is `default`.
+    pub fn find(&self, name: &str) -> Option<Tenant> {
         self.all().iter().find(|tenant| tenant.row.name == name).cloned()
     }
 
     /// Changes with the table.
-    pub(crate) fn changes(&self) -> watch::Receiver<Arc<[Tenant]>> {
+    pub fn changes(&self) -> watch::Receiver<Arc<[Tenant]>> {
         self.current.subscribe()
     }
 
-    pub(crate) fn default_tenancy(&self) -> Arc<Tenancy> {
+    /// The tenancy of the tenant `default`.
+    pub fn default_tenancy(&self) -> Arc<Tenancy> {
         self.default.clone()
     }
 
     /// The tenant that NFS and SMB serve at an address of the server.
-    pub(crate) fn at(&self, ip: IpAddr) -> Arc<Tenancy> {
+    pub fn at(&self, ip: IpAddr) -> Arc<Tenancy> {
         let all = self.all();
         let owner = all.iter().find(|tenant| tenant.row.has(ip));
         owner.map_or(&self.default, |tenant| &tenant.tenancy).clone()
     }
 
+    /// Registers this node's protocol servers, once they have started.
+    pub fn set_servers(&self, servers: Weak<dyn Servers>) {
+        self.servers.send_replace(Some(servers));
+    }
+
+    /// The documents of the tenant with this id; `None` on a single node.
+    pub fn documents_of(&self, id: u64) -> Option<Arc<dyn Documents>> {
+        Some(Arc::new(storage::TenantDocuments { all: self.documents.clone()?, id }))
+    }
+
     /// Waits for the protocol servers.
-    pub(crate) async fn servers(&self) -> Result<Arc<dyn Servers>, ControlError> {
+    pub async fn servers(&self) -> Result<Arc<dyn Servers>, ControlError> {
         let mut servers = self.servers.subscribe();
         drop(tokio::time::timeout(START_TIMEOUT, servers.wait_for(Option::is_some)).await);
         let servers = servers.borrow().as_ref().and_then(Weak::upgrade);
@@ -120,7 +132,7 @@ impl Tenants {
     }
 
     /// Empties the cluster's documents of a deleted tenant, which hold secrets. Each node removes its own files.
-    pub(crate) async fn erase(&self, row: &Row) -> Result<(), ControlError> {
+    pub async fn erase(&self, row: &Row) -> Result<(), ControlError> {
         match &self.documents {
             Some(documents) => storage::erase(&**documents, row.id).await,
             None => Ok(()),

@@ -3,9 +3,9 @@
 mod groups;
 
 use crate::directories::DirectoryStore;
-use crate::errors::invalid;
 use crate::table::{Table, TableError};
 use crate::table_file;
+use admin::errors::invalid;
 use admin::{ControlError, CreateUser, ErrorKind, Password, UserReport};
 use control::documents::Documents;
 use groups::GroupRow;
@@ -39,17 +39,18 @@ impl Row {
 }
 
 /// The stored users.
-pub(crate) struct UserStore {
+pub struct UserStore {
     rows: Arc<Table<Row>>,
     groups: Arc<Table<GroupRow>>,
     /// The current users, for protocol servers.
-    pub(crate) table: Arc<LocalUsers>,
+    pub table: Arc<LocalUsers>,
     /// The domain whose users `table` also finds.
-    pub(crate) directory: DirectoryStore,
+    pub directory: DirectoryStore,
 }
 
 impl UserStore {
-    pub(crate) fn open(data: &Path) -> Result<UserStore, TableError> {
+    /// The users of a single node.
+    pub fn open(data: &Path) -> Result<UserStore, TableError> {
         UserStore::new(
             table_file::open(data, NAME, Vec::new())?,
             table_file::open(data, groups::NAME, Vec::new())?,
@@ -58,7 +59,7 @@ impl UserStore {
     }
 
     /// The users of a cluster.
-    pub(crate) fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
+    pub fn replicated(documents: Arc<dyn Documents>) -> Result<UserStore, TableError> {
         let groups = Table::replicated(documents.clone(), table_file::format(groups::NAME), Vec::new())?;
         let rows = Table::replicated(documents.clone(), table_file::format(NAME), Vec::new())?;
         UserStore::new(rows, groups, |directory| DirectoryStore::replicated(documents, directory))
@@ -87,18 +88,20 @@ impl UserStore {
     }
 
     /// Puts the changes of other nodes in force.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         self.rows.refresh();
         self.groups.refresh();
         self.directory.refresh();
     }
 
-    pub(crate) fn list(&self) -> Vec<UserReport> {
+    /// All local users.
+    pub fn list(&self) -> Vec<UserReport> {
         self.rows.refresh();
         self.table.list().into_iter().map(report).collect()
     }
 
-    pub(crate) async fn create(&self, request: CreateUser) -> Result<UserReport, ControlError> {
+    /// Checks and stores a new user.
+    pub async fn create(&self, request: CreateUser) -> Result<UserReport, ControlError> {
         let CreateUser { name, uid, gid, groups, password } = request;
         check_name("user", &name)?;
         if groups.len() > GROUPS_MAX {
@@ -123,12 +126,14 @@ impl UserStore {
         self.rows.update(add).await
     }
 
-    pub(crate) async fn set_password(&self, name: String, password: &Password) -> Result<(), ControlError> {
+    /// Replaces a user's password hash.
+    pub async fn set_password(&self, name: String, password: &Password) -> Result<(), ControlError> {
         let nt_hash = hash(password)?;
         self.rows.update(move |rows| position(rows, &name).map(|at| rows[at].nt_hash = nt_hash)).await
     }
 
-    pub(crate) async fn delete(&self, name: String) -> Result<(), ControlError> {
+    /// Deletes a user.
+    pub async fn delete(&self, name: String) -> Result<(), ControlError> {
         self.rows.update(move |rows| position(rows, &name).map(|at| drop(rows.remove(at)))).await
     }
 }

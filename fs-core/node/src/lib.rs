@@ -10,7 +10,6 @@
 pub mod bays;
 pub mod cluster_node;
 pub mod drives;
-pub mod floating;
 pub mod headrooms;
 pub mod replica_monitor;
 pub mod shards;

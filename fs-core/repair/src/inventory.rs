@@ -13,7 +13,6 @@ use drive::{ChunkKey, DriveReply, DriveRequest};
 use node::cluster_node::Ownership;
 use server::Frontend;
 use std::collections::BTreeMap;
-
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,6 @@
 
 use super::census::Census;
 use super::refill::Cursor;
-
 use cluster::ClusterMap;
 use data::{Dispatcher, NodeWork};
 use parking_lot::Mutex;

@@ -58,7 +58,7 @@ impl Worker {
             let mut failed = self.rewrite_some(fs, stripes, Purpose::Ordinary, superseded).await?;
             let is_full = |error: &Failure| matches!(error.downcast_ref(), Some(DataError::NoSpace));
             if failed.iter().any(|(_, error)| is_full(error)) {
-                // The old chunks make room. A full drive needs some of the space that it holds back to begin with.
+                // The old chunks free space. A full drive needs some of the space that it holds back to begin with.
                 self.free(superseded, true).await;
                 let again = failed.into_iter().map(|(stripe, _)| stripe).collect();
                 failed = self.rewrite_some(fs, again, Purpose::Promised, superseded).await?;

@@ -50,7 +50,7 @@ pub(super) fn chunk_bytes(stripe: &PlacedStripe) -> u64 {
 }
 
 /// How many more chunks a stripe can lose; negative if it lacks too many, `None` if the map has no row for it.
-/// `is_rebuilt` tells whether a filling cell has this stripe's chunk already.
+/// `is_rebuilt` returns whether a filling cell has this stripe's chunk already.
 pub(super) fn failures_left(
     map: &ClusterMap,
     stripe: &PlacedStripe,

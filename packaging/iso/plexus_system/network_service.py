@@ -1,6 +1,6 @@
 """Answers one request of the daemon about the network, as root. The daemon is not trusted: all is validated here.
 
-The requests are those of appliance/plexusd/src/management/network.rs, and the reply is its `Result`.
+The requests are those of appliance/management/src/network.rs, and the reply is its `Result`.
 """
 
 import json

@@ -107,7 +107,15 @@ pub const PLACES: &[Place] = &[
     place("config", 6, &[]),
     place("admin", 6, &["config"]),
     place("web-console", 6, &[]),
-    place("plexusd", 6, &["config", "admin", "web-console"]),
+    place("addresses", 7, &[]),
+    place("master-keys", 7, &[]),
+    place("settings", 7, &[]),
+    place("audit", 7, &["settings"]),
+    place("disks", 7, &["settings"]),
+    place("heads", 8, &[]),
+    place("management", 8, &[]),
+    place("operations", 8, &["heads"]),
+    place("plexusd", 9, &[]),
     place("plexus", 6, &["config", "admin"]),
 ];
 
@@ -180,6 +188,9 @@ mod tests {
             ("access", "locking"),
             ("nfs", "metadata"),
             ("admin", "plexusd"),
+            ("settings", "heads"),
+            ("management", "operations"),
+            ("node", "repair"),
             ("metadata", "model"),
             ("metadata", "unheard-of"),
         ] {

@@ -1,8 +1,8 @@
 //! The copies on a single node's drives that are plain directories, and the start that recovers from them.
 
 use super::{IDENTITY_FILE, MAP_FILE, State};
-use crate::disks::service::Request;
-use crate::disks::{DRIVE, detached, links, private_directory};
+use crate::service::Request;
+use crate::{DRIVE, detached, links, private_directory};
 use control::cluster_map::{self, ClusterLayout};
 use control::data_directory::{self, COPY_FILE, DataDirectory, DataDirectoryError};
 use control::node_directory::{NodeDirectory, drive_directories};
@@ -117,7 +117,8 @@ impl Found {
 }
 
 /// Restores a data directory that has a single node's drives and no file `cluster`. Returns whether it did.
-pub(crate) async fn recover(data: &Path) -> Result<bool, Box<dyn Error>> {
+#[env::boxed]
+pub async fn recover(data: &Path) -> Result<bool, Box<dyn Error>> {
     let has_state = || data.join(IDENTITY_FILE).exists();
     if has_state() || NodeDirectory::is_at(data) {
         return Ok(false);

@@ -76,7 +76,7 @@ impl Source for smb::Server {
 }
 
 /// The mounts of a single node or of a cluster's owner.
-pub(crate) struct Mounts(pub(crate) Arc<Frontend>, pub(crate) Arc<Coherent>);
+pub struct Mounts(pub Arc<Frontend>, pub Arc<Coherent>);
 
 impl Source for Mounts {
     fn list(&self, _: Option<FileId>) -> Vec<Listed> {

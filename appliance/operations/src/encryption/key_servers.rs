@@ -1,9 +1,8 @@
 //! The table of key servers. It is kept with the metadata, under the cluster key, so that it is wherever the wrapped
 //! keys are and no restored backup can replace it.
 
-use super::filesystems::Encodings;
-use super::{conflict, failed, invalid};
-use crate::core_admin::failed as failed_on;
+use super::{Encodings, conflict, failed, invalid};
+use admin::errors::failed as failed_on;
 use admin::{ControlError, ErrorKind, KEY_FILE, KeyServerKind, KeyServerReport, SetKeyServer};
 use crypto::Key;
 use keys::{KeyServer, Service};
@@ -69,12 +68,12 @@ impl Encodings {
         if text.is_empty() {
             Ok(Vec::new())
         } else {
-            crate::table_file::decode_up_to(TABLE, 1, &text).map_err(failed)
+            settings::table_file::decode_up_to(TABLE, 1, &text).map_err(failed)
         }
     }
 
     async fn save_key_servers(&self, servers: &[KeyServer]) -> Result<(), ControlError> {
-        let text = crate::table_file::encode_as(TABLE, 1, servers)?;
+        let text = settings::table_file::encode_as(TABLE, 1, servers)?;
         if text.len() > TABLE_BYTES_MAX {
             return Err(conflict("the key servers and their certificates would exceed 240 KiB"));
         }

@@ -1,7 +1,6 @@
 //! Unwraps the keys of filesystems for the frontend, and watches the key servers that a restart would need.
 
-use super::filesystems::Encodings;
-use super::node_keys;
+use super::{Encodings, node_keys};
 use admin::ControlError;
 use keys::KeyServer;
 use namespace::encoding::WrappedKey;

@@ -33,7 +33,7 @@ impl OwnerCall for Call {
 }
 
 /// Takes part in the checks of the first owner. Call on every owner.
-pub(crate) fn answer_checks(ownership: &Arc<Ownership>) {
+pub fn answer_checks(ownership: &Arc<Ownership>) {
     let (weak, pause) = (Arc::downgrade(ownership), Arc::new(parking_lot::Mutex::new(None)));
     ownership.owners().handle(move |call: Call| {
         let (ownership, pause) = (weak.upgrade(), pause.clone());

@@ -3,16 +3,15 @@
 //! Each tenure gets a runtime of its own, which is shut down when the tenure ends. That stops all its tasks
 //! where they are, as a crash would, so the next owner's recovery is that of a daemon restart.
 
-use super::owner_api::OwnerAdmin;
-use super::{Context, STOP_TIMEOUT, forward};
-use crate::core::{Files, Shared, repair_settings, start_frontend};
-use crate::core_admin::CoreAdmin;
+use super::{Context, STOP_TIMEOUT};
+use crate::core::{repair_settings, start_frontend};
 use control::documents::Documents;
 use control::topology::node_of_voter;
 use metadata::Tenure;
 use node::cluster_node::Ownership;
+use operations::{CoreParts, OwnerService};
 use serve::{Shutdown, Trigger};
-use server::{Coherent, DataPlane, MountRegistry, SaveMounts, ServeOptions};
+use server::{Coherent, DataPlane, Frontend, MountRegistry, SaveMounts, ServeOptions};
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -110,10 +109,10 @@ async fn serve(
     let files =
         start_frontend((shards, owners.clone()), plane, config, Arc::new(node.clock()), &**random).await?;
     let shared = Coherent::for_cluster(files.clone(), mount_registry(&ownership).await?).among_owners();
-    crate::core_admin::follow(&files, &shared, context.object_stores.clone());
-    crate::fsck::answer_checks(&ownership);
+    operations::follow(&files, &shared, context.object_stores.clone());
+    operations::answer_checks(&ownership);
     repair::integrity::answer(ownership.store(), owners);
-    let _mounts = context.clients.add(Arc::new(crate::clients::Mounts(files.clone(), shared.clone())));
+    let _mounts = context.clients.add(Arc::new(heads::clients::Mounts(files.clone(), shared.clone())));
     let outliving = tokio::spawn({
         let shared = shared.clone();
         async move { shared.outlive().await }
@@ -168,23 +167,23 @@ async fn serve(
 fn start_cluster_work(
     context: &Arc<Context>,
     ownership: &Arc<Ownership>,
-    (files, shared): (&Arc<Files>, &Arc<Shared>),
+    (files, shared): (&Arc<Frontend>, &Arc<Coherent>),
     has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
     daemon: &tokio::runtime::Handle,
-) -> (forward::Served, Trigger) {
-    let Context { config, node, random, .. } = &**context;
+) -> (OwnerService, Trigger) {
+    let Context { config, random, .. } = &**context;
     tokio::spawn(repair::inventory::run(ownership.clone(), files.clone()));
     let rebuilt = Arc::new(repair::Progress::default());
     tokio::spawn(repair::run(ownership.clone(), files.clone(), rebuilt.clone(), repair_settings(config)));
-    tokio::spawn(super::addresses::assigner::run(context.addresses.clone()));
-    let core = CoreAdmin::new(
-        (files.clone(), shared.clone()),
-        ownership.clone(),
-        context.object_stores.clone(),
+    tokio::spawn(addresses::assigner::run(context.addresses.clone()));
+    let parts = CoreParts {
+        files: files.clone(),
+        shared: shared.clone(),
+        object_stores: context.object_stores.clone(),
         rebuilt,
-        random.clone(),
-    );
-    let admin = forward::serve(node, OwnerAdmin::new(context.clone(), ownership.clone(), core), has_lease);
+        random: random.clone(),
+    };
+    let admin = operations::serve_as_owner(parts, ownership.clone(), context.heads.subscribe(), has_lease);
     let (s3_jobs, s3_stopped) = serve::shutdown();
     daemon.spawn(run_s3_jobs(context.clone(), s3_stopped));
     (admin, s3_jobs)

@@ -80,7 +80,8 @@ async fn enrol(site: &Site, request: JoinDirectory, old: Option<&Machine>) -> Re
 }
 
 impl DirectoryStore {
-    pub(crate) async fn join(&self, request: JoinDirectory) -> Result<DirectoryStatus, ControlError> {
+    /// Joins a domain, or replaces the settings of the joined one.
+    pub async fn join(&self, request: JoinDirectory) -> Result<DirectoryStatus, ControlError> {
         let _changing = self.changing.lock().await;
         let (site, is_ldap) = (site(&request)?, request.kind == DirectoryKind::Ldap);
         let old = self.row().map(|row| row.membership);
@@ -127,7 +128,7 @@ impl DirectoryStore {
         }
         let store = move |rows: &mut Vec<Row>| {
             rows.iter().try_for_each(|row| refuse_other(&row.membership))?;
-            // A domain that was created anew under the old name has other groups.
+            // A domain that was created again under the old name has other groups.
             let sid = |membership: &Membership| membership.machine().map(|machine| machine.domain_sid);
             let kept = rows.pop().filter(|row| sid(&row.membership) == sid(&membership));
             *rows = vec![Row {
@@ -143,7 +144,7 @@ impl DirectoryStore {
     }
 
     /// Returns the directory that was left.
-    pub(crate) async fn leave(&self, request: LeaveDirectory) -> Result<DirectoryStatus, ControlError> {
+    pub async fn leave(&self, request: LeaveDirectory) -> Result<DirectoryStatus, ControlError> {
         let _changing = self.changing.lock().await;
         let (status, membership) = (self.status(), self.row().ok_or_else(not_joined)?.membership);
         if let Some(credentials) = credentials(request.user, request.password)? {

@@ -15,7 +15,8 @@ impl DirectoryStore {
         Ok(self.directory.domain().ok_or_else(not_joined)?.qualify(name))
     }
 
-    pub(crate) async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
+    /// Gives the members of a group a role in the console.
+    pub async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
         self.service()?;
         let missing = || {
             ControlError::new(ErrorKind::NotFound, format!("the directory has no group {group:?} with a gid"))
@@ -35,7 +36,7 @@ impl DirectoryStore {
     }
 
     /// Does not ask the directory, which may be down or have lost the group.
-    pub(crate) async fn remove_role(&self, group: String) -> Result<(), ControlError> {
+    pub async fn remove_role(&self, group: String) -> Result<(), ControlError> {
         self.refresh();
         let domain = self.directory.domain().ok_or_else(not_joined)?;
         let name = domain.unqualify(&group).map(|name| domain.qualify(name).to_lowercase());
@@ -68,12 +69,13 @@ impl DirectoryStore {
     }
 
     /// The groups have no names yet.
-    pub(crate) async fn explain(&self, name: &str) -> Result<Option<UserExplanation>, ControlError> {
+    pub async fn explain(&self, name: &str) -> Result<Option<UserExplanation>, ControlError> {
         self.refresh();
         self.directory.user(name).await.map_err(unavailable)?.map(|user| self.describe(&user)).transpose()
     }
 
-    pub(crate) async fn check_login(
+    /// Has the directory check a user's password.
+    pub async fn check_login(
         &self,
         Login { name, password }: Login,
     ) -> Result<UserExplanation, ControlError> {

@@ -12,10 +12,12 @@ static TABLES: Mutex<Vec<(String, Weak<dyn AnyTable>)>> = Mutex::new(Vec::new())
 type Replacing = Pin<Box<dyn Future<Output = Result<(), ControlError>> + Send>>;
 
 /// A table as its stored text.
-pub(crate) trait AnyTable: Send + Sync {
+pub trait AnyTable: Send + Sync {
+    /// The text that stores the current rows.
     fn text(&self) -> Result<String, ControlError>;
     /// Whether [`AnyTable::replace`] would accept `text`.
     fn check(&self, text: &str) -> Result<(), String>;
+    /// Replaces all rows by those of `text`.
     fn replace(self: Arc<Self>, text: String) -> Replacing;
 }
 
@@ -26,7 +28,7 @@ pub(super) fn add(name: String, table: Weak<dyn AnyTable>) {
 }
 
 /// The table of this name that was opened last.
-pub(crate) fn find(name: &str) -> Option<Arc<dyn AnyTable>> {
+pub fn find(name: &str) -> Option<Arc<dyn AnyTable>> {
     TABLES.lock().iter().rev().filter(|(other, _)| *other == name).find_map(|(_, table)| table.upgrade())
 }
 

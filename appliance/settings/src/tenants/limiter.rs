@@ -31,20 +31,24 @@ impl Rate {
     }
 }
 
+/// The limits of one tenant, and its counters for the metrics.
 #[derive(Default)]
-pub(crate) struct Limiter {
+pub struct Limiter {
     /// Of bytes and of operations.
     rates: Mutex<[Rate; 2]>,
     /// Ends all waits.
     changed: watch::Sender<()>,
-    pub(crate) operations: AtomicU64,
-    pub(crate) bytes: AtomicU64,
-    pub(crate) delay_us: AtomicU64,
+    /// The operations that were charged.
+    pub operations: AtomicU64,
+    /// The bytes that were charged.
+    pub bytes: AtomicU64,
+    /// The time that requests have waited.
+    pub delay_us: AtomicU64,
 }
 
 impl Limiter {
     /// Puts limits in force. If they are new, the requests that wait go on.
-    pub(crate) fn set(&self, bandwidth: Option<u64>, operations: Option<u32>) {
+    pub fn set(&self, bandwidth: Option<u64>, operations: Option<u32>) {
         let (mut rates, limits) = (self.rates.lock(), [bandwidth, operations.map(u64::from)]);
         if rates.iter().map(|rate| rate.per_second).ne(limits) {
             *rates = limits.map(|per_second| Rate { per_second, paid: None });

@@ -1,8 +1,8 @@
 //! A tenant as stored, and the rules for its fields. Format: docs/formats/tenants.md.
 
-use crate::errors::{conflict, invalid};
 use crate::table::Format;
 use crate::table_file;
+use admin::errors::{conflict, invalid};
 use admin::{ControlError, ErrorKind, SetTenant};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -15,40 +15,51 @@ const OPERATIONS_MIN: u32 = 10;
 /// The event log calls API tokens `token:NAME`, and mount(8) is given `plexus:FILESYSTEM`.
 const RESERVED: [&str; 3] = [vfs::tenant::DEFAULT, "token", "plexus"];
 
+/// A tenant as stored.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Row {
-    pub(crate) name: String,
+pub struct Row {
+    /// Its name.
+    pub name: String,
     /// Random, so that a later tenant of this name has other tables and identities.
-    pub(crate) id: u64,
-    pub(crate) addresses: Vec<Address>,
-    pub(crate) bandwidth: Option<u64>,
-    pub(crate) operations: Option<u32>,
+    pub id: u64,
+    /// The addresses at which NFS and SMB serve it.
+    pub addresses: Vec<Address>,
+    /// The limit on bytes per second, on each node.
+    pub bandwidth: Option<u64>,
+    /// The limit on operations per second, on each node.
+    pub operations: Option<u32>,
 }
 
+/// An address of a tenant.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Address {
-    pub(crate) ip: IpAddr,
+pub struct Address {
+    /// The address.
+    pub ip: IpAddr,
     /// From 1, unique among all tenants; part of the id of its servers.
-    pub(crate) number: u8,
+    pub number: u8,
 }
 
 impl Row {
-    pub(crate) fn new(name: String, id: u64) -> Row {
+    /// A tenant without addresses or limits.
+    pub fn new(name: String, id: u64) -> Row {
         Row { name, id, addresses: Vec::new(), bandwidth: None, operations: None }
     }
 
-    pub(crate) fn has(&self, ip: IpAddr) -> bool {
+    /// Whether `ip` is one of its addresses.
+    pub fn has(&self, ip: IpAddr) -> bool {
         self.addresses.iter().any(|address| address.ip == ip)
     }
 
-    pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+    /// Its addresses.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses.iter().map(|address| address.ip)
     }
 }
 
-pub(crate) fn format() -> Format<Row> {
+/// The table's format, which checks the rows when it reads them.
+pub fn format() -> Format<Row> {
     Format {
         decode: |name, text| {
             let rows = table_file::decode_up_to(name, 1, text)?;
@@ -58,7 +69,8 @@ pub(crate) fn format() -> Format<Row> {
     }
 }
 
-pub(crate) fn check_name(name: &str) -> Result<(), ControlError> {
+/// Checks the name of a new tenant.
+pub fn check_name(name: &str) -> Result<(), ControlError> {
     if RESERVED.contains(&name) {
         return Err(invalid(format!("the name {name} is reserved")));
     }
@@ -96,20 +108,21 @@ pub(crate) fn check(rows: &[Row]) -> Result<(), ControlError> {
 }
 
 /// An address of the server.
-pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, ControlError> {
+pub fn parse_ip(text: &str) -> Result<IpAddr, ControlError> {
     let ip = text.parse().ok().map(|ip: IpAddr| ip.to_canonical());
     let is_broadcast = |ip: &IpAddr| *ip == IpAddr::from([255; 4]);
     ip.filter(|ip| !ip.is_unspecified() && !ip.is_multicast() && !is_broadcast(ip))
         .ok_or_else(|| invalid(format!("{text:?} is not an IP address of a server")))
 }
 
-pub(crate) fn position(rows: &[Row], name: &str) -> Result<usize, ControlError> {
+/// The index of the tenant `name`.
+pub fn position(rows: &[Row], name: &str) -> Result<usize, ControlError> {
     let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no tenant {name:?}"));
     rows.iter().position(|row| row.name == name).ok_or_else(missing)
 }
 
 /// Gives the tenant at `at` a further address.
-pub(crate) fn assign(rows: &mut [Row], at: usize, ip: IpAddr) -> Result<(), ControlError> {
+pub fn assign(rows: &mut [Row], at: usize, ip: IpAddr) -> Result<(), ControlError> {
     if rows[at].has(ip) {
         return Ok(());
     }
@@ -124,7 +137,7 @@ pub(crate) fn assign(rows: &mut [Row], at: usize, ip: IpAddr) -> Result<(), Cont
 }
 
 /// Applies a request to the tenant at `at`.
-pub(crate) fn change(rows: &mut [Row], at: usize, request: &SetTenant) -> Result<(), ControlError> {
+pub fn change(rows: &mut [Row], at: usize, request: &SetTenant) -> Result<(), ControlError> {
     if let Some(addresses) = &request.addresses {
         let wanted = addresses.iter().map(|text| parse_ip(text)).collect::<Result<Vec<_>, _>>()?;
         // The new ones first, so that none takes the number of a server that is still running.
@@ -138,7 +151,7 @@ pub(crate) fn change(rows: &mut [Row], at: usize, request: &SetTenant) -> Result
 }
 
 /// The tenants of a backup, and those of `present` that it does not know, with the addresses that are left for them.
-pub(crate) fn merged(mut rows: Vec<Row>, present: &[Row]) -> Result<Vec<Row>, ControlError> {
+pub fn merged(mut rows: Vec<Row>, present: &[Row]) -> Result<Vec<Row>, ControlError> {
     for row in present {
         if rows.iter().all(|other| other.name != row.name) {
             let at = rows.len();

@@ -1,7 +1,6 @@
 //! Where a tenant's settings are: `tenant-ID/users` is a file below a single node's data directory, a document of a
 //! cluster, and a table in a backup. Format: docs/formats/tenants.md.
 
-use crate::heads::Settings;
 use admin::{ControlError, ErrorKind};
 use bytes::Bytes;
 use control::documents::{Document, DocumentError, Documents, PutFuture};
@@ -24,18 +23,18 @@ pub(crate) fn id_of(directory: &str) -> Option<u64> {
 }
 
 /// The stored names of a tenant's tables.
-pub(crate) fn tables(id: u64) -> impl Iterator<Item = String> {
-    Settings::NAMES.into_iter().map(move |name| format!("{}/{name}", directory_name(id)))
+pub fn tables(id: u64) -> impl Iterator<Item = String> {
+    crate::HEAD_TABLES.into_iter().map(move |name| format!("{}/{name}", directory_name(id)))
 }
 
 /// The tenant and the table that a stored name stands for.
-pub(crate) fn parse(stored: &str) -> Option<(u64, &'static str)> {
+pub fn parse(stored: &str) -> Option<(u64, &'static str)> {
     let (directory, table) = stored.split_once('/')?;
-    Some((id_of(directory)?, Settings::NAMES.into_iter().find(|name| *name == table)?))
+    Some((id_of(directory)?, crate::HEAD_TABLES.into_iter().find(|name| *name == table)?))
 }
 
 /// The stored names of the tables of all tenants that have a directory in `data`, sorted.
-pub(crate) fn tables_in(data: &Path) -> Vec<String> {
+pub fn tables_in(data: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
     let mut names: Vec<_> =
         entries.filter_map(|entry| id_of(entry.file_name().to_str()?)).flat_map(tables).collect();
@@ -44,7 +43,7 @@ pub(crate) fn tables_in(data: &Path) -> Vec<String> {
 }
 
 /// Refuses tables, given with their sizes, that a cluster cannot hold for one tenant.
-pub(crate) fn check_sizes<'a>(tables: impl Iterator<Item = (&'a str, usize)>) -> Result<(), ControlError> {
+pub fn check_sizes<'a>(tables: impl Iterator<Item = (&'a str, usize)>) -> Result<(), ControlError> {
     let mut sums = std::collections::BTreeMap::new();
     for ((id, _), size) in tables.filter_map(|(name, size)| Some((parse(name)?, size))) {
         *sums.entry(id).or_insert(0) += size;
@@ -56,7 +55,7 @@ pub(crate) fn check_sizes<'a>(tables: impl Iterator<Item = (&'a str, usize)>) ->
 }
 
 /// Creates a tenant's directory durably, unless it exists.
-pub(crate) fn create_directory(data: &Path, id: u64) -> io::Result<PathBuf> {
+pub fn create_directory(data: &Path, id: u64) -> io::Result<PathBuf> {
     let path = data.join(directory_name(id));
     std::fs::create_dir_all(&path)?;
     std::fs::File::open(data)?.sync_all()?;

@@ -34,7 +34,8 @@ fn refuse_primary(user: &Row, group: &LocalGroup) -> Result<(), ControlError> {
 }
 
 impl UserStore {
-    pub(crate) fn groups(&self) -> Vec<GroupReport> {
+    /// All local groups, with their members.
+    pub fn groups(&self) -> Vec<GroupReport> {
         self.refresh();
         let (users, mut groups) = (self.table.list(), self.groups.rows());
         groups.sort_by_key(|group| group.name.to_ascii_lowercase());
@@ -45,7 +46,8 @@ impl UserStore {
         groups.into_iter().map(report).collect()
     }
 
-    pub(crate) async fn create_group(&self, request: CreateGroup) -> Result<GroupReport, ControlError> {
+    /// Checks and stores a new group.
+    pub async fn create_group(&self, request: CreateGroup) -> Result<GroupReport, ControlError> {
         let CreateGroup { name, gid } = request;
         check_name("group", &name)?;
         if gid == u32::MAX {
@@ -70,7 +72,7 @@ impl UserStore {
     }
 
     /// The memberships end first, so that an interrupted deletion leaves nobody with rights of a deleted group.
-    pub(crate) async fn delete_group(&self, name: &str) -> Result<(), ControlError> {
+    pub async fn delete_group(&self, name: &str) -> Result<(), ControlError> {
         let group = self.group(name)?;
         let gid = group.gid;
         let leave = move |users: &mut Vec<Row>| {
@@ -86,12 +88,8 @@ impl UserStore {
         self.groups.update(remove).await
     }
 
-    pub(crate) async fn set_member(
-        &self,
-        name: &str,
-        user: String,
-        is_member: bool,
-    ) -> Result<(), ControlError> {
+    /// Adds a user to a group, or removes the user from it.
+    pub async fn set_member(&self, name: &str, user: String, is_member: bool) -> Result<(), ControlError> {
         let group = self.group(name)?;
         let change = move |users: &mut Vec<Row>| {
             let at = position(users, &user)?;

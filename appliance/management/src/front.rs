@@ -1,0 +1,65 @@
+//! The layer that every call passes first.
+//!
+//! It checks the cluster version and the limits of tenants, and then passes the call to its handler. The daemon
+//! behind it knows neither alerts nor which tenant has an address, so this layer adds both.
+
+use super::{Daemon, State, version_gate};
+use admin::{Answer, Control, ControlCall, ControlError, CreateFilesystem, ErrorKind, Routed, Status};
+use serde::Serialize;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// The [`Control`] that the listeners serve.
+#[derive(Clone)]
+pub(crate) struct Front {
+    pub(crate) state: Arc<State>,
+    pub(crate) daemon: Daemon,
+}
+
+impl Control for Front {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        Box::pin(async move {
+            self.admit(&call).await?;
+            match call {
+                ControlCall::status {} => json(self.status_with_alerts().await?),
+                ControlCall::filesystem_delete { request } => json(self.delete_filesystem(request).await?),
+                ControlCall::all_quotas {} => json(self.visible_quotas().await?),
+                ControlCall::addresses {} => json(self.list_addresses().await?),
+                ControlCall::address_add { request } => json(self.add_address(request).await?),
+                ControlCall::address_remove { ip } => json(self.remove_address(ip).await?),
+                call => match call.route() {
+                    Routed::Management(call) => call.run(self).await,
+                    other => self.daemon.call(other.into()).await,
+                },
+            }
+        })
+    }
+}
+
+impl Front {
+    /// Refuses a call that the cluster version or a tenant's limits rule out.
+    async fn admit(&self, call: &ControlCall) -> Result<(), ControlError> {
+        version_gate::check(&*self.daemon, call).await?;
+        match call {
+            ControlCall::filesystem_create { request: CreateFilesystem { name, .. } } => {
+                self.check_filesystem_count(name).await
+            }
+            ControlCall::snapshot_clone { name, .. } => {
+                self.check_filesystem_count(name).await?;
+                self.check_space_for_clone(name).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn status_with_alerts(&self) -> Result<Status, ControlError> {
+        let status = self.daemon.status().await?;
+        self.state.alerts.observe(status.health);
+        Ok(Status { alerts: self.state.alerts.list(), ..status })
+    }
+}
+
+fn json(reply: impl Serialize) -> Result<Value, ControlError> {
+    serde_json::to_value(reply)
+        .map_err(|error| ControlError::new(ErrorKind::Failed, format!("cannot encode a reply: {error}")))
+}

@@ -1,0 +1,197 @@
+//! Handles the operations of the management.
+
+use super::peers::Question;
+use super::{Front, backup, bundle, conflict, event_log, failed, gauges, network, performance};
+use admin::{ControlError, ManagementHandler, Session};
+use async_trait::async_trait;
+
+#[async_trait]
+impl ManagementHandler for Front {
+    async fn login_state(&self) -> Result<admin::LoginState, ControlError> {
+        Ok(admin::LoginState { first_login: !self.state.accounts.has_admin() })
+    }
+
+    async fn login(&self, request: admin::Login) -> Result<Session, ControlError> {
+        if request.name.contains(['@', '\\']) && self.state.accounts.find(&request.name).is_none() {
+            return self.state.directory_logins.login(self, request).await;
+        }
+        self.state.logins.login(request).await
+    }
+
+    async fn first_login(&self, request: admin::FirstLogin) -> Result<Session, ControlError> {
+        self.state.logins.first_login(request).await
+    }
+
+    async fn logout(&self) -> Result<(), ControlError> {
+        match admin::caller().and_then(|caller| caller.cookie) {
+            Some(secret) => {
+                self.state.directory_logins.logout(&secret);
+                self.state.logins.logout(&secret).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn session(&self) -> Result<Session, ControlError> {
+        admin::caller()
+            .map(|caller| Session { cookie: None, ..caller })
+            .ok_or_else(|| failed("there is no caller"))
+    }
+
+    async fn session_set_password(&self, request: admin::ChangePassword) -> Result<(), ControlError> {
+        let caller = admin::caller().filter(|caller| caller.cookie.is_some());
+        let caller = caller.ok_or_else(|| conflict("a token has no password; use `plexus admin set`"))?;
+        if self
+            .state
+            .directory_logins
+            .session_holder(
+                caller.cookie.as_deref().unwrap_or_default(),
+                admin::unix_now(),
+                &self.state.tenants,
+            )
+            .is_some()
+        {
+            return Err(conflict("the password of a directory user is changed in the directory"));
+        }
+        self.state.logins.change_password(caller.name, request).await
+    }
+
+    async fn tenants(&self) -> Result<admin::Tenants, ControlError> {
+        Ok(admin::Tenants { tenants: self.list_tenants().await? })
+    }
+
+    async fn tenant(&self) -> Result<admin::TenantReport, ControlError> {
+        self.describe_tenant(&admin::tenant()?).await
+    }
+
+    async fn tenant_create(&self, request: admin::CreateTenant) -> Result<admin::TenantReport, ControlError> {
+        self.create_tenant(request).await
+    }
+
+    async fn tenant_set(
+        &self,
+        name: String,
+        request: admin::SetTenant,
+    ) -> Result<admin::TenantReport, ControlError> {
+        self.set_tenant(name, request).await
+    }
+
+    async fn tenant_delete(&self, name: String, force: bool, retained: bool) -> Result<(), ControlError> {
+        self.delete_tenant(name, force, retained).await
+    }
+
+    async fn network(&self) -> Result<admin::NetworkReport, ControlError> {
+        network::call(network::Request::Show).await
+    }
+
+    async fn network_set(&self, request: admin::SetNetwork) -> Result<admin::NetworkReport, ControlError> {
+        network::set(self, request).await
+    }
+
+    async fn network_confirm(&self) -> Result<admin::NetworkReport, ControlError> {
+        network::call(network::Request::Confirm).await
+    }
+
+    async fn network_undo(&self) -> Result<admin::NetworkReport, ControlError> {
+        network::call(network::Request::Undo).await
+    }
+
+    async fn administrators(&self) -> Result<admin::Administrators, ControlError> {
+        let mut administrators = self.state.accounts.list();
+        administrators.iter_mut().for_each(|it| it.locked = self.state.logins.is_locked(&it.name));
+        Ok(admin::Administrators { administrators })
+    }
+
+    async fn administrator_create(
+        &self,
+        request: admin::CreateAdministrator,
+    ) -> Result<admin::Administrator, ControlError> {
+        let created = self.state.accounts.create(request, false).await?;
+        drop(self.state.logins.keep_first_password());
+        self.state.logins.unlock(&created.name);
+        Ok(created.report())
+    }
+
+    async fn administrator_set(
+        &self,
+        name: String,
+        request: admin::SetAdministrator,
+    ) -> Result<(), ControlError> {
+        self.state.accounts.set(name.clone(), request).await?;
+        self.state.logins.unlock(&name);
+        Ok(())
+    }
+
+    async fn administrator_delete(&self, name: String) -> Result<(), ControlError> {
+        self.state.accounts.delete(name).await
+    }
+
+    async fn api_tokens(&self) -> Result<admin::ApiTokens, ControlError> {
+        Ok(admin::ApiTokens { tokens: self.state.accounts.tokens() })
+    }
+
+    async fn api_token_create(
+        &self,
+        request: admin::CreateApiToken,
+    ) -> Result<admin::ApiToken, ControlError> {
+        self.state.accounts.create_token(request).await
+    }
+
+    async fn api_token_revoke(&self, name: String) -> Result<(), ControlError> {
+        self.state.accounts.revoke_token(name).await
+    }
+
+    async fn events(&self, limit: Option<u32>) -> Result<admin::Events, ControlError> {
+        let limit = limit.unwrap_or(event_log::LIMIT_DEFAULT).min(event_log::LIMIT_MAX) as usize;
+        let (mut all, unreachable) = self.state.ask_others(Question::Events { limit }).await;
+        all.push(self.state.events.newest(limit).await?);
+        let events = event_log::merge(all, limit).into_iter().map(|entry| entry.event).collect();
+        Ok(admin::Events { events, unreachable })
+    }
+
+    async fn alerts(&self) -> Result<admin::Alerts, ControlError> {
+        Ok(admin::Alerts { alerts: self.state.alerts.list() })
+    }
+
+    async fn alert_sinks(&self) -> Result<admin::AlertSinks, ControlError> {
+        Ok(admin::AlertSinks { sinks: self.state.sinks.list() })
+    }
+
+    async fn alert_sink_set(&self, request: admin::SetAlertSink) -> Result<(), ControlError> {
+        self.state.sinks.set(request).await
+    }
+
+    async fn alert_sink_remove(&self, name: String) -> Result<(), ControlError> {
+        self.state.sinks.remove(name).await
+    }
+
+    async fn alert_sink_test(&self, name: String) -> Result<admin::Delivery, ControlError> {
+        self.state.sinks.test(&name).await
+    }
+
+    async fn performance(&self, seconds: Option<u32>) -> Result<admin::Performance, ControlError> {
+        let seconds = seconds.unwrap_or(performance::SECONDS_DEFAULT);
+        let (others, unreachable) = self.state.ask_others(Question::Performance { seconds }).await;
+        Ok(admin::Performance {
+            unreachable,
+            ..performance::merge(self.state.history.recent(seconds), others)
+        })
+    }
+
+    async fn metrics(&self) -> Result<admin::Download, ControlError> {
+        let content_type = "text/plain; version=0.0.4; charset=utf-8".to_owned();
+        Ok(admin::Download { file_name: None, content_type, content: gauges::render(self).await })
+    }
+
+    async fn backup(&self) -> Result<admin::Backup, ControlError> {
+        backup::create(self).await
+    }
+
+    async fn restore(&self, backup: admin::Backup) -> Result<admin::Restored, ControlError> {
+        backup::restore(self, backup).await
+    }
+
+    async fn support_bundle(&self) -> Result<admin::Download, ControlError> {
+        bundle::create(self).await
+    }
+}

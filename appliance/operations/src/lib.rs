@@ -1,0 +1,34 @@
+//! The handlers of the administration's operations on storage and on the cluster, one file for each group.
+//!
+//! [`SingleNode`] and [`ClusterMember`] pass each call to the handler of its group. In a cluster, the groups that
+//! need the frontend are forwarded to the first owner, which runs [`serve_as_owner`].
+
+#![forbid(unsafe_code)]
+
+mod archives;
+mod capacity;
+mod cluster_node;
+mod encryption;
+mod errors;
+mod file_store;
+mod filesystems;
+mod forward;
+mod fsck;
+mod layout;
+mod mount_tokens;
+mod owner;
+mod quotas;
+mod single_node;
+mod snapshots;
+mod tier;
+
+pub use cluster_node::{ClusterMember, NodeParts};
+pub use errors::{control_error, drive_error};
+pub use file_store::add_file_routes;
+pub use filesystems::{CoreParts, filesystem_owner, follow};
+pub use forward::OwnerService;
+pub use fsck::answer_checks;
+pub use layout::require_upgrade;
+pub use mount_tokens::MountTokenStore;
+pub use owner::serve_as_owner;
+pub use single_node::SingleNode;

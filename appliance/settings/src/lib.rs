@@ -1,0 +1,48 @@
+//! Validated, versioned tables of settings.
+//!
+//! A [`table::Table`] is a file on a single node and a replicated document in a cluster. Each other module owns
+//! the rows of one table: it validates changes, and publishes the result to the servers that obey it.
+
+#![forbid(unsafe_code)]
+
+pub mod buckets;
+pub mod directories;
+pub mod exports;
+pub mod kerberos_store;
+pub mod names;
+pub mod object_stores;
+pub mod s3_keys;
+mod share_options;
+pub mod shares;
+pub mod snapshots;
+pub mod table;
+pub mod table_file;
+pub mod tenants;
+pub mod users;
+
+/// The name of the filesystem that every cluster and every tenant has.
+pub const DEFAULT_FILESYSTEM: &str = "default";
+
+/// The tables of the protocol servers. Every tenant has its own.
+pub const HEAD_TABLES: [&str; 9] = [
+    "audits",
+    "buckets",
+    "exports",
+    kerberos_store::NAME,
+    "s3-keys",
+    "users",
+    directories::NAME,
+    "groups",
+    "shares",
+];
+
+/// The table of administrators.
+pub const ADMINISTRATORS_TABLE: &str = "administrators";
+/// The table of API tokens.
+pub const API_TOKENS_TABLE: &str = "api-tokens";
+/// The table of alert sinks.
+pub const ALERT_SINKS_TABLE: &str = "alert-sinks";
+
+/// The tables that exist once, on a single node as in a cluster.
+pub const MANAGEMENT_TABLES: [&str; 5] =
+    [ADMINISTRATORS_TABLE, API_TOKENS_TABLE, ALERT_SINKS_TABLE, tenants::TABLE, object_stores::TABLE];
