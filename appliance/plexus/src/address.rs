@@ -1,7 +1,8 @@
 //! `plexus address`: IP addresses that move between the nodes of a cluster.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{AddAddress, AddressReport, AddressState, Addresses, Client};
 use clap::Subcommand;
@@ -30,7 +31,7 @@ pub(crate) async fn run(command: AddressCommand, client: &Client, out: &Output) 
     match command {
         AddressCommand::Add { address, interface } => {
             let added = client.address_add(&AddAddress { address, interface }).await?;
-            out.say(&added, |added| {
+            out.report(&added, |added| {
                 let place = match added.node.filter(|_| added.state == AddressState::Serving) {
                     Some(id) => format!("is served by node {id}"),
                     None => "is added, but not served yet; see `plexus address list`".to_owned(),
@@ -38,7 +39,7 @@ pub(crate) async fn run(command: AddressCommand, client: &Client, out: &Output) 
                 format!("{} {place}\n{}", printable(&added.address), problems(added))
             })?;
         }
-        AddressCommand::List => out.say(&client.addresses().await?, list)?,
+        AddressCommand::List => out.report(&client.addresses().await?, list)?,
         AddressCommand::Remove { ip } => {
             client.address_remove(&ip).await?;
             out.done(&format!("removed address {ip}"))?;

@@ -1,7 +1,8 @@
 //! `plexus admin`: administrators and API tokens.
 
 use crate::events::date;
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{Administrator, ApiToken, Client, CreateAdministrator, CreateApiToken, Role, SetAdministrator};
@@ -87,11 +88,11 @@ pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) ->
         AdminCommand::Create { name, role, password_stdin: _ } => {
             let request =
                 CreateAdministrator { name, role: role.into(), password: read_password(io::stdin().lock())? };
-            out.say(&client.administrator_create(&request).await?, |it| {
+            out.report(&client.administrator_create(&request).await?, |it| {
                 format!("created administrator {}\n", it.name)
             })?;
         }
-        AdminCommand::List => out.say(&client.administrators().await?, |all| {
+        AdminCommand::List => out.report(&client.administrators().await?, |all| {
             let row = |it: &Administrator| {
                 [
                     it.name.clone(),
@@ -118,11 +119,11 @@ pub(crate) async fn run(command: AdminCommand, client: &Client, out: &Output) ->
         }
         AdminCommand::Token(TokenCommand::Create { name, role, days }) => {
             let created = client.api_token_create(&CreateApiToken { name, role: role.into(), days }).await?;
-            out.say(&created, |it| {
+            out.report(&created, |it| {
                 it.token.as_ref().map(|token| format!("{}\n", token.0)).unwrap_or_default()
             })?;
         }
-        AdminCommand::Token(TokenCommand::List) => out.say(&client.api_tokens().await?, |all| {
+        AdminCommand::Token(TokenCommand::List) => out.report(&client.api_tokens().await?, |all| {
             let row = |it: &ApiToken| {
                 [
                     it.name.clone(),

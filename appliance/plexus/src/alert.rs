@@ -2,8 +2,9 @@
 
 use crate::cluster::read_token;
 use crate::events::date;
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
@@ -101,7 +102,7 @@ pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) ->
         )
     };
     match command {
-        AlertCommand::List => out.say(&client.alerts().await?, |all| {
+        AlertCommand::List => out.report(&client.alerts().await?, |all| {
             let row = |it: &Alert| [word(&it.severity), it.kind.clone(), date(it.since), it.message.clone()];
             let rows: Vec<_> = all.alerts.iter().map(row).collect();
             if rows.is_empty() {
@@ -134,7 +135,7 @@ pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) ->
             set(sink, None, Some(WebhookSink { url, token: token.map(|it| Password(it.trim().to_owned())) }))
                 .await?;
         }
-        AlertCommand::Sink(SinkCommand::List) => out.say(&client.alert_sinks().await?, |all| {
+        AlertCommand::Sink(SinkCommand::List) => out.report(&client.alert_sinks().await?, |all| {
             let row = |it: &AlertSink| {
                 [it.name.clone(), it.kind.clone(), word(&it.min_severity), it.target.clone()]
             };
@@ -143,7 +144,7 @@ pub(crate) async fn run(command: AlertCommand, client: &Client, out: &Output) ->
         AlertCommand::Sink(SinkCommand::Test { name }) => {
             let delivery = client.alert_sink_test(&name).await?;
             let outcome = if delivery.delivered { "delivered" } else { "not delivered" };
-            out.say(&delivery, |it| format!("{outcome}: {}\n", printable(&it.reply)))?;
+            out.report(&delivery, |it| format!("{outcome}: {}\n", printable(&it.reply)))?;
             return Ok(ExitCode::from(u8::from(!delivery.delivered)));
         }
         AlertCommand::Sink(SinkCommand::Remove { name }) => {

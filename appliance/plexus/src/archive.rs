@@ -1,7 +1,8 @@
 //! `plexus archive`: snapshots in an object store, and restoring them in any cluster.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::snapshot::{qualified, utc};
 use crate::text::{bytes, table};
 use admin::{
@@ -105,12 +106,12 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
     match command {
         ArchiveCommand::Set { filesystem, store, schedule, keep } => {
             let access = client.archive_set(&filesystem, &SetArchive { store, schedule, keep }).await?;
-            out.say(&access, |ArchiveAccess { locator, key }| {
+            out.report(&access, |ArchiveAccess { locator, key }| {
                 let (locator, key) = (printable(locator), printable(&key.0));
                 format!("locator  {locator}\nkey      {key}\nKeep both outside this cluster: a restore needs them.\n")
             })?;
         }
-        ArchiveCommand::List => out.say(&client.archives().await?, |all| list(&all.archives))?,
+        ArchiveCommand::List => out.report(&client.archives().await?, |all| list(&all.archives))?,
         ArchiveCommand::Upload { snapshot: (filesystem, name), background } => {
             client.archive_upload(&filesystem, &name).await?;
             if background {
@@ -121,7 +122,7 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
             let found = archive.into_iter().flat_map(|it| it.snapshots).find(|it| it.name == name);
             let found =
                 found.ok_or_else(|| io::Error::other("the snapshot or the archive was deleted meanwhile"))?;
-            out.say(&found, |it| {
+            out.report(&found, |it| {
                 format!("archived {}: {} uploaded\n", printable(&it.name), bytes(it.uploaded_bytes))
             })?;
         }
@@ -135,7 +136,7 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
         }
         ArchiveCommand::Show { locator } => {
             let found = client.archive_show(&ArchiveAccess { locator, key: read_key()? }).await?;
-            out.say(&found, |found| snapshots(&found.snapshots))?;
+            out.report(&found, |found| snapshots(&found.snapshots))?;
         }
         ArchiveCommand::Restore { locator, filesystem, snapshot, background, until_served } => {
             let request = RestoreArchive { locator, key: read_key()?, snapshot };
@@ -150,7 +151,7 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
                 }
             }
             let verb = if is_running { "restoring" } else { "restored" };
-            out.say(&restored, |it| printable(&format!("{verb} {} into {filesystem}", it.name)) + "\n")?;
+            out.report(&restored, |it| printable(&format!("{verb} {} into {filesystem}", it.name)) + "\n")?;
         }
         ArchiveCommand::Verify { locator, filesystem, snapshot } => {
             let key = locator.as_ref().map(|_| read_key()).transpose()?;
@@ -173,7 +174,7 @@ async fn verify(client: &Client, out: &Output, request: &VerifyArchive) -> Resul
             found.ok_or_else(|| io::Error::other("a restart or a fail-over has ended the verification"))?;
     }
     drop(progress);
-    out.say(&report, verified)?;
+    out.report(&report, verified)?;
     let damaged = report.snapshots.iter().filter(|it| !it.damage.is_empty()).count();
     match report.error {
         Some(error) => Err(io::Error::other(format!("the verification is incomplete: {error}")).into()),

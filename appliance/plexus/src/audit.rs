@@ -1,7 +1,8 @@
 //! `plexus audit`: records of the changes and refusals in a filesystem.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{AuditReport, Audits, Client, SetAudit};
 use clap::{ArgGroup, Subcommand};
@@ -38,7 +39,7 @@ pub(crate) async fn run(command: AuditCommand, client: &Client, out: &Output) ->
             client.audit_set(&filesystem, &SetAudit { file, syslog, webhook_url: webhook }).await?;
             out.done(&format!("auditing {filesystem}"))?;
         }
-        AuditCommand::List => out.say(&client.audits().await?, list)?,
+        AuditCommand::List => out.report(&client.audits().await?, list)?,
         AuditCommand::Remove { filesystem } => {
             client.audit_remove(&filesystem).await?;
             out.done(&format!("no longer auditing {filesystem}"))?;

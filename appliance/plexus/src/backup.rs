@@ -1,8 +1,9 @@
 //! `plexus backup` and `plexus support-bundle`.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
 use crate::progress::spinner;
-use crate::run::{Failure, Output};
 use admin::{Backup, Client};
 use clap::Subcommand;
 use std::fs::{File, OpenOptions};
@@ -43,7 +44,7 @@ pub(crate) async fn run(command: BackupCommand, client: &Client, out: &Output) -
                     file.display()
                 ))
             })?;
-            out.say(&client.restore(&backup).await?, |it| {
+            out.report(&client.restore(&backup).await?, |it| {
                 let created = it
                     .created_filesystems
                     .iter()

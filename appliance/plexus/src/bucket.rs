@@ -1,6 +1,7 @@
 //! `plexus bucket`: the directories that S3 clients see as buckets.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{BucketReport, Buckets, Client, SetBucket};
 use clap::Subcommand;
@@ -37,7 +38,7 @@ pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -
     match command {
         BucketCommand::Set { name, filesystem, path, snapshot, owner } => {
             let bucket = client.bucket_set(&SetBucket { name, filesystem, path, snapshot, owner }).await?;
-            out.say(&bucket, |BucketReport { name, path, owner, .. }| {
+            out.report(&bucket, |BucketReport { name, path, owner, .. }| {
                 let filesystem = source(&bucket);
                 let owner = owner.as_deref().unwrap_or_default();
                 let line =
@@ -45,7 +46,7 @@ pub(crate) async fn run(command: BucketCommand, client: &Client, out: &Output) -
                 crate::printable::printable(&line) + "\n"
             })?;
         }
-        BucketCommand::List => out.say(&client.buckets().await?, list)?,
+        BucketCommand::List => out.report(&client.buckets().await?, list)?,
         BucketCommand::Remove { name } => {
             client.bucket_remove(&name).await?;
             out.done(&format!("removed bucket {name}; its files stay"))?;

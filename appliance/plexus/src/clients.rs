@@ -1,6 +1,7 @@
 //! `plexus client` and `plexus explain locks`: who is connected, and who holds what.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{Client, ClientReport, Clients, FileLocks, HolderReport};
 use clap::Subcommand;
@@ -18,7 +19,7 @@ pub(crate) enum ClientCommand {
 
 pub(crate) async fn run(command: ClientCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ClientCommand::List => out.say(&client.clients().await?, list)?,
+        ClientCommand::List => out.report(&client.clients().await?, list)?,
         ClientCommand::Close { id } => {
             client.client_close(&id).await?;
             out.done(&format!("closed client {id}"))?;

@@ -1,6 +1,7 @@
 //! `plexus cluster` and `plexus node`: forming a cluster and managing its nodes.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::{table, word};
 use admin::{Client, CreateCluster, JoinCluster, NodeReport, Nodes, OwnerReport, OwnersReport, SetOwners};
 use clap::{Args, Subcommand};
@@ -84,7 +85,7 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
         ClusterCommand::Create { nodes, protection, owners, node: NodeOptions { address, domain } } => {
             let node =
                 client.cluster_create(&CreateCluster { nodes, protection, address, domain, owners }).await?;
-            out.say(&restarted(client, node.id).await?, |node| {
+            out.report(&restarted(client, node.id).await?, |node| {
                 format!(
                     "created a cluster; this is node {} at {}\n\
                      for each further node, run `plexus cluster token` here and `plexus cluster join TOKEN` there\n",
@@ -93,21 +94,25 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
                 )
             })?;
         }
-        ClusterCommand::Owners { owners: None } => out.say(&client.cluster_owners().await?, owners_text)?,
+        ClusterCommand::Owners { owners: None } => {
+            out.report(&client.cluster_owners().await?, owners_text)?
+        }
         ClusterCommand::Owners { owners: Some(owners) } => {
-            out.say(&client.cluster_owners_set(&SetOwners { owners }).await?, |report| {
+            out.report(&client.cluster_owners_set(&SetOwners { owners }).await?, |report| {
                 format!(
                     "owners wanted: {}; `plexus cluster owners` shows when the shards have moved\n",
                     report.wanted
                 )
             })?;
         }
-        ClusterCommand::Token => out.say(&client.cluster_token().await?, |it| format!("{}\n", it.token))?,
+        ClusterCommand::Token => {
+            out.report(&client.cluster_token().await?, |it| format!("{}\n", it.token))?
+        }
         ClusterCommand::Join { token, token_file, node: NodeOptions { address, domain } } => {
             let token = token_file.map_or(Ok(token.unwrap_or_default()), |path| read_token(&path))?;
             let request = JoinCluster { token: token.trim().to_owned(), address, domain };
             let node = client.cluster_join(&request).await?;
-            out.say(&restarted(client, node.id).await?, |node| {
+            out.report(&restarted(client, node.id).await?, |node| {
                 format!("joined the cluster as node {} at {}\n", node.id, endpoint(node))
             })?;
         }
@@ -117,7 +122,7 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
 
 pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        NodeCommand::List => out.say(&client.nodes().await?, list)?,
+        NodeCommand::List => out.report(&client.nodes().await?, list)?,
         NodeCommand::Drain { id } => {
             client.node_drain(id).await?;
             out.done(&format!(

@@ -1,7 +1,7 @@
 //! Removing a filesystem: asked for twice, and waited for.
 
+use crate::failure::Failure;
 use crate::printable::printable;
-use crate::run::Failure;
 use admin::{Client, Removal};
 use std::io::{self, Write};
 use std::time::Duration;

@@ -7,8 +7,9 @@
 mod layout;
 mod process;
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use admin::{ClientError, CreateCluster, JoinCluster, SetOwners};
 use layout::{Layout, NodeFiles};
 use process::Node;
@@ -80,7 +81,7 @@ async fn serve(
         error = first_exit(nodes) => return Err(error.into()),
     }
     let report = Report { nodes: layout.nodes.iter().map(NodeEntry::from).collect() };
-    out.say(&report, |report| instructions(report, &program))?;
+    out.report(&report, |report| instructions(report, &program))?;
     loop {
         sleep(POLL_INTERVAL).await;
         for node in nodes.iter_mut() {

@@ -1,8 +1,9 @@
 //! `plexus directory` and `plexus explain user`.
 
 use crate::administrators::RoleName;
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::{table, word};
 use crate::user::read_password;
 use admin::{
@@ -141,17 +142,17 @@ pub(crate) async fn run(
     match command {
         DirectoryCommand::Join(join) => {
             let note = "no share admits its users yet: name them with `plexus share set NAME --groups GROUP@DOMAIN`\n";
-            out.say(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
+            out.report(&client.directory_join(&join.request()?).await?, |joined| status(joined) + note)?;
         }
-        DirectoryCommand::Status => out.say(&client.directory().await?, status)?,
+        DirectoryCommand::Status => out.report(&client.directory().await?, status)?,
         DirectoryCommand::Test { user: Some(name), .. } => {
             let login = Login { name, password: read_password(io::stdin().lock())? };
             let user = client.directory_check_login(&login).await?;
-            out.say(&user, |user| format!("the password of {} is right\n", printable(&user.name)))?;
+            out.report(&user, |user| format!("the password of {} is right\n", printable(&user.name)))?;
         }
         DirectoryCommand::Test { user: None, .. } => {
             let tested = client.directory_test().await?;
-            out.say(&tested, test)?;
+            out.report(&tested, test)?;
             return Ok(ExitCode::from(u8::from(tested.servers.iter().any(|server| server.error.is_some()))));
         }
         DirectoryCommand::Rotate => {

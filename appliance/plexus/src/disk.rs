@@ -1,6 +1,7 @@
 //! `plexus disk` and `plexus setup`: whole disks as drives.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::{bytes, table, word};
 use admin::{AddDisk, Client, DiskReport, Disks, ReplaceDisk, Setup, SetupReport};
 use clap::{Args, Subcommand};
@@ -70,7 +71,7 @@ fn resolved(name: String, client: &Client) -> String {
 pub(crate) async fn run(command: DiskCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     let resolve = |name| resolved(name, client);
     match command {
-        DiskCommand::List => out.say(&client.disks().await?, list)?,
+        DiskCommand::List => out.report(&client.disks().await?, list)?,
         DiskCommand::Add { disk, erase } => {
             let request = AddDisk { disk: resolve(disk), erase: erase.map(resolve) };
             client.disk_add(&request).await?;
@@ -89,7 +90,7 @@ pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Outp
     let SetupArguments { disks, erase, protection, size, recover, recovery_key_stdin, status } = arguments;
     if status {
         let text = |configured| if configured { "configured\n" } else { "waiting for its disks\n" };
-        return Ok(out.say(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
+        return Ok(out.report(&client.setup_state().await?, |state| text(state.configured).to_owned())?);
     }
     let resolve = |names: Vec<String>| names.into_iter().map(|name| resolved(name, client)).collect();
     let recovery_secret =
@@ -106,7 +107,7 @@ pub(crate) async fn setup(arguments: SetupArguments, client: &Client, out: &Outp
         let message = "the drives are set up, but the daemon has not started on them; see its log";
         return Err(std::io::Error::other(message).into());
     }
-    Ok(out.say(&report, |report| match report {
+    Ok(out.report(&report, |report| match report {
         SetupReport { drives, drive_bytes: Some(size), protection: Some(protection) } => {
             format!("drives: {drives} of {} each, with protection {protection}\n", bytes(*size))
         }

@@ -1,7 +1,8 @@
 //! `plexus encryption`, and the options of `plexus filesystem` about compression and encryption.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::{bytes, table, word};
 use crate::user::read_password;
 use admin::{
@@ -147,7 +148,7 @@ async fn enabling<T: Serialize>(
         }
         reply => WithKey { reply: reply?, recovery_key: None },
     };
-    Ok(out.say(&done, |done| {
+    Ok(out.report(&done, |done| {
         text(&done.reply) + &done.recovery_key.as_ref().map(key_text).unwrap_or_default()
     })?)
 }
@@ -212,18 +213,18 @@ fn pem(path: Option<PathBuf>) -> io::Result<Option<String>> {
 
 pub(crate) async fn run(command: EncryptionCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        EncryptionCommand::Status => out.say(&client.encryption().await?, status)?,
-        EncryptionCommand::Enable => out.say(&enable(client).await?, key_text)?,
-        EncryptionCommand::RecoveryKey => out.say(&client.recovery_key().await?, key_text)?,
+        EncryptionCommand::Status => out.report(&client.encryption().await?, status)?,
+        EncryptionCommand::Enable => out.report(&enable(client).await?, key_text)?,
+        EncryptionCommand::RecoveryKey => out.report(&client.recovery_key().await?, key_text)?,
         EncryptionCommand::Rotate { key_server: Some(name) } => {
             let text =
                 |it: &KeyServerReport| format!("key server {} has a new master key\n", printable(&it.name));
-            out.say(&client.key_server_rotate(&name).await?, text)?;
+            out.report(&client.key_server_rotate(&name).await?, text)?;
         }
         EncryptionCommand::Rotate { key_server: None } => {
             let key = client.key_rotation_begin().await?;
             // The old key stays valid unless the new one has been written out.
-            out.say(&key, key_text)?;
+            out.report(&key, key_text)?;
             client.key_rotation_finish(&FinishRotation { id: key.id }).await.inspect_err(|_| {
                 eprintln!("plexus: the rotation is not finished; keep both recovery keys, and run this command again");
             })?;

@@ -1,6 +1,7 @@
 //! `plexus events`: the event log, oldest first.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{Client, Event};
 use time::OffsetDateTime;
@@ -18,7 +19,7 @@ pub(crate) async fn run(limit: u32, client: &Client, out: &Output) -> Result<(),
         [date(event.time), node, event.actor.clone(), event.source.clone(), event.action.clone(), details]
     };
     let heading = ["TIME", "NODE", "ACTOR", "SOURCE", "ACTION", "DETAILS"];
-    Ok(out.say(&events, |all| table(heading, &all.events.iter().rev().map(row).collect::<Vec<_>>()))?)
+    Ok(out.report(&events, |all| table(heading, &all.events.iter().rev().map(row).collect::<Vec<_>>()))?)
 }
 
 /// Seconds since 1970 as a date and time in UTC.

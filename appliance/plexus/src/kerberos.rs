@@ -1,7 +1,8 @@
 //! `plexus kerberos`: service keys, and the users that principals stand for.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{Client, ImportKeytab, KerberosKey, KerberosReport, KerberosRule, Password, SetKerberos};
 use clap::Subcommand;
@@ -47,12 +48,12 @@ pub(crate) enum KerberosCommand {
 
 pub(crate) async fn run(command: KerberosCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        KerberosCommand::Status => out.say(&client.kerberos().await?, status)?,
+        KerberosCommand::Status => out.report(&client.kerberos().await?, status)?,
         KerberosCommand::Import { keytab } => {
             let file =
                 read(&keytab).map_err(|error| io::Error::other(format!("{}: {error}", keytab.display())))?;
             let keytab = Password(base64_simd::STANDARD.encode_to_string(file));
-            out.say(&client.kerberos_import(&ImportKeytab { keytab }).await?, status)?;
+            out.report(&client.kerberos_import(&ImportKeytab { keytab }).await?, status)?;
         }
         KerberosCommand::Remove { principal } => {
             client.kerberos_remove(&principal).await?;

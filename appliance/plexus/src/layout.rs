@@ -1,7 +1,8 @@
 //! `plexus drive add`, `drive remove`, `protection` and `upgrade`, and their lines in `status`.
 
 use crate::arguments::with_home;
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::{bytes, table};
 use admin::{AddDrive, Client, LayoutStatus, LayoutWork, SetProtection, UpgradeStatus, WorkKind};
 use clap::Subcommand;
@@ -57,7 +58,7 @@ pub(crate) async fn resize(command: ResizeCommand, client: &Client, out: &Output
         ResizeCommand::Add { path, size } => {
             let path = std::path::absolute(with_home(path))?.into_os_string().into_string();
             let path = path.map_err(|_| io::Error::other("the path is not UTF-8"))?;
-            out.say(&client.drive_add(&AddDrive { path, size }).await?, |drive| {
+            out.report(&client.drive_add(&AddDrive { path, size }).await?, |drive| {
                 format!(
                     "drive {} of {} is in service; `plexus status` shows it being filled\n",
                     drive.id,
@@ -122,7 +123,7 @@ pub(crate) async fn upgrade(command: UpgradeCommand, client: &Client, out: &Outp
         UpgradeCommand::Status => client.upgrade_status().await?,
         UpgradeCommand::Finish => client.upgrade_finish().await?,
     };
-    Ok(out.say(&status, upgrade_text)?)
+    Ok(out.report(&status, upgrade_text)?)
 }
 
 fn upgrade_text(status: &UpgradeStatus) -> String {

@@ -19,6 +19,7 @@ mod directory;
 mod disk;
 mod encryption;
 mod events;
+mod failure;
 mod fsck;
 mod kerberos;
 mod layout;
@@ -27,6 +28,7 @@ mod mount_options;
 mod mount_token;
 mod network;
 mod object_store;
+mod output;
 mod permissions;
 mod printable;
 mod progress;
@@ -81,7 +83,7 @@ fn as_helper() -> ExitCode {
     }
 }
 
-fn finish(ran: Result<ExitCode, run::Failure>, failure: u8) -> ExitCode {
+fn finish(ran: Result<ExitCode, failure::Failure>, failure: u8) -> ExitCode {
     ran.unwrap_or_else(|error| {
         eprintln!("plexus: {}", printable(&error.to_string()));
         ExitCode::from(failure)

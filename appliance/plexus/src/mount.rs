@@ -1,9 +1,9 @@
 //! Mounting a filesystem here through FUSE.
 
+use crate::failure::Failure;
 use crate::mount_options::Options;
 use crate::mount_token;
 use crate::printable::printable;
-use crate::run::Failure;
 use client::{Address, ClientOptions, VfsClient};
 use env::{Random, SystemRandom};
 use fuse::{Mount, MountOptions, Session, Watched};

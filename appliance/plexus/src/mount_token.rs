@@ -1,7 +1,8 @@
 //! `plexus mount-token`, and connecting a mount with such a token.
 
 use crate::cluster::read_token;
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{Client, CreateMountToken, MountTokenReport, MountTokens};
 use clap::Subcommand;
@@ -72,9 +73,9 @@ pub(crate) async fn run(command: MountTokenCommand, client: &Client, out: &Outpu
                 direct_writes,
             };
             let created = client.mount_token_create(&request).await?;
-            out.say(&created, |created| format!("{}\n", created.token.as_deref().unwrap_or_default()))?;
+            out.report(&created, |created| format!("{}\n", created.token.as_deref().unwrap_or_default()))?;
         }
-        MountTokenCommand::List => out.say(&client.mount_tokens().await?, list)?,
+        MountTokenCommand::List => out.report(&client.mount_tokens().await?, list)?,
         MountTokenCommand::Revoke { name } => {
             client.mount_token_revoke(&name).await?;
             out.done(&format!("revoked mount token {name}"))?;

@@ -1,7 +1,8 @@
 //! `plexus network`: the interfaces of a node, and the network settings of an appliance.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{ApplianceNetwork, Client, NetworkInterface, NetworkReport, NetworkSettings, SetNetwork};
 use clap::{ArgGroup, Args, Subcommand};
@@ -84,16 +85,16 @@ impl SetArguments {
 pub(crate) async fn run(command: NetworkCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     let settings = |report: &NetworkReport| report.appliance.as_ref().map(settings).unwrap_or_default();
     match command {
-        NetworkCommand::Show => out.say(&client.network().await?, show)?,
+        NetworkCommand::Show => out.report(&client.network().await?, show)?,
         NetworkCommand::Set(arguments) => {
             let old = client.network().await?.appliance.map(|it| it.settings).unwrap_or_default();
-            out.say(&client.network_set(&arguments.over(old)).await?, settings)?;
+            out.report(&client.network_set(&arguments.over(old)).await?, settings)?;
         }
         NetworkCommand::Confirm => {
-            out.say(&client.network_confirm().await?, |_| "the network settings are kept\n".to_owned())?;
+            out.report(&client.network_confirm().await?, |_| "the network settings are kept\n".to_owned())?;
         }
         NetworkCommand::Undo => {
-            out.say(&client.network_undo().await?, |_| "the former network settings return\n".to_owned())?;
+            out.report(&client.network_undo().await?, |_| "the former network settings return\n".to_owned())?;
         }
     }
     Ok(())

@@ -1,8 +1,9 @@
 //! `plexus object-store`: the external buckets that hold tiered data and uploaded snapshots.
 
 use crate::arguments::with_home;
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::{table, word};
 use admin::{AddObjectStore, Client, ObjectStoreReport, Password, SetStoreCredentials, StoreProvider};
 use clap::{Subcommand, ValueEnum};
@@ -111,7 +112,7 @@ pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Outp
             client.object_store_add(&request).await?;
             out.done(&format!("added the object store {}", request.name))?;
         }
-        ObjectStoreCommand::List => out.say(&client.object_stores().await?, |all| list(&all.stores))?,
+        ObjectStoreCommand::List => out.report(&client.object_stores().await?, |all| list(&all.stores))?,
         ObjectStoreCommand::SetCredentials { name, access_key, ca_file } => {
             let ca_certificate = ca_file.map(read_certificates).transpose()?;
             let request = SetStoreCredentials { access_key, ca_certificate, secret: read_secret()? };

@@ -1,7 +1,8 @@
 //! `plexus group` and `plexus explain access`.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{AccessReport, Client, CreateGroup, Groups};
 use clap::Subcommand;
@@ -43,9 +44,9 @@ pub(crate) async fn group(command: GroupCommand, client: &Client, out: &Output) 
     match command {
         GroupCommand::Create { name, gid } => {
             let group = client.group_create(&CreateGroup { name, gid }).await?;
-            out.say(&group, |group| format!("created group {}\n", printable(&group.name)))?;
+            out.report(&group, |group| format!("created group {}\n", printable(&group.name)))?;
         }
-        GroupCommand::List => out.say(&client.groups().await?, groups)?,
+        GroupCommand::List => out.report(&client.groups().await?, groups)?,
         GroupCommand::Delete { name } => {
             client.group_delete(&name).await?;
             out.done(&format!("deleted group {name}"))?;

@@ -1,7 +1,8 @@
 //! `plexus quota`: limits on the bytes and files of tenants, filesystems, directories, users and groups.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::snapshot::{duration, utc};
 use crate::text::{bytes, table};
 use admin::{AllQuotas, Client, QuotaLimits, QuotaList, QuotaReport, QuotaState, QuotaUsage, SetQuota};
@@ -111,7 +112,7 @@ pub(crate) async fn run(command: QuotaCommand, client: &Client, out: &Output) ->
                     (filesystem, client.quota_set(filesystem, &SetQuota { limits, ..request }).await?)
                 }
             };
-            out.say(&quota, |quota| line("set", filesystem, quota))?;
+            out.report(&quota, |quota| line("set", filesystem, quota))?;
         }
         QuotaCommand::Remove { target } => {
             let (filesystem, quota) = match target.tenant()? {
@@ -121,15 +122,15 @@ pub(crate) async fn run(command: QuotaCommand, client: &Client, out: &Output) ->
                     (filesystem, client.quota_remove(filesystem, directory.as_deref(), uid, gid).await?)
                 }
             };
-            out.say(&quota, |quota| line("removed", filesystem, quota))?;
+            out.report(&quota, |quota| line("removed", filesystem, quota))?;
         }
         QuotaCommand::List { filesystem: Some(name) } => {
-            out.say(&client.quotas(&name).await?, |it: &QuotaList| {
+            out.report(&client.quotas(&name).await?, |it: &QuotaList| {
                 list([(&name[..], &it.quotas, it.counting)])
             })?;
         }
         QuotaCommand::List { filesystem: None } => {
-            out.say(&client.all_quotas().await?, |all: &AllQuotas| {
+            out.report(&client.all_quotas().await?, |all: &AllQuotas| {
                 let filesystems = all.filesystems.iter().map(|it| (&it.name[..], &it.quotas, it.counting));
                 list([("", &all.tenants.quotas, all.tenants.counting)].into_iter().chain(filesystems))
             })?

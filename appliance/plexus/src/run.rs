@@ -4,38 +4,13 @@ use crate::arguments::{
     Arguments, Command, DriveCommand, ExplainCommand, ExportCommand, FilesystemCommand, S3Command,
     S3KeyCommand, with_home,
 };
+use crate::failure::Failure;
 use crate::mount_options::Options;
-use crate::printable::printable;
+use crate::output::Output;
 use crate::{cluster, delete, demo, fsck, mount, mount_token, reference, share, status, text, user};
-use admin::{ClientError, CreateS3Key, DeleteFilesystem, SetExport};
-use client::ConnectError;
-use fuse::{FuseError, Watched};
-use serde::Serialize;
-use std::io::{self, Write};
+use admin::{CreateS3Key, DeleteFilesystem, SetExport};
+use fuse::Watched;
 use std::process::ExitCode;
-
-/// Why a command did not do what it should.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
-    /// Of the daemon.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// Nothing was done.
-    #[error("filesystem {0} is left as it is")]
-    NotConfirmed(String),
-    /// Of a mount.
-    #[error("{0}")]
-    Mount(String),
-    /// The daemon is not there for a mount.
-    #[error(transparent)]
-    Remote(#[from] ConnectError),
-    /// The kernel does not mount.
-    #[error(transparent)]
-    Fuse(#[from] FuseError),
-    /// Of the output or the runtime.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
 
 /// Runs the command; the code is 0, or 1 when fsck finds damage.
 pub(crate) fn run(arguments: Arguments) -> Result<ExitCode, Failure> {
@@ -54,7 +29,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
     let out = Output { json: arguments.json };
     match arguments.command {
         Command::Status { verbose } => {
-            out.say(&client.status().await?, |report| status::text(report, verbose))?
+            out.report(&client.status().await?, |report| status::text(report, verbose))?
         }
         Command::Top { once } => crate::top::run(once || arguments.json, &client, &out).await?,
         Command::Alert(command) => return crate::alert::run(command, &client, &out).await,
@@ -71,7 +46,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Network(command) => crate::network::run(command, &client, &out).await?,
         Command::Setup(arguments) => crate::disk::setup(arguments, &client, &out).await?,
         Command::Disk(command) => crate::disk::run(command, &client, &out).await?,
-        Command::Drive(DriveCommand::List) => out.say(&client.drives().await?, text::drives)?,
+        Command::Drive(DriveCommand::List) => out.report(&client.drives().await?, text::drives)?,
         Command::Drive(DriveCommand::Fail { id }) => {
             client.drive_fail(id).await?;
             out.done(&format!("drive {id} is out of service"))?;
@@ -95,16 +70,16 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Upgrade(command) => crate::layout::upgrade(command, &client, &out).await?,
         Command::Fsck => {
             let report = fsck::run(&client).await?;
-            out.say(&report, text::fsck)?;
+            out.report(&report, text::fsck)?;
             if !report.damage.is_empty() {
                 return Ok(ExitCode::from(1));
             }
         }
         Command::Explain(ExplainCommand::Placement { path }) => {
-            out.say(&client.placement(&path).await?, text::placement)?;
+            out.report(&client.placement(&path).await?, text::placement)?;
         }
         Command::Explain(ExplainCommand::Locks { path }) => {
-            out.say(&client.locks(&path).await?, crate::clients::locks)?
+            out.report(&client.locks(&path).await?, crate::clients::locks)?
         }
         Command::Client(command) => crate::clients::run(command, &client, &out).await?,
         Command::Filesystem(FilesystemCommand::Create { name, encoding }) => {
@@ -118,7 +93,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             crate::snapshot::clone(it, &client, &out).await?
         }
         Command::Filesystem(FilesystemCommand::List) => {
-            out.say(&client.filesystems().await?, |all| {
+            out.report(&client.filesystems().await?, |all| {
                 text::filesystems(all) + &crate::snapshot::origins(all)
             })?;
         }
@@ -130,10 +105,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             if wait {
                 delete::wait(&client.in_tenant(None), &removal).await?;
             }
-            out.say(&removal, |removal| text::removed(removal, wait))?;
+            out.report(&removal, |removal| text::removed(removal, wait))?;
         }
         Command::Kerberos(command) => crate::kerberos::run(command, &client, &out).await?,
-        Command::Export(ExportCommand::List) => out.say(&client.exports().await?, text::exports)?,
+        Command::Export(ExportCommand::List) => out.report(&client.exports().await?, text::exports)?,
         Command::Export(ExportCommand::Set {
             path,
             filesystem,
@@ -163,10 +138,10 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::S3(S3Command::Key(S3KeyCommand::Create { name, user, email })) => {
             let made = client.s3_key_create(&CreateS3Key { name, user, email }).await?;
-            out.say(&made, text::s3_key)?;
+            out.report(&made, text::s3_key)?;
         }
         Command::S3(S3Command::Key(S3KeyCommand::List)) => {
-            out.say(&client.s3_keys().await?, text::s3_keys)?
+            out.report(&client.s3_keys().await?, text::s3_keys)?
         }
         Command::S3(S3Command::Key(S3KeyCommand::Delete { access_key })) => {
             client.s3_key_delete(&access_key).await?;
@@ -174,11 +149,11 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
         Command::Group(command) => crate::permissions::group(command, &client, &out).await?,
         Command::Explain(ExplainCommand::Access { path, user }) => {
-            out.say(&client.explain_access(&path, &user).await?, crate::permissions::access)?;
+            out.report(&client.explain_access(&path, &user).await?, crate::permissions::access)?;
         }
         Command::Directory(command) => return crate::directory::run(command, &client, &out).await,
         Command::Explain(ExplainCommand::User { name }) => {
-            out.say(&client.explain_user(&name, false).await?, crate::directory::user)?;
+            out.report(&client.explain_user(&name, false).await?, crate::directory::user)?;
         }
         Command::User(command) => user::run(command, &client, &out).await?,
         Command::Audit(command) => crate::audit::run(command, &client, &out).await?,
@@ -208,22 +183,4 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-pub(crate) struct Output {
-    json: bool,
-}
-
-impl Output {
-    /// A report, for people or for programs.
-    pub(crate) fn say<T: Serialize>(&self, report: &T, text: impl Fn(&T) -> String) -> io::Result<()> {
-        let text = if self.json { serde_json::to_string_pretty(report)? + "\n" } else { text(report) };
-        io::stdout().write_all(text.as_bytes())
-    }
-
-    /// That something without a report is done; programs get an empty object.
-    pub(crate) fn done(&self, sentence: &str) -> io::Result<()> {
-        let text = if self.json { "{}\n".to_owned() } else { printable(sentence) + "\n" };
-        io::stdout().write_all(text.as_bytes())
-    }
 }

@@ -1,6 +1,7 @@
 //! `plexus share`: the directories that SMB clients connect to.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{Client, SetShare, ShareReport, Shares};
 use clap::{Args, Subcommand};
@@ -91,14 +92,14 @@ pub(crate) async fn run(command: ShareCommand, client: &Client, out: &Output) ->
                 continuously_available: options.continuously_available,
             };
             let share = client.share_set(&request).await?;
-            out.say(&share, |share| {
+            out.report(&share, |share| {
                 let ShareReport { name, filesystem, path, .. } = share;
                 let line =
                     format!("share {name} serves {path} of filesystem {filesystem}, {}", access(share));
                 crate::printable::printable(&line) + "\n"
             })?;
         }
-        ShareCommand::List => out.say(&client.shares().await?, list)?,
+        ShareCommand::List => out.report(&client.shares().await?, list)?,
         ShareCommand::Remove { name } => {
             client.share_remove(&name).await?;
             out.done(&format!("removed share {name}"))?;

@@ -1,7 +1,8 @@
 //! `plexus snapshot`: read-only images of a filesystem, and their schedules.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::table;
 use admin::{
     Client, CreateSnapshot, DiffChange, DiffKind, LockSnapshot, RestoreSnapshot, SetSnapshotSchedule,
@@ -128,7 +129,7 @@ pub(crate) fn qualified(text: &str) -> Result<(String, String), String> {
 pub(crate) async fn clone(arguments: CloneArguments, client: &Client, out: &Output) -> Result<(), Failure> {
     let CloneArguments { snapshot: (filesystem, snapshot), name } = arguments;
     let made = client.snapshot_clone(&filesystem, &snapshot, &admin::CreateClone { name }).await?;
-    out.say(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
+    out.report(&made, |made| format!("filesystem {} is created\n", printable(&made.name)))?;
     Ok(())
 }
 
@@ -184,15 +185,15 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
     match command {
         SnapshotCommand::Create { filesystem, name, lock } => {
             let request = CreateSnapshot { name, locked_until: lock };
-            out.say(&client.snapshot_create(&filesystem, &request).await?, line("created"))?;
+            out.report(&client.snapshot_create(&filesystem, &request).await?, line("created"))?;
         }
-        SnapshotCommand::List { filesystem } => out.say(&client.snapshots(&filesystem).await?, list)?,
+        SnapshotCommand::List { filesystem } => out.report(&client.snapshots(&filesystem).await?, list)?,
         SnapshotCommand::Delete { filesystem, name } => {
-            out.say(&client.snapshot_delete(&filesystem, &name).await?, line("deleted"))?;
+            out.report(&client.snapshot_delete(&filesystem, &name).await?, line("deleted"))?;
         }
         SnapshotCommand::Lock { filesystem, name, until } => {
             let request = LockSnapshot { locked_until: until };
-            out.say(&client.snapshot_lock(&filesystem, &name, &request).await?, line("kept"))?;
+            out.report(&client.snapshot_lock(&filesystem, &name, &request).await?, line("kept"))?;
         }
         SnapshotCommand::Diff { filesystem, from, to } => {
             let mut all = SnapshotDiff { changes: Vec::new(), more: true };
@@ -202,22 +203,22 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
                 all.changes.extend(page.changes);
                 all.more = page.more;
             }
-            out.say(&all, diff)?;
+            out.report(&all, diff)?;
         }
         SnapshotCommand::Restore { filesystem, name, yes, force } => {
             if !yes && !confirmed(&filesystem, &name)? {
                 return Err(Failure::NotConfirmed(filesystem));
             }
             let restored = client.snapshot_restore(&filesystem, &name, &RestoreSnapshot { force }).await?;
-            out.say(&restored, line("restored"))?;
+            out.report(&restored, line("restored"))?;
         }
         SnapshotCommand::Schedule(ScheduleCommand::Set { filesystem, name, every, keep, lock }) => {
             let request = SetSnapshotSchedule { every_seconds: every, keep, lock_seconds: lock.unwrap_or(0) };
-            out.say(&client.snapshot_schedule_set(&filesystem, &name, &request).await?, schedule)?;
+            out.report(&client.snapshot_schedule_set(&filesystem, &name, &request).await?, schedule)?;
         }
         SnapshotCommand::Schedule(ScheduleCommand::Remove { filesystem, name }) => {
             let removed = client.snapshot_schedule_remove(&filesystem, &name).await?;
-            out.say(&removed, |it| format!("removed schedule {}\n", printable(&it.name)))?;
+            out.report(&removed, |it| format!("removed schedule {}\n", printable(&it.name)))?;
         }
     }
     Ok(())

@@ -1,9 +1,10 @@
 //! `plexus tenant`, and the flag `--tenant`.
 
 use crate::arguments::Command;
+use crate::failure::Failure;
 use crate::layout::size;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::text::{bytes, table};
 use admin::{Client, CreateTenant, SetTenant, TenantReport};
 use clap::{Args, Subcommand};
@@ -100,12 +101,12 @@ pub(crate) async fn run(command: TenantCommand, client: &Client, out: &Output) -
         TenantCommand::Create { name, settings } => {
             let created =
                 client.tenant_create(&CreateTenant { name, settings: settings.request(false) }).await?;
-            out.say(&created, |it| format!("created tenant {}\n", printable(&it.name)))?;
+            out.report(&created, |it| format!("created tenant {}\n", printable(&it.name)))?;
         }
-        TenantCommand::List => out.say(&client.tenants().await?, |all| list(&all.tenants))?,
-        TenantCommand::Show => out.say(&client.tenant().await?, one)?,
+        TenantCommand::List => out.report(&client.tenants().await?, |all| list(&all.tenants))?,
+        TenantCommand::Show => out.report(&client.tenant().await?, one)?,
         TenantCommand::Set { name, settings, no_addresses } => {
-            out.say(&client.tenant_set(&name, &settings.request(no_addresses)).await?, one)?;
+            out.report(&client.tenant_set(&name, &settings.request(no_addresses)).await?, one)?;
         }
         TenantCommand::Delete { name, force, retained, yes } => {
             if force && !yes && !confirmed(&name)? {

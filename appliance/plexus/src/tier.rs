@@ -1,7 +1,8 @@
 //! `plexus tier`: policies that move cold data to an object store, and jobs that move a tree now.
 
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
-use crate::run::{Failure, Output};
 use crate::snapshot::{duration, period};
 use crate::text::{bytes, table, word};
 use admin::{
@@ -77,21 +78,21 @@ pub(crate) async fn run(command: TierCommand, client: &Client, out: &Output) -> 
                 "data of {filesystem} no longer move; `plexus tier fetch {filesystem}` brings them back"
             ))?;
         }
-        TierCommand::Status { path: None } => out.say(&client.tier_status().await?, status)?,
+        TierCommand::Status { path: None } => out.report(&client.tier_status().await?, status)?,
         TierCommand::Status { path: Some(path) } => {
-            out.say(&job(client, TierJobKind::Count, path).await?, |job| {
+            out.report(&job(client, TierJobKind::Count, path).await?, |job| {
                 format!("{} on the drives, {} in the tier\n", bytes(job.drive_bytes), bytes(job.tier_bytes))
             })?
         }
         TierCommand::Fetch { path } => {
             let job = job(client, TierJobKind::Fetch, path).await?;
-            out.say(&job, |job| format!("fetched {}\n", bytes(job.moved_bytes)))?;
+            out.report(&job, |job| format!("fetched {}\n", bytes(job.moved_bytes)))?;
         }
         TierCommand::Release { path } => {
             let job = job(client, TierJobKind::Release, path).await?;
-            out.say(&job, |job| format!("released {}\n", bytes(job.moved_bytes)))?;
+            out.report(&job, |job| format!("released {}\n", bytes(job.moved_bytes)))?;
         }
-        TierCommand::Jobs => out.say(&client.tier_jobs().await?, jobs)?,
+        TierCommand::Jobs => out.report(&client.tier_jobs().await?, jobs)?,
     }
     Ok(())
 }

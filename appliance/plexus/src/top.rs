@@ -1,7 +1,8 @@
 //! `plexus top`: the current load of all nodes.
 
 use crate::events::date;
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::{bytes, table};
 use admin::{Client, Load, OperationLoad, Performance};
 use std::io::{self, IsTerminal};
@@ -16,9 +17,9 @@ pub(crate) async fn run(once: bool, client: &Client, out: &Output) -> Result<(),
     loop {
         let performance = client.performance(Some(SECONDS)).await?;
         if once || !io::stdout().is_terminal() {
-            return Ok(out.say(&performance, text)?);
+            return Ok(out.report(&performance, text)?);
         }
-        out.say(&performance, |it| format!("{CLEAR_SCREEN}{}", text(it)))?;
+        out.report(&performance, |it| format!("{CLEAR_SCREEN}{}", text(it)))?;
         tokio::time::sleep(Duration::from_secs(performance.interval_seconds.max(1).into())).await;
     }
 }

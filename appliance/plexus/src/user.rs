@@ -1,6 +1,7 @@
 //! `plexus user`: local users, who log on over SMB.
 
-use crate::run::{Failure, Output};
+use crate::failure::Failure;
+use crate::output::Output;
 use crate::text::table;
 use admin::{Client, CreateUser, Password, SetPassword, Users};
 use clap::Subcommand;
@@ -50,9 +51,9 @@ pub(crate) async fn run(command: UserCommand, client: &Client, out: &Output) -> 
         UserCommand::Create { name, uid, gid, groups, password_stdin: _ } => {
             let password = read_password(io::stdin().lock())?;
             let user = client.user_create(&CreateUser { name, uid, gid, groups, password }).await?;
-            out.say(&user, |user| format!("created user {}\n", crate::printable::printable(&user.name)))?;
+            out.report(&user, |user| format!("created user {}\n", crate::printable::printable(&user.name)))?;
         }
-        UserCommand::List => out.say(&client.users().await?, list)?,
+        UserCommand::List => out.report(&client.users().await?, list)?,
         UserCommand::SetPassword { name, password_stdin: _ } => {
             let password = read_password(io::stdin().lock())?;
             client.user_set_password(&name, &SetPassword { password }).await?;
