@@ -1,7 +1,7 @@
 //! Logs, metrics and alerts.
 //!
 //! Logs go to standard error, for the journal; `PLEXUS_LOG` selects what is logged, such as
-//! `info,nfs=debug`. A [`Counter`] is a static that counts, and is listed once it has counted.
+//! `info,nfs=debug`. A [`Counter`] is a static that counts for a metric.
 
 #![forbid(unsafe_code)]
 
@@ -11,7 +11,7 @@ mod log;
 mod meter;
 mod prometheus;
 
-pub use counter::{Counter, counters};
+pub use counter::Counter;
 pub use log::{LogError, init, into_file};
 pub use meter::{METERS, Meter, NFS, S3, SMB, Timer, Totals};
 pub use prometheus::{Scrape, record_metrics, render_metrics, upkeep};
