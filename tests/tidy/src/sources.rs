@@ -5,16 +5,12 @@ pub const LINES_MAX: usize = 1000;
 /// From here on a file likely holds two ideas.
 pub const LINES_WARN: usize = 600;
 
+/// Lines that the crate `plexusd` may have, its tests included.
+pub const DAEMON_LINES_MAX: usize = 3500;
+
 /// Crates that talk to the kernel or to a C library; all others forbid unsafe code.
-const MAY_BE_UNSAFE: &[&str] = &[
-    "auth/gss/",
-    "fs-core/drive/",
-    "fs-core/env/",
-    "fs-core/rdma/",
-    "protocols/fuse/",
-    "appliance/plexusd/",
-    "tests/e2e/",
-];
+const MAY_BE_UNSAFE: &[&str] =
+    &["auth/gss/", "fs-core/drive/", "fs-core/env/", "fs-core/rdma/", "protocols/fuse/", "tests/e2e/"];
 
 /// Folders of pure crates: time, randomness and the world come in as arguments.
 const PURE_FOLDERS: &[&str] = &[
@@ -77,6 +73,16 @@ pub fn complaints(path: &str, text: &str) -> Vec<String> {
         }
     }
     complaints
+}
+
+/// A complaint if the daemon is more than wiring. `files` are the paths and texts of the repository.
+#[must_use]
+pub fn daemon_complaints(files: &[(String, String)]) -> Vec<String> {
+    let own =
+        files.iter().filter(|(path, _)| path.starts_with("appliance/plexusd/") && path.ends_with(".rs"));
+    let lines: usize = own.map(|(_, text)| text.lines().count()).sum();
+    let complaint = format!("plexusd has {lines} lines, over {DAEMON_LINES_MAX}: move code into a library");
+    (lines > DAEMON_LINES_MAX).then_some(complaint).into_iter().collect()
 }
 
 /// Channels and queues without a bound; the words are joined here so that this file has none.
@@ -150,6 +156,16 @@ mod tests {
         );
         assert_eq!(found("a/tests/x.rs", concat!("//! Why.\nun", "safe { f() }\n")), 1);
         assert_eq!(found("a/src/x.rs", concat!("//! Why.\ntype F = un", "safe extern fn();\n")), 1);
+    }
+
+    #[test]
+    fn the_lines_of_the_daemon_and_its_tests_add_up() {
+        let found = |other: &str| {
+            let daemon = ("appliance/plexusd/src/main.rs".to_owned(), "\n".repeat(DAEMON_LINES_MAX));
+            daemon_complaints(&[daemon, (other.to_owned(), "\n".to_owned())]).len()
+        };
+        assert_eq!(found("appliance/plexusd/tests/start.rs"), 1);
+        assert_eq!(found("appliance/plexus/src/main.rs"), 0);
     }
 
     #[test]

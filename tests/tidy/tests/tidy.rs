@@ -60,6 +60,11 @@ fn sources_keep_the_rules() {
 }
 
 #[test]
+fn the_daemon_is_only_wiring() {
+    none(sources::daemon_complaints(&files().1));
+}
+
+#[test]
 fn manifests_keep_the_rules() {
     let (_, files) = files();
     let manifests = files.iter().filter(|(path, _)| path.ends_with("/Cargo.toml"));
