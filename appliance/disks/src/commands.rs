@@ -1,0 +1,133 @@
+//! The administration of a running node's disks.
+
+use super::{Formatted, Inventory, link, refusal};
+use admin::{
+    AddDisk, AddDrive, ControlError, DiskHandler, Disks, DriveState, ErrorKind, NodeHandler, ReplaceDisk,
+    Setup, SetupReport, SetupState, StorageHandler,
+};
+use async_trait::async_trait;
+use config::Size;
+use control::topology::BAYS_MAX;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Handles the disk operations of a node that has its drives.
+pub struct DiskAdmin(Arc<Node>);
+
+struct Node {
+    storage: Arc<dyn StorageHandler>,
+    node: Arc<dyn NodeHandler>,
+    data: PathBuf,
+    /// The id of the drive in `drive-0`.
+    first_drive: u32,
+    /// Locked from the choice of a disk until it is a drive.
+    formatting: Mutex<()>,
+}
+
+impl DiskAdmin {
+    /// `storage` and `node` handle the drives that the disks become. `first_drive` is the id of the drive in `drive-0`.
+    pub fn new(
+        storage: Arc<dyn StorageHandler>,
+        node: Arc<dyn NodeHandler>,
+        data: PathBuf,
+        first_drive: u32,
+    ) -> DiskAdmin {
+        DiskAdmin(Arc::new(Node { storage, node, data, first_drive, formatting: Mutex::new(()) }))
+    }
+}
+
+impl Node {
+    async fn add(&self, AddDisk { disk, erase }: AddDisk) -> Result<(), ControlError> {
+        let _formatting = self.formatting.lock().await;
+        // A node that cannot take a drive now must not erase a disk first.
+        self.storage.drives().await?;
+        let inventory = Inventory::take(Some(&self.data), false).await?;
+        let chosen = inventory.choose(&[disk], erase.as_slice(), None)?;
+        for Formatted { directory, drive_bytes, .. } in inventory.format(&chosen).await? {
+            let request = AddDrive { path: directory.display().to_string(), size: Some(drive_bytes) };
+            self.node.drive_add(request).await?;
+        }
+        Ok(())
+    }
+
+    async fn replace(&self, ReplaceDisk { drive: id, disk, erase }: ReplaceDisk) -> Result<(), ControlError> {
+        let _formatting = self.formatting.lock().await;
+        let drives = self.storage.drives().await?.drives;
+        let drive = drives.iter().find(|drive| drive.id == id);
+        let drive =
+            drive.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no drive {id}")))?;
+        let number = id.checked_sub(self.first_drive).and_then(|number| u16::try_from(number).ok());
+        let number = number.filter(|number| drive.node.is_none() || *number < BAYS_MAX);
+        let number = number.ok_or_else(|| refusal(format!("drive {id} is on another node: ask that one")))?;
+        if !matches!(drive.state, DriveState::Failed | DriveState::Missing) {
+            return Err(refusal(format!(
+                "drive {id} is in service; `plexus drive fail {id}` takes it out first"
+            )));
+        }
+        let inventory = Inventory::take(Some(&self.data), false).await?;
+        let chosen = inventory.choose(&[disk], erase.as_slice(), Some(number))?;
+        // A cluster may not know the size of a missing drive.
+        let sizes = drives.iter().filter(|other| other.node == drive.node).map(|other| other.size);
+        let size =
+            if drive.size > 0 { drive.size } else { sizes.filter(|size| *size > 0).min().unwrap_or(0) };
+        if let Some(small) = chosen.iter().find(|device| super::drive_bytes(device.bytes) < size) {
+            return Err(refusal(format!("{} is too small for a drive of {}", small.path, Size(size))));
+        }
+        let path = self.data.join(format!("drive-{number}"));
+        if path.exists() && !path.is_symlink() && std::fs::remove_dir(&path).is_err() {
+            return Err(refusal(format!(
+                "{} is a directory with contents; unmount or remove it",
+                path.display()
+            )));
+        }
+        // This refuses if the data need the old disk, before that is erased or forgotten.
+        match self.storage.drive_fail(id).await {
+            Err(error) if !error.message.contains("out of service already") => return Err(error),
+            _ => {}
+        }
+        for disk in inventory.format(&chosen).await? {
+            link(&self.data, number, &disk.uuid)
+                .map_err(|error| refusal(format!("{}: {error}", path.display())))?;
+        }
+        self.storage.drive_replace(id).await
+    }
+}
+
+/// Runs to its end even if the caller goes away.
+pub async fn to_the_end<T: Send + 'static>(
+    change: impl Future<Output = Result<T, ControlError>> + Send + 'static,
+) -> Result<T, ControlError> {
+    tokio::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
+}
+
+/// The refusal of a second setup.
+pub fn already_configured() -> ControlError {
+    ControlError::new(ErrorKind::Conflict, "this node has its drives already; `plexus disk add` adds more")
+}
+
+#[async_trait]
+impl DiskHandler for DiskAdmin {
+    async fn setup_state(&self) -> Result<SetupState, ControlError> {
+        Ok(SetupState { configured: true })
+    }
+
+    async fn setup(&self, _: Setup) -> Result<SetupReport, ControlError> {
+        Err(already_configured())
+    }
+
+    async fn disks(&self) -> Result<Disks, ControlError> {
+        let inventory = Inventory::take(Some(&self.0.data), true).await?;
+        Ok(inventory.report(|number| Some(self.0.first_drive + u32::from(number))))
+    }
+
+    async fn disk_add(&self, request: AddDisk) -> Result<(), ControlError> {
+        let node = self.0.clone();
+        to_the_end(async move { node.add(request).await }).await
+    }
+
+    async fn disk_replace(&self, request: ReplaceDisk) -> Result<(), ControlError> {
+        let node = self.0.clone();
+        to_the_end(async move { node.replace(request).await }).await
+    }
+}

@@ -1,0 +1,261 @@
+//! Handles the operations on the settings and the clients of one tenant's protocol servers.
+
+use super::Heads;
+use admin::{ControlError, DeleteFilesystem, ErrorKind, HeadsHandler, Removal};
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use serve::Export;
+use settings::DEFAULT_FILESYSTEM;
+use vfs::Vfs;
+
+impl Heads {
+    /// Puts the changes of other nodes in force.
+    pub(crate) fn refresh_settings(&self) {
+        self.audits.refresh();
+        self.exports.refresh();
+        self.kerberos.refresh();
+        self.keys.refresh();
+        self.users.refresh();
+        self.shares.refresh();
+        self.buckets.refresh();
+    }
+
+    /// Runs `delete` unless the filesystem is exported or shared, and then removes its exports and shares.
+    pub async fn delete_filesystem(
+        &self,
+        request: &DeleteFilesystem,
+        delete: BoxFuture<'_, Result<Removal, ControlError>>,
+    ) -> Result<Removal, ControlError> {
+        let name = &request.name;
+        let conflict = |why: String| Err(ControlError::new(ErrorKind::Conflict, why));
+        if name == DEFAULT_FILESYSTEM {
+            return conflict(format!("{name} is in every cluster and cannot be deleted, only emptied"));
+        }
+        let root = vfs::Ctx::new(types::Cred::root());
+        let exists = self.files.filesystem(&root, vfs::Filesystem { name: name.clone() }).await.is_ok();
+        if exists && !request.force {
+            let exported = self.exports.of(name).await;
+            if !exported.is_empty() {
+                let paths = exported.join(" and ");
+                return conflict(format!(
+                    "{name} is exported as {paths}: remove the export first, or use --force"
+                ));
+            }
+            if let Some(bucket) = self.buckets.any_of(name) {
+                return conflict(format!(
+                    "{name} has the bucket {bucket}: remove the bucket first, or use --force"
+                ));
+            }
+            if let Some(share) = self.shares.of(name).first() {
+                return conflict(format!(
+                    "{name} is shared as {share}: remove the share first, or use --force"
+                ));
+            }
+        }
+        let removal = delete.await?;
+        // What was set for it must not admit anyone to a later filesystem of that name.
+        self.exports.remove_of(name).await?;
+        self.shares.remove_of(name.clone()).await?;
+        self.buckets.remove_of(name.clone()).await?;
+        Ok(removal)
+    }
+}
+
+#[async_trait]
+impl HeadsHandler for Heads {
+    async fn exports(&self) -> Result<admin::Exports, ControlError> {
+        Ok(admin::Exports { exports: self.exports.list().await })
+    }
+
+    async fn export_set(&self, export: admin::SetExport) -> Result<(), ControlError> {
+        self.exports.set(admin::SetExport { path: Export::normal_path(&export.path), ..export }).await
+    }
+
+    async fn export_remove(&self, path: String) -> Result<(), ControlError> {
+        self.exports.remove(&Export::normal_path(&path)).await
+    }
+
+    async fn kerberos(&self) -> Result<admin::KerberosReport, ControlError> {
+        Ok(self.kerberos.report())
+    }
+
+    async fn kerberos_set(&self, request: admin::SetKerberos) -> Result<(), ControlError> {
+        self.kerberos.set(request).await
+    }
+
+    async fn kerberos_import(
+        &self,
+        request: admin::ImportKeytab,
+    ) -> Result<admin::KerberosReport, ControlError> {
+        self.kerberos.import(request).await
+    }
+
+    async fn kerberos_remove(&self, principal: String) -> Result<(), ControlError> {
+        self.kerberos.remove_keys(principal).await
+    }
+
+    async fn kerberos_map(&self, rule: admin::KerberosRule) -> Result<(), ControlError> {
+        self.users.refresh();
+        self.kerberos.map(rule).await
+    }
+
+    async fn kerberos_unmap(&self, principal: String) -> Result<(), ControlError> {
+        self.kerberos.unmap(principal).await
+    }
+
+    async fn audits(&self) -> Result<admin::Audits, ControlError> {
+        Ok(admin::Audits { audits: self.audits.list() })
+    }
+
+    async fn audit_set(&self, filesystem: String, request: admin::SetAudit) -> Result<(), ControlError> {
+        self.audits.set(&**self.files.unconfined(), filesystem, request).await
+    }
+
+    async fn audit_remove(&self, filesystem: String) -> Result<(), ControlError> {
+        self.audits.remove(filesystem).await
+    }
+
+    async fn clients(&self) -> Result<admin::Clients, ControlError> {
+        Ok(self.clients.list().await)
+    }
+
+    async fn client_close(&self, id: String) -> Result<(), ControlError> {
+        self.clients.close(id).await
+    }
+
+    async fn locks(&self, path: String) -> Result<admin::FileLocks, ControlError> {
+        crate::clients::file_locks(&*self.files, &self.clients, &path).await
+    }
+
+    async fn s3_keys(&self) -> Result<admin::S3Keys, ControlError> {
+        Ok(admin::S3Keys { keys: self.keys.list().await })
+    }
+
+    async fn s3_key_create(&self, request: admin::CreateS3Key) -> Result<admin::S3KeyReport, ControlError> {
+        self.users.refresh();
+        if request.user.as_ref().is_some_and(|user| self.users.table.get(user).is_some()) {
+            settings::shares::require_format_3(&*self.files, "S3 keys of Plexus users").await?;
+        }
+        self.keys.create(request).await
+    }
+
+    async fn s3_key_delete(&self, access_key: String) -> Result<(), ControlError> {
+        self.keys.delete(&access_key).await
+    }
+
+    async fn users(&self) -> Result<admin::Users, ControlError> {
+        Ok(admin::Users { users: self.users.list() })
+    }
+
+    async fn user_create(&self, request: admin::CreateUser) -> Result<admin::UserReport, ControlError> {
+        self.keys.delete_orphans(&self.users, &request.name).await?;
+        self.users.create(request).await
+    }
+
+    async fn user_set_password(&self, name: String, request: admin::SetPassword) -> Result<(), ControlError> {
+        self.users.set_password(name, &request.password).await
+    }
+
+    async fn user_delete(&self, name: String) -> Result<(), ControlError> {
+        self.users.delete(name).await
+    }
+
+    async fn directory(&self) -> Result<admin::DirectoryStatus, ControlError> {
+        Ok(self.users.directory.status())
+    }
+
+    async fn directory_join(
+        &self,
+        request: admin::JoinDirectory,
+    ) -> Result<admin::DirectoryStatus, ControlError> {
+        self.users.directory.join(request).await
+    }
+
+    async fn directory_leave(
+        &self,
+        request: admin::LeaveDirectory,
+    ) -> Result<admin::DirectoryStatus, ControlError> {
+        self.users.directory.leave(request).await
+    }
+
+    async fn directory_test(&self) -> Result<admin::DirectoryTest, ControlError> {
+        self.users.directory.test().await
+    }
+
+    async fn directory_check_login(
+        &self,
+        request: admin::Login,
+    ) -> Result<admin::UserExplanation, ControlError> {
+        self.users.directory.check_login(request).await
+    }
+
+    async fn directory_rotate(&self) -> Result<(), ControlError> {
+        self.users.directory.rotate().await
+    }
+
+    async fn directory_role_set(&self, request: admin::GroupRole) -> Result<(), ControlError> {
+        self.users.directory.set_role(request).await
+    }
+
+    async fn directory_role_remove(&self, group: String) -> Result<(), ControlError> {
+        self.users.directory.remove_role(group).await
+    }
+
+    async fn explain_user(
+        &self,
+        name: String,
+        numeric: bool,
+    ) -> Result<admin::UserExplanation, ControlError> {
+        crate::explain_user::explain(&self.users, &self.keys, name, numeric).await
+    }
+
+    async fn buckets(&self) -> Result<admin::Buckets, ControlError> {
+        Ok(admin::Buckets { buckets: self.buckets.list(&self.s3_server).await? })
+    }
+
+    async fn bucket_set(&self, request: admin::SetBucket) -> Result<admin::BucketReport, ControlError> {
+        self.keys.refresh();
+        self.buckets.set(&*self.files, &self.s3_server, request).await
+    }
+
+    async fn bucket_remove(&self, name: String) -> Result<(), ControlError> {
+        self.buckets.remove(name).await
+    }
+
+    async fn groups(&self) -> Result<admin::Groups, ControlError> {
+        Ok(admin::Groups { groups: self.users.groups() })
+    }
+
+    async fn group_create(&self, request: admin::CreateGroup) -> Result<admin::GroupReport, ControlError> {
+        self.users.create_group(request).await
+    }
+
+    async fn group_delete(&self, name: String) -> Result<(), ControlError> {
+        self.users.delete_group(&name).await
+    }
+
+    async fn group_add_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.set_member(&name, user, true).await
+    }
+
+    async fn group_remove_member(&self, name: String, user: String) -> Result<(), ControlError> {
+        self.users.set_member(&name, user, false).await
+    }
+
+    async fn explain_access(&self, path: String, user: String) -> Result<admin::AccessReport, ControlError> {
+        self.users.refresh();
+        crate::explain_access::explain(&*self.files, &self.users.table, &path, &user).await
+    }
+
+    async fn shares(&self) -> Result<admin::Shares, ControlError> {
+        Ok(admin::Shares { shares: self.shares.list() })
+    }
+
+    async fn share_set(&self, request: admin::SetShare) -> Result<admin::ShareReport, ControlError> {
+        self.shares.set(&*self.files, request).await
+    }
+
+    async fn share_remove(&self, name: String) -> Result<(), ControlError> {
+        self.shares.remove(&name).await
+    }
+}

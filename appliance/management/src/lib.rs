@@ -1,0 +1,236 @@
+//! The part of the administration that needs no file system: logins, events, alerts, metrics and backups.
+//!
+//! [`Management`] stands in front of the daemon's [`Control`] and passes on all other operations. It also
+//! works with a daemon that has no drives yet.
+
+#![forbid(unsafe_code)]
+
+mod accounts;
+mod backup;
+mod backup_schedules;
+mod bundle;
+mod certificate;
+mod conditions;
+mod directory_logins;
+mod event_log;
+mod front;
+mod gauges;
+mod handlers;
+mod logins;
+mod monitor;
+mod network;
+mod passwords;
+mod peers;
+mod performance;
+mod quota_gauges;
+mod sinks;
+mod storage_gauges;
+mod tenant_capacity;
+mod tenants;
+mod version_gate;
+
+use accounts::Accounts;
+use admin::errors::{conflict, invalid};
+use admin::{AdminListeners, Control, ControlError, ErrorKind, Event, Gate, Session};
+use certificate::AdminCertificate;
+use config::Config;
+use event_log::EventLog;
+use front::Front;
+use futures_util::future::BoxFuture;
+use logins::Logins;
+use node::cluster_node::ClusterNode;
+use peers::{Peers, Question};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use settings::names::check_name;
+use settings::table::{Table, TableError};
+use settings::table_file;
+use settings::tenants::Tenants;
+use sinks::Sinks;
+use std::error::Error;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+/// The state of the management, before it is served.
+pub struct Management {
+    state: Arc<State>,
+    tls: Option<TcpListener>,
+}
+
+struct State {
+    config: Config,
+    accounts: Arc<Accounts>,
+    tenants: Arc<Tenants>,
+    /// Held while this node creates or deletes a tenant.
+    changing_tenants: tokio::sync::Mutex<()>,
+    logins: Logins,
+    directory_logins: directory_logins::DirectoryLogins,
+    events: EventLog,
+    sinks: Sinks,
+    certificate: Option<AdminCertificate>,
+    alerts: monitor::Active,
+    history: performance::History,
+    /// `None` on a single node.
+    peers: Option<Peers>,
+}
+
+/// The handlers of all other operations.
+type Daemon = Arc<dyn Control>;
+
+impl Management {
+    /// Loads the tables, from the cluster of `node` if there is one, and opens the HTTPS port. The data directory
+    /// must exist.
+    #[env::boxed]
+    pub async fn open(config: &Config, node: Option<Arc<ClusterNode>>) -> Result<Management, Box<dyn Error>> {
+        let tls = match config.admin_tls_listen {
+            Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
+                format!("admin.tls_listen = {address}: {error}; another program may have the port")
+            })?),
+            None => None,
+        };
+        let certificate = tls.as_ref().map(|_| AdminCertificate::open(config)).transpose()?;
+        let (administrators, tokens) =
+            (table(config, &node, accounts::ADMINISTRATORS)?, table(config, &node, accounts::TOKENS)?);
+        let accounts = Arc::new(Accounts::new(administrators, tokens));
+        let state = State {
+            config: config.clone(),
+            logins: Logins::open(&config.data, accounts.clone())?,
+            accounts,
+            directory_logins: Default::default(),
+            tenants: Tenants::open(&config.data, node.clone().map(|node| node as _))?,
+            changing_tenants: tokio::sync::Mutex::default(),
+            events: EventLog::new(&config.data),
+            sinks: Sinks::new(table(config, &node, sinks::TABLE)?),
+            certificate,
+            alerts: monitor::Active::default(),
+            history: performance::History::default(),
+            peers: node.map(Peers::new),
+        };
+        if let (Some(listener), Some(certificate)) = (&tls, &state.certificate) {
+            let (address, fingerprint) =
+                (addresses::host::reachable(listener.local_addr()?), certificate.fingerprint());
+            tracing::info!("administration at https://{address}, certificate SHA-256 {fingerprint}");
+        }
+        telemetry::record_metrics();
+        Ok(Management { state: Arc::new(state), tls })
+    }
+
+    /// The table of tenants.
+    pub fn tenants(&self) -> Arc<Tenants> {
+        self.state.tenants.clone()
+    }
+
+    /// Serves `daemon` on `listeners` and runs the monitor, until `stop`.
+    pub fn serve<'a>(
+        self,
+        listeners: AdminListeners,
+        daemon: Arc<dyn Control>,
+        stop: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let Management { state, tls } = self;
+
+            let mut listeners = listeners.with_gate(state.clone()).with_tenants(state.tenants.clone());
+            if let Some((listener, certificate)) = tls.zip(state.certificate.as_ref()) {
+                let in_force = certificate.in_force.clone();
+                listeners = listeners.with_tls(listener, move || in_force.acceptor());
+            }
+            let _service = state.peers.as_ref().map(|peers| peers.serve(state.clone()));
+            let front = Front { state: state.clone(), daemon };
+            let mut background = JoinSet::new();
+            background.spawn(monitor::run(front.clone()));
+            background.spawn(directory_logins::review(front.clone()));
+            background.spawn(performance::run(state.clone()));
+            background.spawn(async move { state.sinks.deliver().await });
+            let stop = async move {
+                stop.await;
+                // Before the file system closes, which would look like a failure.
+                background.shutdown().await;
+            };
+            listeners.serve(Arc::new(front), stop).await
+        })
+    }
+}
+
+fn table<R: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
+    config: &Config,
+    node: &Option<Arc<ClusterNode>>,
+    name: &'static str,
+) -> Result<Arc<Table<R>>, TableError> {
+    match node {
+        Some(node) => Table::replicated(node.clone(), table_file::format(name), Vec::new()),
+        None => table_file::open(&config.data, name, Vec::new()),
+    }
+}
+
+fn not_found(what: &str, name: &str) -> ControlError {
+    ControlError::new(ErrorKind::NotFound, format!("there is no {what} {name:?}"))
+}
+
+fn failed(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, why.to_string())
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+impl State {
+    fn node(&self) -> Option<&Arc<ClusterNode>> {
+        self.peers.as_ref().map(|peers| &peers.node)
+    }
+
+    /// Seconds since 1970, by the cluster's clock.
+    fn now(&self) -> i64 {
+        self.now_us().div_euclid(1_000_000)
+    }
+
+    fn now_us(&self) -> i64 {
+        use env::Clock;
+        let time = self.node().map_or_else(|| env::SystemClock::new().now(), |node| node.clock().now());
+        time.seconds * 1_000_000 + i64::from(time.nanoseconds / 1000)
+    }
+
+    async fn log(&self, event: Event) {
+        let event = Event { node: self.node().map(|node| node.id()), time: self.now(), ..event };
+        self.events.append(self.now_us(), event).await;
+    }
+
+    /// The answers of the other nodes, and the nodes that gave none.
+    async fn ask_others<T: DeserializeOwned>(&self, question: Question) -> (Vec<T>, Vec<u32>) {
+        match &self.peers {
+            Some(peers) => peers.ask_all(question).await,
+            None => (Vec::new(), Vec::new()),
+        }
+    }
+}
+
+impl Gate for State {
+    fn token(&self, secret: &str) -> Option<Session> {
+        self.accounts.token_holder(secret, admin::unix_now())
+    }
+
+    fn session(&self, secret: &str) -> Option<Session> {
+        let now = admin::unix_now();
+        self.logins
+            .session_holder(secret, now)
+            .or_else(|| self.directory_logins.session_holder(secret, now, &self.tenants))
+    }
+
+    fn record(&self, mut event: Event) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        // People type their password into the name field.
+        if event.action.ends_with("login")
+            && self.accounts.find(&event.actor).is_none()
+            && !self.directory_logins.knows(&event.actor)
+        {
+            event.actor = "(unknown)".to_owned();
+        }
+        if event.error.is_none() {
+            self.alerts.check_soon();
+        }
+        Box::pin(self.log(event))
+    }
+}

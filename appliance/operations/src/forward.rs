@@ -1,0 +1,133 @@
+//! Carries administration calls from any node to the owner.
+
+use admin::{Control, ControlCall, ControlError, ErrorKind};
+use bytes::Bytes;
+use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration};
+use node::cluster_node::ClusterNode;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::RwLock;
+use tokio::time::{Instant, sleep, timeout};
+
+const SERVICE: &str = "admin/1";
+/// How long a call waits for an owner: several fail-overs.
+pub(super) const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a planned change of the owners waits for the calls in progress.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The refusal of a call that was not run and is to be repeated.
+const CHANGING: &str = "the owners are changing; try again";
+
+/// A [`ControlCall`] as JSON, whose optional fields the fabric's own encoding cannot carry.
+#[derive(Serialize, Deserialize)]
+struct Call(String);
+
+impl Query for Call {}
+
+/// The reply as JSON.
+type Reply = Result<String, ControlError>;
+
+fn limits() -> Limits {
+    Limits { meta_bytes: 16 << 20, payload_bytes: 0, ..Limits::default() }
+}
+
+fn failed(why: impl std::fmt::Display) -> ControlError {
+    ControlError::new(ErrorKind::Failed, why.to_string())
+}
+
+/// Why no node serves.
+pub(super) fn no_owner(node: &ClusterNode) -> ControlError {
+    let topology = node.topology();
+    let why = topology.forming().unwrap_or_else(|| {
+        let voters: Vec<u32> = topology.members().map(|it| it.id).filter(|id| topology.voter_of(*id).is_some()).collect();
+        let up = voters.iter().filter(|id| node.is_up(**id)).count();
+        format!(
+            "the cluster has no owner: {up} of its {} voters answer this node, and a majority must work; see `plexus node list`",
+            voters.len()
+        )
+    });
+    ControlError::new(ErrorKind::Conflict, why)
+}
+
+/// Runs `call` on the owner. If the owner changes meanwhile, only a call that `is_read_only` is repeated.
+pub(super) async fn to_owner<T: DeserializeOwned>(
+    node: &ClusterNode,
+    call: ControlCall,
+    is_read_only: bool,
+) -> Result<T, ControlError> {
+    serde_json::from_str(&Box::pin(send(node, call, is_read_only)).await?).map_err(failed)
+}
+
+async fn send(node: &ClusterNode, call: ControlCall, is_read_only: bool) -> Reply {
+    let (call, deadline) = (serde_json::to_string(&call).map_err(failed)?, Instant::now() + OWNER_TIMEOUT);
+    while node.topology().layout.is_some() && Instant::now() < deadline {
+        if let Some(address) = node.owner().and_then(|owner| node.address_of(owner))
+            && let Ok(client) = address.connect(SERVICE, limits()).await
+        {
+            let client: Client<Call, Reply> = client;
+            match client.call(Call(call.clone()), Bytes::new(), None).await {
+                Ok((Err(error), _)) if error.message == CHANGING => {}
+                Ok((reply, _)) => return reply,
+                Err(_) if is_read_only => {}
+                Err(error) => {
+                    return Err(failed(format!(
+                        "the owner did not confirm the change ({error}); check whether it was made"
+                    )));
+                }
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(no_owner(node))
+}
+
+/// Serves forwarded calls, and answers only while `has_lease`.
+pub(super) fn serve(
+    node: &ClusterNode,
+    control: Box<dyn Control>,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+) -> OwnerService {
+    let is_open = Arc::new(RwLock::new(true));
+    let service = Arc::new(Service { control, has_lease, is_open: is_open.clone() });
+    OwnerService { is_open, _registration: node.port().register(SERVICE, Access::Nodes, service, limits()) }
+}
+
+/// The service, until it is dropped.
+pub struct OwnerService {
+    is_open: Arc<RwLock<bool>>,
+    _registration: Registration,
+}
+
+impl OwnerService {
+    /// Refuses further calls, and waits for a while for those in progress, one of which may be the reason.
+    pub async fn drain(&self) {
+        if let Ok(mut is_open) = timeout(DRAIN_TIMEOUT, self.is_open.write()).await {
+            *is_open = false;
+        }
+    }
+}
+
+struct Service {
+    control: Box<dyn Control>,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Every call holds it.
+    is_open: Arc<RwLock<bool>>,
+}
+
+impl Handler<Call, Reply> for Service {
+    async fn handle(&self, _: &Peer, Call(call): Call, _: Bytes) -> (Reply, Bytes) {
+        let Some(_running) = self.is_open.try_read().ok().filter(|is_open| **is_open) else {
+            return (Err(ControlError::new(ErrorKind::Conflict, CHANGING)), Bytes::new());
+        };
+        let reply = match serde_json::from_str::<ControlCall>(&call) {
+            Ok(call) => self.control.call(call).await.map(|reply| reply.to_string()),
+            Err(error) => Err(failed(format!("the owner does not know this call: {error}"))),
+        };
+        while !(self.has_lease)() {
+            sleep(RETRY_PAUSE).await;
+        }
+        (reply, Bytes::new())
+    }
+}

@@ -1,0 +1,264 @@
+//! The administration calls that the owner answers for the whole cluster.
+
+use crate::CoreParts;
+use crate::cluster_node::StartedHeads;
+use crate::errors::control_error;
+use crate::filesystems::{CoreAdmin, StorageStatus};
+use crate::forward::{self, OwnerService};
+use admin::{
+    Answer, ClusterStatus, Control, ControlCall, ControlError, DriveFault, DriveState, ErrorKind, Routed,
+    Status, StorageHandler,
+};
+use async_trait::async_trait;
+use cluster::CellState;
+use control::topology::repair::Observed;
+use control::topology::{drive_number, node_of_drive};
+use node::cluster_node::Ownership;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long `drive replace` waits for the new drive's node.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Answers the calls that all nodes forward to the first owner, while `has_lease`.
+pub fn serve_as_owner(
+    parts: CoreParts,
+    ownership: Arc<Ownership>,
+    heads: StartedHeads,
+    has_lease: Arc<dyn Fn() -> bool + Send + Sync>,
+) -> OwnerService {
+    let (node, core) = (ownership.node().clone(), CoreAdmin::new(parts, ownership.clone()));
+    forward::serve(&node, Box::new(OwnerAdmin { heads, ownership, core }), has_lease)
+}
+
+struct OwnerAdmin {
+    heads: StartedHeads,
+    ownership: Arc<Ownership>,
+    core: CoreAdmin,
+}
+
+impl Control for OwnerAdmin {
+    fn call(&self, call: ControlCall) -> Answer<'_> {
+        match call.route() {
+            Routed::Storage(call) => call.run(self),
+            Routed::Filesystems(call) => call.run(&self.core),
+            Routed::Snapshots(call) => call.run(&self.core.snapshots),
+            Routed::Archives(call) => call.run(&self.core.archives),
+            Routed::Quotas(call) => call.run(&self.core.quotas),
+            Routed::Tier(call) => call.run(&self.core.tier),
+            Routed::Encryption(call) => call.run(&self.core.encodings),
+            // No node forwards these.
+            call @ (Routed::Node(_)
+            | Routed::Enrolment(_)
+            | Routed::Disks(_)
+            | Routed::Heads(_)
+            | Routed::Management(_)) => ControlCall::from(call).unsupported(),
+        }
+    }
+}
+
+impl OwnerAdmin {
+    /// Waits until a node reports on the newest drive with this number.
+    async fn formatted(&self, number: u32) -> Result<(), ControlError> {
+        let node = self.ownership.node();
+        loop {
+            let (topology, reports) = (node.topology(), node.reports());
+            let id = topology.drive_numbered(number).map_err(|error| control_error(error.into()))?;
+            let report = reports.values().flat_map(|report| &report.drives).find(|drive| drive.id == id);
+            match report.map(|report| &report.stat) {
+                Some(Ok(_)) => return Ok(()),
+                Some(Err(reason)) => {
+                    let why = format!(
+                        "node {} cannot format drive {number} yet, and keeps trying: {reason}",
+                        node_of_drive(id)
+                    );
+                    return Err(ControlError::new(ErrorKind::Conflict, why));
+                }
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn storage(&self) -> Result<StorageStatus, ControlError> {
+        let reports = self.ownership.node().detailed_reports().await;
+        let (observed, map) = (self.ownership.observe(&reports), self.ownership.store().map());
+        let topology = self.ownership.node().topology();
+        let to_spare = topology.layout.as_ref().and_then(|layout| observed.voters_to_spare(&layout.voters));
+        let is_redundant = to_spare.is_some_and(|left| left >= topology.scheme.parity());
+        let drives = || reports.values().flat_map(|report| &report.drives);
+        let mut faults = Vec::new();
+        for drive in drives() {
+            let fault = |reason: &String, repaired| DriveFault {
+                drive: drive_number(drive.id),
+                reason: reason.clone(),
+                repaired,
+            };
+            faults.extend(drive.damage.iter().map(|reason| fault(reason, is_redundant && drive.can_vote)));
+            faults.extend(drive.stat.as_ref().err().map(|reason| fault(reason, false)));
+        }
+        for voter in topology.layout.iter().flat_map(|layout| &layout.voters) {
+            let node = node_of_drive(voter.drive);
+            let Some(report) = reports.get(&node) else { continue };
+            let can_vote = report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote);
+            if report.failed_voter == Some(voter.id) || !can_vote {
+                let reason =
+                    format!("the voter of node {node} has failed, so its metadata replica is out of service");
+                faults.push(DriveFault { drive: drive_number(voter.drive), reason, repaired: false });
+            }
+        }
+        // Unchecked nodes take the redundancy away, but nothing is known to be lost because of them.
+        let certain = Observed { unchecked: BTreeSet::new(), ..observed.clone() }.worst_damage(&map);
+        let damage = observed.worst_damage(&map).min(map.scheme.parity().max(certain));
+        // The stripes of a former single node survive no node's failure until they have been spread.
+        let margin = map.scheme.parity() as isize - damage as isize;
+        let margin = if map.tables.iter().any(|table| table.per_drive) { margin.min(0) } else { margin };
+        let damage = topology.scheme.parity().saturating_add_signed(-margin);
+        for drive in drives().filter(|drive| observed.unchecked.contains(&node_of_drive(drive.id))) {
+            if drive.serves() && map.drive(drive.id).is_some() {
+                let reason = "its node has started, and its chunks are being checked".to_owned();
+                faults.push(DriveFault { drive: drive_number(drive.id), reason, repaired: false });
+            }
+        }
+        let counters = repair::integrity::counters(self.ownership.store(), self.ownership.owners()).await;
+        let in_map = drives().filter(|drive| map.drive(drive.id).is_some());
+        Ok(StorageStatus {
+            parity: topology.scheme.parity(),
+            damage,
+            // The owner answers, so a majority works, if only with a voter that is being replaced.
+            metadata_failures_left: Some(to_spare.unwrap_or(0)),
+            stats: in_map.filter_map(|drive| drive.stat.clone().ok()).collect(),
+            metadata_bytes: drives().map(|drive| drive.metadata_bytes).sum(),
+            metadata_left: reports.values().map(|report| report.metadata_left).min().unwrap_or(0),
+            counters,
+            damaged_replicas: drives().map(|drive| drive.damage.len() as u64).sum(),
+            faults,
+        })
+    }
+}
+
+/// The cluster version and the releases, as any node sees them.
+pub(super) async fn upgrade_status(node: &node::cluster_node::ClusterNode) -> admin::UpgradeStatus {
+    let releases = node.releases().await.into_iter().map(|(id, release)| (id, node.is_up(id), release));
+    crate::layout::upgrade_status(node.cluster_version(), releases)
+}
+
+/// The nodes that own shards, as any node sees them.
+pub(super) fn owners(node: &node::cluster_node::ClusterNode) -> Vec<admin::OwnerReport> {
+    node.shards_by_node().into_iter().map(|(node, shards)| admin::OwnerReport { node, shards }).collect()
+}
+
+#[async_trait]
+impl StorageHandler for OwnerAdmin {
+    async fn status(&self) -> Result<Status, ControlError> {
+        let status = self.core.status(self.storage()).await?;
+        let (node, topology) = (self.ownership.node(), self.ownership.node().topology());
+        let cluster = ClusterStatus {
+            nodes: topology.members().count() as u32,
+            nodes_up: node.reports().len() as u32,
+            owner: node.id(),
+            owners: owners(node),
+            protection: topology.scheme.to_string(),
+        };
+        let webhooks = self.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
+        Ok(Status { cluster: Some(cluster), webhooks, ..status })
+    }
+
+    async fn drives(&self) -> Result<admin::Drives, ControlError> {
+        let reports = self.ownership.node().detailed_reports().await;
+        let (topology, map) = (self.ownership.node().topology(), self.ownership.store().map());
+        let cells = || map.groups.iter().flat_map(|group| &group.cells);
+        let mut drives = Vec::new();
+        for node in topology.members() {
+            for (bay, &id) in node.drives.iter().enumerate() {
+                if map.is(id, cluster::DriveState::Removed) {
+                    continue;
+                }
+                let report =
+                    reports.get(&node.id).and_then(|all| all.drives.iter().find(|drive| drive.id == id));
+                let stat = report.and_then(|report| report.stat.as_ref().ok());
+                let is_filling = cells().any(|cell| cell.drive == id && cell.state == CellState::Filling);
+                drives.push(admin::Drive {
+                    id: drive_number(id),
+                    path: report.map_or_else(|| format!("drive-{bay}"), |report| report.path.clone()),
+                    state: match stat {
+                        _ if topology.has_failed(id) => DriveState::Failed,
+                        None => DriveState::Missing,
+                        Some(stat) if stat.failed => DriveState::Failed,
+                        Some(_) if map.is(id, cluster::DriveState::Draining) => DriveState::Draining,
+                        Some(_) if is_filling => DriveState::Filling,
+                        Some(_) => DriveState::Serving,
+                    },
+                    size: report.map_or(0, |report| report.size),
+                    used: stat.map_or(0, |stat| stat.total - stat.free),
+                    node: Some(node.id),
+                });
+            }
+        }
+        Ok(admin::Drives { drives })
+    }
+
+    async fn drive_health(&self) -> Result<admin::DrivesHealth, ControlError> {
+        let reports = self.ownership.node().reports();
+        let drives = reports.values().flat_map(|report| &report.drives);
+        let open =
+            drives.filter_map(|drive| Some((drive_number(drive.id), drive.id, drive.stat.clone().ok()?)));
+        Ok(crate::layout::drive_health(self.ownership.store(), open))
+    }
+
+    async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.fail_drive(id, observed))
+            .await
+            .map_err(control_error)
+    }
+
+    async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.replace_drive(id, observed))
+            .await
+            .map_err(control_error)?;
+        // A drive that takes longer to format shows its outcome in `drive list`.
+        timeout(FORMAT_TIMEOUT, self.formatted(id)).await.unwrap_or(Ok(()))
+    }
+
+    async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
+        let drain =
+            self.ownership.change(|now, observed| now.drain(&[now.drive_numbered(id)?], stored, observed));
+        drain.await.map_err(control_error)
+    }
+
+    async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
+        let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
+        let drain = self.ownership.change(|now, observed| now.drain(&now.drives_of(id)?, stored, observed));
+        drain.await.map_err(control_error)
+    }
+
+    async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
+        let (scheme, stored, _still) =
+            self.core.prepare_protection(&self.ownership.store().map(), &request).await?;
+        self.ownership.change(|now, _| now.set_protection(scheme, stored)).await.map_err(control_error)
+    }
+
+    async fn upgrade_finish(&self) -> Result<admin::UpgradeStatus, ControlError> {
+        self.ownership.finish_upgrade().await.map_err(control_error)?;
+        Ok(upgrade_status(self.ownership.node()).await)
+    }
+
+    async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership
+            .change(|topology, observed| topology.remove_node(id, observed))
+            .await
+            .map_err(control_error)
+    }
+
+    async fn filesystem_delete(
+        &self,
+        request: admin::DeleteFilesystem,
+    ) -> Result<admin::Removal, ControlError> {
+        self.core.filesystem_delete(request).await
+    }
+}

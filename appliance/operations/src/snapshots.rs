@@ -1,0 +1,314 @@
+//! The administration of snapshots, on a single node or on a cluster's owner.
+
+use admin::errors::{conflict, failed, invalid};
+use admin::{
+    ControlError, CreateSnapshot, DiffChange, DiffEntry, DiffKind, ErrorKind, LockSnapshot, RestoreSnapshot,
+    SetSnapshotSchedule, SnapshotDiff, SnapshotHandler, SnapshotList, SnapshotReport, SnapshotSchedule,
+};
+use async_trait::async_trait;
+use env::{Clock, SystemClock};
+use server::{ChangeKind, Coherent, Frontend, PathChange, RestoreError, SnapshotInfo};
+use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use telemetry::alerts::{self, Severity};
+use types::{FileKind, FsError, FsId};
+
+/// Approximate bytes in one reply to a diff. JSON may need six times as many.
+const DIFF_BYTES: usize = 2 << 20;
+
+const ALERT: &str = "snapshot_failed";
+const ALERT_PERIOD: Duration = Duration::from_secs(10);
+
+pub(crate) struct SnapshotAdmin {
+    files: Arc<Frontend>,
+    shared: Arc<Coherent>,
+}
+
+/// The errors that all operations on a snapshot share.
+fn refused(fs: &str, snapshot: &str, error: FsError) -> ControlError {
+    match error {
+        FsError::NotFound => {
+            ControlError::new(ErrorKind::NotFound, format!("{fs} has no snapshot {snapshot}"))
+        }
+        FsError::NotSupported => conflict("snapshots need cluster version 2: run `plexus upgrade finish`"),
+        FsError::Busy | FsError::Delay => conflict(format!("{fs} is busy or being restored: try again")),
+        error => failed(&format!("snapshot {snapshot} of {fs}"), error),
+    }
+}
+
+/// The stored name of a new filesystem in the tenant of the filesystem `other`.
+pub(crate) fn name_in_tenant_of(other: &str, name: &str) -> Result<String, ControlError> {
+    let prefix = other.find(':').map_or("", |at| &other[..=at]);
+    let local = name.strip_prefix(prefix).unwrap_or(name);
+    if !config::is_filesystem_name(local) {
+        return Err(invalid(
+            "a filesystem name has 1 to 64 letters, digits, \"-\", \"_\" or \".\", and is not \".\" or \"..\"",
+        ));
+    }
+    Ok(format!("{prefix}{local}"))
+}
+
+/// What a filesystem is a clone of.
+pub(crate) async fn origin(files: &Frontend, fs: FsId) -> Option<admin::CloneOrigin> {
+    let server::CloneOrigin { filesystem, is_deleted, snapshot } = files.origin_of(fs).await.ok()??;
+    let filesystem = filesystem.rsplit(':').next().unwrap_or_default().to_owned();
+    Some(admin::CloneOrigin { filesystem, deleted: is_deleted, snapshot })
+}
+
+fn check_lock(until: i64) -> Result<(), ControlError> {
+    let ahead = until.saturating_sub(SystemClock::new().now().seconds);
+    if ahead > 0 && ahead.unsigned_abs() <= LOCK_SECONDS_MAX {
+        return Ok(());
+    }
+    Err(invalid("a lock must end in the future, and within 100 years"))
+}
+
+fn report(info: SnapshotInfo) -> SnapshotReport {
+    let SnapshotInfo { id, name, created, locked_until, schedule } = info;
+    let id = id.snapshot_number().unwrap_or_default();
+    SnapshotReport { name, id, created: created.seconds, locked_until, schedule }
+}
+
+fn schedule_report((name, rule): (String, server::SnapshotSchedule)) -> SnapshotSchedule {
+    let server::SnapshotSchedule { every_seconds, keep, lock_seconds } = rule;
+    SnapshotSchedule { name, every_seconds, keep, lock_seconds }
+}
+
+fn diff_entry(PathChange { path, change, kind }: PathChange) -> DiffEntry {
+    DiffEntry {
+        path: String::from_utf8_lossy(&path).into_owned(),
+        path_hex: std::str::from_utf8(&path).is_err().then(|| hex::encode(&path)),
+        change: match change {
+            ChangeKind::Added => DiffChange::Added,
+            ChangeKind::Removed => DiffChange::Removed,
+            ChangeKind::Modified => DiffChange::Modified,
+        },
+        kind: match kind {
+            FileKind::File => DiffKind::File,
+            FileKind::Directory => DiffKind::Directory,
+            FileKind::Symlink => DiffKind::Symlink,
+            _ => DiffKind::Special,
+        },
+    }
+}
+
+/// An alert about a filesystem. It ends when this is dropped, so also with the owner's tenure.
+struct Raised(String);
+
+impl Drop for Raised {
+    fn drop(&mut self) {
+        alerts::clear(ALERT, &self.0);
+    }
+}
+
+/// Keeps an alert raised for each filesystem whose schedule fails.
+async fn report_failures(files: Weak<Frontend>) {
+    let mut raised: Vec<Raised> = Vec::new();
+    loop {
+        tokio::time::sleep(ALERT_PERIOD).await;
+        let Some(files) = files.upgrade() else { return };
+        let Ok(filesystems) = files.filesystems().await else { continue };
+        let mut failing = Vec::new();
+        for (name, fs) in filesystems {
+            let why = match files.snapshots(fs).schedule_error {
+                None => continue,
+                Some(FsError::QuotaExceeded) => {
+                    "it has too many snapshots, or those of its tenant exceed its capacity".to_owned()
+                }
+                Some(FsError::Busy) => "it is being restored".to_owned(),
+                Some(error) => error.to_string(),
+            };
+            let subject = format!("filesystem {name}");
+            alerts::raise(
+                ALERT,
+                &subject,
+                Severity::Warning,
+                format!("a snapshot schedule of {name} fails: {why}"),
+            );
+            let known = raised.iter().position(|it| it.0 == subject);
+            failing.push(known.map_or_else(|| Raised(subject), |at| raised.swap_remove(at)));
+        }
+        raised = failing;
+    }
+}
+
+impl SnapshotAdmin {
+    /// Also starts following the schedules, until the server is dropped.
+    pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> SnapshotAdmin {
+        tokio::spawn(Coherent::run_snapshot_schedules(Arc::downgrade(shared)));
+        tokio::spawn(report_failures(Arc::downgrade(files)));
+
+        SnapshotAdmin { files: files.clone(), shared: shared.clone() }
+    }
+
+    async fn filesystem(&self, name: &str) -> Result<FsId, ControlError> {
+        let known = self.files.filesystems().await.map_err(|error| failed("filesystems", error))?;
+        let found = known.into_iter().find(|(other, _)| other == name).map(|(_, fs)| fs);
+        found.ok_or_else(|| ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}")))
+    }
+}
+
+#[async_trait]
+impl SnapshotHandler for SnapshotAdmin {
+    async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let preserved_bytes = self.files.preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
+        let list = self.files.snapshots(fs);
+        Ok(SnapshotList {
+            snapshots: list.snapshots.into_iter().map(report).collect(),
+            schedules: list.schedules.into_iter().map(schedule_report).collect(),
+            deleting: list.deleting as u64,
+            kept_for_clones: list.kept_for_clones as u64,
+            restoring: list.restoring,
+            preserved_bytes,
+        })
+    }
+
+    async fn snapshot_create(
+        &self,
+        name: String,
+        request: CreateSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
+        let (fs, snapshot) = (self.filesystem(&name).await?, &request.name);
+        request.locked_until.map_or(Ok(()), check_lock)?;
+        let created = self.shared.create_snapshot(fs, snapshot, request.locked_until).await;
+        created.map(report).map_err(|error| match error {
+            FsError::Invalid => invalid(format!("a snapshot name has 1 to 64 {NAME_RULE}")),
+            FsError::Exists => conflict(format!("{name} already has a snapshot {snapshot}")),
+            FsError::QuotaExceeded => conflict(format!(
+                "{name} has too many snapshots, or those of its tenant exceed its capacity: delete some"
+            )),
+            error => refused(&name, snapshot, error),
+        })
+    }
+
+    async fn snapshot_delete(&self, name: String, snapshot: String) -> Result<SnapshotReport, ControlError> {
+        let deleted = self.shared.delete_snapshot(self.filesystem(&name).await?, &snapshot).await;
+        deleted.map(report).map_err(|error| match error {
+            FsError::NotPermitted => conflict(format!(
+                "snapshot {snapshot} is locked: `plexus snapshot list {name}` shows until when"
+            )),
+            error => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_lock(
+        &self,
+        name: String,
+        snapshot: String,
+        request: LockSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
+        check_lock(request.locked_until)?;
+        let locked =
+            self.files.lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until).await;
+        locked.map(report).map_err(|error| match error {
+            FsError::NotPermitted => conflict(format!("the lock of snapshot {snapshot} cannot be shortened")),
+            error => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_restore(
+        &self,
+        name: String,
+        snapshot: String,
+        request: RestoreSnapshot,
+    ) -> Result<SnapshotReport, ControlError> {
+        let restored =
+            self.shared.restore_snapshot(self.filesystem(&name).await?, &snapshot, request.force).await;
+        restored.map(report).map_err(|error| match error {
+            RestoreError::Open(_) => {
+                conflict(format!("files of {name} are open: close them first, or use --force"))
+            }
+            RestoreError::Retained => conflict(format!(
+                "the restore would remove or change an object in {name} that is retained or on hold"
+            )),
+            RestoreError::Fs(error) => refused(&name, &snapshot, error),
+        })
+    }
+
+    async fn snapshot_clone(
+        &self,
+        name: String,
+        snapshot: String,
+        request: admin::CreateClone,
+    ) -> Result<admin::CloneReport, ControlError> {
+        let (origin, clone) = (self.filesystem(&name).await?, name_in_tenant_of(&name, &request.name)?);
+        let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
+        let id = created.map_err(|error| match error {
+            FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),
+            FsError::NotPermitted => conflict(format!(
+                "{name} still has unencrypted data, also in its older snapshots: see `plexus filesystem list`"
+            )),
+            FsError::TooManyLinks => {
+                conflict(format!("{name} is a clone at the greatest depth: copy it instead"))
+            }
+            FsError::QuotaExceeded => conflict(format!("{name} has too many clones: delete some")),
+            FsError::NotSupported => conflict("clones need cluster version 3: run `plexus upgrade finish`"),
+            error => refused(&name, &snapshot, error),
+        })?;
+        Ok(admin::CloneReport { id: id.0, name: clone })
+    }
+
+    async fn snapshot_diff(
+        &self,
+        name: String,
+        snapshot: String,
+        to: Option<String>,
+        skip: Option<u32>,
+    ) -> Result<SnapshotDiff, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let exists = |wanted: &String| self.files.snapshots(fs).snapshots.iter().any(|it| it.name == *wanted);
+        let all =
+            self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
+                FsError::Invalid => invalid("the older snapshot must be named first"),
+                FsError::FileTooLarge => {
+                    conflict("more than a million paths differ: compare the trees instead")
+                }
+                error => refused(&name, to.as_ref().filter(|to| !exists(to)).unwrap_or(&snapshot), error),
+            })?;
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        for change in all.into_iter().skip(skip.unwrap_or(0) as usize) {
+            if bytes >= DIFF_BYTES {
+                return Ok(SnapshotDiff { changes, more: true });
+            }
+            bytes += change.path.len() + 16;
+            changes.push(diff_entry(change));
+        }
+        Ok(SnapshotDiff { changes, more: false })
+    }
+
+    async fn snapshot_schedule_set(
+        &self,
+        name: String,
+        schedule: String,
+        request: SetSnapshotSchedule,
+    ) -> Result<SnapshotSchedule, ControlError> {
+        check_schedule(&schedule, &request)?;
+        let SetSnapshotSchedule { every_seconds, keep, lock_seconds } = request;
+        let rule = server::SnapshotSchedule { every_seconds, keep, lock_seconds };
+        match self.files.set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule)).await {
+            Ok(()) => Ok(schedule_report((schedule, rule))),
+            Err(FsError::QuotaExceeded) => {
+                Err(conflict(format!("{name} has too many schedules: remove one")))
+            }
+            Err(error) => Err(refused(&name, &schedule, error)),
+        }
+    }
+
+    async fn snapshot_schedule_remove(
+        &self,
+        name: String,
+        schedule: String,
+    ) -> Result<SnapshotSchedule, ControlError> {
+        let fs = self.filesystem(&name).await?;
+        let missing = || ControlError::new(ErrorKind::NotFound, format!("{name} has no schedule {schedule}"));
+        let found = self.files.snapshots(fs).schedules.into_iter().find(|(other, _)| *other == schedule);
+        let found = found.ok_or_else(missing)?;
+        match self.files.set_snapshot_schedule(fs, &schedule, None).await {
+            Ok(()) => Ok(schedule_report(found)),
+            Err(FsError::NotFound) => Err(missing()),
+            Err(error) => Err(refused(&name, &schedule, error)),
+        }
+    }
+}

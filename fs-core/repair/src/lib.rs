@@ -1,0 +1,227 @@
+//! Makes the stored chunks match the cluster map.
+//!
+//! The task [`run`] does one thing at a time, in this order: `refill` rebuilds lost chunks, `rebalance` moves
+//! cells to new drives and off draining ones, and `reencode` rewrites stripes after a change of the
+//! protection. They never overlap, so it is safe to delete stray copies. The cluster map is the only stored
+//! state, so a crash only costs repeated work.
+//!
+//! This task plans and records. The nodes that receive the chunks read and write them ([`Dispatcher`]). In a
+//! cluster, [`inventory`] also checks the chunks of each restarted node.
+
+#![forbid(unsafe_code)]
+
+mod census;
+pub mod integrity;
+pub mod inventory;
+mod keeper;
+mod progress;
+mod rebalance;
+mod reencode;
+mod refill;
+mod siblings;
+mod stripes;
+mod watchdog;
+
+pub use keeper::{MapEdit, MapKeeper, bytes_needed};
+pub use progress::{Progress, Status, Work, WorkKind};
+pub use siblings::join_stores;
+
+use cluster::{ClusterMap, DriveState, Rebalance};
+use control::topology::drive_number;
+use data::Dispatcher;
+use server::Frontend;
+use std::error::Error;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use stripes::{StripeWalk, cells_of};
+use types::{DriveId, GroupId};
+
+/// The pause after a step that failed; it doubles up to the second.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How often a condition is checked that no change of the map announces.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why a step failed. It is logged and shown in the status, and the step is repeated.
+pub type Failure = Box<dyn Error + Send + Sync>;
+
+/// The options that the task obeys.
+#[derive(Clone, Copy)]
+pub struct Settings {
+    /// The limit on bytes per second; `None` for no limit.
+    pub rate: Option<NonZeroU64>,
+    /// How long a drive or node may be out before it is taken out of service.
+    pub replace_after: Duration,
+}
+
+/// The outcome of a step.
+enum Next {
+    Again,
+    /// Nothing can be done until the reason goes away.
+    Wait(WorkKind, String),
+    Idle,
+}
+
+struct Worker {
+    keeper: Arc<dyn MapKeeper>,
+    files: Arc<Frontend>,
+    progress: Arc<Progress>,
+    dispatcher: Dispatcher,
+    /// An earlier run or owner was re-encoding.
+    has_resumed: bool,
+}
+
+/// Works whenever there is something to do. It never ends, and may be dropped at any moment.
+#[env::boxed]
+pub async fn run(
+    keeper: Arc<dyn MapKeeper>,
+    files: Arc<Frontend>,
+    progress: Arc<Progress>,
+    settings: Settings,
+) {
+    let has_resumed = !keeper.store().map().former_tables().is_empty();
+    join_stores(keeper.store(), files.owners());
+    let dispatcher = Dispatcher::new(keeper.store().clone(), keeper.workers(), settings.rate);
+    progress.dispatcher.get_or_init(|| dispatcher.clone());
+    let worker = Worker { keeper, files, progress, dispatcher, has_resumed };
+    tokio::join!(worker.work(), worker.take_censuses(), worker.watch(settings.replace_after));
+}
+
+impl Worker {
+    async fn work(&self) {
+        let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
+        loop {
+            let map = store.map();
+            let pause = match self.step(&map, &mut planned).await {
+                Err(error) if store.epoch() == map.epoch => {
+                    tracing::warn!(%error, "cannot move or rebuild all data now; will retry");
+                    self.progress.stall(None, error.to_string());
+                    let doubled = (backoff * 2).min(PAUSE_MAX);
+                    std::mem::replace(&mut backoff, doubled)
+                }
+                Ok(Next::Again) | Err(_) => {
+                    backoff = PAUSE;
+                    continue;
+                }
+                Ok(Next::Wait(kind, why)) => {
+                    self.progress.stall(Some(kind), why);
+                    POLL_INTERVAL
+                }
+                Ok(Next::Idle) => {
+                    self.progress.finish(map.epoch);
+                    backoff = PAUSE;
+                    if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { Duration::MAX }
+                }
+            };
+            // After a change of the map, or when the pause is over.
+            let _ = tokio::time::timeout(pause, self.keeper.changed()).await;
+        }
+    }
+
+    /// `planned` is the last plan, with the epoch of its map.
+    async fn step(
+        &self,
+        map: &ClusterMap,
+        planned: &mut Option<(u64, Option<Rebalance>)>,
+    ) -> Result<Next, Failure> {
+        if let Some(next) = self.refill(map).await? {
+            return Ok(next);
+        }
+        if self.files.cluster_version() < namespace::VERSION_2 {
+            self.progress.has_copies.store(false, Ordering::Relaxed);
+            return Ok(Next::Idle);
+        }
+        let store = self.keeper.store();
+        store.outlive_former_maps().await;
+        store.await_siblings().await?;
+        let pending = self.keeper.settle(map, &self.files, &self.progress).await?;
+        if store.epoch() != map.epoch {
+            return Ok(Next::Again);
+        }
+        if planned.as_ref().is_none_or(|(epoch, _)| *epoch != map.epoch) {
+            let copy = map.clone();
+            *planned = Some((map.epoch, tokio::task::spawn_blocking(move || copy.plan_rebalance()).await?));
+        }
+        let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
+        if plan.is_some() || !map.former_tables().is_empty() {
+            if let Some(why) = self.obstacle(map) {
+                return Ok(Next::Wait(
+                    if plan.is_some() { WorkKind::Rebalance } else { WorkKind::Reencode },
+                    why,
+                ));
+            }
+            self.progress.begin_copying().await;
+            if let Some(plan) = plan {
+                match self.rebalance(map, plan).await {
+                    // Re-encoding may free the space that it lacks.
+                    Err(_) if !map.former_tables().is_empty() && store.epoch() == map.epoch => {}
+                    Err(error) => {
+                        // Copies for an earlier plan may be in the way.
+                        if matches!(error.downcast_ref(), Some(data::DataError::NoSpace)) {
+                            self.delete_strays(map).await;
+                        }
+                        return Err(error);
+                    }
+                    Ok(()) => return Ok(Next::Again),
+                }
+            }
+            return self.reencode(map).await;
+        }
+        if self.progress.has_copies.load(Ordering::Relaxed)
+            && (map.tables.is_empty() || self.delete_strays(map).await)
+        {
+            self.progress.has_copies.store(false, Ordering::Relaxed);
+        }
+        let draining = map.drives.iter().find(|drive| drive.state == DriveState::Draining);
+        Ok(match (pending, draining) {
+            (Some(why), _) => Next::Wait(WorkKind::Reencode, why),
+            (_, Some(drive)) => {
+                let number = drive_number(drive.id);
+                Next::Wait(
+                    WorkKind::Remove,
+                    format!("other drives have yet to take over from drive {number}"),
+                )
+            }
+            _ => Next::Idle,
+        })
+    }
+
+    /// Why no data may move now. Planned moves wait until all drives are there and known to be complete.
+    fn obstacle(&self, map: &ClusterMap) -> Option<String> {
+        let serving = self.keeper.serving();
+        match in_service(map).find(|drive| !serving.contains(drive)) {
+            Some(drive) => Some(does_not_answer(drive)),
+            None => {
+                (!self.keeper.is_checked()).then(|| "a restarted node's chunks are being checked".to_owned())
+            }
+        }
+    }
+
+    async fn delete_strays_of(&self, drive: DriveId, group: Option<GroupId>) -> Result<(), data::DataError> {
+        let files = self.files.clone();
+        let is_dead = move |key: drive::ChunkKey| {
+            let files = files.clone();
+            async move { files.live_group(key.chunk.stripe).await.is_ok_and(|live| live != Some(key.group)) }
+        };
+        self.keeper.store().delete_strays(drive, group, is_dead).await
+    }
+
+    /// Deletes what interrupted moves have left on any drive. Returns whether all drives answered.
+    async fn delete_strays(&self, map: &ClusterMap) -> bool {
+        let mut is_complete = true;
+        for drive in in_service(map).collect::<Vec<_>>() {
+            is_complete &= self.delete_strays_of(drive, None).await.is_ok();
+        }
+        is_complete
+    }
+}
+
+fn in_service(map: &ClusterMap) -> impl Iterator<Item = DriveId> {
+    map.drives.iter().filter(|drive| drive.state.is_in_service()).map(|drive| drive.id)
+}
+
+fn does_not_answer(drive: DriveId) -> String {
+    format!("drive {} does not answer", drive_number(drive))
+}

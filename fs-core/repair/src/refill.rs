@@ -1,0 +1,218 @@
+//! Rebuilds the chunks that filling cells lack: first those of the stripes that can lose the fewest others.
+
+use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
+use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
+use crate::WorkKind;
+use cluster::{CellState, ClusterMap};
+use server::PlacedStripe;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use types::{DriveId, FsId, StripeId};
+
+/// Stripes handed to the dispatcher at a time, for each node: enough that none is idle because of their order.
+const QUEUED_PER_NODE: usize = 32;
+
+/// Row and position.
+type Cells = BTreeSet<(usize, usize)>;
+
+/// The state at the start of a pass, which fixes the order of its stripes.
+struct Pass {
+    map: ClusterMap,
+    serving: BTreeSet<DriveId>,
+    /// The cells that it fills.
+    cells: Cells,
+}
+
+impl Pass {
+    fn new(map: ClusterMap, serving: BTreeSet<DriveId>) -> Pass {
+        let cells =
+            filling(&map).filter(|(_, drive)| serving.contains(drive)).map(|(cell, _)| cell).collect();
+        Pass { map, serving, cells }
+    }
+
+    /// The cells of this pass that hold a chunk of the stripe, each with the chunk's index.
+    fn cells_of(&self, stripe: &PlacedStripe) -> Vec<((usize, usize), u8)> {
+        let Some(row) = self.map.row_index(stripe.group, stripe.stripe) else { return Vec::new() };
+        cells_of(stripe)
+            .map(|at| (row, at))
+            .zip(0u8..)
+            .filter(|(cell, _)| self.cells.contains(cell))
+            .collect()
+    }
+
+    /// How many more chunks the stripe can lose; `None` if this pass has nothing to do for it.
+    fn urgency(&self, stripe: &PlacedStripe) -> Option<isize> {
+        failures_left(&self.map, stripe, &self.serving, |_| false)
+            .filter(|_| !self.cells_of(stripe).is_empty())
+    }
+}
+
+/// A stripe's position in the order of a pass.
+type Position = (isize, FsId, StripeId);
+
+/// The last stripe that a pass has rebuilt, with all before it.
+pub(super) struct Cursor {
+    pass: Arc<Pass>,
+    last: Position,
+}
+
+/// The repairs of a pass.
+#[derive(Default)]
+struct Repairs {
+    running: JoinSet<(Position, PlacedStripe, Repaired)>,
+    /// From the oldest that is running on, and whether each has ended.
+    order: BTreeMap<Position, bool>,
+    /// The cells that still lack a chunk.
+    lacking: Cells,
+}
+
+impl Cursor {
+    /// Whether the stripe's chunk in this cell of its row has been rebuilt.
+    pub(super) fn has_passed(&self, fs: FsId, stripe: &PlacedStripe, cell: usize) -> bool {
+        self.pass.cells_of(stripe).iter().any(|((_, at), _)| *at == cell)
+            && self.pass.urgency(stripe).is_some_and(|urgency| (urgency, fs, stripe.stripe) <= self.last)
+    }
+}
+
+fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize), DriveId)> {
+    map.groups.iter().enumerate().flat_map(|(row, group)| {
+        let cells = group.cells.iter().enumerate().filter(|(_, cell)| cell.state == CellState::Filling);
+        cells.map(move |(at, cell)| ((row, at), cell.drive))
+    })
+}
+
+impl Worker {
+    /// One pass over all stripes; `None` if no cell is filling.
+    pub(super) async fn refill(&self, map: &ClusterMap) -> Result<Option<Next>, Failure> {
+        let Some((_, first)) = filling(map).next() else { return Ok(None) };
+        let pass = Arc::new(Pass::new(map.clone(), self.keeper.serving()));
+        if pass.cells.is_empty() {
+            return Ok(Some(Next::Wait(WorkKind::Rebuild, does_not_answer(first))));
+        }
+        let lacking = self.run_pass(&pass).await;
+        *self.progress.cursor.lock() = None;
+        let Some(lacking) = lacking? else { return Ok(Some(Next::Again)) };
+        tracing::info!(
+            filled = pass.cells.len() - lacking.len(),
+            lacking = lacking.len(),
+            "rebuild pass done"
+        );
+        let record = |now: &mut ClusterMap| {
+            for &(row, at) in pass.cells.difference(&lacking) {
+                now.filled(row, at, map.groups[row].cells[at].epoch);
+            }
+        };
+        self.keeper.edit(&record).await?;
+        if lacking.is_empty() { Ok(Some(Next::Again)) } else { Err("some chunks cannot be rebuilt".into()) }
+    }
+
+    /// Returns the cells that still lack a chunk; `None` if a further failure has changed what is most urgent.
+    async fn run_pass(&self, pass: &Arc<Pass>) -> Result<Option<Cells>, Failure> {
+        // Stripes that were begun under an older map may lack what is to be filled.
+        self.keeper.store().await_siblings().await?;
+        self.files.stripes_landed().await?;
+        let (mut urgencies, mut left) = (BTreeSet::new(), 0);
+        let mut walk = StripeWalk::new(&self.files).await?;
+        while let Some((_, stripes)) = walk.next().await? {
+            urgencies.extend(stripes.iter().filter_map(|stripe| pass.urgency(stripe)));
+            left += stripes.iter().map(|it| pass.cells_of(it).len() as u64 * chunk_bytes(it)).sum::<u64>();
+        }
+        self.progress.begin(WorkKind::Rebuild, left);
+        let margin = pass.map.margin(|drive| pass.serving.contains(&drive));
+        let (mut repairs, mut checked) = (Repairs::default(), Instant::now());
+        let queued = QUEUED_PER_NODE * self.dispatcher.nodes();
+        for urgency in urgencies {
+            let mut walk = StripeWalk::new(&self.files).await?;
+            while let Some((fs, stripes)) = walk.next().await? {
+                for stripe in stripes.into_iter().filter(|stripe| pass.urgency(stripe) == Some(urgency)) {
+                    self.begin_repair(&mut repairs, (urgency, fs, stripe.stripe), stripe);
+                    self.end_repairs(pass, &mut repairs, queued).await?;
+                    if checked.elapsed() < POLL_INTERVAL {
+                        continue;
+                    }
+                    checked = Instant::now();
+                    let serving = self.keeper.serving();
+                    if self.keeper.store().map().margin(|drive| serving.contains(&drive)) < margin {
+                        // The queued repairs are dropped. At worst that leaves an orphan, as a crash would.
+                        return Ok(None);
+                    }
+                }
+            }
+            // Less urgent stripes must not take their budget.
+            self.end_repairs(pass, &mut repairs, 0).await?;
+        }
+        Ok(Some(repairs.lacking))
+    }
+
+    fn begin_repair(&self, repairs: &mut Repairs, position: Position, stripe: PlacedStripe) {
+        let (dispatcher, files) = (self.dispatcher.clone(), self.files.clone());
+        repairs.order.insert(position, false);
+        repairs.running.spawn(async move {
+            let worker = dispatcher.clone();
+            let run = move |at| async move { worker.repair(&at).await };
+            (position, stripe, repair_with(dispatcher.store(), &files, (position.1, stripe), run).await)
+        });
+    }
+
+    /// Waits until at most `left` repairs are running.
+    async fn end_repairs(&self, pass: &Arc<Pass>, repairs: &mut Repairs, left: usize) -> Result<(), Failure> {
+        let Repairs { running, order, lacking } = repairs;
+        while running.len() > left
+            && let Some(ended) = running.join_next().await
+        {
+            let (position, stripe, Repaired { written, away }) = ended?;
+            let (cells, bytes) = (pass.cells_of(&stripe), chunk_bytes(&stripe));
+            self.progress.written.fetch_add(written * bytes, Ordering::Relaxed);
+            self.progress.advance(cells.len() as u64 * bytes);
+            lacking.extend(cells.into_iter().filter(|(_, index)| away.contains(index)).map(|(cell, _)| cell));
+            order.insert(position, true);
+            while let Some(first) = order.first_entry().filter(|first| *first.get()) {
+                let (last, _) = first.remove_entry();
+                if lacking.is_empty() {
+                    *self.progress.cursor.lock() = Some(Arc::new(Cursor { pass: pass.clone(), last }));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+mod tests {
+    use super::*;
+    use cluster::{DomainId, DriveInfo, DriveState, Scheme};
+    use types::GroupId;
+
+    #[test]
+    fn a_drive_that_is_only_away_makes_its_stripes_more_urgent() {
+        let drive = |n| DriveInfo { id: DriveId(n), domain: DomainId(n), weight: 1, state: DriveState::Up };
+        let mut map =
+            ClusterMap::create([1; 16], Scheme::new(4, 2).unwrap(), (0..9).map(drive).collect()).unwrap();
+        map.fail_drive(DriveId(0)).unwrap();
+        let had = |group: u16, id| {
+            map.groups[usize::from(group)].cells.iter().any(|cell| cell.drive == DriveId(id))
+        };
+        let expected: Vec<_> =
+            (0..54).map(|group| had(group, 0).then(|| 1 - isize::from(had(group, 1)))).collect();
+        map.drives[1].state = DriveState::Draining;
+        map.replace_lost();
+        let pass = Arc::new(Pass::new(map, (2..9).map(DriveId).collect()));
+        let stripe = |group: u16| {
+            let (stripe, group) = (StripeId(group.into()), GroupId(group));
+            PlacedStripe { stripe, group, data_chunks: 4, parity_chunks: 2, cells: 63, length: 1 << 20 }
+        };
+        assert_eq!((0..54).map(|group| pass.urgency(&stripe(group))).collect::<Vec<_>>(), expected);
+        assert!(expected.contains(&Some(0)) && expected.contains(&Some(1)));
+        let cursor = Cursor { pass, last: (0, FsId(1), StripeId(99)) };
+        for (group, urgency) in (0..).zip(expected) {
+            assert_eq!(
+                (0..6).any(|cell| cursor.has_passed(FsId(1), &stripe(group), cell)),
+                urgency == Some(0)
+            );
+        }
+    }
+}
