@@ -37,7 +37,7 @@ pub(super) async fn render(Front { state, daemon }: &Front) -> String {
             let (name, help) = ("plexus_directory_lookups_total", "Lookups of directory users and groups.");
             scrape.add(name, help, &[("result", result)], count as f64);
         }
-        for (name, help, count) in server::metrics::samples() {
+        for (name, help, count) in frontend::metrics::samples() {
             scrape.add(name, help, &[], count as f64);
         }
         scrape.add("plexus_build_info", "The release.", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);

@@ -9,7 +9,8 @@ use admin::{
 };
 use archive::{Activity, ArchiveError, Archiver, Retention, Status, Summary, Verification};
 use async_trait::async_trait;
-use server::{Coherent, Frontend};
+use frontend::Frontend;
+use server::Coherent;
 use std::sync::Arc;
 use types::FsId;
 
@@ -76,7 +77,7 @@ impl ArchiveAdmin {
     pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> ArchiveAdmin {
         ArchiveAdmin {
             files: files.clone(),
-            archiver: Archiver::start(files, shared, files.object_stores().clone()),
+            archiver: Archiver::start(files, shared, files.tier().object_stores().clone()),
         }
     }
 

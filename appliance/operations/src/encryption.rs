@@ -13,11 +13,11 @@ use admin::{
 use async_trait::async_trait;
 use crypto::Key;
 use env::Random;
+use frontend::Frontend;
 use keys::Envelope;
 use master_keys::node_keys;
 use namespace::encoding::{Codec, Settings, WrappedKey};
 use parking_lot::Mutex;
-use server::Frontend;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
@@ -96,7 +96,7 @@ impl Encodings {
 
     /// The filesystems that have a key, including deleted ones whose clones need it.
     async fn wrapped_keys(&self) -> Result<Vec<(FsId, WrappedKey)>, ControlError> {
-        let all = self.files.all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
+        let all = self.files.encodings().all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
         Ok(all.into_iter().filter_map(|(fs, settings)| Some((fs, settings.key?))).collect())
     }
 
@@ -126,7 +126,7 @@ impl Encodings {
 
     /// Replaces the wrapping of a filesystem's key, unless the filesystem is gone.
     async fn rewrap(&self, fs: FsId, key: WrappedKey) -> Result<(), ControlError> {
-        match self.files.change_encoding(fs, |settings| settings.key = Some(key)).await {
+        match self.files.encodings().change_encoding(fs, |settings| settings.key = Some(key)).await {
             Ok(()) | Err(FsError::NotFound | FsError::Stale) => Ok(()),
             Err(error) => Err(failed_on("filesystems", error)),
         }
@@ -159,25 +159,28 @@ impl EncodingAdmin {
         if is_encrypted {
             let key = Key::generate();
             settings.key = Some(self.state.wrap(&key, name, request.key_server.as_deref()).await?);
-            files.unlock(key);
+            files.encodings().unlock(key);
         }
-        files.make_encoded_filesystem(owner, name, settings, random).await.map_err(|error| match error {
-            FsError::Exists => conflict(format!("filesystem {name} already exists")),
-            error => failed_on(name, error),
+        files.encodings().make_encoded_filesystem(owner, name, settings, random).await.map_err(|error| {
+            match error {
+                FsError::Exists => conflict(format!("filesystem {name} already exists")),
+                error => failed_on(name, error),
+            }
         })
     }
 
     /// The report on each filesystem that has settings.
     pub(crate) async fn reports(&self) -> Result<BTreeMap<FsId, EncodingReport>, ControlError> {
         let files = &self.state.files;
-        let all = files.all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
+        let all = files.encodings().all_encodings().await.map_err(|e| failed_on("filesystems", e))?;
         if all.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let sizes = files.compressed_by_filesystem().await.map_err(|e| failed_on("filesystems", e))?;
+        let sizes =
+            files.encodings().compressed_by_filesystem().await.map_err(|e| failed_on("filesystems", e))?;
         let report = |(fs, settings): (FsId, Settings)| {
             let (size, key) = (sizes.get(&fs).copied().unwrap_or_default(), settings.key.as_ref());
-            let locked = key.filter(|key| files.unlocked_key(key.id).is_none());
+            let locked = key.filter(|key| files.encodings().unlocked_key(key.id).is_none());
             let report = EncodingReport {
                 compression: match settings.compression {
                     Codec::None => Compression::None,
@@ -191,7 +194,7 @@ impl EncodingAdmin {
                     .map(|key| if key.server.is_empty() { KEY_FILE } else { &key.server }.to_owned()),
                 locked: locked.map(|key| self.state.problems.lock().of_key(key.id)),
                 converting: settings.is_converting,
-                unencrypted_bytes: files.unconverted(fs).filter(|_| settings.is_converting),
+                unencrypted_bytes: files.maintenance().unconverted(fs).filter(|_| settings.is_converting),
             };
             (fs, report)
         };
@@ -227,9 +230,9 @@ impl EncryptionHandler for EncodingAdmin {
             (Some((_, old)), _) => {
                 let locked =
                     || conflict(format!("{name} is locked: {}", self.state.problems.lock().of_key(old.id)));
-                Some(files.unlocked_key(old.id).ok_or_else(locked)?)
+                Some(files.encodings().unlocked_key(old.id).ok_or_else(locked)?)
             }
-            (None, Some(true)) if files.shares_with_clones(fs) => {
+            (None, Some(true)) if files.encodings().shares_with_clones(fs) => {
                 return Err(conflict(format!(
                     "{name} is a clone or has one, and the data that they share would stay unencrypted"
                 )));
@@ -241,7 +244,7 @@ impl EncryptionHandler for EncodingAdmin {
         let mut wrapped = None;
         if let Some(key) = key {
             wrapped = Some(self.state.wrap(&key, &name, key_server.as_deref()).await?);
-            files.unlock(key);
+            files.encodings().unlock(key);
         }
         let change = move |settings: &mut Settings| {
             settings.compression = compression.map_or(settings.compression, codec);
@@ -249,7 +252,7 @@ impl EncryptionHandler for EncodingAdmin {
                 settings.is_converting |= settings.key.replace(wrapped).is_none();
             }
         };
-        files.change_encoding(fs, change).await.map_err(|e| failed_on(&name, e))?;
+        files.encodings().change_encoding(fs, change).await.map_err(|e| failed_on(&name, e))?;
         self.reports().await?.remove(&fs).ok_or_else(missing)
     }
 

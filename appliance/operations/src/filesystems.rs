@@ -11,7 +11,8 @@ use admin::{
 use async_trait::async_trait;
 use drive::DriveStat;
 use env::Random;
-use server::{Coherent, Frontend, RemoveError};
+use frontend::{Frontend, RemoveError};
+use server::Coherent;
 use std::sync::Arc;
 use std::time::Instant;
 use types::{Cred, FileId, FsError, Name};
@@ -105,7 +106,7 @@ impl CoreAdmin {
     ) -> Result<Status, ControlError> {
         let mut background = self.background().await?;
         // The metadata first, then the drives: chunks are written and freed before the metadata record it.
-        let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
+        let taken = self.files.maintenance().used_space().await.map_err(|e| failed("accounts", e))?;
         let storage = storage.await?;
         let StorageStatus { parity, damage, metadata_failures_left: metadata, counters, .. } = storage;
         background.scrubbed.lost = background.scrubbed.lost.max(self.checker.lost(damage > 0));
@@ -117,8 +118,8 @@ impl CoreAdmin {
         };
         let small = |left: usize| u8::try_from(left).unwrap_or(u8::MAX);
         let repaired_replicas = storage.faults.iter().filter(|fault| fault.repaired).count() as u64;
-        let server::ReadCacheUse { budget, used, found, missed } = self.files.read_cache();
-        let data = self.files.compressed().await.map_err(|e| failed("accounts", e))?;
+        let frontend::ReadCacheUse { budget, used, found, missed } = self.files.peers().read_cache_use();
+        let data = self.files.encodings().compressed().await.map_err(|e| failed("accounts", e))?;
         let stripes = self.files.stripe_totals().await.map_err(|e| failed("accounts", e))?;
         let map = self.checker.map();
         let layout = self.rebuilt.status(&map, (damage == 0).then_some(stripes.data)).await;
@@ -154,7 +155,7 @@ impl CoreAdmin {
         })
     }
 
-    fn capacity(&self, taken: &server::Taken, storage: &StorageStatus) -> Capacity {
+    fn capacity(&self, taken: &frontend::Taken, storage: &StorageStatus) -> Capacity {
         let sum = |part: fn(&DriveStat) -> u64| storage.stats.iter().map(part).sum::<u64>();
         let sums = Sums {
             total: sum(|stat| stat.total),
@@ -162,14 +163,18 @@ impl CoreAdmin {
             metadata: storage.metadata_bytes,
             live: taken.live,
             garbage: taken.garbage,
-            orphan: self.files.background().checks.drives.map_or(0, |drives| drives.orphan),
+            orphan: self.files.maintenance().background().checks.drives.map_or(0, |drives| drives.orphan),
             degraded: storage.damage > 0,
         };
         let space = self.files.space();
         Capacity {
             usable: Some(space.total),
             available: Some(space.available),
-            reserved: Some(sum(|stat| stat.held_back) + self.files.promised() + self.files.set_aside()),
+            reserved: Some(
+                sum(|stat| stat.held_back)
+                    + self.files.write_back().reserved_for_dirty()
+                    + self.files.write_back().set_aside(),
+            ),
             metadata_left: Some(storage.metadata_left),
             dead: Some(taken.dead),
             ..sums.capacity()
@@ -177,8 +182,9 @@ impl CoreAdmin {
     }
 
     async fn background(&self) -> Result<Background, ControlError> {
-        let taken = self.files.taken().await.map_err(|e| failed("accounts", e))?;
-        let server::Background { freed, folded, cleaned, checks, scrubbed } = self.files.background();
+        let taken = self.files.maintenance().used_space().await.map_err(|e| failed("accounts", e))?;
+        let frontend::Background { freed, folded, cleaned, checks, scrubbed } =
+            self.files.maintenance().background();
 
         let job = |bytes, left| Job { bytes, left: Some(left) };
         Ok(Background {
@@ -202,8 +208,8 @@ impl CoreAdmin {
     }
 
     async fn removing(&self) -> Result<Vec<Removal>, ControlError> {
-        let found = self.files.removals().await.map_err(|e| failed("filesystems", e))?;
-        let removal = |one: server::FilesystemRemoval| Removal {
+        let found = self.files.removals().list().await.map_err(|e| failed("filesystems", e))?;
+        let removal = |one: frontend::FilesystemRemoval| Removal {
             id: one.fs.0,
             name: one.name,
             inodes: one.inodes,
@@ -240,7 +246,7 @@ impl CoreAdmin {
             tokio::time::sleep(UNMOUNT_WAIT / 100).await;
         }
         self.shared.recall_delegations(fs).await;
-        match self.files.remove_filesystem(fs, force, retained).await {
+        match self.files.removals().remove_filesystem(fs, force, retained).await {
             Ok(()) => {}
             Err(RemoveError::Open(_)) => {
                 return conflict(format!("files of {name} are open: close them first, or use --force"));
@@ -291,7 +297,7 @@ impl FilesystemHandler for CoreAdmin {
         for (name, id) in found {
             let usage = self.files.usage_of(id).await.ok();
             let (used, inodes) = (usage.map(|usage| usage.used), usage.map(|usage| usage.inodes));
-            let all = self.files.snapshots(id).snapshots;
+            let all = self.files.snapshots().list(id).snapshots;
             let (snapshots, newest_snapshot) = (all.len() as u64, all.last().map(|it| it.created.seconds));
             let origin = crate::snapshots::origin(&self.files, id).await;
             filesystems.push(FilesystemReport {

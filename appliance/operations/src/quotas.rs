@@ -7,7 +7,8 @@ use admin::{
 };
 use async_trait::async_trait;
 use env::{Clock, SystemClock};
-use server::{Coherent, Frontend, QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
+use frontend::{Frontend, QuotaInfo, QuotaLimit, QuotaTarget, TENANT_QUOTAS};
+use server::Coherent;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -46,7 +47,7 @@ fn refused(name: &str, error: FsError) -> ControlError {
     }
 }
 
-fn checked(limits: &QuotaLimits) -> Result<server::QuotaLimits, ControlError> {
+fn checked(limits: &QuotaLimits) -> Result<frontend::QuotaLimits, ControlError> {
     let &QuotaLimits { bytes, soft_bytes, files, soft_files, grace_seconds } = limits;
     let all = [bytes, soft_bytes, files, soft_files];
     if all == [None; 4] {
@@ -62,7 +63,7 @@ fn checked(limits: &QuotaLimits) -> Result<server::QuotaLimits, ControlError> {
     if grace_seconds.is_some_and(|grace| grace > GRACE_SECONDS_MAX || soft_bytes.or(soft_files).is_none()) {
         return Err(invalid("a grace time needs a soft limit, and must be at most 10 years"));
     }
-    Ok(server::QuotaLimits {
+    Ok(frontend::QuotaLimits {
         bytes: QuotaLimit { hard: bytes, soft: soft_bytes },
         files: QuotaLimit { hard: files, soft: soft_files },
         grace_seconds: grace_seconds.unwrap_or(GRACE_SECONDS),
@@ -194,7 +195,7 @@ impl QuotaAdmin {
     }
 
     async fn list(&self, name: &str, fs: FsId, only: Option<QuotaTarget>) -> Result<QuotaList, ControlError> {
-        let list = self.files.quotas(fs, only).await.map_err(|error| refused(name, error))?;
+        let list = self.files.quotas().list(fs, only).await.map_err(|error| refused(name, error))?;
         let mut quotas: Vec<_> = list.quotas.into_iter().map(report).collect();
         quotas.sort_by_cached_key(|it| (it.kind as u8, it.name.parse::<u32>().ok(), it.name.clone()));
         Ok(QuotaList { quotas, counting: list.counting })
@@ -206,7 +207,7 @@ impl QuotaAdmin {
 
     async fn remove(&self, name: &str, fs: FsId, target: QuotaTarget) -> Result<QuotaReport, ControlError> {
         let removed = self.one(name, fs, target).await?;
-        self.files.remove_quota(fs, target).await.map_err(|error| refused(name, error))?;
+        self.files.quotas().remove_quota(fs, target).await.map_err(|error| refused(name, error))?;
         Ok(removed)
     }
 }
@@ -224,7 +225,7 @@ impl QuotaHandler for QuotaAdmin {
         Ok(AllQuotas {
             tenants: self.tenant_quotas().await?,
             filesystems,
-            refused: self.files.quota_refusals(),
+            refused: self.files.quotas().quota_refusals(),
         })
     }
 
@@ -235,7 +236,7 @@ impl QuotaHandler for QuotaAdmin {
     async fn quota_set(&self, name: String, request: SetQuota) -> Result<QuotaReport, ControlError> {
         let limits = checked(&request.limits)?;
         let (fs, target) = self.target(&name, request.directory, (request.uid, request.gid)).await?;
-        self.files.set_quota(fs, target, limits).await.map_err(|error| refused(&name, error))?;
+        self.files.quotas().set_quota(fs, target, limits).await.map_err(|error| refused(&name, error))?;
         self.one(&name, fs, target).await
     }
 
@@ -260,7 +261,7 @@ impl QuotaHandler for QuotaAdmin {
         if known.iter().all(|(filesystem, _)| vfs::tenant::of(filesystem) != name) {
             return Err(not_found(format!("there is no tenant {name}")));
         }
-        self.files.set_tenant_quota(&name, limits).await.map_err(|error| refused(&name, error))?;
+        self.files.quotas().set_tenant_quota(&name, limits).await.map_err(|error| refused(&name, error))?;
         self.one(&name, TENANT_QUOTAS, QuotaTarget::tenant(&name)).await
     }
 

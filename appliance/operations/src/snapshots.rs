@@ -7,7 +7,8 @@ use admin::{
 };
 use async_trait::async_trait;
 use env::{Clock, SystemClock};
-use server::{ChangeKind, Coherent, Frontend, PathChange, RestoreError, SnapshotInfo};
+use frontend::{ChangeKind, Frontend, PathChange, RestoreError, SnapshotInfo};
+use server::Coherent;
 use settings::snapshots::{LOCK_SECONDS_MAX, NAME_RULE, check_schedule};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -51,7 +52,8 @@ pub(crate) fn name_in_tenant_of(other: &str, name: &str) -> Result<String, Contr
 
 /// What a filesystem is a clone of.
 pub(crate) async fn origin(files: &Frontend, fs: FsId) -> Option<admin::CloneOrigin> {
-    let server::CloneOrigin { filesystem, is_deleted, snapshot } = files.origin_of(fs).await.ok()??;
+    let frontend::CloneOrigin { filesystem, is_deleted, snapshot } =
+        files.snapshots().origin_of(fs).await.ok()??;
     let filesystem = filesystem.rsplit(':').next().unwrap_or_default().to_owned();
     Some(admin::CloneOrigin { filesystem, deleted: is_deleted, snapshot })
 }
@@ -70,8 +72,8 @@ fn report(info: SnapshotInfo) -> SnapshotReport {
     SnapshotReport { name, id, created: created.seconds, locked_until, schedule }
 }
 
-fn schedule_report((name, rule): (String, server::SnapshotSchedule)) -> SnapshotSchedule {
-    let server::SnapshotSchedule { every_seconds, keep, lock_seconds } = rule;
+fn schedule_report((name, rule): (String, frontend::SnapshotSchedule)) -> SnapshotSchedule {
+    let frontend::SnapshotSchedule { every_seconds, keep, lock_seconds } = rule;
     SnapshotSchedule { name, every_seconds, keep, lock_seconds }
 }
 
@@ -111,7 +113,7 @@ async fn report_failures(files: Weak<Frontend>) {
         let Ok(filesystems) = files.filesystems().await else { continue };
         let mut failing = Vec::new();
         for (name, fs) in filesystems {
-            let why = match files.snapshots(fs).schedule_error {
+            let why = match files.snapshots().list(fs).schedule_error {
                 None => continue,
                 Some(FsError::QuotaExceeded) => {
                     "it has too many snapshots, or those of its tenant exceed its capacity".to_owned()
@@ -153,8 +155,9 @@ impl SnapshotAdmin {
 impl SnapshotHandler for SnapshotAdmin {
     async fn snapshots(&self, name: String) -> Result<SnapshotList, ControlError> {
         let fs = self.filesystem(&name).await?;
-        let preserved_bytes = self.files.preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
-        let list = self.files.snapshots(fs);
+        let preserved_bytes =
+            self.files.snapshots().preserved_bytes(fs).await.map_err(|error| failed(&name, error))?;
+        let list = self.files.snapshots().list(fs);
         Ok(SnapshotList {
             snapshots: list.snapshots.into_iter().map(report).collect(),
             schedules: list.schedules.into_iter().map(schedule_report).collect(),
@@ -200,8 +203,11 @@ impl SnapshotHandler for SnapshotAdmin {
         request: LockSnapshot,
     ) -> Result<SnapshotReport, ControlError> {
         check_lock(request.locked_until)?;
-        let locked =
-            self.files.lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until).await;
+        let locked = self
+            .files
+            .snapshots()
+            .lock_snapshot(self.filesystem(&name).await?, &snapshot, request.locked_until)
+            .await;
         locked.map(report).map_err(|error| match error {
             FsError::NotPermitted => conflict(format!("the lock of snapshot {snapshot} cannot be shortened")),
             error => refused(&name, &snapshot, error),
@@ -234,7 +240,7 @@ impl SnapshotHandler for SnapshotAdmin {
         request: admin::CreateClone,
     ) -> Result<admin::CloneReport, ControlError> {
         let (origin, clone) = (self.filesystem(&name).await?, name_in_tenant_of(&name, &request.name)?);
-        let created = self.files.clone_filesystem(origin, &snapshot, &clone).await;
+        let created = self.files.snapshots().clone_filesystem(origin, &snapshot, &clone).await;
         let id = created.map_err(|error| match error {
             FsError::Exists => conflict(format!("filesystem {} already exists", request.name)),
             FsError::NotPermitted => conflict(format!(
@@ -258,7 +264,8 @@ impl SnapshotHandler for SnapshotAdmin {
         skip: Option<u32>,
     ) -> Result<SnapshotDiff, ControlError> {
         let fs = self.filesystem(&name).await?;
-        let exists = |wanted: &String| self.files.snapshots(fs).snapshots.iter().any(|it| it.name == *wanted);
+        let exists =
+            |wanted: &String| self.files.snapshots().list(fs).snapshots.iter().any(|it| it.name == *wanted);
         let all =
             self.shared.diff_snapshots(fs, &snapshot, to.as_deref()).await.map_err(|error| match error {
                 FsError::Invalid => invalid("the older snapshot must be named first"),
@@ -286,8 +293,13 @@ impl SnapshotHandler for SnapshotAdmin {
     ) -> Result<SnapshotSchedule, ControlError> {
         check_schedule(&schedule, &request)?;
         let SetSnapshotSchedule { every_seconds, keep, lock_seconds } = request;
-        let rule = server::SnapshotSchedule { every_seconds, keep, lock_seconds };
-        match self.files.set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule)).await {
+        let rule = frontend::SnapshotSchedule { every_seconds, keep, lock_seconds };
+        match self
+            .files
+            .snapshots()
+            .set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule))
+            .await
+        {
             Ok(()) => Ok(schedule_report((schedule, rule))),
             Err(FsError::QuotaExceeded) => {
                 Err(conflict(format!("{name} has too many schedules: remove one")))
@@ -303,9 +315,10 @@ impl SnapshotHandler for SnapshotAdmin {
     ) -> Result<SnapshotSchedule, ControlError> {
         let fs = self.filesystem(&name).await?;
         let missing = || ControlError::new(ErrorKind::NotFound, format!("{name} has no schedule {schedule}"));
-        let found = self.files.snapshots(fs).schedules.into_iter().find(|(other, _)| *other == schedule);
+        let found =
+            self.files.snapshots().list(fs).schedules.into_iter().find(|(other, _)| *other == schedule);
         let found = found.ok_or_else(missing)?;
-        match self.files.set_snapshot_schedule(fs, &schedule, None).await {
+        match self.files.snapshots().set_snapshot_schedule(fs, &schedule, None).await {
             Ok(()) => Ok(schedule_report(found)),
             Err(FsError::NotFound) => Err(missing()),
             Err(error) => Err(refused(&name, &schedule, error)),

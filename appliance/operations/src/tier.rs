@@ -8,8 +8,8 @@ use admin::{
 };
 use async_trait::async_trait;
 use env::Random;
+use frontend::Frontend;
 use parking_lot::Mutex;
-use server::Frontend;
 use settings::object_stores::{ObjectStoreTable, Row, no_such_store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -61,8 +61,8 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
-        table.apply(files.object_stores(), &mut opened.lock());
-        let (report, mut now) = (files.tier_report(), Raised::default());
+        table.apply(files.tier().object_stores(), &mut opened.lock());
+        let (report, mut now) = (files.tier().tier_report(), Raised::default());
         for (name, (_, error)) in report.outages.iter().filter(|(_, (since, _))| *since >= OUTAGE_ALERT) {
             let message =
                 format!("the object store {name} fails, so cold data cannot be read or moved out: {error}");
@@ -89,12 +89,12 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
-    table.apply(files.object_stores(), &mut opened);
+    table.apply(files.tier().object_stores(), &mut opened);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(PERIOD).await;
             let Some(files) = weak.upgrade() else { return };
-            table.apply(files.object_stores(), &mut opened);
+            table.apply(files.tier().object_stores(), &mut opened);
         }
     });
 }
@@ -104,12 +104,12 @@ async fn names(files: &Frontend) -> Result<BTreeMap<FsId, String>, ControlError>
     Ok(known.into_iter().map(|(name, fs)| (fs, name)).collect())
 }
 
-fn job_report(job: server::TierJob) -> TierJob {
-    let server::TierJob { id, kind, path, on_drives, tiered, moved, result } = job;
+fn job_report(job: frontend::TierJob) -> TierJob {
+    let frontend::TierJob { id, kind, path, on_drives, tiered, moved, result } = job;
     let kind = match kind {
-        server::TierJobKind::Count => TierJobKind::Count,
-        server::TierJobKind::Fetch => TierJobKind::Fetch,
-        server::TierJobKind::Release => TierJobKind::Release,
+        frontend::TierJobKind::Count => TierJobKind::Count,
+        frontend::TierJobKind::Fetch => TierJobKind::Fetch,
+        frontend::TierJobKind::Release => TierJobKind::Release,
     };
     let (finished, error) = (result.is_some(), result.and_then(Result::err));
     TierJob {
@@ -144,7 +144,7 @@ impl TierAdmin {
     }
 
     fn apply(&self) {
-        self.table.apply(self.files.object_stores(), &mut self.opened.lock());
+        self.table.apply(self.files.tier().object_stores(), &mut self.opened.lock());
     }
 
     fn require_version(&self) -> Result<(), ControlError> {
@@ -152,7 +152,7 @@ impl TierAdmin {
         self.files.require_version(namespace::VERSION_3).map_err(refused)
     }
 
-    fn stores(&self, report: &server::TierReport) -> Vec<ObjectStoreReport> {
+    fn stores(&self, report: &frontend::TierReport) -> Vec<ObjectStoreReport> {
         let mut stores = self.table.list();
         for store in &mut stores {
             store.problem = report.outages.get(&store.name).map(|(_, error)| error.clone());
@@ -183,7 +183,7 @@ impl TierAdmin {
 #[async_trait]
 impl TierHandler for TierAdmin {
     async fn object_stores(&self) -> Result<ObjectStores, ControlError> {
-        Ok(ObjectStores { stores: self.stores(&self.files.tier_report()) })
+        Ok(ObjectStores { stores: self.stores(&self.files.tier().tier_report()) })
     }
 
     async fn object_store_add(&self, request: AddObjectStore) -> Result<(), ControlError> {
@@ -201,7 +201,13 @@ impl TierHandler for TierAdmin {
 
     async fn object_store_remove(&self, name: String) -> Result<(), ControlError> {
         let _alone = self.using.lock().await;
-        if self.files.uses_object_store(&name).await.map_err(|error| failed("the tier's objects", error))? {
+        if self
+            .files
+            .tier()
+            .uses_object_store(&name)
+            .await
+            .map_err(|error| failed("the tier's objects", error))?
+        {
             return Err(conflict(format!(
                 "the object store {name} is in use: remove its tier policies, and fetch or delete its data"
             )));
@@ -215,24 +221,22 @@ impl TierHandler for TierAdmin {
     }
 
     async fn tier_status(&self) -> Result<TierStatus, ControlError> {
-        let (names, report) = (names(&self.files).await?, self.files.tier_report());
+        let (names, report) = (names(&self.files).await?, self.files.tier().tier_report());
         let known: BTreeSet<&FsId> = report.policies.keys().chain(report.usage.keys()).collect();
-        let filesystem = |fs: &FsId| {
-            let usage = report.usage.get(fs).copied().unwrap_or_default();
-            let policy = |server::TierPolicy { store, age_seconds, full_percent, capacity }| TierPolicy {
-                store,
-                age_seconds,
-                full_percent,
-                capacity,
+        let filesystem =
+            |fs: &FsId| {
+                let usage = report.usage.get(fs).copied().unwrap_or_default();
+                let policy = |frontend::TierPolicy { store, age_seconds, full_percent, capacity }| {
+                    TierPolicy { store, age_seconds, full_percent, capacity }
+                };
+                TieredFilesystem {
+                    filesystem: names.get(fs).cloned().unwrap_or_else(|| format!("#{}", fs.0)),
+                    policy: report.policies.get(fs).cloned().map(policy),
+                    objects: usage.objects,
+                    object_bytes: usage.bytes,
+                    live_bytes: usage.live,
+                }
             };
-            TieredFilesystem {
-                filesystem: names.get(fs).cloned().unwrap_or_else(|| format!("#{}", fs.0)),
-                policy: report.policies.get(fs).cloned().map(policy),
-                objects: usage.objects,
-                object_bytes: usage.bytes,
-                live_bytes: usage.live,
-            }
-        };
         let mut filesystems: Vec<TieredFilesystem> = known.into_iter().map(filesystem).collect();
         filesystems.sort_by(|a, b| a.filesystem.cmp(&b.filesystem));
         Ok(TierStatus {
@@ -261,37 +265,38 @@ impl TierHandler for TierAdmin {
         let fs = self.filesystem(&filesystem).await?;
         let _alone = self.using.lock().await;
         self.apply();
-        self.files.object_stores().get(&store).map_err(|_| no_such_store(&store))?;
-        let policy = server::TierPolicy { store, age_seconds, full_percent, capacity };
-        self.files.set_tier_policy(fs, Some(policy)).await.map_err(|error| failed(&filesystem, error))
+        self.files.tier().object_stores().get(&store).map_err(|_| no_such_store(&store))?;
+        let policy = frontend::TierPolicy { store, age_seconds, full_percent, capacity };
+        self.files.tier().set_tier_policy(fs, Some(policy)).await.map_err(|error| failed(&filesystem, error))
     }
 
     async fn tier_policy_remove(&self, filesystem: String) -> Result<(), ControlError> {
         let fs = self.filesystem(&filesystem).await?;
-        if !self.files.tier_report().policies.contains_key(&fs) {
+        if !self.files.tier().tier_report().policies.contains_key(&fs) {
             return Err(ControlError::new(ErrorKind::NotFound, format!("{filesystem} has no tier policy")));
         }
-        self.files.set_tier_policy(fs, None).await.map_err(|error| failed(&filesystem, error))
+        self.files.tier().set_tier_policy(fs, None).await.map_err(|error| failed(&filesystem, error))
     }
 
     async fn tier_jobs(&self) -> Result<TierJobs, ControlError> {
-        Ok(TierJobs { jobs: self.files.tier_jobs().into_iter().map(job_report).collect() })
+        Ok(TierJobs { jobs: self.files.tier().tier_jobs().into_iter().map(job_report).collect() })
     }
 
     async fn tier_job_start(&self, request: StartTierJob) -> Result<TierJob, ControlError> {
         let StartTierJob { kind, path } = request;
         let (fs, top) = self.find(&path).await?;
         let kind = match kind {
-            TierJobKind::Count => server::TierJobKind::Count,
-            TierJobKind::Fetch => server::TierJobKind::Fetch,
-            TierJobKind::Release if self.files.tier_report().policies.contains_key(&fs) => {
-                server::TierJobKind::Release
+            TierJobKind::Count => frontend::TierJobKind::Count,
+            TierJobKind::Fetch => frontend::TierJobKind::Fetch,
+            TierJobKind::Release if self.files.tier().tier_report().policies.contains_key(&fs) => {
+                frontend::TierJobKind::Release
             }
             TierJobKind::Release => {
                 return Err(conflict("the filesystem has no tier policy: run `plexus tier set`"));
             }
         };
-        self.files.start_tier_job(kind, top, path.clone()).map(job_report).map_err(|error| match error {
+        self.files.tier().start_tier_job(kind, top, path.clone()).map(job_report).map_err(|error| match error
+        {
             FsError::Busy => conflict("four jobs are running: wait for one to end"),
             FsError::ReadOnly => conflict("a snapshot cannot be fetched; it can be read where it is"),
             error => failed(&path, error),

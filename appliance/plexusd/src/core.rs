@@ -7,13 +7,13 @@ use control::data_directory::DataDirectory;
 use data::{StripeStore, StripeStoreConfig};
 use drive::Writer;
 use env::{Clock, Random, SystemClock};
+use frontend::{DataPlane, Frontend, Options, Owners};
 use node::bays::{Bay, DriveSettings};
 use node::drives::{DriveManager, DriveSet};
 use node::headrooms::{self, Headrooms};
 use node::replica_monitor;
 use node::shards::{self, Shards};
 use operations::filesystem_owner;
-use server::{DataPlane, Frontend, Options, Owners};
 use settings::DEFAULT_FILESYSTEM;
 use std::error::Error;
 use std::sync::Arc;
@@ -106,7 +106,7 @@ impl Core {
             task.abort();
             let _ = task.await;
         }
-        let flushed = self.files.flush_all().await;
+        let flushed = self.files.write_back().flush_all().await;
         self.drives.shards().finish().await;
         let outcome = last(&self.drives).await;
         self.drives.close().await?;
@@ -127,7 +127,7 @@ pub(crate) async fn start_frontend(
         dirty_bytes_max: config.memory_dirty.0,
         read_cache_bytes: config.memory_data.map_or_else(|| memory::bytes() / 8, |size| size.0),
         grace: config.nfs_grace,
-        fold_age: config.fold_age,
+        destage_age: config.fold_age,
         split_entries: config.directory_split,
         scrub_period: config.scrub_period,
         tier_wait: config.tier_wait,

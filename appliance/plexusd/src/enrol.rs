@@ -15,10 +15,11 @@ use control::owners::{self, OwnerCount};
 use control::tokens::JoinToken;
 use control::topology::{Adopted, Applicant, Topology};
 use env::SystemRandom;
+use frontend::Frontend;
 use node::cluster_node::join::{self, Enrolment};
 use node::drives::DriveManager;
 use operations::control_error;
-use server::{Coherent, Frontend};
+use server::Coherent;
 use settings::DEFAULT_FILESYSTEM;
 use settings::tenants::storage;
 use std::error::Error;
@@ -219,7 +220,7 @@ impl Enroller {
         let first =
             self.files.readdir(&ctx, ReadDir { dir, after: Cookie::START, limit: 1, attrs: false }).await;
         if first.map_err(failed)?.entries.is_empty()
-            && self.files.snapshots(dir.fs).snapshots.is_empty()
+            && self.files.snapshots().list(dir.fs).snapshots.is_empty()
             && self.files.filesystems().await.map_err(failed)?.len() == 1
         {
             return Ok(dir.fs);

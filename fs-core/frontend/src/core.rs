@@ -224,6 +224,12 @@ impl Frontend {
         &self.options.owners
     }
 
+    /// The threads that run background work, which a simulation replaces.
+    #[must_use]
+    pub fn workers(&self) -> &env::Workers {
+        &self.options.workers
+    }
+
     /// The holds that this owner takes and keeps. The coherence layer shares them.
     #[must_use]
     pub fn holds(&self) -> &Holds {

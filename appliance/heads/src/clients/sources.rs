@@ -3,7 +3,8 @@
 use super::{Listed, Source};
 use admin::ClientReport;
 use fabric::Who;
-use server::{Coherent, Frontend, MountClient};
+use frontend::Frontend;
+use server::{Coherent, MountClient};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

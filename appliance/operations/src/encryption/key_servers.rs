@@ -64,7 +64,7 @@ fn row(request: SetKeyServer) -> Result<KeyServer, ControlError> {
 
 impl Encodings {
     pub(super) async fn key_servers(&self) -> Result<Vec<KeyServer>, ControlError> {
-        let text = self.files.key_servers().await.map_err(|e| failed_on("key servers", e))?;
+        let text = self.files.encodings().key_servers().await.map_err(|e| failed_on("key servers", e))?;
         if text.is_empty() {
             Ok(Vec::new())
         } else {
@@ -77,7 +77,7 @@ impl Encodings {
         if text.len() > TABLE_BYTES_MAX {
             return Err(conflict("the key servers and their certificates would exceed 240 KiB"));
         }
-        self.files.set_key_servers(text).await.map_err(|e| failed_on("key servers", e))?;
+        self.files.encodings().set_key_servers(text).await.map_err(|e| failed_on("key servers", e))?;
         self.changed.notify_one();
         Ok(())
     }

@@ -78,7 +78,7 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         let _one = state.changing.lock().await;
         let wrapped = state.wrapped_keys().await?;
         let ids: BTreeSet<u64> = wrapped.iter().map(|(_, key)| key.id).collect();
-        files.retain_keys(|id| ids.contains(&id));
+        files.encodings().retain_keys(|id| ids.contains(&id));
         (wrapped, state.key_servers().await?)
     };
     let of = |server: &str| {
@@ -86,9 +86,9 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
     };
     let (mut problems, mut asking) = (Problems::default(), JoinSet::new());
     let local: Vec<WrappedKey> = of("");
-    for key in local.into_iter().filter(|key| files.unlocked_key(key.id).is_none()) {
+    for key in local.into_iter().filter(|key| files.encodings().unlocked_key(key.id).is_none()) {
         match node_keys()?.ring.unwrap(&key.wrapped) {
-            Ok(key) => files.unlock(key),
+            Ok(key) => files.encodings().unlock(key),
             Err(why) => drop(problems.keys.insert(key.id, why)),
         }
     }
@@ -107,13 +107,15 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         now.push(("key_server", format!("key server {name}"), Severity::Warning, message));
     }
     for (name, fs) in files.filesystems().await.map_err(super::failed)? {
-        let key = wrapped.iter().find(|(other, key)| *other == fs && files.unlocked_key(key.id).is_none());
+        let key = wrapped
+            .iter()
+            .find(|(other, key)| *other == fs && files.encodings().unlocked_key(key.id).is_none());
         if let Some(why) = key.and_then(|(_, key)| problems.keys.get(&key.id)) {
             let message = format!("filesystem {name} is locked and waits for its key: {why}");
             now.push(("filesystem_locked", format!("filesystem {name}"), Severity::Critical, message));
         }
     }
-    if files.undecodable_reads() > 0 {
+    if files.encodings().undecodable_reads() > 0 {
         let message = "stored data with correct checksums failed authentication or decompression, and were not \
                        returned; the log names the stripes";
         now.push(("data_tampered", "stripes".to_owned(), Severity::Critical, message.to_owned()));
@@ -127,7 +129,7 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
 async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer, renews: bool) -> Problems {
     let mut problems = Problems::default();
     let sample = keys.first().cloned();
-    keys.retain(|key| state.files.unlocked_key(key.id).is_none());
+    keys.retain(|key| state.files.encodings().unlocked_key(key.id).is_none());
     let locked = keys.len();
     let mut slow = None;
     for key in keys.into_iter().chain(sample.filter(|_| locked == 0)) {
@@ -137,7 +139,7 @@ async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer
             None => server.unwrap(&key.wrapped, key.id).await,
         };
         match result {
-            Ok(key) if locked > 0 => state.files.unlock(key),
+            Ok(key) if locked > 0 => state.files.encodings().unlock(key),
             Ok(_) => {}
             Err(why) => {
                 // A server that hangs is not waited for again with each key.

@@ -3,10 +3,10 @@
 //! The first owner is a voter, so it checks its own replicas. All owners pause their transactions until those replicas
 //! have caught up with their leaders. Commands within one shard go on.
 
+use frontend::{OwnerCall, Owners, Topic};
 use metadata::{MetadataError, View};
 use node::cluster_node::Ownership;
 use serde::{Deserialize, Serialize};
-use server::{OwnerCall, Owners, Topic};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

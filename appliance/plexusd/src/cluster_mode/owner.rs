@@ -7,11 +7,12 @@ use super::{Context, STOP_TIMEOUT};
 use crate::core::{repair_settings, start_frontend};
 use control::documents::Documents;
 use control::topology::node_of_voter;
+use frontend::{DataPlane, Frontend};
 use metadata::Tenure;
 use node::cluster_node::Ownership;
 use operations::{CoreParts, OwnerService};
 use serve::{Shutdown, Trigger};
-use server::{Coherent, DataPlane, Frontend, MountRegistry, SaveMounts, ServeOptions};
+use server::{Coherent, MountRegistry, SaveMounts, ServeOptions};
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -153,7 +154,7 @@ async fn serve(
     outliving.abort();
     let flush = async {
         // Clients replay what this leaves unwritten, unless they are stopping too.
-        if !matches!(timeout(STOP_TIMEOUT, files.flush_all()).await, Ok(Ok(()))) {
+        if !matches!(timeout(STOP_TIMEOUT, files.write_back().flush_all()).await, Ok(Ok(()))) {
             tracing::warn!("not all buffered writes were stored; their clients must send them again");
         }
         ownership.shards().finish().await;
