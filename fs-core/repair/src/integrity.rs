@@ -1,8 +1,8 @@
 //! Sums the damaged and repaired chunks over all owners, each of which reads and scrubs its own stripes.
 
 use data::{Counters, StripeStore};
+use frontend::{OwnerCall, Owners, Topic};
 use serde::{Deserialize, Serialize};
-use server::{OwnerCall, Owners, Topic};
 
 /// Replies with the chunks found damaged, and those repaired.
 #[derive(Serialize, Deserialize)]

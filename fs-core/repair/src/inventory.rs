@@ -10,8 +10,8 @@ use control::topology::node_of_drive;
 use data::ChunkPeer;
 use drive::service::LIST_MAX;
 use drive::{ChunkKey, DriveReply, DriveRequest};
+use frontend::Frontend;
 use node::cluster_node::Ownership;
-use server::Frontend;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub async fn run(ownership: Arc<Ownership>, files: Arc<Frontend>) {
 
 async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(), Failure> {
     // Stripes that were written to the node's earlier run must be committed to be found.
-    files.stripes_landed().await?;
+    files.write_back().stripes_landed().await?;
     let (store, observed) = (ownership.store(), ownership.observe(&ownership.node().reports()));
     if !observed.up.contains(&node) {
         return Err("it is down".into());

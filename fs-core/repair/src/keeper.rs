@@ -5,9 +5,9 @@ use async_trait::async_trait;
 use cluster::{ClusterMap, DriveState, Scheme};
 use control::topology::drive_number;
 use data::{StripeStore, Workers};
+use frontend::Frontend;
 use node::cluster_node::{Ownership, RemoteWorkers};
 use node::drives::DriveManager;
-use server::Frontend;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub async fn bytes_needed(files: &Frontend, map: &ClusterMap, scheme: Scheme) ->
     let per_chunk_index = totals.data / scheme.data() as u64 + totals.count * 2 * BLOCK_BYTES as u64;
     let is_as_stored = scheme == map.scheme && map.former_tables().is_empty();
     let stored = if is_as_stored { totals.stored } else { per_chunk_index * scheme.width() as u64 };
-    Ok(stored + files.set_aside() + files.promised())
+    Ok(stored + files.write_back().set_aside() + files.write_back().reserved_for_dirty())
 }
 
 #[async_trait]

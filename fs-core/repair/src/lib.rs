@@ -29,7 +29,7 @@ pub use siblings::join_stores;
 use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
 use data::Dispatcher;
-use server::Frontend;
+use frontend::Frontend;
 use std::error::Error;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -142,7 +142,7 @@ impl Worker {
         }
         if planned.as_ref().is_none_or(|(epoch, _)| *epoch != map.epoch) {
             let copy = map.clone();
-            *planned = Some((map.epoch, tokio::task::spawn_blocking(move || copy.plan_rebalance()).await?));
+            *planned = Some((map.epoch, self.files.workers().blocking(move || copy.plan_rebalance()).await?));
         }
         let plan = planned.as_ref().and_then(|(_, plan)| plan.as_ref());
         if plan.is_some() || !map.former_tables().is_empty() {

@@ -17,6 +17,10 @@ const CENSUS_WAIT: Duration = Duration::from_millis(300);
 pub struct Progress {
     /// Rebuilt since the start.
     pub(crate) written: AtomicU64,
+    /// Bytes that rebalancing has copied.
+    pub(super) moved: AtomicU64,
+    /// How often a rebuild has met a live stripe with too few chunks.
+    pub(super) lost: AtomicU64,
     /// See [`Progress::pause_moves`].
     moves: AsyncMutex<()>,
     /// Drives may have copies of chunks that no stripe names.
@@ -86,6 +90,8 @@ impl Default for Progress {
     fn default() -> Progress {
         Progress {
             written: AtomicU64::new(0),
+            moved: AtomicU64::new(0),
+            lost: AtomicU64::new(0),
             moves: AsyncMutex::default(),
             // An earlier run may have left some.
             has_copies: AtomicBool::new(true),
@@ -148,6 +154,16 @@ impl Progress {
     /// The bytes rebuilt since the start.
     pub fn rebuilt(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that rebalancing has copied since the start.
+    pub fn moved(&self) -> u64 {
+        self.moved.load(Ordering::Relaxed)
+    }
+
+    /// Whether a rebuild has met a live stripe with too few chunks.
+    pub fn has_met_loss(&self) -> bool {
+        self.lost.load(Ordering::Relaxed) > 0
     }
 
     /// The bytes that are still to be rebuilt.

@@ -4,6 +4,7 @@ use super::{Failure, Worker};
 use crate::WorkKind;
 use cluster::{CellMove, ClusterMap, Rebalance};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 /// Rows whose cells switch to their new drives in one change of the map: two for each node, and at least so many.
 const BATCH_ROWS_MIN: usize = 8;
@@ -23,8 +24,11 @@ impl Worker {
         let mut left = plan.moves.len() as u64;
         for (epoch, moves) in (map.epoch..).zip(batches) {
             self.progress.begin(WorkKind::Rebalance, left * cell_bytes);
-            let copies =
-                self.dispatcher.copy_cells(epoch, &moves, &|bytes| self.progress.advance(bytes)).await?;
+            let copied = |bytes| {
+                self.progress.moved.fetch_add(bytes, Ordering::Relaxed);
+                self.progress.advance(bytes);
+            };
+            let copies = self.dispatcher.copy_cells(epoch, &moves, &copied).await?;
             {
                 let _paused = self.progress.pause_moves().await;
                 let apply = |now: &mut ClusterMap| _ = now.epoch == epoch && now.apply_moves(&moves);

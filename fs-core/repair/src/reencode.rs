@@ -7,7 +7,7 @@ use super::{Failure, Next, StripeWalk, Worker};
 use crate::WorkKind;
 use cluster::ClusterMap;
 use data::{DataError, Dispatcher, Purpose, StripePlace};
-use server::{Frontend, PlacedStripe, placed, stripe_place};
+use frontend::{Frontend, PlacedStripe, placed, stripe_place};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Worker {
     /// One pass over all stripes. It ends early if the map changes.
     pub(super) async fn reencode(&self, map: &ClusterMap) -> Result<Next, Failure> {
         // A write that picked its group under an older map.
-        self.files.stripes_landed().await?;
+        self.files.write_back().stripes_landed().await?;
         let is_former = |stripe: &PlacedStripe| !map.table().has(stripe.group);
         let (mut left, mut walk) = (0, StripeWalk::new(&self.files).await?);
         while let Some((_, stripes)) = walk.next().await? {
@@ -126,7 +126,7 @@ impl Worker {
         let needs_audit = self.has_former_chunks(map).await?;
         if needs_audit {
             // It frees orphans.
-            self.files.check_accounts().await?;
+            self.files.maintenance().audit_usage().await?;
             if self.has_former_chunks(map).await? {
                 return Err("chunks of deleted files have yet to be freed".into());
             }
@@ -135,7 +135,7 @@ impl Worker {
         tracing::info!(protection = %map.scheme, "all stripes are re-encoded");
         if self.has_resumed && !needs_audit {
             // A crash leaves a few new chunks for good if their stripe dies before it is rewritten.
-            self.files.check_accounts().await?;
+            self.files.maintenance().audit_usage().await?;
         }
         Ok(Next::Again)
     }

@@ -4,7 +4,7 @@ use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
 use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
 use crate::WorkKind;
 use cluster::{CellState, ClusterMap};
-use server::PlacedStripe;
+use frontend::PlacedStripe;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -113,7 +113,7 @@ impl Worker {
     async fn run_pass(&self, pass: &Arc<Pass>) -> Result<Option<Cells>, Failure> {
         // Stripes that were begun under an older map may lack what is to be filled.
         self.keeper.store().await_siblings().await?;
-        self.files.stripes_landed().await?;
+        self.files.write_back().stripes_landed().await?;
         let (mut urgencies, mut left) = (BTreeSet::new(), 0);
         let mut walk = StripeWalk::new(&self.files).await?;
         while let Some((_, stripes)) = walk.next().await? {
@@ -163,7 +163,8 @@ impl Worker {
         while running.len() > left
             && let Some(ended) = running.join_next().await
         {
-            let (position, stripe, Repaired { written, away }) = ended?;
+            let (position, stripe, Repaired { written, away, is_lost }) = ended?;
+            self.progress.lost.fetch_add(is_lost.into(), Ordering::Relaxed);
             let (cells, bytes) = (pass.cells_of(&stripe), chunk_bytes(&stripe));
             self.progress.written.fetch_add(written * bytes, Ordering::Relaxed);
             self.progress.advance(cells.len() as u64 * bytes);

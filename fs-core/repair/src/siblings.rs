@@ -1,8 +1,8 @@
 //! Connects the stripe stores of a tenure's owners, so that all of them follow a move of cells.
 
 use data::{DataError, SiblingCall, SiblingFuture, Siblings, StripePlace, StripeStore};
+use frontend::{OwnerCall, Owners, Topic};
 use serde::{Deserialize, Serialize};
-use server::{OwnerCall, Owners, Topic};
 use std::sync::Arc;
 
 #[derive(Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use cluster::{CellState, ClusterMap};
 use data::{DataError, RepairReport, StripePlace, StripeStore};
-use server::{Frontend, PlacedStripe, stripe_place};
+use frontend::{Frontend, PlacedStripe, stripe_place};
 use std::collections::BTreeSet;
 use types::{DriveId, FsError, FsId, StripeId};
 
@@ -18,7 +18,7 @@ pub(crate) struct StripeWalk<'a> {
 
 impl<'a> StripeWalk<'a> {
     pub(crate) async fn new(files: &'a Frontend) -> Result<StripeWalk<'a>, FsError> {
-        let filesystems = files.filesystems_with_stripes().await?.into_iter().collect();
+        let filesystems = files.snapshots().filesystems_with_stripes().await?.into_iter().collect();
         Ok(StripeWalk { files, filesystems, from: StripeId(0) })
     }
 
@@ -72,6 +72,8 @@ pub(super) fn failures_left(
 pub(crate) struct Repaired {
     pub(crate) written: u64,
     pub(crate) away: Vec<u8>,
+    /// A file needs it, and too few of its chunks are left.
+    pub(crate) is_lost: bool,
 }
 
 /// Repairs one stripe.
@@ -91,8 +93,9 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
     (fs, stripe): (FsId, PlacedStripe),
     run: impl FnOnce(StripePlace) -> F,
 ) -> Repaired {
-    let all = || Repaired { written: 0, away: (0u8..).take(cells_of(&stripe).count()).collect() };
-    let none = || Repaired { written: 0, away: Vec::new() };
+    let all =
+        || Repaired { written: 0, away: (0u8..).take(cells_of(&stripe).count()).collect(), is_lost: false };
+    let none = || Repaired { written: 0, away: Vec::new(), is_lost: false };
     let at: StripePlace = match stripe_place(stripe) {
         Ok(at) => at,
         Err(error) => {
@@ -105,7 +108,7 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
     let known = !is_reencoded && files.knows_stripe(fs, stripe.stripe).await.unwrap_or(true);
     match result {
         Ok(report) if known || report.repaired.is_empty() => {
-            Repaired { written: report.repaired.len() as u64, away: report.away }
+            Repaired { written: report.repaired.len() as u64, away: report.away, is_lost: false }
         }
         // Freed while it was repaired, and partly made again.
         Ok(_) => {
@@ -117,7 +120,7 @@ pub(super) async fn repair_with<F: Future<Output = Result<RepairReport, DataErro
         Err(_) if !known => none(),
         Err(error @ DataError::Lost(_)) => {
             tracing::error!(stripe = stripe.stripe.0, %error, "stripe cannot be rebuilt");
-            all()
+            Repaired { is_lost: true, ..all() }
         }
         Err(error) => {
             tracing::warn!(stripe = stripe.stripe.0, %error, "stripe not rebuilt yet");

@@ -6,7 +6,7 @@ mod client;
 mod commons;
 mod content;
 mod drive;
-mod moves;
+mod keeper;
 mod op;
 mod seeds;
 mod site;

@@ -1,57 +1,111 @@
-//! Moves cells to new drives and off draining ones, in the daemon's order of steps.
+//! Runs the daemon's repair task on a simulated site.
 
 use crate::whole::site::Core;
-use cluster::{CellMove, CellState, ClusterMap};
-use data::{DataError, Dispatcher};
-use drive::ChunkKey;
+use cluster::{CellState, ClusterMap};
+use data::{ChunkPeer, StripeStore, Workers};
+use drive::ChunkStore;
+use frontend::Frontend;
+use parking_lot::Mutex;
+use repair::{Failure, MapEdit, MapKeeper, Progress, Settings};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use types::DriveId;
 
-/// Rows that switch in one change of the map. Few, so that crashes fall between batches.
-const BATCH_ROWS: usize = 8;
+/// Longer than any run, because the fault plan alone decides which drives are replaced.
+const REPLACE_AFTER: Duration = Duration::from_secs(86_400);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Core {
-    /// Changes the durable map, and gives it to the stripe store.
-    fn edit_map(&self, edit: impl FnOnce(&mut ClusterMap)) -> ClusterMap {
+struct Keeper {
+    /// The durable map, which outlives a run.
+    map: Arc<Mutex<ClusterMap>>,
+    store: StripeStore,
+    peers: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
+    chunks: BTreeMap<DriveId, Arc<ChunkStore>>,
+}
+
+#[async_trait::async_trait]
+impl MapKeeper for Keeper {
+    fn store(&self) -> &StripeStore {
+        &self.store
+    }
+
+    /// Only the task itself changes the map during a run. Runs are short, so failed steps are repeated soon.
+    async fn changed(&self) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    fn serving(&self) -> BTreeSet<DriveId> {
+        self.chunks.iter().filter(|(_, chunks)| !chunks.stat().failed).map(|(id, _)| *id).collect()
+    }
+
+    fn is_checked(&self) -> bool {
+        true
+    }
+
+    fn workers(&self) -> Option<Arc<dyn Workers>> {
+        None
+    }
+
+    fn silent_nodes(&self, _: Duration) -> Vec<u32> {
+        Vec::new()
+    }
+
+    async fn give_up(&self, drives: &[DriveId]) -> Result<(), Failure> {
+        panic!("{drives:?} were given up before cluster.replace_after");
+    }
+
+    async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure> {
         let mut map = self.map.lock();
         edit(&mut map);
         if map.epoch != self.store.epoch() {
-            self.store.update(map.clone(), self.peers.clone()).unwrap();
-        }
-        map.clone()
-    }
-
-    async fn delete_strays(&self, drive: DriveId) -> Result<(), DataError> {
-        let is_dead = |key: ChunkKey| {
-            let files = self.files.clone();
-            async move { files.live_group(key.chunk.stripe).await.is_ok_and(|live| live != Some(key.group)) }
-        };
-        self.store.delete_strays(drive, None, is_dead).await
-    }
-
-    /// Moves cells until the map is balanced, then deletes surplus copies. `copied` is called for each chunk.
-    pub(crate) async fn rebalance(&self, copied: &(dyn Fn(u64) + Sync)) -> Result<(), DataError> {
-        let map = self.edit_map(|_| ());
-        let in_service = map.drives.iter().filter(|drive| drive.state.is_in_service());
-        let drives: Vec<DriveId> = in_service.map(|drive| drive.id).collect();
-        let is_whole =
-            map.groups.iter().flat_map(|row| &row.cells).all(|cell| cell.state == CellState::Serving);
-        if !is_whole || drives.iter().any(|drive| !self.peers.contains_key(drive)) {
-            return Err(DataError::Unavailable("a drive is away or incomplete".into()));
-        }
-        self.store.outlive_former_maps().await;
-        let dispatcher = Dispatcher::new(self.store.clone(), None, None);
-        while let Some(plan) = self.store.map().plan_rebalance() {
-            self.edit_map(|map| map.split(plan.parts));
-            let rows: Vec<&[CellMove]> = plan.moves.chunk_by(|a, b| a.row == b.row).collect();
-            for moves in rows.chunks(BATCH_ROWS).map(<[_]>::concat) {
-                let copies = dispatcher.copy_cells(self.store.epoch(), &moves, copied).await?;
-                copies.switch(async { self.edit_map(|map| assert!(map.apply_moves(&moves))) }).await?;
-                self.delete_strays(moves[0].from).await?;
-            }
-        }
-        for drive in drives {
-            self.delete_strays(drive).await?;
+            self.store.update(map.clone(), self.peers.clone())?;
         }
         Ok(())
+    }
+
+    /// The site removes drained drives between runs.
+    async fn settle(&self, _: &ClusterMap, _: &Frontend, _: &Progress) -> Result<Option<String>, Failure> {
+        Ok(None)
+    }
+}
+
+impl Core {
+    /// Runs the repair task until every stripe is whole, the map is balanced and surplus copies are deleted. Adds the
+    /// bytes that it moves to `moved`.
+    pub(crate) async fn repair(&self, moved: &AtomicU64) {
+        let keeper = Keeper {
+            map: self.map.clone(),
+            store: self.store.clone(),
+            peers: self.peers.clone(),
+            chunks: self.chunks.clone(),
+        };
+        let (files, progress) = (Arc::new(self.files.clone()), Arc::<Progress>::default());
+        let settings = Settings { rate: None, replace_after: REPLACE_AFTER };
+        let is_whole = || {
+            self.map
+                .lock()
+                .groups
+                .iter()
+                .flat_map(|row| &row.cells)
+                .all(|cell| cell.state != CellState::Filling)
+        };
+        let done = async {
+            let before = moved.load(Ordering::Relaxed);
+            loop {
+                moved.store(before + progress.moved(), Ordering::Relaxed);
+                assert!(!progress.has_met_loss(), "a live stripe cannot be rebuilt");
+                if !progress.has_copies() && is_whole() {
+                    return;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = done => {}
+            () = repair::run(Arc::new(keeper), files, progress.clone(), settings) => unreachable!("it never ends"),
+        }
     }
 }

@@ -38,7 +38,7 @@ struct Outcome {
     repaired: u64,
     /// Filesystems.
     removed: u64,
-    /// Chunks copied to other drives, and drives removed after a drain.
+    /// Bytes copied to other drives, and drives removed after a drain.
     moved: u64,
     drained: u64,
 }
@@ -79,7 +79,6 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     let mut tenant = Tenant::of(seed);
     let mut outcome = Outcome::default();
     let (resizes, moved) = (seed >= RESIZING_SEEDS, AtomicU64::new(0));
-    let count_move = |_| _ = moved.fetch_add(1, Ordering::Relaxed);
     for life in 0..1 + random.below(4) + u64::from(resizes) {
         site.draw_fates();
         if resizes && life > 0 {
@@ -96,11 +95,8 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
                     }
                 };
                 let rebuild = async {
-                    while rebuilds && !matches!(core.rebuild().await, Ok(true)) {
-                        tokio::time::sleep(Duration::from_millis(5)).await;
-                    }
-                    while resizes && core.rebalance(&count_move).await.is_err() {
-                        tokio::time::sleep(Duration::from_millis(5)).await;
+                    if rebuilds {
+                        core.repair(&moved).await;
                     }
                 };
                 tokio::join!(join_all(clients.iter_mut().map(|client| client.run(core))), tenant, rebuild);
@@ -114,12 +110,7 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     site.end_faults();
     site.live(async |core| {
         begin(&mut clients, &mut tenant, core, true).await;
-        while core.rebuild().await != Ok(true) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        if resizes {
-            core.rebalance(&count_move).await.unwrap();
-        }
+        core.repair(&moved).await;
         core.check().await;
         outcome.note(core);
         core.close().await;

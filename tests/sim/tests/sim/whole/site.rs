@@ -2,13 +2,13 @@
 
 use crate::whole::bugs::{Bug, Forgetful};
 use crate::whole::drive::{Drive, Fate, Way};
-use cluster::{CellState, ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
-use data::{ChunkPeer, DataError, StripeStore, StripeStoreConfig};
+use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme, SlotTable};
+use data::{ChunkPeer, StripeStore, StripeStoreConfig};
 use drive::log::{DriveLog, LogOptions};
 use drive::{ChunkKey, ChunkStore, Writer};
 use env::sim::SimClock;
 use env::{Clock, Random, SeededRandom};
-use frontend::{DataPlane, Frontend, Options, PlacedStripe, stripe_place};
+use frontend::{DataPlane, Frontend, Options};
 use map::{Machine, MapError};
 use metadata::{
     Home, Locking, MapSeat, MetadataError, Shard, ShardConfig, ShardOptions, ShardSet, ShardSetConfig,
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::limits::COMMAND_BYTES_MAX;
-use types::{DriveId, FileId, FsError, FsId, GroupId, ShardId, StripeId};
+use types::{DriveId, FileId, ShardId};
 
 pub(crate) type Files = Frontend;
 
@@ -68,7 +68,7 @@ pub(crate) struct Core {
     pub(crate) store: StripeStore,
     pub(crate) peers: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
     shards: ShardSet<Shard>,
-    chunks: BTreeMap<DriveId, Arc<ChunkStore>>,
+    pub(crate) chunks: BTreeMap<DriveId, Arc<ChunkStore>>,
     pub(crate) map: Arc<Mutex<ClusterMap>>,
     slots: SlotTable,
 }
@@ -327,16 +327,6 @@ impl Site {
     }
 }
 
-/// Cells that are being filled: group, position, epoch.
-fn filling(map: &ClusterMap) -> Vec<(GroupId, usize, u64)> {
-    let of_group = |(id, group): (GroupId, &cluster::Group)| {
-        let cells = group.cells.iter().enumerate();
-        let filling = cells.filter(|(_, cell)| cell.state == CellState::Filling);
-        filling.map(|(n, cell)| (id, n, cell.epoch)).collect::<Vec<_>>()
-    };
-    (0..).map(GroupId).zip(&map.groups).flat_map(of_group).collect()
-}
-
 impl Core {
     /// Ends in order, as when it is told to.
     pub(crate) async fn close(&self) {
@@ -348,45 +338,6 @@ impl Core {
         for chunks in self.chunks.values() {
             chunks.close().await;
         }
-    }
-
-    /// Every stripe that files need.
-    async fn live_stripes(&self) -> Result<Vec<(FsId, PlacedStripe)>, FsError> {
-        let mut all = Vec::new();
-        for fs in self.files.snapshots().filesystems_with_stripes().await? {
-            let found = self.files.live_stripes(fs, StripeId(0), usize::MAX).await?;
-            all.extend(found.into_iter().map(|stripe| (fs, stripe)));
-        }
-        Ok(all)
-    }
-
-    /// Makes every stripe whole, and notes which cells have all their chunks then. Whether nothing is lacking.
-    pub(crate) async fn rebuild(&self) -> Result<bool, FsError> {
-        let filling = filling(&self.map.lock());
-        self.files.write_back().stripes_landed().await?;
-        let mut whole = true;
-        for (fs, stripe) in self.live_stripes().await? {
-            let place = stripe_place(stripe).unwrap();
-            match self.store.repair(&place).await {
-                Ok(report) if self.files.knows_stripe(fs, stripe.stripe).await? => {
-                    whole &= report.away.is_empty()
-                }
-                // Freed while it was repaired, and partly made again.
-                Ok(_) => drop(self.store.free(&place).await),
-                Err(error) => {
-                    let lost = matches!(error, DataError::Lost(_));
-                    assert!(!lost || !self.files.knows_stripe(fs, stripe.stripe).await?, "{error}");
-                    whole = false;
-                }
-            }
-        }
-        if whole {
-            let mut map = self.map.lock();
-            for (group, cell, epoch) in filling {
-                map.filled(usize::from(group.0), cell, epoch);
-            }
-        }
-        Ok(whole)
     }
 
     /// The records of all shards agree with each other and with the chunks on the drives.
