@@ -5,7 +5,7 @@
 help:
 	@echo "make run             install what is missing, build, start plexusd on ./plexus-data"
 	@echo "make test            install what is missing, run every check"
-	@echo "make test-full PART=n  what is too long for every change"
+	@echo "make test-full       list the long runs; PART=power-cuts runs one"
 	@echo "make bench           numbers, beside other file systems; as root; BENCH=--quick for a look"
 	@echo "make packages        debs, RPMs and an OCI image in ./dist"
 	@echo "make iso             the installer ./dist/plexus.iso; as root, on Debian"
@@ -20,17 +20,15 @@ run: build
 	@exec packaging/run-here
 
 test:
-	@packaging/prepare build console test $(if $(shell command -v apt-get),guest)
-	@packaging/test
+	@packaging/prepare build console
+	@tests/scripts/test
 
 test-full:
-	@packaging/prepare build console test guest
-	@packaging/build-console
-	@packaging/test-full "$(PART)"
+	@tests/scripts/test-full "$(PART)"
 
 bench:
 	@packaging/prepare build bench $(if $(shell command -v apt-get),guest)
-	@packaging/bench $(BENCH)
+	@tests/scripts/bench $(BENCH)
 
 packages:
 	@packaging/prepare build packages $(if $(shell command -v apt-get),image)

@@ -1,6 +1,6 @@
 """A Samba Active Directory domain controller and an OpenLDAP server, in namespaces of the test's own.
 
-packaging/prepare-directory unpacks them. Needs root.
+tests/scripts/prepare-directory unpacks them. Needs root.
 """
 
 import contextlib
@@ -48,7 +48,7 @@ def run(*command, stdin=None, env=None):
 
 def isolate():
     """Moves this process, which must have no threads yet, into new network and mount namespaces."""
-    assert (UNPACKED / "complete").exists(), "run packaging/prepare-directory"
+    assert (UNPACKED / "complete").exists(), "run tests/scripts/prepare-directory"
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "cannot create namespaces; these tests need root")
     os.environ["PATH"] += ":/usr/sbin:/sbin"

@@ -1,6 +1,6 @@
 """Daemons on loopback, an HTTP client, and servers that receive alerts.
 
-PLEXUS_PROGRAMS is a directory with plexusd and plexus. tests/e2e/tests/administration.rs runs these tests.
+PLEXUS_PROGRAMS is a directory with plexusd and plexus. runner.py finds and runs the tests.
 PLEXUS_E2E_OWNERS, if set, is the --owners of every new cluster. With PLEXUS_ONLY_OWNERS=1, a cluster of three owners
 stands in for each single node.
 """
@@ -27,12 +27,31 @@ from botocore.config import Config
 
 PROGRAMS = Path(os.environ["PLEXUS_PROGRAMS"])
 REPOSITORY = Path(__file__).resolve().parents[2]
+GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", REPOSITORY / "target/guest-cache")).resolve()
 OWNERS = os.environ.get("PLEXUS_E2E_OWNERS")
 PASSWORD = "correct horse battery"
 TIMEOUT_SECONDS = 120
 PORTS = random.sample(range(13000, 32000), 2000)
 RESERVATIONS = []
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+
+
+def mark(**marks):
+    def decorate(item):
+        item.marks = vars(item).get("marks", {}) | marks
+        return item
+
+    return decorate
+
+
+def long_run(name):
+    """Marks a class or a test that `make test` leaves to the script tests/long/NAME."""
+    return mark(long_run=name)
+
+
+def requires(condition, what):
+    """Marks a class or a test that is reported as skipped unless the condition holds."""
+    return mark(unavailable=None if condition else f"needs {what}")
 
 
 def free_port():
@@ -89,6 +108,17 @@ class Reply:
 
 def bearer(token):
     return {"Authorization": f"Bearer {token}"}
+
+
+def s3_client(address, key, attempts=5):
+    return boto3.client(
+        "s3",
+        endpoint_url=f"http://{address}",
+        aws_access_key_id=key["access_key"],
+        aws_secret_access_key=key["secret_key"],
+        region_name="us-east-1",
+        config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"total_max_attempts": attempts}),
+    )
 
 
 class Daemon:
@@ -157,14 +187,7 @@ class Daemon:
         return {alert["kind"] for alert in self.get("/v1/alerts")["alerts"]}
 
     def s3(self, key, attempts=5):
-        return boto3.client(
-            "s3",
-            endpoint_url=f"http://127.0.0.1:{self.ports['s3.']}",
-            aws_access_key_id=key["access_key"],
-            aws_secret_access_key=key["secret_key"],
-            region_name="us-east-1",
-            config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"total_max_attempts": attempts}),
-        )
+        return s3_client(f"127.0.0.1:{self.ports['s3.']}", key, attempts)
 
     def s3_key(self):
         return self.request("POST", "/v1/s3/keys", {"name": "main", "user": str(os.geteuid())}).json()

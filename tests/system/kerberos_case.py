@@ -2,17 +2,14 @@
 
 import contextlib
 import subprocess
-import sys
 import tempfile
 import unittest
 from pathlib import Path
 
 import domain
+import harness
 import nfs_gss
 import realm
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "administration"))
-import harness
 
 
 class Case(unittest.TestCase):

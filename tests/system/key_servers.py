@@ -1,4 +1,4 @@
-"""Vault and PyKMIP's server on loopback, as packaging/prepare-key-servers has unpacked them."""
+"""Vault and PyKMIP's server on loopback, as tests/scripts/prepare-key-servers has unpacked them."""
 
 import contextlib
 import http.client

@@ -1,6 +1,6 @@
 """SeaweedFS on loopback as an S3 object store, behind a proxy that counts bytes and injects outages.
 
-packaging/prepare-seaweedfs installs it.
+tests/scripts/prepare-seaweedfs installs it.
 """
 
 import contextlib

@@ -10,7 +10,7 @@ import threading
 import time
 
 from botocore.exceptions import ClientError
-from harness import Case, Daemon, Smtp, free_port, wait_for
+from harness import Case, Daemon, Smtp, free_port, long_run, wait_for
 from test_scaling import MIB, Nodes, settled
 
 # Adding a multiple of CRC-32C's polynomial changes data and leaves their checksum.
@@ -51,6 +51,7 @@ class Sinks(Case):
         self.assertEqual(count("ann", "WARNING: the audit sink"), 1)
 
 
+@long_run("alerts")
 class Services(Case):
     def test_audit_sink_down(self):
         daemon, port = self.daemon(), free_port()
@@ -107,6 +108,7 @@ class Services(Case):
         wait_for("the alert's end", lambda: not daemon.alerts())
 
 
+@long_run("alerts")
 class Cluster(Nodes):
     def test_key_file(self):
         first = self.form(3, "")[0]
@@ -138,6 +140,7 @@ class Cluster(Nodes):
         cleared(owner, "node_flapping")
 
 
+@long_run("alerts")
 class Drive(Case):
     """Needs root, for a loop device."""
 

@@ -7,7 +7,7 @@ import shutil
 import stat
 import subprocess
 
-from harness import wait_for
+from harness import long_run, wait_for
 from seaweed import Seaweed
 from trees import TreeCase, describe, overwrite
 
@@ -48,6 +48,7 @@ class ArchiveCase(TreeCase):
         return self.store.transferred("PUT") - before
 
 
+@long_run("archives")
 class Disaster(ArchiveCase):
     def fill(self, top):
         (top / "tree/deep").mkdir(parents=True)
@@ -153,6 +154,7 @@ class Disaster(ArchiveCase):
         wait_for("the end of the alert", lambda: "archive_failed" not in daemon.alerts())
 
 
+@long_run("archives")
 class Cluster(ArchiveCase):
     def test_a_new_owner_goes_on_with_the_archive_of_a_clone(self):
         nodes = self.cluster()

@@ -5,7 +5,7 @@ import json
 import os
 import subprocess
 
-from harness import TIMEOUT_SECONDS, wait_for
+from harness import TIMEOUT_SECONDS, long_run, wait_for
 from test_archive import MIB, ArchiveCase, archive
 from test_monitoring import assert_documented, metrics
 from trees import describe, overwrite
@@ -115,6 +115,7 @@ class Served(ArrivalCase):
         self.assertNotIn(key, daemon.plexus("events"))
 
 
+@long_run("archives")
 class Cluster(ArrivalCase):
     def test_a_new_owner_serves_and_completes_a_restore(self):
         """With PLEXUS_E2E_OWNERS=all, the other owners read the archive too."""

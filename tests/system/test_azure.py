@@ -1,4 +1,4 @@
-"""The tier and archives in Azure Blob Storage, against Azurite over TLS. packaging/prepare-azurite installs it."""
+"""The tier and archives in Azure Blob Storage, against Azurite over TLS. tests/scripts/prepare-azurite installs it."""
 
 import base64
 import contextlib
@@ -11,7 +11,7 @@ import re
 import ssl
 import subprocess
 
-from harness import TIMEOUT_SECONDS, free_port, wait_for
+from harness import TIMEOUT_SECONDS, free_port, long_run, wait_for
 from key_servers import PEERS, issue_certificates
 from test_tier import MIB, Site, content
 from trees import TreeCase, describe
@@ -19,6 +19,7 @@ from trees import TreeCase, describe
 ACCOUNT, KEY = "plexustest", base64.b64encode(b"plexus-test-secret").decode()
 
 
+@long_run("tier")
 class Azure(TreeCase):
     def setUp(self):
         super().setUp()

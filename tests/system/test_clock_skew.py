@@ -5,7 +5,7 @@ import subprocess
 import time
 from unittest import mock
 
-from harness import Case, wait_for
+from harness import Case, long_run, wait_for
 
 SKEW_SECONDS = 600
 # Time namespaces cannot move the wall clock.
@@ -24,6 +24,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 """
 
 
+@long_run("alerts")
 class ClockSkew(Case):
     def node(self, number, skew_seconds):
         shim = self.scratch / f"shim-{number}.so"

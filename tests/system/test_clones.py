@@ -9,7 +9,7 @@ import urllib.error
 import urllib.request
 
 from botocore.exceptions import ClientError
-from harness import REPOSITORY, TIMEOUT_SECONDS, wait_for
+from harness import REPOSITORY, TIMEOUT_SECONDS, long_run, wait_for
 from trees import TreeCase, describe, overwrite
 
 MIB = 1 << 20
@@ -127,8 +127,9 @@ class Clones(TreeCase):
         self.assertRaisesRegex(ClientError, "NoSuchBucket", s3.list_objects_v2, Bucket="past")
 
 
+@long_run("clones")
 class PostgreSQL(TreeCase):
-    """packaging/prepare-postgresql installs it. It listens only on a socket in the scratch directory."""
+    """tests/scripts/prepare-postgresql installs it. It listens only on a socket in the scratch directory."""
 
     def run_as_nobody(self, program, *arguments):
         command = [REPOSITORY / "target/peers/postgresql/bin" / program, *map(str, arguments)]

@@ -1,4 +1,4 @@
-"""The main job on `plexus demo`, with the scripts of the e2e test `main_job`. Needs root and tests/guest/build."""
+"""The main job on `plexus demo`: every protocol reads what the others wrote. Needs root."""
 
 import contextlib
 import ctypes
@@ -11,12 +11,20 @@ import socketserver
 import subprocess
 import tempfile
 import threading
-from pathlib import Path
 
-from harness import PASSWORD, PROGRAMS, REPOSITORY, Case, wait_for
+from botocore.exceptions import ClientError
+from harness import (
+    GUEST,
+    PASSWORD,
+    PROGRAMS,
+    REPOSITORY,
+    Case,
+    long_run,
+    s3_client,
+    wait_for,
+)
 
-GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", REPOSITORY / "target/guest-cache")).resolve()
-SCRIPTS = REPOSITORY / "tests/e2e/tests/main_job"
+SCRIPTS = REPOSITORY / "tests/e2e/tests/cluster/main_job"
 TAP_ADDRESS = "10.0.2.2"
 CLONE_NEWNET = 0x40000000
 NODES = {"nfs": 1, "cifs": 2, "fuse": 3, "s3": 4}
@@ -49,6 +57,12 @@ def address(protocol):
     return f"127.0.0.{10 + NODES[protocol]}"
 
 
+def accepts(s3):
+    with contextlib.suppress(ClientError):
+        return s3.list_buckets()
+    return False
+
+
 def copy(source, sink):
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 18):
@@ -75,7 +89,7 @@ class Node:
         return run(PROGRAMS / "plexus", "--data", self.data, *arguments, input=PASSWORD)
 
 
-class Demo(Case):
+class DemoCase(Case):
     def start_group(self, command, **options):
         """Starts a process, which is killed with its children after the test."""
         process = self.enterContext(subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True, **options))
@@ -86,6 +100,94 @@ class Demo(Case):
 
         self.addCleanup(kill)
         return process
+
+    def start_demo(self, nodes):
+        command = [PROGRAMS / "plexus", "demo", "--dir", self.scratch / "demo", "--nodes", str(nodes)]
+        demo = self.start_group(command, stdout=subprocess.PIPE, text=True)
+        self.assertEqual(demo.stdout.readline(), "plexus demo is ready\n")
+        return demo
+
+
+class NodeLoss(DemoCase):
+    """With libnfs, smbclient, boto3 and a FUSE mount."""
+
+    def nfs_copy(self, source, target):
+        """libnfs does not wait for the end of a grace period."""
+
+        def is_copied():
+            done = subprocess.run(["nfs-cp", source, target], capture_output=True, text=True, timeout=120, check=False)
+            is_early = any(status in done.stdout + done.stderr for status in ["NFS4ERR_GRACE", "NFS4ERR_DELAY"])
+            self.assertTrue(done.returncode == 0 or is_early, done.stdout + done.stderr)
+            return done.returncode == 0
+
+        wait_for("the end of the grace period", is_copied)
+
+    def transfer(self, protocol, name, local, is_write):
+        host, path = f"127.0.0.{10 + self.serving[protocol]}", f"buckets/job/{name}"
+        if protocol == "nfs":
+            url = f"nfs://{host}/default/{path}?version=4&nfsport=12049"
+            self.nfs_copy(*((local, url) if is_write else (url, local)))
+        elif protocol == "smb":
+            options = [f"--configfile={self.scratch}/smb.conf", "--use-kerberos=off", "-t", "120", "-p", "1445"]
+            command = f"put {local} {path}" if is_write else f"get {path} {local}"
+            run("smbclient", *options, "-U", f"ann%{PASSWORD}", f"//{host}/default", "-c", command)
+        elif protocol == "s3":
+            s3 = s3_client(f"{host}:9000", self.key)
+            if is_write:
+                s3.put_object(Bucket="job", Key=name, Body=local.read_bytes())
+            else:
+                local.write_bytes(s3.get_object(Bucket="job", Key=name)["Body"].read())
+        else:
+            shutil.copyfile(*((local, self.mount / path) if is_write else (self.mount / path, local)))
+
+    def each_writes(self, prefix):
+        for protocol in self.serving:
+            name, local = f"{prefix}-{protocol}", self.scratch / "source"
+            # libnfs 4.0 cannot encode a larger WRITE of version 4.
+            self.files[name] = os.urandom(3000 if protocol == "nfs" else 1_200_000)
+            local.write_bytes(self.files[name])
+            self.transfer(protocol, name, local, is_write=True)
+
+    def each_reads_all(self):
+        for protocol in self.serving:
+            for name, content in self.files.items():
+                local = self.scratch / "copy"
+                local.unlink(missing_ok=True)
+                self.transfer(protocol, name, local, is_write=False)
+                self.assertTrue(local.read_bytes() == content, f"{protocol} reads other bytes from {name}")
+
+    def test_each_protocol_reads_what_the_others_wrote_also_after_the_owner_is_killed(self):
+        self.start_demo(3)
+        nodes = {number: Node(self.scratch / f"demo/node-{number}") for number in [1, 2, 3]}
+        owner = next(it["id"] for it in json.loads(nodes[1].plexus("--json", "node", "list"))["nodes"] if it["owner"])
+        first, second = (number for number in nodes if number != owner)
+        nodes[first].plexus("user", "create", "ann", "--uid", "0", "--gid", "0", "--password-stdin")
+        self.key = json.loads(nodes[first].plexus("--json", "s3", "key", "create", "main", "--user", "0"))
+        for number, node in nodes.items():
+            wait_for("the key", lambda number=number: accepts(s3_client(f"127.0.0.{10 + number}:9000", self.key)))
+            wait_for("the user", lambda node=node: "ann" in node.plexus("user", "list"))
+        s3_client(f"127.0.0.{10 + first}:9000", self.key).create_bucket(Bucket="job")
+        keys = ["lock directory", "state directory", "cache directory", "private dir"]
+        (self.scratch / "smb.conf").write_text("[global]\n" + "".join(f"{key} = {self.scratch}\n" for key in keys))
+        self.mount, self.files = self.fuse(nodes[second]), {}
+        (self.mount / "buckets/job").chmod(0o777)
+
+        self.serving = {"nfs": owner, "smb": first, "s3": owner, "fuse": second}
+        self.each_writes("before")
+        self.each_reads_all()
+
+        os.kill(int((self.scratch / f"demo/node-{owner}.pid").read_text()), signal.SIGKILL)
+        self.serving |= {"nfs": first, "s3": second}
+        # A mount waits for the next owner, while the other clients would give up.
+        (self.mount / "after").mkdir()
+        self.each_reads_all()
+        self.each_writes("after")
+        self.each_reads_all()
+
+
+@long_run("protocols")
+class KernelClients(DemoCase):
+    """With the scripts of the e2e test `main_job`, in a guest."""
 
     def forward(self, protocol, port):
         server = self.enterContext(socketserver.ThreadingTCPServer((TAP_ADDRESS, port), Forward))
@@ -103,7 +205,7 @@ class Demo(Case):
         job.mkdir()
         arguments = f"{listener.getsockname()[1]} 12049 'port=1445,username=ann,password={PASSWORD}'"
         (job / "command").write_text(f"bash /host/guest.sh {arguments}\n")
-        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "linux.uml", "mem=512M", "con=null"]
+        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "uml", "mem=512M", "con=null"]
         command += ["vec0:transport=tap,ifname=guest,depth=128,gro=1", "con1=null,fd:1", "ro", "quiet", "panic=-1"]
         command += ["rootfstype=hostfs", f"rootflags={GUEST}/root", "init=/sbin/guest-init", f"uml_dir={job}"]
         self.start_group([*command, f"guest_job={job}", f"guest_host={self.source}"])
@@ -128,9 +230,7 @@ class Demo(Case):
             self.aws_s3("cp", "--recursive", ".", "s3://job", cwd=local)
 
     def test_what_one_protocol_writes_on_one_node_the_others_read_at_once(self):
-        command = [PROGRAMS / "plexus", "demo", "--dir", self.scratch / "demo", "--nodes", "4"]
-        demo = self.start_group(command, stdout=subprocess.PIPE, text=True)
-        self.assertEqual(demo.stdout.readline(), "plexus demo is ready\n")
+        demo = self.start_demo(4)
         nodes = {protocol: Node(self.scratch / f"demo/node-{number}") for protocol, number in NODES.items()}
         nodes["nfs"].plexus("user", "create", "ann", "--uid", "0", "--gid", "0", "--password-stdin")
         self.key = json.loads(nodes["nfs"].plexus("--json", "s3", "key", "create", "main", "--user", "0"))

@@ -10,7 +10,7 @@ import subprocess
 import threading
 from collections import Counter
 
-from harness import PASSWORD, Case, wait_for
+from harness import PASSWORD, Case, long_run, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
 
@@ -121,6 +121,7 @@ class Protocols(DirectCase):
         self.assert_clean(nodes[0])
 
 
+@long_run("direct-io")
 class Coherence(DirectCase):
     def test_each_write_is_visible_at_once_in_any_mix_of_sizes(self):
         nodes = self.cluster()
@@ -167,6 +168,7 @@ class Coherence(DirectCase):
         self.assert_clean(nodes[0])
 
 
+@long_run("direct-io")
 class Exceptions(DirectCase):
     def round_trip(self, top):
         data = os.urandom(KIB) * 4 * KIB
@@ -198,6 +200,7 @@ class Exceptions(DirectCase):
             (top / "team/more").write_bytes(bytes(3 * MIB))
 
 
+@long_run("direct-io")
 class Failures(DirectCase):
     def survive(self, kills_owner, stop):
         """Streams through FUSE, S3 and SMB, in both directions, while a node is lost."""
@@ -271,6 +274,7 @@ class Failures(DirectCase):
         self.survive(True, signal.SIGKILL)
 
 
+@long_run("direct-io")
 class Replacement(DirectCase):
     def test_the_drive_of_the_first_of_several_owners_is_replaced(self):
         nodes = self.cluster(flags=["--owners", "all"])

@@ -5,17 +5,14 @@ import os
 import pwd
 import re
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
 import domain
+import harness
 from botocore.exceptions import ClientError
 from domain import PASSWORD
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "administration"))
-import harness
-from harness import wait_for
+from harness import long_run, wait_for
 
 QUICK = ["--cache-seconds", 1]
 
@@ -261,6 +258,7 @@ class Outage(Domain):
         self.assertRegex(metrics, r'plexus_directory_lookups_total\{result="stale"\} [1-9]')
 
 
+@long_run("directory")
 class Cluster(Domain):
     def test_nodes_share_one_account_through_rotations(self):
         nodes = [self.daemon(name=f"node-{number}") for number in [1, 2, 3]]

@@ -6,6 +6,7 @@ import re
 from unittest import mock
 
 import domain
+from harness import long_run
 from test_directory import Domain, wait_for
 
 CHANGE_PASSWORD = "ab721a53-1e2f-11d0-9819-00aa0040529b"
@@ -15,6 +16,7 @@ def setUpModule():
     domain.isolate()
 
 
+@long_run("alerts")
 class Alerts(Domain):
     def test_directory_clock_skew(self):
         daemon = self.joined()

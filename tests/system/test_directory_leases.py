@@ -6,7 +6,7 @@ import struct
 import subprocess
 import uuid
 
-from harness import wait_for
+from harness import long_run, wait_for
 from test_owner_sessions import READ_WRITE, SHARE_ALL, Smb
 from trees import TreeCase
 
@@ -148,6 +148,7 @@ class OneNode(LeaseCase):
         self.assertIsNone(self.holder("lease", "dir", READ, SHARE_ALL, OPEN)[1])
 
 
+@long_run("protocols")
 class Cluster(LeaseCase):
     def test_changes_on_other_nodes_break_and_several_owners_grant_none(self):
         nodes = self.cluster(LEASES)

@@ -9,7 +9,7 @@ import subprocess
 import threading
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, PROGRAMS, Case, wait_for
+from harness import PASSWORD, PROGRAMS, Case, long_run, wait_for
 from key_servers import Kmip, Vault
 from seaweed import Seaweed
 
@@ -92,6 +92,7 @@ class EncryptionCase(Case):
 
 
 class Single(EncryptionCase):
+    @long_run("encryption")
     def test_no_drive_shows_what_any_protocol_has_written(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"\nnfs.version3 = "on"\nnfs.rpcbind = "none"', size="96M")
         self.assertEqual(daemon.request("POST", "/v1/filesystems", {"name": "x", "encrypted": True}).status, 409)
@@ -214,6 +215,7 @@ class Single(EncryptionCase):
         self.assertFalse(daemon.get("/v1/encryption")["enabled"])
         daemon.plexus("fsck")
 
+    @long_run("encryption")
     def test_a_filesystem_in_use_is_encrypted(self):
         daemon = self.daemon()
         self.fill(daemon, "default")
@@ -257,6 +259,7 @@ class Single(EncryptionCase):
         daemon.plexus("fsck")
 
 
+@long_run("encryption")
 class KeyServers(EncryptionCase):
     def outage_and_rotation(self, server):
         self.addCleanup(server.stop)
@@ -314,6 +317,7 @@ class KeyServers(EncryptionCase):
         self.verify(daemon, "safe")
 
 
+@long_run("encryption")
 class Cluster(EncryptionCase):
     def join(self, nodes):
         nodes[0].plexus("cluster", "create")
@@ -410,6 +414,7 @@ class S3(EncryptionCase):
                 self.assertFalse(MARK.encode() in (top / "buckets/bucket" / name).read_bytes())
 
 
+@long_run("encryption")
 class Together(EncryptionCase):
     def test_random_changes_with_compression_encryption_a_tier_and_snapshots(self):
         store = self.enterContext(Seaweed(self.scratch / "weed"))

@@ -1,9 +1,10 @@
-"""A daemon with per-core executors."""
+"""A daemon whose worker threads are pinned to processors, and options that have lost their meaning."""
 
 import contextlib
 import itertools
 import os
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,15 +21,54 @@ def threads(daemon):
     return found
 
 
+def is_runnable(daemon, thread):
+    return Path(f"/proc/{daemon.process.pid}/task/{thread}/stat").read_text().rpartition(")")[2].split()[0] == "R"
+
+
 class Executors(Case):
+    def test_the_workers_are_pinned_to_the_last_processors(self):
+        processors = sorted(os.sched_getaffinity(0))
+        for count in {1, min(2, len(processors))}:
+            with self.subTest(count):
+                daemon = self.daemon(f"executors.count = {count}", f"pinned-{count}")
+                workers = {name: thread for name, thread in threads(daemon).items() if name.startswith("executor-")}
+                self.assertEqual(set(workers), {f"executor-{number}" for number in range(count)})
+                pinned = sorted(sorted(os.sched_getaffinity(thread)) for thread in workers.values())
+                self.assertEqual(pinned, [[processor] for processor in processors[-count:]])
+
+    def test_only_polling_workers_stay_awake(self):
+        """A thread that polls is runnable however busy the machine is."""
+        for name, options in [("sleeping", ""), ("polling", "executors.poll = true")]:
+            with self.subTest(name):
+                daemon = self.daemon(f"executors.count = 1\n{options}", name)
+                worker = threads(daemon)["executor-0"]
+
+                def is_as_configured(daemon=daemon, worker=worker, polls=bool(options)):
+                    runnable = 0
+                    for _ in range(20):
+                        runnable += is_runnable(daemon, worker)
+                        time.sleep(0.02)
+                    return runnable == 20 if polls else runnable < 10
+
+                wait_for(f"a {name} worker", is_as_configured)
+                daemon.kill()
+
+    def test_an_old_configuration_starts_with_one_warning(self):
+        daemon = self.daemon('fabric.transport = "tcp"\nexecutors.count = 1\nexecutors.poll = true')
+        data = os.urandom(300_000)
+        s3 = daemon.s3(daemon.s3_key())
+        s3.create_bucket(Bucket="objects")
+        s3.put_object(Bucket="objects", Key="one", Body=data)
+        self.assertTrue((self.fuse(daemon) / "buckets/objects/one").read_bytes() == data)
+        self.assertFalse((daemon.data / "vfs.tcp").exists())
+        log = (daemon.directory / "log").read_text()
+        warnings = [line for line in log.splitlines() if "fabric.transport" in line and "no effect" in line]
+        self.assertEqual(len(warnings), 1, log)
+
     def test_acknowledged_changes_survive_a_kill(self):
         for name, options in [("sleeping", ""), ("polling", "executors.poll = true")]:
             with self.subTest(name):
                 daemon = self.daemon(f"executors.count = 1\n{options}", name)
-                running = threads(daemon)
-                self.assertEqual(len(os.sched_getaffinity(running["executor-0"])), 1)
-                self.assertNotIn("shard-0", running)
-
                 files = {f"file-{number}": os.urandom(number * 500) for number in range(60)}
                 mount = self.fuse(daemon)
                 for key, content in files.items():

@@ -6,7 +6,7 @@ import os
 import subprocess
 
 import test_owner_sessions
-from harness import PASSWORD, Case, Owners
+from harness import PASSWORD, Case, Owners, long_run
 
 MIB = 1 << 20
 # From MS-SMB2.
@@ -16,6 +16,7 @@ DIRECTORIES = [f"dir{number}" for number in range(5)]
 PAIRS = list(zip(DIRECTORIES, DIRECTORIES[1:] + DIRECTORIES[:1], strict=True))
 
 
+@long_run("owners")
 class ForeignInodes(Case):
     def test_clients_of_all_protocols(self):
         first = Owners(self.scratch / "node", "", "256M")

@@ -8,7 +8,7 @@ import os
 import subprocess
 import sys
 
-from harness import Case, isolate_network, wait_for
+from harness import Case, isolate_network, long_run, wait_for
 from seaweed import Seaweed
 
 # Generated input to these could reach other hosts, devices or directories of the machine.
@@ -54,6 +54,7 @@ def setUpModule():
     isolate_network()
 
 
+@long_run("api")
 class Generated(Case):
     def populate(self, daemon):
         store = self.enterContext(Seaweed(self.scratch / "weed"))

@@ -4,9 +4,8 @@ import ctypes
 import os
 import struct
 import subprocess
-import unittest
 
-from harness import PROGRAMS, wait_for
+from harness import PROGRAMS, requires, wait_for
 from trees import TreeCase
 
 SHIFT = 100_000
@@ -28,8 +27,12 @@ def succeeds(uid, script, directory, groups=()):
     return subprocess.run(["sh", "-c", script], cwd=directory, capture_output=True, check=False, **ids).returncode == 0
 
 
-@unittest.skipIf(os.geteuid() != 0 or KERNEL < (6, 12), "needs root and Linux 6.12")
+@requires(KERNEL >= (6, 12), "Linux 6.12")
 class Idmap(TreeCase):
+    def setUp(self):
+        self.assertEqual(os.geteuid(), 0, "these tests need root")
+        super().setUp()
+
     def shifted(self, source):
         target = self.scratch / "shifted"
         target.mkdir()

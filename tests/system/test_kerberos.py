@@ -11,6 +11,7 @@ import domain
 import nfs_gss
 import realm
 import smb_spnego as smb
+from harness import long_run
 from kerberos_case import Case, failure_of, harness
 from nfs_gss import (
     ACCESS,
@@ -271,6 +272,7 @@ class Keytab(Case):
         self.assertEqual((self.daemon.data / "kerberos").stat().st_mode & 0o777, 0o600)
 
 
+@long_run("directory")
 class Cluster(Case):
     def test_keys_reach_every_node_and_can_be_removed(self):
         type(self).daemon = first = self.start_daemon()
@@ -308,6 +310,7 @@ class WithoutLibrary(Case):
         harness.wait_for("the alert to end", lambda: "kerberos_library_missing" not in daemon.alerts())
 
 
+@long_run("directory")
 class Ldap(Case):
     def test_the_directory_of_the_realm_needs_no_rule_and_gives_all_groups(self):
         type(self).daemon = self.start_daemon()

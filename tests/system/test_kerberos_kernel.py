@@ -10,10 +10,10 @@ from pathlib import Path
 
 import domain
 from domain import run
+from harness import GUEST, long_run
 from kerberos_case import Case, failure_of, harness
 from nfs_gss import xdr
 
-GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", harness.REPOSITORY / "target/guest-cache")).resolve()
 ADDRESS = "10.0.2.2"
 
 
@@ -24,6 +24,7 @@ def setUpModule():
     run("ip", "link", "set", "guest", "up")
 
 
+@long_run("directory")
 class Kernel(Case):
     def change(self):
         ann, write = self.nfs(self.kdc.kinit("ann")), xdr(38, bytearray(16), 0, 0, 2, "new\n")
@@ -35,7 +36,7 @@ class Kernel(Case):
 
     def run_guest(self, job):
         """Runs the job's command, and the methods that it asks for."""
-        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "linux.uml", "mem=512M", "con=null"]
+        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "uml", "mem=512M", "con=null"]
         command += ["vec0:transport=tap,ifname=guest,depth=128,gro=1", "con1=null,fd:1", "ro", "quiet", "panic=-1"]
         command += ["rootfstype=hostfs", f"rootflags={GUEST}/root", "init=/sbin/guest-init", f"guest_job={job}"]
         command += [f"uml_dir={job}"]

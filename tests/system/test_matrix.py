@@ -18,11 +18,10 @@ import time
 from pathlib import Path
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, REPOSITORY, TIMEOUT_SECONDS, Daemon, wait_for
+from harness import GUEST, PASSWORD, TIMEOUT_SECONDS, Daemon, long_run, wait_for
 from test_owner_sessions import READ_WRITE, Smb
 from trees import TreeCase
 
-GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", REPOSITORY / "target/guest-cache")).resolve()
 HERE = Path(__file__).parent
 ADDRESS = "10.0.2.2"
 CLONE_NEWNET = 0x40000000
@@ -131,7 +130,7 @@ class Matrix:
         shutil.copy(HERE / "matrix_agent.py", job)
         (job / "ports").write_text(" ".join(map(str, ports)) + "\n")
         (job / "password").write_text(PASSWORD)
-        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "linux.uml", "mem=512M", "con=null"]
+        command = ["taskset", "-c", str(max(os.sched_getaffinity(0))), GUEST / "uml", "mem=512M", "con=null"]
         command += ["vec0:transport=tap,ifname=guest,depth=128,gro=1", "con1=null,fd:1", "ro", "quiet", "panic=-1"]
         command += ["rootfstype=hostfs", f"rootflags={GUEST}/root", "init=/sbin/guest-init", f"guest_job={job}"]
         guest = subprocess.Popen([*command, f"uml_dir={job}"], stdin=subprocess.DEVNULL, start_new_session=True)
@@ -339,6 +338,7 @@ class Matrix:
         self.admin.plexus("fsck")
 
 
+@long_run("protocols")
 class OneNode(Matrix, TreeCase):
     delegates = True
 
@@ -346,6 +346,7 @@ class OneNode(Matrix, TreeCase):
         return [self.node("node")] * 4
 
 
+@long_run("protocols")
 class AcrossNodes(Matrix, TreeCase):
     """Each protocol has a node of its own."""
 

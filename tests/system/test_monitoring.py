@@ -6,7 +6,16 @@ import re
 import shutil
 import subprocess
 
-from harness import PASSWORD, REPOSITORY, Case, Smtp, Webhook, bearer, wait_for
+from harness import (
+    PASSWORD,
+    REPOSITORY,
+    Case,
+    Smtp,
+    Webhook,
+    bearer,
+    long_run,
+    wait_for,
+)
 
 MONITORING = REPOSITORY / "packaging/monitoring"
 MIB = 1 << 20
@@ -125,6 +134,7 @@ class Monitoring(Case):
         wait_for("its end", lambda: not daemon.alerts())
 
 
+@long_run("alerts")
 class Damage(Case):
     def test_lack_of_space_and_damage_raise_alerts(self):
         daemon = self.daemon('drives = 3\nprotection = "2+1"\nscrub.period = 0', size="64M")

@@ -7,6 +7,7 @@ import subprocess
 import domain
 from botocore.exceptions import ClientError
 from domain import PASSWORD, run
+from harness import long_run
 from kerberos_case import Case, failure_of, harness
 from nfs_gss import ACCESS, WRONG_SEC, xdr
 
@@ -18,6 +19,7 @@ def setUpModule():
     domain.isolate()
 
 
+@long_run("directory")
 class OneIdentity(Case):
     host = "nas.corp.test"
 

@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 
-from harness import PASSWORD, PROGRAMS, REPOSITORY, Case, wait_for
+from harness import PASSWORD, PROGRAMS, REPOSITORY, Case, long_run, wait_for
 
 # Top-level directories are spread over the shards, so these have different owners.
 DIRECTORIES = [f"dir{number}" for number in range(8)]
@@ -19,7 +19,7 @@ class Smb:
     """One SMB connection, through smbprotocol."""
 
     def __init__(self, case, node):
-        command = [sys.executable, "-B", REPOSITORY / "tests/e2e/tests/smb/driver.py"]
+        command = [sys.executable, "-B", REPOSITORY / "tests/e2e/tests/local/smb/driver.py"]
         command += ["127.0.0.1", str(node.ports["smb."]), "ann", PASSWORD]
         environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "target/python")}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
@@ -42,6 +42,7 @@ def is_locked(path):
     return False
 
 
+@long_run("owners")
 class Sessions(Case):
     def test_locks_and_unsynced_writes_survive_every_change_of_owners(self):
         self.nodes = [self.daemon(name=f"node-{number}", size="256M") for number in [1, 2, 3]]

@@ -6,7 +6,7 @@ import json
 import os
 import threading
 
-from harness import Owners, wait_for
+from harness import Owners, long_run, wait_for
 from seaweed import Seaweed
 from test_quotas import used, write
 from trees import TreeCase, describe, overwrite
@@ -36,6 +36,7 @@ class OwnersCase(TreeCase):
         return dirs
 
 
+@long_run("owners")
 class Administration(OwnersCase):
     def test_snapshots_clones_and_deletion_leave_no_chunk(self):
         site = self.site
@@ -97,6 +98,7 @@ class Administration(OwnersCase):
         site.plexus("fsck")
 
 
+@long_run("owners")
 class ObjectStores(OwnersCase):
     def test_encryption_the_tier_and_archives(self):
         site, store = self.site, self.enterContext(Seaweed(self.scratch / "weed"))

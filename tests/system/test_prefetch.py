@@ -87,10 +87,11 @@ class Prefetch(Case):
 
     def test_prefetched_files_follow_every_change(self):
         self.fill(48)
-        top = self.fuse(self.node) / "set"
+        tap, top = self.tapped("tap")
         names = os.listdir(top)
         for name in names[:16]:
             (top / name).read_bytes()
+        wait_for("a prefetch of the first file to be changed", lambda: content(names[16]) in b"".join(tap.received))
         changed = iter(names[16:])
         for where in [top, self.other]:
             name = next(changed)

@@ -13,7 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import OWNERS, PROGRAMS, Case, Daemon, wait_for
+from harness import OWNERS, PROGRAMS, Case, Daemon, long_run, wait_for
 
 MIB = 1 << 20
 LOG_LINES = 12
@@ -106,6 +106,7 @@ class Nodes(Case):
             self.assertAlmostEqual(amount * count / sum(amounts), 1, delta=0.2)
 
 
+@long_run("scaling")
 class Healing(Nodes):
     def test_seven_nodes_share_storing_moving_and_rebuilding(self):
         files, size = 2400, 32 << 10
@@ -163,6 +164,7 @@ class Healing(Nodes):
         self.verify(nodes[1], files, size)
 
 
+@long_run("scaling")
 class HungDrive(Nodes):
     """Needs root, for a loop device."""
 
@@ -191,6 +193,7 @@ class HungDrive(Nodes):
             subprocess.run(["fsfreeze", "--unfreeze", disk], check=True)
 
 
+@long_run("scaling")
 class Roles(Nodes):
     def test_each_role_is_obeyed(self):
         nodes = self.form(3, "")
@@ -268,6 +271,7 @@ class Load(threading.Thread):
             raise self.error
 
 
+@long_run("upgrade")
 class Upgrade(Nodes):
     def test_nodes_are_upgraded_and_rolled_back_one_by_one_under_load(self):
         old = Path(os.environ["PLEXUS_OLD_PROGRAMS"])

@@ -13,7 +13,15 @@ import urllib.parse
 import urllib.request
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, PROGRAMS, TIMEOUT_SECONDS, Case, bearer, wait_for
+from harness import (
+    PASSWORD,
+    PROGRAMS,
+    TIMEOUT_SECONDS,
+    Case,
+    bearer,
+    long_run,
+    wait_for,
+)
 from test_monitoring import assert_documented, metrics
 
 MIB = 1 << 20
@@ -371,6 +379,7 @@ class Lifecycle(TenantCase):
             self.assertEqual({status for load in loads for status in load.result()}, {0})
 
 
+@long_run("tenants")
 class Cluster(TenantCase):
     @contextlib.contextmanager
     def mounted(self, tenant, token, filesystem):

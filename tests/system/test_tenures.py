@@ -7,7 +7,7 @@ import signal
 import threading
 from pathlib import Path
 
-from harness import Case, wait_for
+from harness import Case, long_run, wait_for
 
 
 def shards(node):
@@ -145,15 +145,18 @@ class Tenures(Case):
             lambda: all(frontends(it) == 1 for it in nodes.values()),
         )
 
+    @long_run("owners")
     def test_owners_are_killed(self):
         self.lose_each_kind(lambda node: node.kill(), lambda node: node.start())
 
+    @long_run("owners")
     def test_owners_hang(self):
         self.lose_each_kind(
             lambda node: node.process.send_signal(signal.SIGSTOP),
             lambda node: node.process.send_signal(signal.SIGCONT),
         )
 
+    @long_run("owners")
     def test_owners_stop_in_order(self):
         def stop(node):
             node.process.terminate()
@@ -161,6 +164,7 @@ class Tenures(Case):
 
         self.lose_each_kind(stop, lambda node: node.start())
 
+    @long_run("owners")
     def test_a_node_that_joins_becomes_an_owner_until_it_is_drained(self):
         nodes = self.cluster(3, "--owners", "all")
         load = Load(self.fuse(nodes[1]))
@@ -180,6 +184,7 @@ class Tenures(Case):
         load.check(self.fuse(nodes[4]))
         nodes[1].plexus("fsck")
 
+    @long_run("owners")
     def test_seven_nodes_share_the_shards_and_go_on_without_one(self):
         nodes = self.cluster(7, "--owners", "all", "--protection", "2+1")
         wait_for_owners(nodes[1], nodes)

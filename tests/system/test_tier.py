@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from botocore.exceptions import ClientError
-from harness import PASSWORD, TIMEOUT_SECONDS, Case, wait_for
+from harness import PASSWORD, TIMEOUT_SECONDS, Case, long_run, wait_for
 from seaweed import ACCESS_KEY, SECRET, Seaweed
 from test_monitoring import MIB, assert_documented, metrics
 
@@ -205,6 +205,7 @@ class Tier(TierCase):
         self.assertEqual(self.store.objects(self.bucket), {})
 
 
+@long_run("tier")
 class Policies(TierCase):
     def test_old_data_move_and_a_snapshot_keeps_its_objects(self):
         site, data = self.site("--age", "2s"), content(2, 3 * MIB)
@@ -234,9 +235,11 @@ class Policies(TierCase):
         site = self.site("--capacity", "128M", size="64M")
         for number in range(12):
             site.put(str(number), content(number, 8 * MIB))
-        with self.assertRaises(ClientError):
+        with self.assertRaises(ClientError) as refused:
             for number in range(12, 30):
                 site.put(str(number), content(number, 8 * MIB))
+        self.assertEqual(refused.exception.response["Error"]["Code"], "InsufficientStorage")
+        self.assertGreaterEqual(number * 8 * MIB, 120 * MIB, "refused before the tier could be full")
         self.assertLessEqual(sum(self.objects().values()), 170 * MIB)
         wait_for("the alert", lambda: "tier_full" in site.daemon.alerts())
         for number in range(12):
@@ -246,6 +249,7 @@ class Policies(TierCase):
         wait_for("the alert's end", lambda: "tier_full" not in site.daemon.alerts())
 
 
+@long_run("tier")
 class Together(TierCase):
     def test_random_io_with_compression_encryption_tiering_and_snapshots(self):
         """If FSX names the program of xfstests, it runs too, for FSX_OPERATIONS operations and with FSX_OPTIONS."""
@@ -295,6 +299,7 @@ class Together(TierCase):
         wait_for("reclaimed objects", lambda: not self.objects())
 
 
+@long_run("tier")
 class Layout(TierCase):
     def test_rebuild_reencoding_and_deletion_know_tiered_data(self):
         daemon, data = self.daemon('drives = 4\nprotection = "2+1"\nscrub.period = 16'), content(5, 5 * MIB)

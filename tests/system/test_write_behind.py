@@ -17,7 +17,7 @@ import threading
 import time
 from pathlib import Path
 
-from harness import PASSWORD, wait_for
+from harness import PASSWORD, long_run, requires, wait_for
 from test_quotas import quotas
 from trees import TreeCase, describe
 
@@ -96,6 +96,7 @@ class BufferedCase(TreeCase):
             self.assertEqual((top / str(number)).read_bytes(), content(number))
 
 
+@long_run("write-behind")
 class Tools(BufferedCase):
     def test_tar_and_git(self):
         daemon = self.daemon(size="512M")
@@ -217,6 +218,7 @@ class Others(BufferedCase):
         daemon.plexus("fsck")
 
 
+@long_run("write-behind")
 class Failures(BufferedCase):
     def test_the_daemon_is_killed(self):
         daemon = self.daemon(size="512M")
@@ -281,6 +283,7 @@ class Failures(BufferedCase):
         daemon.plexus("fsck")
 
 
+@requires("TARBALL" in os.environ, "TARBALL, REPOSITORY and WHEEL; run it with `python3 -m unittest`")
 class Counts(BufferedCase):
     """Prints the table in docs/performance.md. TARBALL, REPOSITORY and WHEEL name the inputs."""
 
@@ -309,6 +312,7 @@ class Counts(BufferedCase):
         self.assertEqual(counter(daemon, "write_behind_refused"), 0)
 
 
+@long_run("write-behind")
 class Cluster(BufferedCase):
     def test_a_remote_mount_follows_the_owner(self):
         nodes = [self.daemon(name=f"node-{number}", size="512M") for number in [1, 2, 3]]

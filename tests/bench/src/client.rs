@@ -4,7 +4,7 @@ use crate::agent::{Done, LINE_BYTES_MAX, Order};
 use crate::network::{GUEST, HERE, Wire};
 use crate::processes::Program;
 use crate::{BenchError, stop};
-use e2e::{Guest, RunningGuest};
+use harness::{Guest, RunningGuest};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ impl Client {
     /// When it does not start.
     pub fn here(folder: &Path, limit: Duration) -> Result<Client, BenchError> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let mut command = Command::new(e2e::program(AGENT)?);
+        let mut command = Command::new(harness::program(AGENT)?);
         command.arg("serve").arg(listener.local_addr()?.to_string());
         let program = Program::start(command, &folder.join("agent.log"))?;
         Client::accept(&listener, Place::Here(program), limit)
@@ -57,7 +57,7 @@ impl Client {
     /// When guests are not built, or it does not start.
     pub fn in_guest(wire: &Wire, folder: &Path, limit: Duration) -> Result<Client, BenchError> {
         let listener = TcpListener::bind((HERE, 0))?;
-        std::fs::copy(e2e::program(AGENT)?, folder.join(AGENT))?;
+        std::fs::copy(harness::program(AGENT)?, folder.join(AGENT))?;
         let script = format!(
             "#!/bin/bash\nip address add {GUEST}/30 dev eth0\nexec /host/{AGENT} serve {}\n",
             listener.local_addr()?
@@ -96,7 +96,7 @@ impl Client {
     /// When it is not built.
     pub fn agent(&self) -> Result<PathBuf, BenchError> {
         match &self.place {
-            Place::Here(_) => Ok(e2e::program(AGENT)?),
+            Place::Here(_) => Ok(harness::program(AGENT)?),
             Place::Guest(_) => Ok(Path::new("/host").join(AGENT)),
         }
     }

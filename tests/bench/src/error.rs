@@ -10,7 +10,7 @@ pub enum BenchError {
     Io(#[from] io::Error),
     /// Of the guest that holds the NFS client.
     #[error(transparent)]
-    Guest(#[from] e2e::GuestError),
+    Guest(#[from] harness::GuestError),
     /// A program did not do what it was asked for.
     #[error("{program}: {what}")]
     Program {

@@ -96,7 +96,7 @@ fn base_folder(given: Option<&Path>) -> Result<PathBuf, BenchError> {
     let base = match (given, std::env::var_os("TMPDIR")) {
         (Some(folder), _) => folder.to_owned(),
         (None, Some(folder)) => PathBuf::from(folder),
-        (None, None) => e2e::repository().join("target/bench"),
+        (None, None) => harness::repository().join("target/bench"),
     };
     std::fs::create_dir_all(&base)?;
     Ok(base.canonicalize()?)
@@ -108,8 +108,8 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Run, BenchError> {
     // Six disks for 4+2 must hold 1.5 times that.
     let bytes = load.space() * 2;
     eprintln!("bench: writing {} MiB for the disks", bytes >> 20);
-    let beside = e2e::build_folder()?;
-    let juicefs = e2e::repository().join("target/peers/juicefs/bin/juicefs");
+    let beside = harness::build_folder()?;
+    let juicefs = harness::repository().join("target/peers/juicefs/bin/juicefs");
     Ok(Run {
         folder: folder.to_owned(),
         image: Image::create(folder, bytes)?,
@@ -129,7 +129,7 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Run, BenchError> {
 /// Its version, or why it cannot be measured.
 fn available(kind: Kind, run: &Run) -> Result<String, String> {
     if kind.needs_guest() {
-        e2e::guest_cache().map_err(|err| err.to_string())?;
+        harness::guest_cache().map_err(|err| err.to_string())?;
     }
     kind.version(&run.programs).map_err(|err| err.to_string())
 }
@@ -137,7 +137,7 @@ fn available(kind: Kind, run: &Run) -> Result<String, String> {
 fn lines(arguments: &Arguments) -> Vec<String> {
     let said = |words: &[&str]| processes::run_words(words).unwrap_or_default().trim().to_owned();
     let commit =
-        said(&["git", "-C", &e2e::repository().to_string_lossy(), "describe", "--always", "--dirty"]);
+        said(&["git", "-C", &harness::repository().to_string_lossy(), "describe", "--always", "--dirty"]);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split(':').nth(1));
     let processors = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);

@@ -2,7 +2,7 @@
 //! are, and what comes is counted and not kept.
 
 use admin::S3KeyReport;
-use e2e::s3_request::{S3Request, now};
+use harness::s3_request::{S3Request, now};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -20,7 +20,7 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(30);
 /// How often a process that has been told to end is looked at.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Further lines of every daemon's configuration: any test can be run with `fabric.transport = "tcp"`.
+/// Further lines of every daemon's configuration: any test can be run with `executors.count = 1`.
 pub(crate) const CONFIGURATION: &str = "PLEXUS_E2E_CONFIGURATION";
 
 /// Why a daemon did not do what the test needs.

@@ -113,7 +113,7 @@ const SCRIPT: &str = r#"#!/bin/bash
 modprobe nfsv4
 mkdir -p /tmp/nfs
 mount -t nfs4 -o vers=4.$2,port=$1,noac,lookupcache=none $HOST:/default /tmp/nfs || exit 3
-/host/hand --nfs $HOST:$3 nfs /tmp/nfs || exit 4
+/host/harness doors-worker --nfs $HOST:$3 nfs /tmp/nfs || exit 4
 umount /tmp/nfs || exit 5
 "#;
 

@@ -214,7 +214,7 @@ impl Guest {
         // The shell only moves descriptors: 3 is the network, 4 the output; UML's own talk goes to the console.
         let mut command = Command::new("/bin/sh");
         command.arg("-c").arg("exec 3<&0 4>&1 </dev/null >&2; exec \"$@\"").arg("sh");
-        command.args(["taskset", "-c", &processor_of_uml()?.to_string()]).arg(cache.join("linux.uml"));
+        command.args(["taskset", "-c", &processor_of_uml()?.to_string()]).arg(cache.join("uml"));
         if let Some(device) = &self.tap {
             command.arg(format!("vec0:transport=tap,ifname={device},depth=128,gro=1,mac=52:54:00:12:34:56"));
         } else if self.network {

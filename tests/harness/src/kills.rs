@@ -4,13 +4,13 @@ use crate::daemon::{Daemon, DaemonError, DaemonOptions};
 use crate::guest::{Guest, GuestError, RunningGuest};
 use crate::moments::Moments;
 use crate::mount::Mount;
-use crate::programs::{build_folder, program};
+use crate::programs::{build_folder, tool};
 use crate::steady::counted;
 use crate::workload::acknowledged;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 /// A worker that does nothing for so long is stuck.
@@ -83,19 +83,19 @@ const SCRIPT: &str = r#"#!/bin/bash
 modprobe nfsv4
 mkdir -p /tmp/nfs
 mount -t nfs4 -o $2,port=$1 $HOST:/default /tmp/nfs || exit 3
-work() { /host/steady-work $1 /tmp/nfs/$2 /job/$3.log $3 /job/$4 2>>/job/complaints || echo "$3 failed" >>/job/complaints; }
+work() { /host/harness steady-work $1 /tmp/nfs/$2 /job/$3.log $3 /job/$4 2>>/job/complaints || echo "$3 failed" >>/job/complaints; }
 mkdir /tmp/nfs/nfs /tmp/nfs/both
 # Holders have their locks before anybody asks for them, and until they have ended who do.
 work hold both nfs-hold end & hold=$!
 while [ ! -s /job/fuse-hold.log ]; do sleep 0.1; done
 work probe fuse nfs-probe stop & work names nfs nfs-names stop & work orphan nfs nfs-orphan stop &
 work count both nfs-count-1 stop & work count both nfs-count-2 stop &
-(/host/cut-workload run --until /job/stop /tmp/nfs/tree /job/nfs-tree.log 7 2>>/job/complaints || echo "nfs-tree failed" >>/job/complaints) &
+(/host/harness cut-workload run --until /job/stop /tmp/nfs/tree /job/nfs-tree.log 7 2>>/job/complaints || echo "nfs-tree failed" >>/job/complaints) &
 for job in $(jobs -p); do [ $job = $hold ] || wait $job; done
 touch /job/stopped
 wait $hold
 [ -s /job/complaints ] && { cat /job/complaints; dmesg | tail -5; exit 4; }
-/host/cut-workload verify /tmp/nfs/tree /job/nfs-tree.log && umount /tmp/nfs
+/host/harness cut-workload verify /tmp/nfs/tree /job/nfs-tree.log && umount /tmp/nfs
 "#;
 
 /// Workers in the guest.
@@ -229,7 +229,7 @@ struct Crew {
 impl Crew {
     fn hire(&mut self, task: &str, folder: &Path, name: &'static str, until: &str) -> io::Result<()> {
         let complaints = File::options().create(true).append(true).open(self.job.join("complaints"))?;
-        let child = Command::new(program("steady-work")?)
+        let child = tool("steady-work")?
             .arg(task)
             .arg(folder)
             .arg(self.job.join(format!("{name}.log")))

@@ -47,7 +47,7 @@ pub use lan::{Lan, Partition};
 pub use mount::Mount;
 pub use power::{Door, PowerCut, PowerCutError, PowerCutReport};
 pub use programs::{
-    build_folder, free_listener, free_port, guest_cache, program, raise_descriptors, repository,
+    build_folder, free_listener, free_port, guest_cache, program, raise_descriptors, repository, tool,
 };
 pub use pynfs::{Known, Pynfs, PynfsError, PynfsReport};
 pub use s3_tests::{S3Tests, S3TestsError, S3TestsReport};

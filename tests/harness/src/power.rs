@@ -218,7 +218,7 @@ TREES=
     }
 
     fn guest(&self, disk: &Path) -> io::Result<Guest> {
-        let programs = program("cut-workload")?;
+        let programs = program("harness")?;
         let folder = programs.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
         Ok(Guest::uml().alone().disk(disk).host(&folder).limit(BOOT_LIMIT))
     }
@@ -265,7 +265,7 @@ TREES=
             beside => format!("{{{beside}}} &\n"),
         };
         let work = format!(
-            "for tree in $TREES; do\n  worker=$((worker + 1))\n  /host/cut-workload run {sync} $tree/round-$ROUND \
+            "for tree in $TREES; do\n  worker=$((worker + 1))\n  /host/harness cut-workload run {sync} $tree/round-$ROUND \
              /tmp/logs/$ROUND-$worker $(({} + ROUND * 100 + worker)) &\n  jobs=\"$jobs $!\"\ndone\n\
              for job in $jobs; do wait $job || exit 4; done\n",
             self.seed % 1_000_000_007
@@ -276,7 +276,7 @@ TREES=
              [ -z \"$(ls /dev/ubda 2>/dev/null)\" ] && exit 5\n\
              for old in {checked}; do\n  worker=0\n  for tree in $TREES; do\n    \
              worker=$((worker + 1))\n    [ ! -e /tmp/logs/$old-$worker ] ||\n      \
-             /host/cut-workload verify $tree/round-$old /tmp/logs/$old-$worker || exit 6\n  done\ndone\n\
+             /host/harness cut-workload verify $tree/round-$old /tmp/logs/$old-$worker || exit 6\n  done\ndone\n\
              for tree in $TREES; do\n  for old in $tree/round-*; do\n    number=${{old##*-}}\n    \
              [ \"$number\" = '*' ] || [ $number -ge {first} ] || [ $((number % {KEPT})) = 0 ] || rm -rf $old\n  \
              done\ndone\ntouch /tmp/checked\nworker=0\n{end}",

@@ -1,10 +1,15 @@
 //! Where built programs and guests are.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// The root of the repository.
 #[must_use]
@@ -45,13 +50,27 @@ pub fn free_listener(address: &str) -> io::Result<TcpListener> {
     for _ in 0..TRIES {
         // As many tests at once look for ports: anywhere.
         let anywhere = RandomState::new().build_hasher().finish();
-        let port = PORTS.start + anywhere % (PORTS.end - PORTS.start);
-        match TcpListener::bind((address, port as u16)) {
+        let port = (PORTS.start + anywhere % (PORTS.end - PORTS.start)) as u16;
+        match reserve(port).and_then(|()| TcpListener::bind((address, port))) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             bound => return bound,
         }
     }
     TcpListener::bind((address, 0))
+}
+
+/// Keeps tests in other processes from choosing `port` while its server starts or restarts, by holding a socket
+/// with the port in its name. `tests/system/harness.py` uses the same names.
+fn reserve(port: u16) -> io::Result<()> {
+    /// Older reservations are given up, so that a test that starts many daemons keeps its descriptors.
+    const RESERVATIONS_MAX: usize = 64;
+    static RESERVATIONS: Mutex<VecDeque<UnixListener>> = Mutex::new(VecDeque::new());
+    let socket =
+        UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!("plexus-test-port-{port}"))?)?;
+    let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    reservations.push_front(socket);
+    reservations.truncate(RESERVATIONS_MAX);
+    Ok(())
 }
 
 /// Has this process open as many files as the system lets it.
@@ -81,6 +100,16 @@ pub fn program(name: &str) -> io::Result<PathBuf> {
     }
     let message = format!("{} is not built: cargo build -p {name}", path.display());
     Err(io::Error::new(io::ErrorKind::NotFound, message))
+}
+
+/// A subcommand of the program `harness`.
+///
+/// # Errors
+/// As [`program`].
+pub fn tool(subcommand: &str) -> io::Result<Command> {
+    let mut command = Command::new(program("harness")?);
+    command.arg(subcommand);
+    Ok(command)
 }
 
 /// The guests: `PLEXUS_GUEST_CACHE`, else `target/guest-cache`.

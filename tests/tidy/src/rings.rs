@@ -111,7 +111,7 @@ pub const PLACES: &[Place] = &[
 ];
 
 /// Crates beside the rings: they see everything, nobody sees them but as a dev-dependency.
-pub const TESTS: &[&str] = &["model", "suites", "sim", "tidy", "e2e", "bench", "fuzz"];
+pub const TESTS: &[&str] = &["model", "suites", "sim", "tidy", "harness", "e2e", "system", "bench", "fuzz"];
 
 /// What a pure crate may take from the registry.
 const PURE_PACKAGES: &[&str] =

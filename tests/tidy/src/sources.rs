@@ -13,7 +13,6 @@ const MAY_BE_UNSAFE: &[&str] = &[
     "fs-core/rdma/",
     "protocols/fuse/",
     "appliance/plexusd/",
-    "tests/e2e/",
 ];
 
 /// Folders of pure crates: time, randomness and the world come in as arguments.

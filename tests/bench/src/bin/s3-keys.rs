@@ -4,9 +4,9 @@
 use admin::S3KeyReport;
 use bench::many;
 use clap::Parser;
-use e2e::s3_listing::{Tally, list_all};
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions};
+use harness::s3_listing::{Tally, list_all};
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -13,9 +13,9 @@ use bench::many;
 use bench::processes::{self, Program};
 use bench::s3_client::S3Client;
 use clap::Parser;
-use e2e::s3_listing::list_all;
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions, free_port};
+use harness::s3_listing::list_all;
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions, free_port};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -87,7 +87,7 @@ fn key() -> S3KeyReport {
 /// A program that is to work in this folder.
 fn within(folder: &Path, program: &Path) -> Command {
     let mut command = Command::new(program);
-    e2e::isolate(&mut command, folder).current_dir(folder);
+    harness::isolate(&mut command, folder).current_dir(folder);
     command
 }
 

@@ -3,7 +3,7 @@
 use bench::disk::written_under;
 use bench::{drive_flags, many, processes, scattered};
 use clap::{Parser, ValueEnum};
-use e2e::{Daemon, DaemonOptions, Mount};
+use harness::{Daemon, DaemonOptions, Mount};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt;

@@ -3,7 +3,7 @@
 
 use bench::disk;
 use clap::Parser;
-use e2e::{Daemon, DaemonOptions, Mount};
+use harness::{Daemon, DaemonOptions, Mount};
 use rustix::fs::OFlags;
 use std::fs::File;
 use std::io::{self, Write};

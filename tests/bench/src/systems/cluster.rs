@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::disk::Disks;
 use crate::processes::{self, Program};
 use crate::{BenchError, stop};
-use e2e::free_port;
+use harness::free_port;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;

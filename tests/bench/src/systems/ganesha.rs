@@ -5,7 +5,7 @@ use crate::BenchError;
 use crate::client::Client;
 use crate::network::{CLIENTS, HERE};
 use crate::processes::{self, Program};
-use e2e::free_port;
+use harness::free_port;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;

@@ -4,7 +4,7 @@ use super::{Ground, Mounted, System, leave};
 use crate::BenchError;
 use crate::client::Client;
 use crate::processes::{self, Program};
-use e2e::free_port;
+use harness::free_port;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::disk::Disks;
 use crate::network::{CLIENTS, HERE};
 use crate::processes::{self, Program};
-use e2e::free_port;
+use harness::free_port;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::fixture::Objects;
 use admin::{Health, NodeState, Nodes, Status};
-use e2e::program;
+use harness::program;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::de::DeserializeOwned;

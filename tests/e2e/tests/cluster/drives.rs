@@ -2,7 +2,7 @@
 
 use crate::fixture::{Fixture, options, refused};
 use admin::{DriveFault, DriveState, Health};
-use e2e::{Cluster, ClusterOptions};
+use harness::{Cluster, ClusterOptions};
 use std::fs;
 use std::process::Command;
 

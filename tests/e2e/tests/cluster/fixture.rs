@@ -1,8 +1,8 @@
 //! A cluster with a few objects, and checks that it still has them.
 
 use admin::{Drive, DriveState, Drives, FsckReport, Health, NodeState, S3KeyReport, Status};
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
-use e2e::{Cluster, ClusterOptions, DaemonOptions};
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
+use harness::{Cluster, ClusterOptions, DaemonOptions};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use tempfile::TempDir;

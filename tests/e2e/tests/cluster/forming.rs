@@ -5,7 +5,7 @@ use admin::{Health, JoinTokenReport, NodeReport, NodeState, S3KeyReport};
 use control::node_directory::NodeDirectory;
 use control::snapshot;
 use control::tokens::{IssuedJoinTokens, JoinToken};
-use e2e::{Cluster, ClusterOptions};
+use harness::{Cluster, ClusterOptions};
 use std::net::{TcpListener, TcpStream};
 use std::time::SystemTime;
 use tempfile::TempDir;

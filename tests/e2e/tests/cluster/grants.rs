@@ -9,8 +9,8 @@ use direct::wire::{self, ChunkCall, ChunkReply, Refusal};
 use direct::{DirectClient, DirectError, Terms};
 use drive::DriveError;
 use drive::chunk::block_crcs;
-use e2e::Cluster;
 use fabric::Client;
+use harness::Cluster;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use types::{ByteRange, Cred, FileId, FsError, Mode, Name, SetAttr};
@@ -126,7 +126,7 @@ impl Mount {
 }
 
 #[test]
-#[ignore = "run by the full tests"]
+#[ignore = "run by the long run direct-io"]
 fn a_grant_allows_one_write_of_its_own_chunks_for_a_limited_time() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(scratch.path(), &options("cluster.direct_io = true")).unwrap();

@@ -3,7 +3,7 @@
 use crate::fixture::{options, refused};
 use crate::writer::Writer;
 use admin::{Drive, Drives, FsckReport, Health, Status, WorkKind};
-use e2e::{Cluster, ClusterOptions};
+use harness::{Cluster, ClusterOptions};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -172,7 +172,7 @@ fn a_mirror_of_two_drives_works_on_either() {
 }
 
 #[test]
-#[ignore = "run by the twenty-second part of test-full"]
+#[ignore = "run by the long run growth"]
 fn a_node_with_data_grows_into_a_cluster_and_is_drained() {
     let mut site = Site::start(4, "");
     site.run(&["export", "set", "/kept", "--filesystem", "default"]);

@@ -1,13 +1,11 @@
 //! A cluster's main job: the same files through every protocol on every node, also through a fail-over.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
 mod protocols;
 mod uploads;
 
 use admin::S3KeyReport;
-use e2e::Cluster;
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
+use harness::Cluster;
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
 
 /// Creates an S3 key of the superuser on node 1, and waits until every node accepts it.
 fn s3_key(cluster: &Cluster) -> S3KeyReport {

@@ -2,8 +2,8 @@
 
 use crate::fixture::{Fixture, options, refused};
 use admin::{DriveState, Health, NodeState};
-use e2e::ClusterOptions;
-use e2e::s3_request::{S3Request, now};
+use harness::ClusterOptions;
+use harness::s3_request::{S3Request, now};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! Mounts with a token, through FUSE and the command line, against a cluster of real daemons.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
 use admin::MountTokens;
-use e2e::{Cluster, ClusterOptions, Guest, Mount, program};
+use harness::{Cluster, ClusterOptions, Guest, Mount, program};
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -93,7 +91,7 @@ fn a_mount_with_a_token_is_confined_survives_a_fail_over_and_ends_on_revocation(
 }
 
 #[test]
-#[ignore = "two emulated guests, run by the twenty-seventh part of test-full"]
+#[ignore = "two emulated guests, run by the long run rdma"]
 fn rdma_over_soft_roce() {
     let (scratch, plexusd) = (tempfile::tempdir().unwrap(), program("plexusd").unwrap());
     let scratch = scratch.path();

@@ -3,8 +3,8 @@
 use crate::fixture::{Fixture, refused};
 use crate::nfs_client::{Client, lookup};
 use admin::{S3KeyReport, S3Keys};
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{isolate, program};
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{isolate, program};
 use nfs_wire::Args;
 use std::fs::{self, File};
 use std::process::Command;

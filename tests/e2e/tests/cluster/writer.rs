@@ -1,7 +1,7 @@
 //! A client that writes, deletes and verifies objects all the time, while the layout changes under it.
 
 use admin::S3KeyReport;
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;

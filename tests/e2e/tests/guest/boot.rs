@@ -1,8 +1,6 @@
 //! The guests themselves: they boot, run, report, reach this machine, and end when told.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
-
-use e2e::{Guest, GuestError};
+use harness::{Guest, GuestError};
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::Duration;

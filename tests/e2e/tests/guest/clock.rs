@@ -1,8 +1,6 @@
 //! A machine whose clock jumps, with the daemon and clients at both doors on it.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Guest, program};
+use harness::{Guest, program};
 use std::fs::File;
 use std::time::Duration;
 

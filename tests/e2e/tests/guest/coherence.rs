@@ -1,6 +1,6 @@
 //! All doors see one truth.
 
-use e2e::{ClusterPlan, Coherence};
+use harness::{ClusterPlan, Coherence};
 use std::time::Duration;
 
 #[test]
@@ -27,13 +27,13 @@ fn three_nodes_stay_coherent_under_faults() {
 }
 
 #[test]
-#[ignore = "takes 20 minutes; run by the twenty-second part of test-full"]
+#[ignore = "takes 20 minutes; run by the long run cluster-faults"]
 fn six_nodes_stay_coherent_under_faults() {
     survives_faults(4, 2, 20 * 60);
 }
 
 #[test]
-#[ignore = "needs PLEXUS_OLD_PROGRAMS; run by the full tests"]
+#[ignore = "needs PLEXUS_OLD_PROGRAMS; run by the long run upgrade"]
 fn one_node_grows_to_seven_heals_and_is_upgraded_under_load() {
     let old =
         std::env::var_os("PLEXUS_OLD_PROGRAMS").unwrap_or_else(|| panic!("PLEXUS_OLD_PROGRAMS is not set"));
@@ -58,19 +58,19 @@ fn with_cifs(plan: Coherence) {
 }
 
 #[test]
-#[ignore = "run by the twentieth part of test-full"]
+#[ignore = "run by the long run cifs-coherence"]
 fn cifs_is_coherent_with_fuse_and_nfs() {
     with_cifs(Coherence::plexus(1, 10_000));
 }
 
 #[test]
-#[ignore = "run by the twentieth part of test-full"]
+#[ignore = "run by the long run cifs-coherence"]
 fn cifs_is_coherent_under_faults() {
     with_cifs(Coherence { faults: true, ..Coherence::plexus(1, 20_000) });
 }
 
 #[test]
-#[ignore = "run by the twentieth part of test-full"]
+#[ignore = "run by the long run cifs-coherence"]
 fn cifs_is_coherent_on_three_nodes_under_faults() {
     with_cifs(Coherence::cluster(1, ClusterPlan { data: 2, parity: 1, duration: Duration::from_secs(90) }));
 }

@@ -1,11 +1,9 @@
 //! Files delegated to the NFS client of a Linux kernel, and a FUSE mount of the same file system: each sees at once what the other does.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
 mod directories;
 
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions, Guest, Mount, RunningGuest};
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions, Guest, Mount, RunningGuest};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
@@ -230,7 +228,7 @@ fn both_see_the_same_with_42() {
 }
 
 #[test]
-#[ignore = "takes a minute, run by the seventh part of test-full"]
+#[ignore = "takes a minute, run by the long run differential"]
 fn both_see_the_same_with_42_of_a_newer_kernel() {
     both_see_the_same(&Guest::qemu(), 2);
 }

@@ -1,6 +1,6 @@
 //! One tree through both doors, step by step the same as a local folder.
 
-use e2e::Doors;
+use harness::Doors;
 
 #[test]
 fn both_doors_answer_as_a_local_folder_does() {

@@ -1,6 +1,6 @@
-//! Programs that people run, on the daemon; every client in part 8 of the long runs.
+//! Programs that people run, on the daemon; the long run `programs` has every client.
 
-use e2e::{Everyday, Guest, Through};
+use harness::{Everyday, Guest, Through};
 
 fn all_are_well(through: Through) {
     let lines = Everyday::plexus(through, 1).run().unwrap_or_else(|error| panic!("{error}"));

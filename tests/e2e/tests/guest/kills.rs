@@ -1,6 +1,6 @@
 //! The daemon is killed under clients at both doors, and they notice nothing but a pause.
 
-use e2e::Kills;
+use harness::Kills;
 
 #[test]
 fn no_client_notices_more_than_a_pause() {

@@ -10,9 +10,7 @@
 //!
 //! [`Machine::localize`] replaces the guides' example paths, disks and addresses. Needs root for loop devices.
 
-#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
-
-use e2e::{Guest, free_port, program, repository};
+use harness::{Guest, free_port, program, repository};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

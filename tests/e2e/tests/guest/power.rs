@@ -1,7 +1,7 @@
 //! Power cuts: the harness itself on ext4, where it passes what keeps its promises and finds what does not;
 //! and the daemon.
 
-use e2e::{Door, PowerCut, PowerCutError};
+use harness::{Door, PowerCut, PowerCutError};
 use std::time::Duration;
 
 fn ext4(options: &str, rounds: u32) -> PowerCut {

@@ -1,8 +1,6 @@
 //! How daemons are started, waited for and ended, with a stand-in that keeps the daemon's manners.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
-
-use e2e::{Daemon, DaemonError, DaemonOptions};
+use harness::{Daemon, DaemonError, DaemonOptions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 

@@ -1,9 +1,7 @@
 //! One flipped bit in each kind of file in turn, under the real daemon.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 use admin::Health;
-use e2e::{Daemon, DaemonOptions, TABLES, attach, make, run};
+use harness::{Daemon, DaemonOptions, TABLES, attach, make, run};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

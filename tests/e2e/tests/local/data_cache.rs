@@ -1,10 +1,8 @@
 //! Data that were read are in memory for who reads them again, through whichever door, and never older than the file.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
 use client::VfsClient;
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions, attach, make, run};
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions, attach, make, run};
 use types::{ByteRange, Cred, FileId, SetAttr};
 use vfs::*;
 

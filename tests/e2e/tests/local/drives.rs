@@ -1,12 +1,9 @@
 //! Drives that vanish, are taken out, replaced and rebuilt, under the real daemon.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
-#[path = "drives/disks.rs"]
 mod disks;
 
 use admin::{DriveState, FailuresLeft, Health, Status};
-use e2e::{Daemon, DaemonOptions, TABLES, attach, run};
+use harness::{Daemon, DaemonOptions, TABLES, attach, run};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::{ByteRange, Cred, Mode, Name, SetAttr};
@@ -252,9 +249,9 @@ fn a_drive_that_was_away_comes_back_to_others_in_its_seats() {
     }
 }
 
-/// All 15; in `make test-full PART=3`.
+/// All 15; in `make test-full PART=drive-pairs`.
 #[test]
-#[ignore = "takes minutes, run by the third part of test-full"]
+#[ignore = "takes minutes, run by the long run drive-pairs"]
 fn every_pair_is_lost_and_then_every_other_one() {
     let pairs = (0..6).flat_map(|a| (a + 1..6).map(move |b| [a, b]));
     for (n, first) in pairs.enumerate() {

@@ -1,10 +1,8 @@
 //! A map of names that has met an error of its disk, under the real daemon: all goes on, without anybody's doing anything, once
 //! the disk has got over it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 use client::VfsClient;
-use e2e::{Daemon, DaemonOptions, TABLES, attach, make, run};
+use harness::{Daemon, DaemonOptions, TABLES, attach, make, run};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;

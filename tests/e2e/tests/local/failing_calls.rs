@@ -1,8 +1,6 @@
 //! One system call on the data folder fails while the daemon starts, each in its turn: whatever becomes of that start, the next finds everything.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonError, DaemonOptions, Mount, program};
+use harness::{Daemon, DaemonError, DaemonOptions, Mount, program};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
@@ -119,7 +117,7 @@ fn a_call_on_the_log_that_fails_loses_nothing() {
 }
 
 #[test]
-#[ignore = "minutes: run by the long tests, part 18"]
+#[ignore = "minutes: run by the long run failing-calls"]
 fn no_call_that_fails_loses_anything() {
     // Other drives are as the first, and the maps of other shards as that of shard 0.
     let is_first = |path: &Path| {

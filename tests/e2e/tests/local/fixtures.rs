@@ -1,7 +1,6 @@
 //! Data directories written by earlier releases open whole, take more writes, and survive a restart.
-#![allow(clippy::unwrap_used, reason = "a test ends where something is not as expected")]
 
-use e2e::{program, repository};
+use harness::{program, repository};
 use std::process::Command;
 
 fn check(name: &str) {
@@ -110,7 +109,7 @@ fn format_6_buffered_killed() {
 }
 
 #[test]
-#[ignore = "run by the twenty-second part of test-full"]
+#[ignore = "run by the long run growth"]
 fn growth_after_finishing_the_upgrade() {
     for name in ["format-1/one-drive-killed", "format-1/4+2-killed", "format-2/cluster-killed"] {
         run(&["grow.py"], name);

@@ -3,10 +3,8 @@
 //!
 //! Needs a file system of its own: unshare(1), a user namespace or the superuser.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 use client::VfsClient;
-use e2e::{Daemon, DaemonOptions, attach, make, run};
+use harness::{Daemon, DaemonOptions, attach, make, run};
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
@@ -77,7 +75,7 @@ fn a_full_disk_refuses_what_is_new_and_lets_remove() {
         let passed = scratch.path().join("passed");
         let mut inside = Command::new("unshare");
         inside.args(["--user", "--map-root-user", "--mount", "--"]).arg(this).env(INSIDE, &passed);
-        inside.args(["--exact", "--nocapture", "a_full_disk_refuses_what_is_new_and_lets_remove"]);
+        inside.args(["--exact", "--nocapture", "full_disk::a_full_disk_refuses_what_is_new_and_lets_remove"]);
         assert!(inside.status().unwrap().success(), "see above");
         assert!(passed.exists(), "no test ran in the namespace: was this one renamed?");
         return;

@@ -1,7 +1,5 @@
 //! A mount's way to its daemon, with the daemon going down at any moment: callers see a pause.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 mod behind;
 mod locks;
 mod trust;
@@ -17,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use suites::Rules;
 use tempfile::TempDir;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
 use types::{ByteRange, Cred, Delegation, FileId, FsError, Leased, Mode, Name, SetAttr, SetTime, Time};
 use vfs::*;

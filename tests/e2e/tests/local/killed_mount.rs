@@ -1,8 +1,6 @@
 //! Mounts that are killed: nobody waits for them, and what they had.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonOptions, Mount};
+use harness::{Daemon, DaemonOptions, Mount};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use std::fs::{self, File};
 use std::process::{Command, Stdio};

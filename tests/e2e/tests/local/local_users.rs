@@ -1,8 +1,6 @@
 //! What other users of the daemon's machine can reach.
 
-#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
-
-use e2e::{Daemon, DaemonOptions};
+use harness::{Daemon, DaemonOptions};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
 //! `plexus mount` as people and mount(8) use it, over the real daemon.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonOptions, program};
+use harness::{Daemon, DaemonOptions, program};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};

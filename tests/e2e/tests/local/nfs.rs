@@ -1,10 +1,8 @@
 //! The NFS head over the in-memory reference, by a client of our own on real sockets.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 mod access;
 mod bounds;
-mod client;
+pub(crate) mod client;
 mod delegations;
 mod exports;
 mod former;

@@ -2,8 +2,6 @@
 //!
 //! These protocols use port 111 on both ends, so each test runs in network and mount namespaces of its own.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 mod audit;
 mod client;
 mod kernel;

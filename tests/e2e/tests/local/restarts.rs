@@ -1,11 +1,9 @@
-//! A daemon whose roles reach each other, and whose mounts reach it, through TCP alone.
+//! One mount keeps working while its daemon is stopped, killed, and loses drives.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonOptions};
+use harness::{Daemon, DaemonOptions};
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -92,20 +90,14 @@ fn listens(pid: u32) -> Vec<u16> {
 }
 
 #[test]
-fn restarts_kills_and_a_lost_drive_are_survived_over_tcp() {
+fn restarts_kills_and_a_lost_drive_are_survived() {
     let scratch = TempDir::new().unwrap();
     let flags = ["--drives", "3", "--protection", "2+1", "--drive-size", "256M"];
-    let options = DaemonOptions {
-        flags: flags.map(str::to_owned).to_vec(),
-        configuration: "fabric.transport = \"tcp\"".to_owned(),
-        ..DaemonOptions::default()
-    };
+    let options = DaemonOptions { flags: flags.map(str::to_owned).to_vec(), ..DaemonOptions::default() };
     let mut daemon = Daemon::start(&scratch.path().join("daemon"), &options).unwrap();
-    // Drives, shards, mounts, NFS, S3, administration.
-    assert_eq!(listens(daemon.pid()).len(), 3 + 16 + 1 + 1 + 1 + 1);
-    let door = daemon.data().join("vfs.tcp");
-    assert_eq!(fs::metadata(&door).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(!daemon.data().join("vfs.sock").exists());
+    // NFS, S3 and administration.
+    assert_eq!(listens(daemon.pid()).len(), 3);
+    assert!(daemon.data().join("vfs.sock").exists());
 
     let at = scratch.path().join("mnt");
     fs::create_dir(&at).unwrap();
@@ -124,7 +116,6 @@ fn restarts_kills_and_a_lost_drive_are_survived_over_tcp() {
 
     wait_for(&done, 5);
     assert!(daemon.stop().unwrap().success(), "{}", daemon.log());
-    assert!(!door.exists(), "who stops tells nobody where it was");
     daemon.revive().unwrap();
     wait_for(&done, 5);
     fs::remove_file(at.join("held")).unwrap();

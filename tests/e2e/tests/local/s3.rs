@@ -1,7 +1,5 @@
 //! S3 over the real daemon: real clients, raw requests, and the other doors.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
 mod behaviour;
 mod crashes;
 mod hostile;
@@ -16,8 +14,8 @@ mod programs;
 mod slow;
 
 use admin::S3KeyReport;
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions};
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions};
 use tempfile::TempDir;
 
 /// A daemon, and a key of the superuser's account.

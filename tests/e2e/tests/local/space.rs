@@ -1,9 +1,7 @@
 //! What the drives' bytes are, under the real daemon: to the byte, while files come, change and go.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "these are tests, helpers included")]
-
 use admin::{Capacity, ChunkPlace, Filesystems, Status};
-use e2e::{Daemon, DaemonOptions, attach, run};
+use harness::{Daemon, DaemonOptions, attach, run};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};

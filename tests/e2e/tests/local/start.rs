@@ -1,8 +1,6 @@
 //! How the daemon refuses to start: the status and one line that says why.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonOptions, program};
+use harness::{Daemon, DaemonOptions, program};
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;

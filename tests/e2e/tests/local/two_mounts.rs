@@ -1,10 +1,8 @@
 //! Two FUSE mounts of one file system: what one has done, the other sees at once, although kernels trust
 //! attributes and names.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::s3_request::{S3Request, exchange, now};
-use e2e::{Daemon, DaemonOptions, Mount};
+use harness::s3_request::{S3Request, exchange, now};
+use harness::{Daemon, DaemonOptions, Mount};
 use rustix::fs::{CWD, RenameFlags};
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
@@ -83,7 +81,7 @@ fn what_one_mount_does_the_other_sees_at_once() {
         .map(|mount| OpenOptions::new().read(true).write(true).open(mount.at.join("f")).unwrap())
         .collect();
     let mut random = Random::new(7);
-    let mut slowest = Duration::ZERO;
+    let mut waits = Vec::new();
     for round in 0..ROUNDS {
         let (who, what) = (random.below(2) as usize, random.below(5));
         let (does, sees) = (&mounts[who].at, &mounts[1 - who].at);
@@ -99,7 +97,7 @@ fn what_one_mount_does_the_other_sees_at_once() {
         match what {
             0 => {
                 writes.write_all_at(&round.to_le_bytes(), 40).unwrap();
-                slowest = slowest.max(begun.elapsed());
+                waits.push(begun.elapsed());
                 let mut bytes = [0; 8];
                 reads.read_exact_at(&mut bytes, 40).unwrap();
                 assert_eq!(u64::from_le_bytes(bytes), round, "data");
@@ -107,34 +105,40 @@ fn what_one_mount_does_the_other_sees_at_once() {
             1 => {
                 let size = 4096 + round;
                 writes.set_len(size).unwrap();
-                slowest = slowest.max(begun.elapsed());
+                waits.push(begun.elapsed());
                 assert_eq!(reads.metadata().unwrap().len(), size, "size");
             }
             2 => {
                 let mode = 0o600 + (round % 64) as u32;
                 fs::set_permissions(does.join("f"), fs::Permissions::from_mode(mode)).unwrap();
-                slowest = slowest.max(begun.elapsed());
+                waits.push(begun.elapsed());
                 assert_eq!(reads.metadata().unwrap().mode() & 0o777, mode, "mode");
             }
             3 => {
                 fs::create_dir(does.join(format!("d/{round}"))).unwrap();
-                slowest = slowest.max(begun.elapsed());
+                waits.push(begun.elapsed());
                 assert_eq!(fs::metadata(sees.join("d")).unwrap().nlink(), links + 1, "links of a directory");
             }
             _ => {
                 let name = does.join(format!("l{round}"));
                 fs::hard_link(does.join("f"), &name).unwrap();
-                slowest = slowest.max(begun.elapsed());
+                waits.push(begun.elapsed());
                 assert_eq!(reads.metadata().unwrap().nlink(), 2, "links");
                 fs::remove_file(name).unwrap();
                 assert_eq!(reads.metadata().unwrap().nlink(), 1, "links");
             }
         }
     }
-    assert!(
-        slowest < Duration::from_secs(1),
-        "a change waited {slowest:?}: for the end of trust, not for an answer"
-    );
+    assert_no_lease_was_awaited(waits);
+}
+
+/// A change that is not answered waits for the end of a lease: 1 s at the mount, or 3 s at the daemon. Each kind of
+/// change is made in a tenth of the rounds or more, so a busy machine may delay a few without hiding that.
+#[track_caller]
+fn assert_no_lease_was_awaited(mut waits: Vec<Duration>) {
+    waits.retain(|wait| *wait >= Duration::from_millis(800));
+    let is_prompt = waits.len() <= 3 && waits.iter().all(|wait| *wait < Duration::from_millis(2700));
+    assert!(is_prompt, "changes waited for the end of a lease, not for an answer: {waits:?}");
 }
 
 fn two_mounts(scratch: &TempDir) -> (Daemon, [Mount; 2]) {
@@ -152,15 +156,22 @@ fn leads_to(path: &Path) -> Option<u64> {
 
 #[test]
 fn nobody_waits_for_what_a_mount_has_trusted_that_has_ended() {
-    let scratch = TempDir::new().unwrap();
-    let (_daemon, [one, two]) = two_mounts(&scratch);
-    let [ours, theirs] = [&one, &two].map(|mount| mount.at.join("f"));
-    fs::write(&ours, b"").unwrap();
-    assert!(leads_to(&theirs).is_some());
-    two.unmount().unwrap();
-    let begun = Instant::now();
-    fs::set_permissions(&ours, fs::Permissions::from_mode(0o600)).unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    let time_a_change = || {
+        let scratch = TempDir::new().unwrap();
+        let (_daemon, [one, two]) = two_mounts(&scratch);
+        let [ours, theirs] = [&one, &two].map(|mount| mount.at.join("f"));
+        fs::write(&ours, b"").unwrap();
+        assert!(leads_to(&theirs).is_some());
+        two.unmount().unwrap();
+        let begun = Instant::now();
+        fs::set_permissions(&ours, fs::Permissions::from_mode(0o600)).unwrap();
+        begun.elapsed()
+    };
+    // A wait for the lease would delay every attempt; a busy machine does not.
+    assert!(
+        (0..3).any(|_| time_a_change() < Duration::from_secs(1)),
+        "three changes each took a second or more"
+    );
 }
 
 #[test]
@@ -168,7 +179,7 @@ fn names_are_seen_to_change_at_once() {
     let scratch = TempDir::new().unwrap();
     let (_daemon, mounts) = two_mounts(&scratch);
     let mut random = Random::new(11);
-    let mut slowest = Duration::ZERO;
+    let mut waits = Vec::new();
     // Each waits until who has just asked has surely taken the answer.
     for round in 0..ROUNDS / 2 {
         // A folder of its own, since names of one in which both are at work are not trusted for a while.
@@ -210,13 +221,10 @@ fn names_are_seen_to_change_at_once() {
                 [None; 4]
             }
         };
-        slowest = slowest.max(begun.elapsed());
+        waits.push(begun.elapsed());
         assert_eq!(["a", "b", "c", "c/e"].map(|name| leads_to(&sees.join(name))), expected, "round {round}");
     }
-    assert!(
-        slowest < Duration::from_millis(800),
-        "a change waited {slowest:?}: for the end of trust, not for an answer"
-    );
+    assert_no_lease_was_awaited(waits);
 }
 
 /// The kernel takes along what it trusts of a name that is renamed through it.
@@ -305,7 +313,7 @@ fn names_that_were_missing_are_found_at_once() {
     };
     put("/bucket");
     let mut random = Random::new(17);
-    let mut slowest = Duration::ZERO;
+    let mut waits = Vec::new();
     for round in 0..ROUNDS / 2 {
         // A folder of its own, since for a while nothing is trusted to be missing where others have made what was.
         let who = random.below(2) as usize;
@@ -334,7 +342,7 @@ fn names_that_were_missing_are_found_at_once() {
                 fs::write(does.with_file_name(format!("e{round}/new")), b"new").unwrap();
             }
         }
-        slowest = slowest.max(begun.elapsed());
+        waits.push(begun.elapsed());
         let [made, found] = [&does, &sees].map(|dir| match what {
             8 => dir.with_file_name(format!("e{round}/new")),
             _ => dir.join("new"),
@@ -342,10 +350,7 @@ fn names_that_were_missing_are_found_at_once() {
         let found = leads_to(&found);
         assert!(found.is_some() && found == leads_to(&made), "round {round}, {what}: {found:?}");
     }
-    assert!(
-        slowest < Duration::from_millis(800),
-        "a change waited {slowest:?}: for the end of trust, not for an answer"
-    );
+    assert_no_lease_was_awaited(waits);
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! The work and its check agree on a good tree, and the check finds what a cut can do to a bad one.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
-
-use e2e::{Workload, verify};
+use harness::{Workload, verify};
 use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;

@@ -1,8 +1,6 @@
 //! Small writes that a FUSE mount acknowledges before the daemon has them.
 
-#![allow(clippy::unwrap_used, reason = "these are tests, helpers included")]
-
-use e2e::{Daemon, DaemonOptions, Mount};
+use harness::{Daemon, DaemonOptions, Mount};
 use nix::errno::Errno;
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

@@ -28,7 +28,7 @@ if [ -s /shared/cifs-options ]; then
   mkdir /tmp/cifs
   mount -t cifs //$HOST/always /tmp/cifs -o ip=$HOST,$(cat /shared/cifs-options) || exit 3
 fi
-/host/coherence-hand lead $HOST:$3 || exit 4
+/host/harness coherence-worker lead $HOST:$3 || exit 4
 umount -a -t nfs4,cifs || exit 5
 "#;
 

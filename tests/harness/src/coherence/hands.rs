@@ -1,13 +1,13 @@
 //! Workers as processes, here or in a guest, and who hires, stops and kills them.
 
 use super::history::{Behind, now};
-use crate::programs::program;
+use crate::programs::tool;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 /// An answer that takes longer does not come.
@@ -58,8 +58,8 @@ impl Hands {
         match order {
             Order::Clock => return Ok(Reply::Clock(now())),
             Order::Hire(number, arguments) => {
-                let hand = program("coherence-hand")?;
-                let child = Command::new(hand).arg("work").args(arguments).stdin(Stdio::null()).spawn()?;
+                let child =
+                    tool("coherence-worker")?.arg("work").args(arguments).stdin(Stdio::null()).spawn()?;
                 self.0.insert(*number, child);
             }
             Order::Push(number, Push::Kill) => {

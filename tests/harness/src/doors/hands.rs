@@ -2,12 +2,12 @@
 
 use super::step::{Answer, LINE_BYTES_MAX, Step};
 use crate::guest::RunningGuest;
-use crate::programs::program;
+use crate::programs::tool;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 /// A step that takes longer is stuck.
@@ -82,8 +82,7 @@ pub(super) struct Worker(Child);
 
 impl Worker {
     pub(super) fn new(address: &str, name: &str, root: &Path) -> io::Result<Worker> {
-        let child =
-            Command::new(program("hand")?).args([address, name]).arg(root).stdin(Stdio::null()).spawn()?;
+        let child = tool("doors-worker")?.args([address, name]).arg(root).stdin(Stdio::null()).spawn()?;
         Ok(Worker(child))
     }
 }

@@ -1,6 +1,6 @@
 //! Starts daemons for the Playwright scripts in `appliance/console/test`.
 
-use e2e::{Cluster, ClusterOptions, Daemon, DaemonOptions, free_port, repository};
+use harness::{Cluster, ClusterOptions, Daemon, DaemonOptions, free_port, repository};
 use std::process::Command;
 
 /// The command that runs `script`. The daemon must have been built after the console.

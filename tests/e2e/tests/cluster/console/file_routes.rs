@@ -1,7 +1,7 @@
 //! The routes under `/v1/files`, compared with what a FUSE mount sees.
 
 use admin::{FileListing, FileType};
-use e2e::{Cluster, ClusterOptions, Daemon, DaemonOptions, Mount};
+use harness::{Cluster, ClusterOptions, Daemon, DaemonOptions, Mount};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{Read, Write};

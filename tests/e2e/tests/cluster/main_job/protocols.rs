@@ -1,8 +1,8 @@
 //! git, tar and fio through NFS, SMB, FUSE and S3, each on its own node. The others read the result at once.
 
-use crate::s3_key;
+use crate::main_job::s3_key;
 use admin::S3KeyReport;
-use e2e::{Cluster, ClusterOptions, Guest, program};
+use harness::{Cluster, ClusterOptions, Guest, program};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ impl Host<'_> {
     fn aws_s3(&self, directory: &Path, arguments: &[&str]) {
         let endpoint = format!("http://{}", self.cluster.node(S3_NODE).s3());
         let mut aws = Command::new("aws");
-        e2e::isolate(&mut aws, self.scratch)
+        harness::isolate(&mut aws, self.scratch)
             .current_dir(directory)
             .env("AWS_ACCESS_KEY_ID", &self.key.access_key)
             .env("AWS_SECRET_ACCESS_KEY", self.key.secret_key.as_deref().unwrap())

@@ -1,9 +1,9 @@
 //! S3 uploads through a kill of the owner, and through a pause of their own node.
 
-use crate::{ask, s3_key};
+use crate::main_job::{ask, s3_key};
 use admin::S3KeyReport;
-use e2e::s3_request::{S3Answer, S3Request, answer, exchange, now};
-use e2e::{Cluster, ClusterOptions};
+use harness::s3_request::{S3Answer, S3Request, answer, exchange, now};
+use harness::{Cluster, ClusterOptions};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -27,7 +27,7 @@ impl Site {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn changes_from_anywhere_are_seen_at_once() {
     for minor in [1, 2] {
         let mut site = Site::with(&Guest::qemu(), minor, LEASES);
@@ -58,7 +58,7 @@ fn changes_from_anywhere_are_seen_at_once() {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn what_was_made_just_before_the_client_asks_for_the_directory_is_seen() {
     let mut site = Site::with(&Guest::qemu(), 2, LEASES);
     fs::create_dir(site.here("d")).unwrap();
@@ -69,7 +69,7 @@ fn what_was_made_just_before_the_client_asks_for_the_directory_is_seen() {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn a_holder_that_has_nothing_open_is_waited_for_after_a_kill() {
     let mut site = Site::with(&Guest::qemu(), 2, LEASES);
     site.delegate("d");
@@ -82,7 +82,7 @@ fn a_holder_that_has_nothing_open_is_waited_for_after_a_kill() {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn a_tree_is_walked_again_with_few_questions() {
     let mut site = Site::with(&Guest::qemu(), 2, LEASES);
     let [without, with] = ["N", "Y"].map(|asks| {
@@ -98,7 +98,7 @@ fn a_tree_is_walked_again_with_few_questions() {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn a_busy_directory_below_one_that_rests_is_listed_as_it_is() {
     let mut site = Site::with(&Guest::qemu(), 2, LEASES);
     fs::create_dir_all(site.here("rests/busy")).unwrap();

@@ -1,7 +1,7 @@
 //! A kernel NFS client holds a lock through each of three floating addresses, and writes while nodes fail.
 
-use crate::site::{Site, TAP, fixed_address, ip};
-use e2e::{Guest, RunningGuest};
+use crate::floating::site::{Site, TAP, fixed_address, ip};
+use harness::{Guest, RunningGuest};
 use std::time::Duration;
 
 const ADDRESSES: [&str; 3] = ["10.0.2.201", "10.0.2.202", "10.0.2.203"];

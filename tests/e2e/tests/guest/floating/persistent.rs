@@ -1,8 +1,8 @@
 //! A kernel cifs client copies through a floating address, with a persistent handle, while nodes die.
 
-use crate::copying::{Copying, add_share};
-use crate::site::{Site, TAP, ip};
-use e2e::{Guest, program};
+use crate::floating::copying::{Copying, add_share};
+use crate::floating::site::{Site, TAP, ip};
+use harness::{Guest, program};
 use std::io::Write;
 use std::process::{Command, Stdio};
 

@@ -1,7 +1,7 @@
 //! Three nodes, each in a network namespace, on a bridge with the test and a guest's tap device.
 
 use admin::{AddressReport, AddressState, Addresses};
-use e2e::{Cluster, ClusterOptions, DaemonOptions, Network};
+use harness::{Cluster, ClusterOptions, DaemonOptions, Network};
 use std::process::Command;
 use tempfile::TempDir;
 

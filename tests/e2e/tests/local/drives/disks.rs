@@ -2,7 +2,7 @@
 
 use super::{must_read, write};
 use admin::{DiskReport, DiskState, Disks, Health};
-use e2e::Daemon;
+use harness::Daemon;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -64,8 +64,8 @@ fn until_healthy(daemon: &Daemon) {
     until("health", || daemon.status().unwrap().health == Health::Healthy);
 }
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
+fn require_root() {
+    assert!(rustix::process::geteuid().is_root(), "this test makes loop devices, which needs root");
 }
 
 #[test]
@@ -88,9 +88,7 @@ fn a_setup_without_disks_checks_its_request_and_happens_once() {
 
 #[test]
 fn only_a_confirmed_disk_is_erased_and_never_one_in_use() {
-    if !is_root() {
-        return eprintln!("skipped: loop devices need root");
-    }
+    require_root();
     let folder = tempfile::tempdir().unwrap();
     let [empty, raw, formatted] =
         ["empty", "raw", "formatted"].map(|name| Loop::create(&folder.path().join(name)));
@@ -116,9 +114,7 @@ fn only_a_confirmed_disk_is_erased_and_never_one_in_use() {
 
 #[test]
 fn disks_are_found_under_other_names_replaced_added_and_recovered() {
-    if !is_root() {
-        return eprintln!("skipped: loop devices need root");
-    }
+    require_root();
     let folder = tempfile::tempdir().unwrap();
     let images: Vec<PathBuf> = (0..5).map(|number| folder.path().join(format!("disk-{number}"))).collect();
     let disks: Vec<Loop> = images[..3].iter().map(|image| Loop::create(image)).collect();

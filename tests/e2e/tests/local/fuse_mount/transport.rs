@@ -1,6 +1,6 @@
 //! Runs `transport.py` through /dev/fuse here, and through io_uring in a guest.
 
-use e2e::{Guest, isolate, program};
+use harness::{Guest, isolate, program};
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn requests_through_the_device() {
 }
 
 #[test]
-#[ignore = "needs the newest guest, run by the seventeenth part of test-full"]
+#[ignore = "needs the newest guest, run by the long run newest-kernel"]
 fn requests_through_io_uring() {
     let script = "#!/bin/bash\nset -e\nmodprobe fuse\necho Y >/sys/module/fuse/parameters/enable_uring\n\
                   python3 -c \"$1\" /host io_uring\n! dmesg | grep -E 'WARNING|BUG'\n";

@@ -33,8 +33,9 @@ async fn a_new_life_waits_only_for_what_a_former_one_has_let_trust() {
     };
     assert!(first_change(&life()).await < Duration::from_millis(500));
     std::fs::File::create(&path).unwrap();
-    let after_a_crash = life();
-    assert!(first_change(&after_a_crash).await > Duration::from_millis(500));
+    let (restarted, after_a_crash) = (Instant::now(), life());
+    first_change(&after_a_crash).await;
+    assert!(restarted.elapsed() > Duration::from_millis(500));
     after_a_crash.close().await;
     assert!(!path.exists());
     assert!(first_change(&life()).await < Duration::from_millis(500));
@@ -60,7 +61,6 @@ async fn who_trusts_is_told_before_others_change() {
         if_ctime: None,
     };
     let set = |mode| set_of(file, mode);
-    let begun = Instant::now();
     one.setattr(&ctx_of(1), set(0o600)).await.unwrap();
     assert!(told.try_recv().is_err(), "its own changes it knows");
 
@@ -74,9 +74,11 @@ async fn who_trusts_is_told_before_others_change() {
     let meanwhile = one.getattr(&ctx_of(1), GetAttr { file }).await.unwrap();
     assert_eq!(meanwhile.attr.mode, Mode(0o600), "nothing changes before it is heard");
     assert!(meanwhile.trust.is_zero(), "and what is heard meanwhile is not to be trusted");
+    // Only the last step is timed: the lease would hold it up for nearly 3 s.
+    let answered = Instant::now();
     heard.send(()).unwrap();
     change.await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(2), "nobody waited for the end of the trust");
+    assert!(answered.elapsed() < Duration::from_secs(2), "the change waited for the end of the lease");
 
     let after = one.getattr(&ctx_of(1), GetAttr { file }).await.unwrap();
     assert!(after.attr.mode == Mode(0o640) && after.trust.is_zero(), "two use it while one changes it");
@@ -102,10 +104,11 @@ async fn who_trusts_is_told_before_others_change() {
 
     // Who does not answer is not waited for longer than it trusts.
     let file = create(&two, dir, "h").await.attr.file;
+    // From before the grant, so that a delay of this test cannot shorten the wait.
+    let begun = Instant::now();
     assert!(!one.getattr(&ctx_of(1), GetAttr { file }).await.unwrap().trust.is_zero());
     // Nor for less, when it has only said that another client is gone.
     one.end_client(&ctx_of(1), EndClient { client: ClientId(3) }).await.unwrap();
-    let begun = Instant::now();
     two.setattr(&ctx_of(2), set_of(file, 0o644)).await.unwrap();
     assert!(begun.elapsed() > Duration::from_secs(2), "it trusted still");
     drop((told, daemon));

@@ -1,7 +1,7 @@
 //! Who may come, and as whom.
 
-use crate::client::*;
-use e2e::{Daemon, DaemonOptions};
+use crate::nfs::client::*;
+use harness::{Daemon, DaemonOptions};
 use model::Model;
 use nfs::ExportTable;
 use nfs_wire::*;
@@ -136,7 +136,7 @@ async fn groups_of_users_are_those_of_the_server_where_it_is_asked() {
 fn root_of_default(address: SocketAddr, uid: u32) -> Result<(), Status> {
     let client = std::thread::spawn(move || {
         rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(uid)).expect("this test needs root");
-        e2e::run(async {
+        harness::run(async {
             let mut client = Client::connect(address).await;
             client.introduce(format!("{uid} at {address}"), 1).await;
             client.at(&[], vec![]).await.map(drop)

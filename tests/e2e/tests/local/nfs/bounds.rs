@@ -1,7 +1,7 @@
 //! Many clients, many connections: everybody is served, and what there is too much of is refused.
 
-use crate::client::*;
-use e2e::{Daemon, DaemonOptions};
+use crate::nfs::client::*;
+use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ fn daemon(folder: &std::path::Path, configuration: &str, program: Option<std::pa
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_idle_connections_are_held_and_cost_little() {
     const CONNECTIONS: usize = 10_000;
-    e2e::raise_descriptors().unwrap();
+    harness::raise_descriptors().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let daemon = daemon(folder.path(), "", None);
     let before = daemon.resident().unwrap();
@@ -105,7 +105,7 @@ async fn with_few_descriptors_fewer_connections_are_taken_and_files_are_served()
 /// The daemon as on a machine that gives it few descriptors.
 fn few_descriptors(folder: &std::path::Path) -> std::path::PathBuf {
     use std::os::unix::fs::PermissionsExt;
-    let (script, plexusd) = (folder.join("few"), e2e::program("plexusd").unwrap());
+    let (script, plexusd) = (folder.join("few"), harness::program("plexusd").unwrap());
     std::fs::write(&script, format!("#!/bin/sh\nulimit -n 600\nexec {} \"$@\"\n", plexusd.display()))
         .unwrap();
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();

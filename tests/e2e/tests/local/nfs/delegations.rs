@@ -3,7 +3,7 @@
 mod directories;
 mod names;
 
-use crate::client::*;
+use crate::nfs::client::*;
 use model::Model;
 use nfs::NfsConfig;
 use nfs_wire::*;

@@ -1,7 +1,7 @@
 //! Exports that change while the daemon runs, as clients see them.
 
-use crate::client::*;
-use e2e::{Daemon, DaemonOptions};
+use crate::nfs::client::*;
+use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use serde_json::Value;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
 //! A filesystem that is deleted while both doors are in use.
 
-use crate::client::*;
-use crate::exports::plexus;
-use e2e::{Daemon, DaemonOptions};
+use crate::nfs::client::*;
+use crate::nfs::exports::plexus;
+use harness::{Daemon, DaemonOptions};
 use nfs_wire::*;
 use std::fs::File;
 use std::io::Read;

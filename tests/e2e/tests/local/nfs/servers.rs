@@ -1,6 +1,6 @@
 //! Several NFS servers on one real frontend, which restart with it and without it.
 
-use crate::client::*;
+use crate::nfs::client::*;
 use env::{SeededRandom, SystemClock};
 use metadata::ShardSet;
 use nfs::NfsConfig;

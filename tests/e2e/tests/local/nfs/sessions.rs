@@ -1,6 +1,6 @@
 //! Every request happens once, whatever is sent twice.
 
-use crate::client::*;
+use crate::nfs::client::*;
 use model::Model;
 use nfs_wire::*;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Audit records of all protocols, in each kind of sink.
 
-use crate::client::{Client, TIMEOUT, at};
-use crate::site::{Site, VERSION3, enter, shell};
-use e2e::{Cluster, ClusterOptions, Mount};
+use crate::old_nfs::client::{Client, TIMEOUT, at};
+use crate::old_nfs::site::{Site, VERSION3, enter, shell};
+use harness::{Cluster, ClusterOptions, Mount};
 use nfs_wire::v3::Args;
 use serde_json::Value;
 use std::ffi::OsStr;

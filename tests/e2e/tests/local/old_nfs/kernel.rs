@@ -1,7 +1,7 @@
 //! The Linux client with `vers=3` and `vers=4.0`, in a guest on a tap device, so that the server can call it.
 
-use crate::site::{Site, VERSION3, enter, shell};
-use e2e::{Cluster, ClusterOptions, DaemonOptions, Guest, Mount, Network, repository};
+use crate::old_nfs::site::{Site, VERSION3, enter, shell};
+use harness::{Cluster, ClusterOptions, DaemonOptions, Guest, Mount, Network, repository};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use std::fs::File;
@@ -17,8 +17,10 @@ fn switch() {
 
 /// Runs a part of kernel.sh, and does what it asks for.
 fn run_guest(part: &str, mut serve: impl FnMut(&str)) {
-    let guest =
-        Guest::uml().tap("guest").host(&repository().join("tests/e2e/src")).limit(Duration::from_secs(900));
+    let guest = Guest::uml()
+        .tap("guest")
+        .host(&repository().join("tests/harness/src"))
+        .limit(Duration::from_secs(900));
     let mut guest = guest.start(include_str!("kernel.sh"), &[part]).unwrap();
     let (job, mut step) = (guest.job().unwrap().to_owned(), 1);
     for _ in 0..9000 {
@@ -68,7 +70,7 @@ fn locks_exclude_other_protocols_and_survive_a_restart() {
 }
 
 #[test]
-#[ignore = "run by the long runs, part 8"]
+#[ignore = "run by the long run old-nfs"]
 fn everyday_programs_work() {
     if enter() {
         let site = single_node();
@@ -78,7 +80,7 @@ fn everyday_programs_work() {
 }
 
 #[test]
-#[ignore = "run by the long runs, part 8"]
+#[ignore = "run by the long run old-nfs"]
 fn locks_move_with_a_floating_address() {
     if !enter() {
         return;

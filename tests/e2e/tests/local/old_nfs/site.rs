@@ -1,6 +1,6 @@
 //! The namespaces of a test, and a daemon in them.
 
-use e2e::{Daemon, DaemonOptions};
+use harness::{Daemon, DaemonOptions};
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -32,9 +32,9 @@ pub(crate) fn enter() -> bool {
     false
 }
 
-/// A program that may be among root's, or among those that `packaging/prepare-tools` unpacks.
+/// A program that may be among root's, or among those that `tests/scripts/prepare-tools` unpacks.
 pub(crate) fn command(program: &str) -> Command {
-    let (path, tools) = (std::env::var("PATH").unwrap(), e2e::repository().join("target/tools/bin"));
+    let (path, tools) = (std::env::var("PATH").unwrap(), harness::repository().join("target/tools/bin"));
     let mut command = Command::new(program);
     command.env("PATH", format!("{path}:/usr/sbin:/sbin:{}", tools.display()));
     command
@@ -64,8 +64,11 @@ impl Site {
 
     /// The SMB user `alice`, with the password `secret-word`.
     pub(crate) fn create_user(&self) {
-        let plexus =
-            format!("{} --data {}", e2e::program("plexus").unwrap().display(), self.daemon.data().display());
+        let plexus = format!(
+            "{} --data {}",
+            harness::program("plexus").unwrap().display(),
+            self.daemon.data().display()
+        );
         shell(&format!(
             "echo secret-word | {plexus} user create alice --uid 1000 --gid 1000 --password-stdin"
         ));

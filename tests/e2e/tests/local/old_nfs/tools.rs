@@ -1,6 +1,6 @@
 //! libnfs, `showmount` and `rpcinfo`.
 
-use crate::site::{Site, VERSION3, command, enter, shell};
+use crate::old_nfs::site::{Site, VERSION3, command, enter, shell};
 
 #[test]
 fn libnfs_and_showmount_find_the_server_through_its_own_rpcbind() {
@@ -40,7 +40,7 @@ fn version_3_is_off_by_default() {
 }
 
 #[test]
-#[ignore = "run by the long runs, part 8: rpcbind needs root"]
+#[ignore = "run by the long run old-nfs: rpcbind needs root"]
 fn the_daemon_registers_with_a_running_rpcbind() {
     if !enter() {
         return;

@@ -1,7 +1,7 @@
 //! SIGKILL in the middle of what takes several steps: the old or the new, never less.
 
-use crate::Scene;
-use e2e::s3_request::{S3Request, exchange, now};
+use crate::s3::Scene;
+use harness::s3_request::{S3Request, exchange, now};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Requests of strangers and of broken clients: AWS's own codes, bounded memory, nobody held up.
 
-use crate::Scene;
-use e2e::s3_request::{S3Request, answer, at, exchange, now, scope, signature};
+use crate::s3::Scene;
+use harness::s3_request::{S3Request, answer, at, exchange, now, scope, signature};
 use std::io::Write;
 use std::net::TcpStream;
 

@@ -1,8 +1,8 @@
 //! What the head does by itself: lifecycle rules, and what removed buckets have left.
 
-use crate::Scene;
-use crate::one_data_set::Mounted;
-use e2e::s3_request::S3Request;
+use crate::s3::Scene;
+use crate::s3::one_data_set::Mounted;
+use harness::s3_request::S3Request;
 use std::fs;
 use std::time::{Duration, Instant};
 

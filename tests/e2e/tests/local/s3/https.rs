@@ -1,8 +1,8 @@
 //! HTTPS: the cluster's own certificate, one that was given, and another one while running.
 
-use crate::Scene;
-use crate::programs::client;
-use e2e::{free_port, isolate};
+use crate::s3::Scene;
+use crate::s3::programs::client;
+use harness::{free_port, isolate};
 use std::path::Path;
 use std::process::{Command, Output};
 

@@ -1,10 +1,10 @@
 //! Objects of many parts, up to the largest: put together, also over a crash, read at both doors, and gone without a trace.
 
-use crate::Scene;
-use crate::one_data_set::Mounted;
-use crate::programs::{client, script};
+use crate::s3::Scene;
+use crate::s3::one_data_set::Mounted;
+use crate::s3::programs::{client, script};
 use admin::Capacity;
-use e2e::s3_request::S3Request;
+use harness::s3_request::S3Request;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -43,7 +43,7 @@ fn an_object_of_many_parts_is_put_together_and_leaves_nothing() {
 }
 
 #[test]
-#[ignore = "takes half an hour, run by the sixteenth part of test-full"]
+#[ignore = "takes half an hour, run by the long run largest-object"]
 fn the_largest_object_is_put_together_and_leaves_nothing() {
     put_together(&Size {
         source: 5 << 30,

@@ -1,8 +1,8 @@
 //! Listings while others write: no key missed, none twice.
 
-use crate::Scene;
-use e2e::s3_listing::{Tally, list_all};
-use e2e::s3_request::S3Request;
+use crate::s3::Scene;
+use harness::s3_listing::{Tally, list_all};
+use harness::s3_request::S3Request;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Keys that nobody touches.

@@ -1,9 +1,9 @@
 //! What S3 has locked no other head changes, moves or removes.
 
-use crate::Scene;
-use crate::one_data_set::Mounted;
-use e2e::Guest;
-use e2e::s3_request::{S3Answer, S3Request};
+use crate::s3::Scene;
+use crate::s3::one_data_set::Mounted;
+use harness::Guest;
+use harness::s3_request::{S3Answer, S3Request};
 use std::fs;
 use std::io;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Notifications: who asked hears of changes, by HTTP and HTTPS, also after restarts of either side, and not of what it did
 //! not ask for.
 
-use crate::Scene;
-use e2e::s3_request::S3Request;
+use crate::s3::Scene;
+use harness::s3_request::S3Request;
 use rcgen::CertifiedKey;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivatePkcs8KeyDer;

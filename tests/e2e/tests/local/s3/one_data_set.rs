@@ -1,7 +1,7 @@
 //! What one door writes, the other reads: identical bytes, sizes and names; and whole objects across crashes.
 
-use crate::Scene;
-use e2e::s3_request::{S3Request, exchange, now};
+use crate::s3::Scene;
+use harness::s3_request::{S3Request, exchange, now};
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;

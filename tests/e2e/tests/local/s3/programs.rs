@@ -1,6 +1,6 @@
 //! Real clients, with their default settings.
 
-use crate::Scene;
+use crate::s3::Scene;
 use std::path::Path;
 use std::process::Command;
 
@@ -10,7 +10,7 @@ const OBJECT_STORE: &str = include_str!("object_store.py");
 
 /// A program that is about to be a client of the scene's daemon.
 pub(crate) fn client<'a>(scene: &Scene, program: &'a mut Command) -> &'a mut Command {
-    e2e::isolate(program, scene.scratch.path())
+    harness::isolate(program, scene.scratch.path())
         .current_dir(scene.scratch.path())
         .env("AWS_ENDPOINT_URL", format!("http://{}", scene.daemon.s3()))
         .env("ENDPOINT", format!("http://{}", scene.daemon.s3()))
@@ -80,7 +80,7 @@ fn s3fs_does_what_people_do() {
 
 /// The crate needs another TLS provider than ours, and is taken as its Python package, with `OBSTORE=FOLDER`.
 #[test]
-#[ignore = "needs a Python package of its own, run by the eleventh part of test-full"]
+#[ignore = "needs a Python package of its own, run by the long run object-store"]
 fn object_store_does_what_engines_do() {
     let folder = std::env::var_os("OBSTORE").expect("OBSTORE says where the Python package `obstore` is");
     assert!(Path::new(&folder).join("obstore").exists(), "no obstore in {}", folder.display());

@@ -1,7 +1,7 @@
 //! Clients that take their time, by the thousand: bounded memory, and everybody else goes on being served.
 
-use crate::Scene;
-use e2e::s3_request::{S3Request, answer, now};
+use crate::s3::Scene;
+use harness::s3_request::{S3Request, answer, now};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -29,13 +29,13 @@ fn more_slow_clients_than_are_held_hold_up_nobody() {
 }
 
 #[test]
-#[ignore = "takes a minute, run by the twelfth part of test-full"]
+#[ignore = "takes a minute, run by the long run slow-clients"]
 fn ten_thousand_slow_clients_are_bounded_and_hold_up_nobody() {
     hold_up_nobody(Scene::new(), 10_000);
 }
 
 fn hold_up_nobody(scene: Scene, clients: usize) {
-    e2e::raise_descriptors().unwrap();
+    harness::raise_descriptors().unwrap();
     let host = scene.daemon.s3();
     scene.put("/bucket", "");
     scene.put("/bucket/large", vec![7; 16 << 20]);

@@ -1,8 +1,8 @@
 //! The heads, their frontend over memory with random delays, and signed requests.
 
 use admin::S3KeyReport;
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
 use env::{Clock, SystemClock, SystemRandom};
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
 use metadata::ShardSet;
 use s3::{AccessKey, Account, Accounts, S3Config, Server, Webhook};
 use server::{Frontend, Options};

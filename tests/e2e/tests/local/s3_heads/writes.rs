@@ -1,7 +1,7 @@
 //! Racing, conditional, versioned, multipart and cancelled writes.
 
-use crate::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, until, version};
-use e2e::s3_request::{S3Request, answer};
+use crate::s3_heads::fixture::{FAST, Heads, SLOW, delete, elements, get, put, race, until, version};
+use harness::s3_request::{S3Request, answer};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! `plexus user` and `plexus share`, and what SMB clients see of them.
 
-use crate::fixture::{Fixture, USER, text};
-use e2e::program;
+use crate::smb::fixture::{Fixture, USER, text};
+use harness::program;
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! The Linux kernel's cifs client, in a guest.
 
-use crate::fixture::{Fixture, PASSWORD, USER};
-use e2e::Guest;
+use crate::smb::fixture::{Fixture, PASSWORD, USER};
+use harness::Guest;
 
 fn run(guest: &Guest, configuration: &str, options: &str) {
     run_script(guest, include_str!("cifs.sh"), configuration, options);

@@ -1,10 +1,10 @@
 //! Locks and deny modes across protocols and nodes, on a cluster of three daemons.
 
-use crate::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
-use crate::fixture::{create_users, samba};
-use crate::nfs_client::{self, Client, Outcome};
-use crate::torture;
-use e2e::{Cluster, ClusterOptions};
+use crate::nfs::client::{self as nfs_client, Client, Outcome};
+use crate::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
+use crate::smb::fixture::{create_users, samba};
+use crate::smb::torture;
+use harness::{Cluster, ClusterOptions};
 use nfs_wire::{Args, CloseArgs, FileHandle, LockOutcome, LockType, LockuArgs, Reply, Stateid};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};

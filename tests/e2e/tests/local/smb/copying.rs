@@ -1,7 +1,7 @@
 //! A copy through the kernel's cifs client with a persistent handle, which goes on while a test fails its server.
 
 use admin::FileLocks;
-use e2e::{Daemon, Guest, RunningGuest};
+use harness::{Daemon, Guest, RunningGuest};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(280);

@@ -1,7 +1,7 @@
 //! An SMB connection whose requests a test chooses one by one; `driver.py` sends them with smbprotocol.
 
-use crate::fixture::{PASSWORD, USER};
-use e2e::repository;
+use crate::smb::fixture::{PASSWORD, USER};
+use harness::repository;
 use serde_json::{Value, json};
 use smb_wire::flags::{access, sharing};
 use smb_wire::{SmbResult, Status};
@@ -34,7 +34,7 @@ impl Smb {
     /// Connects to the share `default`.
     pub(crate) fn connect(address: SocketAddr) -> Smb {
         let mut process = Command::new("python3")
-            .arg(repository().join("tests/e2e/tests/smb/driver.py"))
+            .arg(repository().join("tests/e2e/tests/local/smb/driver.py"))
             .args([&*address.ip().to_string(), &*address.port().to_string(), USER, PASSWORD])
             .env("PYTHONPATH", repository().join("target/python"))
             .stdin(Stdio::piped())

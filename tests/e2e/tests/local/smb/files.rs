@@ -1,10 +1,10 @@
 //! Streams, copies, links, notification, share options and published buckets: the cases of `files.py`, smbtorture's
 //! suites, and a cluster that loses its owner.
 
-use crate::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
-use crate::fixture::{Fixture, PASSWORD, text};
-use crate::{cluster, torture};
-use e2e::{Mount, program, repository};
+use crate::smb::driver::{CREATE, OPEN, READ, READ_WRITE, Smb};
+use crate::smb::fixture::{Fixture, PASSWORD, text};
+use crate::smb::{cluster, torture};
+use harness::{Mount, program, repository};
 use serde_json::json;
 use smb_wire::Status;
 use smb_wire::flags::{option, sharing};
@@ -16,7 +16,7 @@ fn run(case: &str) {
     let fixture = Fixture::start("");
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
     let mut python = Command::new("python3");
-    python.arg(repository().join("tests/e2e/tests/smb/files.py")).args([case, &fixture.port, PASSWORD]);
+    python.arg(repository().join("tests/e2e/tests/local/smb/files.py")).args([case, &fixture.port, PASSWORD]);
     python.arg(&mount.at).arg(program("plexus").unwrap());
     python.env("PLEXUS_DATA", fixture.daemon.data()).env("PYTHONPATH", repository().join("target/python"));
     fixture.succeed(python.env("PLEXUS_S3", format!("http://{}", fixture.daemon.s3())));

@@ -1,6 +1,6 @@
 //! A daemon that serves SMB on a free port, with two users.
 
-use e2e::{Daemon, DaemonOptions, program};
+use harness::{Daemon, DaemonOptions, program};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The option `smb.listen`.
 
-use crate::fixture::small_drive;
-use e2e::{Daemon, DaemonOptions};
+use crate::smb::fixture::small_drive;
+use harness::{Daemon, DaemonOptions};
 use std::net::TcpListener;
 use tempfile::TempDir;
 

@@ -1,9 +1,9 @@
 //! One ACL through FUSE, NFS, SMB and S3: each sets it, and all four obey it at the next operation.
 
-use crate::fixture::{Fixture, PASSWORD, text};
-use crate::nfs_client::{self, Client, Outcome};
-use e2e::Mount;
-use e2e::s3_request::{S3Request, exchange, now};
+use crate::nfs::client::{self as nfs_client, Client, Outcome};
+use crate::smb::fixture::{Fixture, PASSWORD, text};
+use harness::Mount;
+use harness::s3_request::{S3Request, exchange, now};
 use nfs_wire::{Ace, Args, Attributes, SetattrArgs, Stateid, Status, attr};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
@@ -24,12 +24,8 @@ struct Site {
 }
 
 impl Site {
-    /// `None` without root, which is needed to act as other users.
-    fn start() -> Option<Site> {
-        if !rustix::process::getuid().is_root() {
-            eprintln!("skipped: needs root");
-            return None;
-        }
+    fn start() -> Site {
+        assert!(rustix::process::getuid().is_root(), "this test acts as other users, which needs root");
         let fixture = Fixture::start("");
         std::fs::set_permissions(fixture.scratch.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
@@ -40,7 +36,7 @@ impl Site {
         assert_eq!(site.s3(S3Request::new("PUT", "/bucket")), 200);
         site.sh(&format!("echo {PASSWORD} | $PLEXUS user create dan --uid 1 --gid 1 --password-stdin"));
         site.sh("chmod 755 .");
-        Some(site)
+        site
     }
 
     fn try_sh(&self, uid: u32, script: &str) -> Output {
@@ -51,7 +47,9 @@ impl Site {
             "-ec",
             script,
         ]);
-        command.env("PLEXUS", e2e::program("plexus").unwrap()).env("PLEXUS_DATA", self.fixture.daemon.data());
+        command
+            .env("PLEXUS", harness::program("plexus").unwrap())
+            .env("PLEXUS_DATA", self.fixture.daemon.data());
         command.env("LOCAL", self.fixture.scratch.path());
         command.current_dir(self.mount.at.join("buckets/bucket")).output().unwrap()
     }
@@ -127,7 +125,7 @@ fn ace(kind: u32, flag: u32, mask: u32, who: &'static str) -> Ace {
 
 #[test]
 fn an_acl_set_through_one_protocol_is_enforced_by_all() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     site.sh("echo secret >f; chown 54321:54321 f; chmod 600 f");
     assert_eq!(site.dan_reads("f"), [false; 4]);
     site.sh("setfacl -m u:1:r f");
@@ -157,7 +155,7 @@ fn an_acl_set_through_one_protocol_is_enforced_by_all() {
 
 #[test]
 fn a_directory_that_denies_a_group_hides_its_files_from_the_mounts_cache() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     site.sh("mkdir d; echo x >d/f; chown 54321 d");
     site.set_nfs_acl(
         "d",
@@ -172,7 +170,7 @@ fn a_directory_that_denies_a_group_hides_its_files_from_the_mounts_cache() {
 
 #[test]
 fn reading_a_view_and_writing_it_back_changes_no_view() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     site.sh("touch plain; mkdir posix windows; chown 54321:54321 plain posix windows");
     site.sh("setfacl -m u:1:rwx,g:7:r,m::rx,d:u:1:rw posix");
     let entries = "ACL:dan:DENIED/0/W,ACL:bob:ALLOWED/OI|CI/FULL,ACL:S-1-5-21-9-9-9-1234:ALLOWED/CI/READ";
@@ -189,7 +187,7 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
         site.set_nfs_acl(path, before.1.clone()).unwrap();
         let mut write_back = Command::new("python3");
         write_back.args(["-c", include_str!("write_back.py"), &site.fixture.port, "bob", PASSWORD, kind]);
-        write_back.env("PYTHONPATH", e2e::repository().join("target/python"));
+        write_back.env("PYTHONPATH", harness::repository().join("target/python"));
         site.fixture.succeed(write_back.arg(format!(r"buckets\bucket\{path}")));
         assert_eq!(views(&mut site), before, "{path}");
     }
@@ -197,7 +195,7 @@ fn reading_a_view_and_writing_it_back_changes_no_view() {
 
 #[test]
 fn new_files_of_every_protocol_inherit_and_copies_keep_their_acl() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     site.sh("mkdir -m 777 d; setfacl -d -m u:54321:rwx,o::- d");
     assert!(site.try_sh(DAEMON, "umask 077; mkdir d/sub; echo x >d/sub/fuse").status.success());
     site.smbclient("dan", "put smb.conf d/smb");
@@ -221,7 +219,7 @@ fn new_files_of_every_protocol_inherit_and_copies_keep_their_acl() {
 
 #[test]
 fn flags_protect_a_file_from_every_protocol() {
-    let Some(mut site) = Site::start() else { return };
+    let mut site = Site::start();
     site.sh("echo x >f; chmod 666 f");
     for flag in ["i", "a"] {
         assert!(site.sh(&format!("chattr +{flag} f; lsattr f")).contains(&format!("-{flag}-")));
@@ -241,7 +239,7 @@ fn flags_protect_a_file_from_every_protocol() {
 
 #[test]
 fn a_whiteout_takes_the_place_of_a_renamed_file() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     let rename = "import ctypes; assert ctypes.CDLL(None).renameat2(-100, b\"a\", -100, b\"b\", 4) == 0";
     let listed = site.sh(&format!("echo x >a; python3 -c '{rename}'; cat b; stat -c '%F %t:%T' a"));
     assert_eq!(listed, "x\ncharacter special file 0:0\n");
@@ -250,7 +248,7 @@ fn a_whiteout_takes_the_place_of_a_renamed_file() {
 
 #[test]
 fn a_group_is_named_in_an_acl_and_its_membership_counts_at_once() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.sh("echo x >f; chown 54321 f; $PLEXUS group create Staff --gid 50");
     site.smbcacls("f", &["--set", "ACL:bob:ALLOWED/0/FULL,ACL:staff:ALLOWED/0/READ"]);
     let reads = || !site.smbclient("dan", "get f /dev/null").contains("NT_STATUS");
@@ -287,7 +285,7 @@ fn a_group_is_named_in_an_acl_and_its_membership_counts_at_once() {
 /// As `bob`, since root passes every check.
 #[test]
 fn smbtorture_checks_descriptors_and_attributes() {
-    let Some(site) = Site::start() else { return };
+    let site = Site::start();
     site.sh("chmod 777 ../..; $PLEXUS share set hideunread --filesystem default --access-based-enumeration");
     for (suite, tests) in [
         ("acls", &[][..]),
@@ -298,6 +296,6 @@ fn smbtorture_checks_descriptors_and_attributes() {
     ] {
         let mut command = site.fixture.samba("smbtorture");
         command.args(["-U", &format!("bob%{PASSWORD}")]);
-        crate::torture::check(command, suite, tests, || site.fixture.daemon.log());
+        crate::smb::torture::check(command, suite, tests, || site.fixture.daemon.log());
     }
 }

@@ -1,10 +1,10 @@
 //! A client of each protocol behind one interface. All work in the directory of one bucket.
 
-use crate::driver::{OPEN, OPEN_IF, READ, READ_WRITE, Smb};
-use crate::nfs_client::{self, Outcome};
+use crate::nfs::client::{self as nfs_client, Outcome};
+use crate::smb::driver::{OPEN, OPEN_IF, READ, READ_WRITE, Smb};
 use admin::S3KeyReport;
-use e2e::Daemon;
-use e2e::s3_request::{S3Answer, S3Request, exchange, now};
+use harness::Daemon;
+use harness::s3_request::{S3Answer, S3Request, exchange, now};
 use nfs_wire::{Args, CloseArgs, FileHandle, RenameArgs, Reply, Stateid};
 use smb_wire::flags::{access, sharing};
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Samba's smbclient.
 
-use crate::fixture::{Fixture, USER, text};
+use crate::smb::fixture::{Fixture, USER, text};
 use std::fs;
 use std::process::Command;
 

@@ -1,14 +1,14 @@
 //! Runs the cases of `cases.py`, which use the Python client smbprotocol beside a FUSE mount.
 
-use crate::fixture::{Fixture, PASSWORD};
-use e2e::{Mount, program, repository};
+use crate::smb::fixture::{Fixture, PASSWORD};
+use harness::{Mount, program, repository};
 use std::process::Command;
 
 fn run(case: &str, configuration: &str) {
     let fixture = Fixture::start(configuration);
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();
     let mut python = Command::new("python3");
-    python.arg(repository().join("tests/e2e/tests/smb/cases.py")).args([case, &fixture.port, PASSWORD]);
+    python.arg(repository().join("tests/e2e/tests/local/smb/cases.py")).args([case, &fixture.port, PASSWORD]);
     python.arg(&mount.at).arg(program("plexus").unwrap());
     python.env("PLEXUS_DATA", fixture.daemon.data()).env("PYTHONPATH", repository().join("target/python"));
     fixture.succeed(&mut python);

@@ -1,9 +1,9 @@
 //! Snapshots through FUSE, the kernel's NFS client and the command line, with kills in between.
 
-use crate::fixture::{Fixture, text};
-use crate::nfs_client::{Client, getattr, lookup};
+use crate::nfs::client::{Client, getattr, lookup};
+use crate::smb::fixture::{Fixture, text};
 use admin::{DiffChange, DiffKind, SnapshotDiff, SnapshotList};
-use e2e::{Cluster, ClusterOptions, Guest, Mount};
+use harness::{Cluster, ClusterOptions, Guest, Mount};
 use nfs_wire::{Args, FileHandle, Reply, Status, attr};
 use std::collections::BTreeSet;
 use std::fs;

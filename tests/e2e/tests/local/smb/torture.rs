@@ -1,13 +1,13 @@
 //! Samba's smbtorture. Exactly the tests in `known-failures/smbtorture` fail.
 
-use crate::fixture::{Fixture, PASSWORD, text};
-use e2e::Mount;
+use crate::smb::fixture::{Fixture, PASSWORD, text};
+use harness::Mount;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::sync::Mutex;
 
-const KNOWN_FAILURES: &str = include_str!("../../known-failures/smbtorture");
+const KNOWN_FAILURES: &str = include_str!("../../../known-failures/smbtorture");
 /// All tests that are compared with Samba, without the prefix `smb2.`.
 const ALL_TESTS: &str = include_str!("torture-tests.txt");
 /// Most tests mostly sleep.
@@ -102,7 +102,7 @@ fn run_alone(fixture: &Fixture, share: &str, test: &str) -> (&'static str, Strin
 }
 
 #[test]
-#[ignore = "takes about a quarter of an hour; run by the twentieth part of test-full"]
+#[ignore = "takes about a quarter of an hour; run by the long run smbtorture"]
 fn all_tests() {
     let fixture = Fixture::with_drive("", "2G");
     let mount = Mount::new(&fixture.daemon, &fixture.scratch.path().join("mount")).unwrap();

@@ -1,15 +1,15 @@
 //! Checks that all doors see one truth, with as many operations as told.
 
-use clap::Parser;
-use e2e::{ClusterPlan, Coherence};
+use clap::Args;
+use harness::{ClusterPlan, Coherence};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Runs plexusd with two FUSE mounts here and two NFS mounts in a guest, does random operations at all of them on the
 /// same few files and names, and checks that one order explains what they have seen
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// Of all workers together
     #[arg(long, default_value_t = 20_000)]
     operations: u64,
@@ -72,8 +72,7 @@ fn protection(text: &str) -> Result<(u8, u8), String> {
     counts.ok_or_else(|| "expected D+P, each from 1 to 16".to_owned())
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let mut coherence = Coherence::plexus(arguments.seed, arguments.operations);
     coherence.faults = arguments.faults || arguments.power_cuts;
     coherence.power_cuts = arguments.power_cuts;
@@ -90,7 +89,7 @@ fn main() -> ExitCode {
     coherence.generation = arguments.generation;
     coherence.minor = arguments.minor;
     if arguments.qemu {
-        coherence.guest = Some(e2e::Guest::qemu());
+        coherence.guest = Some(harness::Guest::qemu());
     }
     if arguments.fuse {
         coherence.guest = None;

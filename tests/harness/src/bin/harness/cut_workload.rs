@@ -1,12 +1,13 @@
 //! Runs inside the guest whose plug is pulled: works in a tree, or checks one against its log.
 
-use clap::{Parser, Subcommand};
-use e2e::{Workload, verify};
+use clap::{Args, Subcommand};
+use harness::{Workload, verify};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-#[derive(Parser)]
-struct Arguments {
+/// Works in a tree and logs each step, or checks a tree against its log
+#[derive(Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
@@ -32,8 +33,8 @@ enum Command {
     Verify { tree: PathBuf, log: PathBuf },
 }
 
-fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let result = match arguments.command {
         Command::Run { sync_names, steps, until, tree, log, seed } => {
             let mut left = steps;
             Workload { tree, log, seed, sync_names }.run_while(|| {

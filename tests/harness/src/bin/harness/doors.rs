@@ -1,14 +1,14 @@
 //! Compares one tree at two doors with a local folder, for as many steps as told.
 
-use clap::Parser;
-use e2e::{Doors, Guest};
+use clap::Args;
+use harness::{Doors, Guest};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Runs plexusd with a FUSE mount here and an NFS mount in a guest, does random steps at both and
 /// on a local folder, and checks that all answers are the same
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// Steps with each seed
     #[arg(long, default_value_t = 10_000)]
     steps: u64,
@@ -44,8 +44,7 @@ struct Arguments {
     kinds: bool,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let replayed = match arguments.replay.as_ref().map(std::fs::read_to_string).transpose() {
         Ok(text) => text.unwrap_or_default().lines().map(str::to_owned).collect::<Vec<String>>(),
         Err(error) => {

@@ -1,13 +1,13 @@
 //! Runs programs that people run, on the daemon, through each client.
 
-use clap::Parser;
-use e2e::{Everyday, Guest, Through};
+use clap::Args;
+use harness::{Everyday, Guest, Through};
 use std::process::ExitCode;
 
 /// Runs git, tar, sqlite3, fio, rsync and make on plexusd through FUSE and through NFS 4.0 to 4.2 of Linux 6.1 and
 /// 6.12, and prints the seconds that each took
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// Multiplies files and bytes
     #[arg(long, default_value_t = 1)]
     size: u32,
@@ -22,8 +22,7 @@ struct Arguments {
     flags: String,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let clients = [
         ("fuse", Through::Fuse),
         ("6.1-4.0", Through::Nfs(Guest::uml(), 0)),

@@ -1,14 +1,14 @@
-//! Runs a script in a guest by hand: `cargo run -q -p e2e --bin guest -- --uml SCRIPT [ARG...]`.
+//! Runs a script in a guest by hand: `cargo run -q -p harness -- guest --uml SCRIPT [ARG...]`.
 
-use clap::Parser;
-use e2e::Guest;
+use clap::Args;
+use harness::Guest;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Boots a throw-away Linux, runs SCRIPT in it as root, prints what it prints and exits with its status
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// User Mode Linux 6.1 in place of QEMU with 6.12: far faster, one processor
     #[arg(long)]
     uml: bool,
@@ -29,8 +29,7 @@ struct Arguments {
     arguments: Vec<String>,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let guest = if arguments.uml { Guest::uml() } else { Guest::qemu() };
     let mut guest = guest.limit(Duration::from_secs(arguments.limit)).memory_mb(arguments.memory);
     if let Some(disk) = &arguments.disk {

@@ -1,13 +1,13 @@
 //! Kills the daemon under live clients, as often as told.
 
-use clap::Parser;
-use e2e::{Guest, Kills};
+use clap::Args;
+use harness::{Guest, Kills};
 use std::process::ExitCode;
 
 /// Runs plexusd with two FUSE mounts here and an NFS mount in a guest, kills it again and again, and
 /// checks that no client notices more than a pause
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// How often
     #[arg(long, default_value_t = 20)]
     rounds: u32,
@@ -28,8 +28,8 @@ struct Arguments {
     flags: String,
 }
 
-fn main() -> ExitCode {
-    let Arguments { rounds, seed, qemu, gently, nfs_options, flags } = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { rounds, seed, qemu, gently, nfs_options, flags } = arguments;
     let mut kills = Kills::plexus(rounds, seed);
     kills.options.flags = flags.split_whitespace().map(str::to_owned).collect();
     kills.gently = gently;

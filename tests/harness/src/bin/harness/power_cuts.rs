@@ -1,14 +1,14 @@
 //! Pulls the plug of a machine that runs the daemon and its clients, as often as told.
 
-use clap::Parser;
-use e2e::{Door, PowerCut, PowerCutReport};
+use clap::Args;
+use harness::{Door, PowerCut, PowerCutReport};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Runs plexusd with clients at both doors in a guest, cuts its power again and again, and checks
 /// that everything acknowledged is there
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// How often
     #[arg(long, default_value_t = 20)]
     rounds: u32,
@@ -29,8 +29,8 @@ struct Arguments {
     check: Option<String>,
 }
 
-fn main() -> ExitCode {
-    let Arguments { rounds, minutes, seed, flags, doors, check } = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { rounds, minutes, seed, flags, doors, check } = arguments;
     let mut cuts = PowerCut::plexus(&flags, &doors, rounds, seed);
     if let Some(minutes) = minutes {
         cuts.within = Duration::from_secs(60 * minutes);

@@ -1,13 +1,13 @@
 //! Has pynfs judge the daemon.
 
-use clap::Parser;
-use e2e::{Known, Pynfs, PynfsReport, repository};
+use clap::Args;
+use harness::{Known, Pynfs, PynfsReport, repository};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Runs pynfs against plexusd, and compares what fails with what is known to fail
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// A checkout of pynfs in which `python3 setup.py build` was run
     checkout: PathBuf,
     /// The minor version of NFS 4
@@ -24,8 +24,8 @@ struct Arguments {
     known: Option<PathBuf>,
 }
 
-fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    match run(arguments) {
         Ok(report) => {
             let PynfsReport { ran, passed, new, mended } = &report;
             new.iter().for_each(|(code, said)| println!("{code} fails: {said}"));

@@ -1,7 +1,7 @@
 //! What fallocate(2) promises on a file system that is then filled, through the system call: run in a mount at either door.
 
-use clap::Parser;
-use e2e::Door;
+use clap::Args;
+use harness::Door;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
@@ -20,16 +20,16 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(10);
 
 /// Reserves, fills the file system, and writes into what was reserved
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// NFS has no words for some of what FUSE has
     door: Door,
     /// An empty folder of the file system
     folder: PathBuf,
 }
 
-fn main() -> ExitCode {
-    let Arguments { door, folder } = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { door, folder } = arguments;
     match run(door, &folder) {
         Ok(filler) => {
             println!("reserved, filled with {} MiB, kept", filler / MIB);

@@ -1,13 +1,13 @@
 //! Has ceph/s3-tests judge the daemon.
 
-use clap::Parser;
-use e2e::{Known, S3Tests, S3TestsReport, repository};
+use clap::Args;
+use harness::{Known, S3Tests, S3TestsReport, repository};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Runs ceph/s3-tests against plexusd, and compares what fails with what is known to fail
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     /// A clone of ceph/s3-tests; python3 must have what its requirements.txt says
     checkout: PathBuf,
     /// Run the tests of server-side encryption instead of the others
@@ -21,8 +21,8 @@ struct Arguments {
     known: Option<PathBuf>,
 }
 
-fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    match run(arguments) {
         Ok(report) => {
             let S3TestsReport { ran, passed, new, mended } = &report;
             new.iter().for_each(|name| println!("{name} fails"));

@@ -1,7 +1,7 @@
 //! One worker of the tests that kill the daemon under its clients.
 
-use clap::{Parser, ValueEnum};
-use e2e::{Steady, Task};
+use clap::{Args, ValueEnum};
+use harness::{Steady, Task};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -15,8 +15,8 @@ enum Kind {
 }
 
 /// Works in FOLDER until UNTIL is there, with two bytes in LOG for each step
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     task: Kind,
     folder: PathBuf,
     log: PathBuf,
@@ -24,8 +24,8 @@ struct Arguments {
     until: PathBuf,
 }
 
-fn main() -> ExitCode {
-    let Arguments { task, folder, log, name, until } = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { task, folder, log, name, until } = arguments;
     let task = match task {
         Kind::Count => Task::Count,
         Kind::Names => Task::Names,

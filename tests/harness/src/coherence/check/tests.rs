@@ -3,7 +3,8 @@
 use super::*;
 use crate::coherence::history::Kind;
 use crate::coherence::models::BlocksAct as B;
-use std::time::{Duration, Instant};
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 use suites::Random;
 
 const NAMES_OF: Object = Object { generation: 1, kind: Kind::Names };
@@ -263,11 +264,13 @@ fn history(random: &mut Random, count: u64) -> Vec<Operation> {
 
 #[test]
 fn long_histories_are_checked_quickly_and_one_wrong_answer_in_them_is_found() {
-    let (mut random, begun) = (Random::new(5), Instant::now());
+    // Processor time, which other tests do not add to.
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+    let (mut random, before) = (Random::new(5), used());
     let mut operations = history(&mut random, 50_000);
     assert!(found(&operations).is_empty());
     // A million in two minutes, also without optimisation.
-    assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
+    assert!(used() - before < Duration::from_secs(6), "{:?}", used() - before);
     let late = operations.len() / 2;
     let write =
         operations[late..].iter().position(|one| matches!(one.act, Act::Write { .. })).unwrap_or_default();

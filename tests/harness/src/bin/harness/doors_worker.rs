@@ -1,12 +1,12 @@
 //! A client of the test of two doors: does single steps as it is told.
 
-use clap::Parser;
+use clap::Args;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Does what the master at ADDRESS says below FOLDER, known to it as NAME
-#[derive(Parser)]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Arguments {
     address: String,
     name: String,
     folder: PathBuf,
@@ -15,12 +15,12 @@ struct Arguments {
     nfs: bool,
 }
 
-fn main() -> ExitCode {
-    let Arguments { address, name, folder, nfs } = Arguments::parse();
-    match e2e::serve(&address, &name, &folder, nfs) {
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { address, name, folder, nfs } = arguments;
+    match harness::serve(&address, &name, &folder, nfs) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("hand: {name}: {error}");
+            eprintln!("doors-worker: {name}: {error}");
             ExitCode::from(1)
         }
     }

@@ -1,12 +1,13 @@
 //! A client of the check of coherence, or who leads several in a guest.
 
-use clap::{Parser, Subcommand};
-use e2e::{CoherenceWorker, Way};
+use clap::{Args, Subcommand};
+use harness::{CoherenceWorker, Way};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-#[derive(Parser)]
-struct Arguments {
+/// A client of the coherence checker, or the leader of those in a guest
+#[derive(Args)]
+pub(crate) struct Arguments {
     #[command(subcommand)]
     task: Task,
 }
@@ -34,17 +35,17 @@ enum Task {
     Lead { address: String },
 }
 
-fn main() -> ExitCode {
-    let done = match Arguments::parse().task {
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
+    let done = match arguments.task {
         Task::Work { way, root, job, number, seed, synced, unsynced, without_locks } => {
             CoherenceWorker { way, root, job, number, seed, synced, unsynced, without_locks }.run()
         }
-        Task::Lead { address } => e2e::lead_hands(&address),
+        Task::Lead { address } => harness::lead_hands(&address),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("coherence-hand: {error}");
+            eprintln!("coherence-worker: {error}");
             ExitCode::from(1)
         }
     }

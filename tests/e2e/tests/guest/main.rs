@@ -1,0 +1,15 @@
+//! Linux clients in guests against real daemons: coherence, kills, power cuts and floating addresses.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests fail by panicking")]
+
+mod boot;
+mod clock;
+mod coherence;
+mod delegations;
+mod doors;
+mod everyday;
+mod floating;
+mod kills;
+mod manual;
+mod power;
+mod reserve;

@@ -1,0 +1,133 @@
+"""Finds the tests of this directory, and lists or runs them with the command line of a Rust test program.
+
+An entry is a class, named `tier::Policies` for `Policies` in test_tier.py. A method with a mark of its own is an
+entry of its own. Entries with a mark are ignored unless they are asked for. Each entry runs in its own process, because
+some enter namespaces.
+
+    cargo test -p system -- tier::                the entries of test_tier.py that are in `make test`
+    cargo test -p system -- --ignored tier::      its other entries
+    cargo test -p system -- --long encryption     the entries of a long run
+"""
+
+import argparse
+import importlib
+import subprocess
+import sys
+import unittest
+from dataclasses import dataclass
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+RUN = "--run-here"
+
+
+@dataclass
+class Entry:
+    name: str
+    tests: list
+    long_run: str | None = None
+    unavailable: str | None = None
+
+    @property
+    def ignored(self):
+        return bool(self.long_run or self.unavailable)
+
+
+def marks(item):
+    """Marks are not inherited."""
+    return vars(item).get("marks", {})
+
+
+def entries_of(module_name):
+    short = module_name.removeprefix("test_")
+    try:
+        module = importlib.import_module(module_name)
+    except ImportError:
+        # The entry fails with this error when it runs, and the other tests can still be listed.
+        yield Entry(f"{short}::import", [module_name])
+        return
+    for name, case in vars(module).items():
+        if not (isinstance(case, type) and issubclass(case, unittest.TestCase) and case.__module__ == module_name):
+            continue
+        unmarked = []
+        for method in unittest.defaultTestLoader.getTestCaseNames(case):
+            test = f"{module_name}.{name}.{method}"
+            if own := marks(getattr(case, method)):
+                yield Entry(f"{short}::{name}::{method}", [test], **marks(case) | own)
+            else:
+                unmarked.append(test)
+        if unmarked:
+            yield Entry(f"{short}::{name}", unmarked, **marks(case))
+
+
+def discover(modules=None):
+    """All entries, or those of the modules with these short names."""
+    names = sorted(path.stem for path in HERE.glob("test_*.py"))
+    chosen = [name for name in names if modules is None or name.removeprefix("test_") in modules]
+    return [entry for name in chosen for entry in entries_of(name)]
+
+
+def select(options):
+    def matches(entry, patterns):
+        return any(entry.name == it if options.exact else it in entry.name for it in patterns)
+
+    modules = {it.split("::")[0] for it in options.filters} if options.exact and options.filters else None
+    return [
+        entry
+        for entry in discover(modules)
+        if (not options.filters or matches(entry, options.filters))
+        and not matches(entry, options.skip)
+        and (not options.ignored or entry.ignored)
+        and (not options.long or entry.long_run == options.long)
+    ]
+
+
+def run_here(tests):
+    """A test that skips itself fails, since the caller would report it as passed."""
+    result = unittest.TextTestRunner(verbosity=2).run(unittest.defaultTestLoader.loadTestsFromNames(tests))
+    for test, reason in result.skipped:
+        print(f"{test} skipped itself ({reason}); mark it with `requires` instead", file=sys.stderr)
+    return result.wasSuccessful() and result.testsRun > 0 and not result.skipped
+
+
+def run(entries, with_ignored):
+    passed, failed, ignored = [], [], []
+    for entry in entries:
+        if entry.ignored and not with_ignored:
+            outcome, text = ignored, f"ignored, {entry.unavailable or f'run by the long run {entry.long_run}'}"
+        elif subprocess.run([sys.executable, "-B", __file__, RUN, *entry.tests], check=False).returncode == 0:
+            outcome, text = passed, "ok"
+        else:
+            outcome, text = failed, "FAILED"
+        outcome.append(entry.name)
+        print(f"test {entry.name} ... {text}", flush=True)
+    print(f"\ntest result: {len(passed)} passed; {len(failed)} failed; {len(ignored)} ignored", *failed, sep="\n    ")
+    return not failed
+
+
+def main():
+    if sys.argv[1:2] == [RUN]:
+        return run_here(sys.argv[2:])
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("filters", nargs="*")
+    parser.add_argument("--long", metavar="NAME")
+    parser.add_argument("--skip", action="append", default=[])
+    for flag in ["--list", "--exact", "--ignored", "--include-ignored"]:
+        parser.add_argument(flag, action="store_true")
+    # Such as --nocapture: output is never captured, and entries run one at a time.
+    for option in ["--format", "--test-threads", "--color"]:
+        parser.add_argument(option, help=argparse.SUPPRESS)
+    for flag in ["--nocapture", "--no-capture", "--show-output", "--quiet", "--bench"]:
+        parser.add_argument(flag, action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_intermixed_args()
+    entries = select(options)
+    if options.list:
+        print("".join(f"{entry.name}: test\n" for entry in entries), end="")
+        return True
+    if options.long and not entries:
+        parser.error(f"no test is marked for the long run {options.long}")
+    return run(entries, options.ignored or options.include_ignored or options.long)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if main() else 1)
