@@ -12,13 +12,17 @@ from harness import Case, Daemon, wait_for
 
 
 def threads(daemon):
-    """The thread IDs by name."""
+    """The ID of the oldest thread of each name. A new thread has the name of its creator until it sets its own."""
     found = {}
     for task in Path(f"/proc/{daemon.process.pid}/task").iterdir():
         # A thread may end meanwhile.
         with contextlib.suppress(OSError):
-            found[(task / "comm").read_text().strip()] = int(task.name)
+            found.setdefault((task / "comm").read_text().strip(), int(task.name))
     return found
+
+
+def pinning(daemon):
+    return {name: os.sched_getaffinity(it) for name, it in threads(daemon).items() if name.startswith("executor-")}
 
 
 def is_runnable(daemon, thread):
@@ -31,10 +35,8 @@ class Executors(Case):
         for count in {1, min(2, len(processors))}:
             with self.subTest(count):
                 daemon = self.daemon(f"executors.count = {count}", f"pinned-{count}")
-                workers = {name: thread for name, thread in threads(daemon).items() if name.startswith("executor-")}
-                self.assertEqual(set(workers), {f"executor-{number}" for number in range(count)})
-                pinned = sorted(sorted(os.sched_getaffinity(thread)) for thread in workers.values())
-                self.assertEqual(pinned, [[processor] for processor in processors[-count:]])
+                expected = {f"executor-{number}": {processors[-1 - number]} for number in range(count)}
+                wait_for(f"the pinning {expected}", lambda it=daemon, expected=expected: pinning(it) == expected)
 
     def test_only_polling_workers_stay_awake(self):
         """A thread that polls is runnable however busy the machine is."""

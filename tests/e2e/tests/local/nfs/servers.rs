@@ -2,11 +2,10 @@
 
 use crate::nfs::client::*;
 use env::{SeededRandom, SystemClock};
-use metadata::ShardSet;
 use nfs::NfsConfig;
 use nfs_wire::*;
 use server::{Frontend, Options};
-use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};
+use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,10 +3,9 @@
 use admin::S3KeyReport;
 use env::{Clock, SystemClock, SystemRandom};
 use harness::s3_request::{S3Answer, S3Request, exchange, now};
-use metadata::ShardSet;
 use s3::{AccessKey, Account, Accounts, S3Config, Server, Webhook};
 use server::{Frontend, Options};
-use sim::parts::{Life, MemoryShards, MemoryStripes, SimShard};
+use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::net::SocketAddr;
 use std::sync::{Arc, Barrier};
