@@ -1,0 +1,288 @@
+"""Daemons on loopback, an HTTP client, and servers that receive alerts.
+
+PLEXUS_PROGRAMS is a directory with plexusd and plexus. runner.py finds and runs the tests.
+PLEXUS_E2E_OWNERS, if set, is the --owners of every new cluster. With PLEXUS_ONLY_OWNERS=1, a cluster of three owners
+stands in for each single node.
+"""
+
+import contextlib
+import ctypes
+import http.client
+import http.server
+import json
+import os
+import random
+import socket
+import socketserver
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+from dataclasses import dataclass
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+
+PROGRAMS = Path(os.environ["PLEXUS_PROGRAMS"])
+REPOSITORY = Path(__file__).resolve().parents[2]
+GUEST = Path(os.environ.get("PLEXUS_GUEST_CACHE", REPOSITORY / "target/guest-cache")).resolve()
+OWNERS = os.environ.get("PLEXUS_E2E_OWNERS")
+PASSWORD = "correct horse battery"
+TIMEOUT_SECONDS = 120
+PORTS = random.sample(range(13000, 32000), 2000)
+RESERVATIONS = []
+CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+
+
+def mark(**marks):
+    def decorate(item):
+        item.marks = vars(item).get("marks", {}) | marks
+        return item
+
+    return decorate
+
+
+def long_run(name):
+    """Marks a class or a test that `make test` leaves to the script tests/long/NAME."""
+    return mark(long_run=name)
+
+
+def requires(condition, what):
+    """Marks a class or a test that is reported as skipped unless the condition holds."""
+    return mark(unavailable=None if condition else f"needs {what}")
+
+
+def free_port():
+    """A port below the range that the kernel gives to outgoing connections, never the same twice.
+
+    A socket with the port in its name keeps the tests in other processes from choosing it before its server listens.
+    """
+    while True:
+        port, reservation = PORTS.pop(), socket.socket(socket.AF_UNIX)
+        RESERVATIONS.append(reservation)
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            reservation.bind(f"\0plexus-test-port-{port}")
+            probe.bind(("127.0.0.1", port))
+            return port
+
+
+def isolate_network():
+    """Moves this process, which must have no threads yet, into a network namespace with only loopback.
+
+    It also gets an empty /run, so that a daemon finds no service of the machine.
+    """
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET) != 0:
+        raise OSError(ctypes.get_errno(), "cannot create namespaces; these tests need root")
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    for command in ["mount --make-rprivate /", "mount -t tmpfs tmpfs /run", "ip link set lo up"]:
+        subprocess.run(command.split(), check=True)
+
+
+def wait_for(what, found):
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(ConnectionError):
+            if value := found():
+                return value
+        time.sleep(0.2)
+    raise AssertionError(f"timed out waiting for {what}")
+
+
+@dataclass
+class Reply:
+    status: int
+    headers: http.client.HTTPMessage
+    body: bytes
+
+    def json(self):
+        assert self.status == 200, self.body
+        return json.loads(self.body)
+
+    def session(self):
+        """The headers of further requests in the browser session that this reply began."""
+        self.json()
+        return {"Cookie": self.headers["Set-Cookie"].split(";")[0], "X-Plexus-Request": "1"}
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+def s3_client(address, key, attempts=5):
+    return boto3.client(
+        "s3",
+        endpoint_url=f"http://{address}",
+        aws_access_key_id=key["access_key"],
+        aws_secret_access_key=key["secret_key"],
+        region_name="us-east-1",
+        config=Config(s3={"addressing_style": "path"}, proxies={}, retries={"total_max_attempts": attempts}),
+    )
+
+
+class Daemon:
+    programs = PROGRAMS
+
+    def __init__(self, directory, options, size):
+        self.directory, self.data = directory, directory / "data"
+        self.ports = {key: free_port() for key in ["admin.", "admin.tls_", "nfs.", "smb.", "s3.", "cluster."]}
+        lines = [f'{key}listen = "127.0.0.1:{port}"' for key, port in self.ports.items()]
+        lines += [f'drive_size = "{size}"', 'memory.cache = "16M"', 'memory.dirty = "32M"']
+        lines += [] if "memory.data" in options else ['memory.data = "16M"']
+        directory.mkdir()
+        (directory / "plexus.toml").write_text("\n".join([*lines, options, ""]))
+
+    def spawn(self):
+        command = [self.programs / "plexusd", "--data", self.data, "--config", self.directory / "plexus.toml"]
+        with (self.directory / "log").open("a") as log:
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def start(self):
+        self.spawn()
+
+        def answers():
+            assert self.process.poll() is None, (self.directory / "log").read_text()
+            return self.request("GET", "/v1/login", headers={})
+
+        wait_for("the daemon", answers)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def root(self):
+        return bearer((self.data / "admin.token").read_text())
+
+    def request(self, verb, path, body=None, headers=None):
+        """With the token from admin.token, unless there are headers."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.ports["admin."], timeout=TIMEOUT_SECONDS)
+        with contextlib.closing(connection):
+            body = None if body is None else json.dumps(body).encode()
+            connection.request(verb, path, body, self.root() if headers is None else headers)
+            reply = connection.getresponse()
+            return Reply(reply.status, reply.headers, reply.read())
+
+    def get(self, path):
+        return self.request("GET", path).json()
+
+    def login(self, name, password=PASSWORD):
+        return self.request("POST", "/v1/login", {"name": name, "password": password}, {})
+
+    def plexus(self, *arguments, stdin=PASSWORD, status=0):
+        """Returns the standard output, or the standard error of an expected failure."""
+        if arguments[:2] == ("cluster", "create") and OWNERS and self.programs == PROGRAMS and "--owners" not in arguments:
+            arguments = (*arguments, "--owners", OWNERS)
+        command = [self.programs / "plexus", "--data", self.data, *map(str, arguments)]
+        done = subprocess.run(
+            command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
+        )
+        assert done.returncode == status, (arguments, done.stdout, done.stderr)
+        return done.stdout + done.stderr if status else done.stdout
+
+    def token(self, name, role):
+        return self.plexus("admin", "token", "create", name, "--role", role).strip()
+
+    def alerts(self):
+        return {alert["kind"] for alert in self.get("/v1/alerts")["alerts"]}
+
+    def s3(self, key, attempts=5):
+        return s3_client(f"127.0.0.1:{self.ports['s3.']}", key, attempts)
+
+    def s3_key(self):
+        return self.request("POST", "/v1/s3/keys", {"name": "main", "user": str(os.geteuid())}).json()
+
+
+class Owners(Daemon):
+    """Three nodes that are all owners, used like one: requests go to the first, and all are killed together."""
+
+    def __init__(self, directory, options, size):
+        super().__init__(directory, options, size)
+        self.others = [Daemon(Path(f"{directory}-{number}"), options, size) for number in [2, 3]]
+        self.is_formed = False
+
+    def start(self):
+        for node in [super(), *self.others]:
+            node.start()
+        if not self.is_formed:
+            self.plexus("cluster", "create", "--owners", "all")
+            for node in self.others:
+                node.plexus("cluster", "join", self.plexus("cluster", "token").strip())
+            self.is_formed = True
+
+        def is_ready():
+            replies = [self.request("GET", path) for path in ["/v1/status", "/v1/nodes"]]
+            if any(reply.status != 200 for reply in replies):
+                return False
+            return replies[0].json()["health"] == "healthy" and all(it["shards"] for it in replies[1].json()["nodes"])
+
+        wait_for("three owners", is_ready)
+
+    def kill(self):
+        for node in [self, *self.others]:
+            if hasattr(node, "process"):
+                Daemon.kill(node)
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.scratch = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def daemon(self, options="", name="node", size="128M"):
+        is_single = not name.startswith("node-") and "drives" not in options
+        daemon = (Owners if is_single and os.environ.get("PLEXUS_ONLY_OWNERS") else Daemon)(self.scratch / name, options, size)
+        self.addCleanup(daemon.kill)
+        daemon.start()
+        return daemon
+
+    def fuse(self, daemon, filesystem="default", *options):
+        """Mounts a filesystem, and returns the mount point."""
+        path = Path(tempfile.mkdtemp(dir=self.scratch))
+        command = [daemon.programs / "plexus", "--data", daemon.data, "mount", filesystem, path, *options]
+        mount = self.enterContext(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        self.addCleanup(subprocess.run, ["umount", "-f", "-l", path], capture_output=True, check=False)
+        self.addCleanup(mount.kill)
+        self.assertIn("mounted", mount.stdout.readline())
+        return path
+
+    def serve(self, handler):
+        """Returns the port, and the list to which the handler appends what it receives."""
+        server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler)
+        server.received = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        return server.server_address[1], server.received
+
+
+class Webhook(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        is_known = self.path.startswith("/hook")
+        if is_known:
+            self.server.received.extend(
+                (it["state"], it["kind"], self.headers["Authorization"]) for it in body["alerts"]
+            )
+        self.send_response(200 if is_known else 404)
+        if is_known:
+            # The body is cut short, as by servers that close TLS abruptly. The status must count all the same.
+            self.send_header("Content-Length", "99")
+        self.end_headers()
+        self.wfile.write(b"thanks" if is_known else b"no such channel")
+
+    def log_message(self, *_):
+        pass
+
+
+class Smtp(socketserver.StreamRequestHandler):
+    """Enough of RFC 5321 to take a message. It knows no recipient called nobody."""
+
+    def handle(self):
+        self.wfile.write(b"220 ready\r\n")
+        for line in self.rfile:
+            if line.startswith(b"DATA"):
+                self.wfile.write(b"354 go on\r\n")
+                self.server.received.append(b"".join(iter(self.rfile.readline, b".\r\n")).decode())
+                self.wfile.write(b"250 queued as 42\r\n")
+            else:
+                self.wfile.write(b"550 no such user\r\n" if b"<nobody@" in line else b"250 ok\r\n")
