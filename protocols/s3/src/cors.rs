@@ -3,7 +3,7 @@
 use crate::error::custom;
 use crate::head::Head;
 use crate::ops::cors::rules;
-use crate::policy::matches;
+use crate::policy::matches_within;
 use crate::request::bucket_in;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -13,6 +13,10 @@ use http::header::{
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use s3s::dto::CORSRule;
 use s3s::{Body, s3_error};
+use std::cell::Cell;
+
+/// Characters that are compared for one request. Rules and headers come from clients, and matching is quadratic.
+const STEPS_MAX: usize = 1 << 22;
 
 /// What such a request says.
 pub(crate) struct Asked {
@@ -51,10 +55,18 @@ fn rule_for<'a>(
     method: &str,
     headers: &[String],
 ) -> Option<&'a CORSRule> {
-    rules.iter().find(|rule| {
+    let left = Cell::new(Some(STEPS_MAX));
+    let spend = |steps: usize| {
+        left.set(left.get().and_then(|left| left.checked_sub(steps)));
+        left.get().is_some()
+    };
+    let matches =
+        |pattern: &str, text: &str| spend(pattern.len() + text.len()) && matches_within(pattern, text, spend);
+    rules.iter().take_while(|_| left.get().is_some()).find(|rule| {
         let allows = |header: &String| {
             let mut allowed = rule.allowed_headers.iter().flatten();
-            allowed.any(|pattern| matches(&pattern.to_ascii_lowercase(), &header.to_ascii_lowercase()))
+            let header = header.to_ascii_lowercase();
+            allowed.any(|pattern| left.get().is_some() && matches(&pattern.to_ascii_lowercase(), &header))
         };
         rule.allowed_origins.iter().any(|pattern| matches(pattern, origin))
             && rule.allowed_methods.iter().any(|own| own == method)
@@ -130,4 +142,24 @@ pub(crate) async fn preflight<B>(head: &Head, asked: &Asked, request: &Request<B
         response.headers_mut().insert(ACCESS_CONTROL_ALLOW_HEADERS, headers);
     }
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_too_costly_to_match_has_no_rule() {
+        let matched = |length: usize| {
+            let allowed_origins = vec![format!("*{}b", "a".repeat(length))];
+            let rules = [CORSRule {
+                allowed_origins,
+                allowed_methods: vec!["GET".to_owned()],
+                ..CORSRule::default()
+            }];
+            rule_for(&rules, &format!("{}b", "a".repeat(2 * length)), "GET", &[]).is_some()
+        };
+        assert!(matched(500));
+        assert!(!matched(4000));
+    }
 }

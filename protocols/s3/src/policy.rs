@@ -12,7 +12,7 @@ mod json;
 pub(crate) mod keys;
 mod pattern;
 
-pub(crate) use pattern::matches;
+pub(crate) use pattern::{matches, matches_within};
 
 use condition::Condition;
 use evaluation::Evaluation;

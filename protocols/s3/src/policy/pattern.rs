@@ -25,7 +25,12 @@ fn tokens(pattern: &str) -> impl Iterator<Item = Token> {
 
 /// Whether `text` matches a pattern in which `*` stands for any run of characters and `?` for one.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
-    matches_tokens(&tokens(pattern).collect::<Vec<_>>(), text, |_| true)
+    matches_within(pattern, text, |_| true)
+}
+
+/// Like [`matches`], but there is no match once `spend` refuses the steps that it is given.
+pub(crate) fn matches_within(pattern: &str, text: &str, spend: impl Fn(usize) -> bool) -> bool {
+    matches_tokens(&tokens(pattern).collect::<Vec<_>>(), text, spend)
 }
 
 /// The steps can reach the product of both lengths. It gives up once `spend` refuses some.
