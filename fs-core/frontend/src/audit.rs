@@ -108,7 +108,7 @@ impl Audit<'_> {
     ) -> Option<Box<Pending>> {
         let origin = ctx.origin.clone()?;
         let mut event =
-            request.event().filter(|event| !event.fills_file || origin.protocol != Protocol::S3)?;
+            request.audit_event().filter(|event| !event.fills_file || origin.protocol != Protocol::S3)?;
         let filesystem = self.name_of_filesystem(event.subject.fs()).await.filter(|name| log.audits(name))?;
         let record = Record {
             origin,

@@ -30,8 +30,8 @@ impl Frontend {
                     Ok((found.size, locate(map, file, &found, range, RUNS_MAX)?))
                 })
             };
-            let (runs, told);
-            (size, (runs, told)) = self.unlocked(look).await?;
+            let (runs, covered);
+            (size, (runs, covered)) = self.unlocked(look).await?;
             for run in runs {
                 if let Place::Stripe { stripe, record, .. } = run.place
                     && !record.is_tiered()
@@ -40,7 +40,7 @@ impl Frontend {
                     stripes.push(PlacedStripe::of(stripe, &record));
                 }
             }
-            at = told;
+            at = covered;
         }
         Ok(stripes)
     }

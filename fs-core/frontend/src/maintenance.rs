@@ -146,6 +146,7 @@ impl Maintenance<'_> {
 
     /// Like [`Self::drop_orphan`], for a caller that holds the gate.
     pub(crate) async fn drop_orphan_held(self, active: &ActiveInode) {
+        debug_assert!(active.gate.try_write().is_err(), "the caller holds the gate");
         if !self.core.owners().owns(active.file) {
             // Only its owner knows whether it is open.
             return self.core.peers().announce_missed();
@@ -235,8 +236,8 @@ async fn age(weak: Weak<Core>, limit: Duration) {
         let now = core.clock.monotonic();
         let this = Frontend(core);
         let old = |state: &State| {
-            let patience = limit * (1 << state.failures.min(BACK_OFF_MAX));
-            !state.queued && state.dirty_since.is_some_and(|since| now.saturating_sub(since) >= patience)
+            let timeout = limit * (1 << state.failures.min(BACK_OFF_MAX));
+            !state.queued && state.dirty_since.is_some_and(|since| now.saturating_sub(since) >= timeout)
         };
         let groups = this.write_back().flush_groups(this.inodes.chosen(old)).into_iter();
         for group in groups.filter(|group| !this.write_back().may_grow(group, now)) {

@@ -21,9 +21,9 @@ pub(crate) struct Ledger {
     /// Locked while the sums are refreshed.
     sums: AsyncMutex<Sums>,
     /// Bytes of small writes in `sums`.
-    unfolded: AtomicU64,
+    inline: AtomicU64,
     /// Bytes of small writes committed since `sums` was refreshed.
-    unfolded_since: AtomicU64,
+    inline_since: AtomicU64,
     /// The total of `sums`.
     total: Mutex<Account>,
     /// Preallocated bytes in `sums`.
@@ -52,8 +52,8 @@ impl Default for Ledger {
         Ledger {
             stale: Mutex::new(Stale { any: true, all: true, bits: vec![0; WORDS] }),
             sums: AsyncMutex::default(),
-            unfolded: AtomicU64::new(0),
-            unfolded_since: AtomicU64::new(0),
+            inline: AtomicU64::new(0),
+            inline_since: AtomicU64::new(0),
             total: Mutex::default(),
             reserved: AtomicU64::new(0),
         }
@@ -98,8 +98,8 @@ impl Ledger {
     }
 
     /// This owner's part of [`crate::Frontend::inline_bytes`].
-    pub(crate) fn unfolded(&self) -> u64 {
-        self.unfolded.load(Ordering::Acquire).saturating_add(self.unfolded_since.load(Ordering::Acquire))
+    pub(crate) fn inline(&self) -> u64 {
+        self.inline.load(Ordering::Acquire).saturating_add(self.inline_since.load(Ordering::Acquire))
     }
 
     /// Marks the usage counters of these slots as stale.
@@ -141,14 +141,14 @@ impl Drop for Unread<'_> {
 impl Frontend {
     /// Records an acknowledged commit that stores `bytes` inline in the metadata.
     pub(crate) fn note_inline(&self, bytes: u64) {
-        self.ledger.unfolded_since.fetch_add(bytes, Ordering::AcqRel);
+        self.ledger.inline_since.fetch_add(bytes, Ordering::AcqRel);
         self.maintenance().activity.kept.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Bytes of small writes stored inline in the metadata until they are destaged. An upper bound, which is
     /// exact after [`Self::with_ledger`] has refreshed it, as startup does.
     pub(crate) fn inline_bytes(&self) -> u64 {
-        self.ledger.unfolded().saturating_add(self.peers().unfolded.load(Ordering::Acquire))
+        self.ledger.inline().saturating_add(self.peers().inline.load(Ordering::Acquire))
     }
 
     /// Bytes of files that are preallocated and were never written. An upper bound, because every
@@ -166,13 +166,13 @@ impl Frontend {
         let ledger = &self.ledger;
         let mut sums = ledger.sums.lock().await;
         // Take the marks before the view: a change in between is in the view and is marked again. A commit
-        // marks its slots before it adds to `unfolded_since`, so everything counted there now is in the view
+        // marks its slots before it adds to `inline_since`, so everything counted there now is in the view
         // or marked.
-        let in_view = ledger.unfolded_since.load(Ordering::Acquire);
+        let in_view = ledger.inline_since.load(Ordering::Acquire);
         let (all, slots) = {
             let mut stale = ledger.stale.lock();
             if !stale.any {
-                ledger.unfolded_since.fetch_sub(in_view, Ordering::AcqRel);
+                ledger.inline_since.fetch_sub(in_view, Ordering::AcqRel);
                 return Ok(look(&sums));
             }
             (stale.all, stale.take())
@@ -196,8 +196,8 @@ impl Frontend {
         unread.has_been();
         *ledger.total.lock() = sums.total;
         ledger.reserved.store(sums.total.reserved, Ordering::Release);
-        ledger.unfolded.store(sums.total.unfolded_bytes, Ordering::Release);
-        ledger.unfolded_since.fetch_sub(in_view, Ordering::AcqRel);
+        ledger.inline.store(sums.total.unfolded_bytes, Ordering::Release);
+        ledger.inline_since.fetch_sub(in_view, Ordering::AcqRel);
         Ok(look(&sums))
     }
 

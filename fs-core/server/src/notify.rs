@@ -101,7 +101,7 @@ impl Listeners {
     }
 
     /// Queues a callback. Returns whether the client is listening.
-    pub(crate) fn tell(&self, client: ClientId, news: Callback) -> bool {
+    pub(crate) fn notify(&self, client: ClientId, news: Callback) -> bool {
         let table = self.table.lock();
         let Some(listener) = table.get(&client) else { return false };
         listener.notified.lock().push(news);
@@ -141,7 +141,7 @@ impl Listeners {
             number
         };
         let question = Question { listeners: self, number };
-        self.tell(client, news(question.number)) && answered.await.is_ok()
+        self.notify(client, news(question.number)) && answered.await.is_ok()
     }
 
     /// The client has answered the callback with this number.

@@ -146,10 +146,10 @@ macro_rules! contract {
                 match self { $(Request::$request(it) => it.holders(),)* }
             }
 
-            /// See [`Operation::event`].
+            /// See [`Operation::audit_event`].
             #[must_use]
-            pub fn event(self) -> Option<Event> {
-                match self { $(Request::$request(it) => it.event(),)* }
+            pub fn audit_event(self) -> Option<Event> {
+                match self { $(Request::$request(it) => it.audit_event(),)* }
             }
 
             /// See [`Operation::is_of_heads`].

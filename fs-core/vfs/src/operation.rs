@@ -55,7 +55,7 @@ pub trait Operation: Clone + Into<crate::Request> + Send + Sync + 'static {
     /// The clients that it gives state at the owner.
     fn holders(&self) -> Holders<'_>;
     /// Its audit event; `None` if it neither changes what clients see nor can be refused.
-    fn event(self) -> Option<Event>;
+    fn audit_event(self) -> Option<Event>;
     /// Whether only a head may send it. Mounts see nothing of what heads keep.
     fn is_of_heads(&self) -> bool;
     /// Which mount tokens allow it.
@@ -102,7 +102,7 @@ macro_rules! operation {
                 $holders
             }
 
-            fn event(self) -> Option<Event> {
+            fn audit_event(self) -> Option<Event> {
                 let $it = self;
                 $event
             }

@@ -30,13 +30,8 @@ const PAGE: usize = 100;
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Uploads that parts come to, by their directories.
+#[derive(Default)]
 pub(crate) struct Joining(Mutex<HashMap<FileId, Arc<Joined>>>);
-
-impl Default for Joining {
-    fn default() -> Joining {
-        Joining(Mutex::default())
-    }
-}
 
 /// What is joined of an upload. Who holds it locked is alone with completing it.
 pub(crate) struct Joined {

@@ -9,13 +9,8 @@ use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
 
 /// The S3 servers of all tenants of this process.
+#[derive(Default)]
 pub(crate) struct Tenants(RwLock<Vec<Weak<Pipeline>>>);
-
-impl Default for Tenants {
-    fn default() -> Tenants {
-        Tenants(RwLock::default())
-    }
-}
 
 impl Tenants {
     pub(crate) fn add(&self, pipeline: &Arc<Pipeline>) {

@@ -29,7 +29,7 @@ pub(crate) struct State {
     /// The data that the write-back in progress is writing.
     pub(crate) in_flight: Option<Dirty>,
     /// Bytes of drive space reserved for `dirty` and `in_flight`.
-    pub(crate) promised: u64,
+    pub(crate) for_dirty: u64,
     /// What `dirty` and `in_flight` will add to the usage of quotas.
     pub(crate) quota: Option<crate::quotas::Reservation>,
     /// When the oldest of `dirty` was written, on the monotonic clock.

@@ -64,8 +64,8 @@ pub(super) async fn look(fe: &Frontend, file: FileId, range: ByteRange) -> Resul
         let inode = inode::inode(map, file)?;
         let size = inode.size.max(waiting);
         let range = ByteRange { offset: range.offset, end: range.end.min(size).max(range.offset) };
-        let (located, told) = locate(map, file, &inode, range, RUNS_MAX)?;
-        let range = ByteRange { end: range.end.min(told), ..range };
+        let (located, covered) = locate(map, file, &inode, range, RUNS_MAX)?;
+        let range = ByteRange { end: range.end.min(covered), ..range };
         Ok(Looked { size, range, located, over: Vec::new() })
     };
     let Some(active) = fe.inodes.find(file) else { return fe.query(|map| look(map, 0)).await };

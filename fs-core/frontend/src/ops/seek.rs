@@ -27,7 +27,7 @@ pub(crate) async fn seek(fe: &Frontend, _: &Ctx, request: Seek) -> Result<SeekRe
                 Ok((found.kind, found.size, located))
             })
         };
-        let (kind, size, (runs, told)) = fe.unlocked(look).await?;
+        let (kind, size, (runs, covered)) = fe.unlocked(look).await?;
         must_be_file(kind)?;
         if request.offset >= size {
             return Err(FsError::NothingThere);
@@ -39,12 +39,12 @@ pub(crate) async fn seek(fe: &Frontend, _: &Ctx, request: Seek) -> Result<SeekRe
                 SeekWhat::Hole => at = run.range.end,
             }
         }
-        if told >= size {
+        if covered >= size {
             break size;
         }
         match request.what {
-            SeekWhat::Hole if at < told => return Ok(SeekReply { offset: at }),
-            _ => at = told,
+            SeekWhat::Hole if at < covered => return Ok(SeekReply { offset: at }),
+            _ => at = covered,
         }
     };
     match request.what {

@@ -175,13 +175,13 @@ enum Taken {
 
 /// Buffers the bytes in memory.
 async fn take(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, FsError> {
-    let mut patience = Timeout::default();
+    let mut timeout = Timeout::default();
     loop {
         let pass = active.gate.read().await;
         match fe.unlocked(|| take_now(fe, ctx, active, request)).await? {
             Taken::OverQuota(refusal) => {
                 drop(pass);
-                Box::pin(fe.quotas().wait_for_quota(refusal, &mut patience)).await?;
+                Box::pin(fe.quotas().wait_for_quota(refusal, &mut timeout)).await?;
             }
             taken => return Ok(taken),
         }

@@ -154,11 +154,11 @@ impl Quotas<'_> {
     }
 
     pub(super) async fn reserve_quota(self, need: Need) -> Result<Reservation, FsError> {
-        let mut patience = Timeout::default();
+        let mut timeout = Timeout::default();
         loop {
             match self.state.reserve(need.clone(), self.core.clock.now(), false) {
                 Ok(reservation) => return Ok(reservation),
-                Err(refusal) => self.wait_for_quota(refusal, &mut patience).await?,
+                Err(refusal) => self.wait_for_quota(refusal, &mut timeout).await?,
             }
         }
     }

@@ -57,9 +57,9 @@ impl Unnoted {
 }
 
 /// Wakes writers that wait for buffer memory, however the write-back ends.
-struct TellOfEnd<'a>(&'a Notify);
+struct NotifyOnDrop<'a>(&'a Notify);
 
-impl Drop for TellOfEnd<'_> {
+impl Drop for NotifyOnDrop<'_> {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -140,7 +140,7 @@ impl WriteBack<'_> {
     }
 
     async fn flush_taken(self, active: &ActiveInode, inline_max: usize) -> Result<(), FsError> {
-        let _told = TellOfEnd(&self.state.ended);
+        let _notify = NotifyOnDrop(&self.state.ended);
         let Some(taken) = self.take_dirty(active) else { return Ok(()) };
         let result = self.write_dirty(active.file, &taken, inline_max).await;
         self.written_back(active, result)
@@ -148,6 +148,7 @@ impl WriteBack<'_> {
 
     /// Takes the dirty data for write-back. The caller holds `flushing` until [`Self::written_back`].
     fn take_dirty(self, active: &ActiveInode) -> Option<Taken> {
+        debug_assert!(active.flushing.try_lock().is_err(), "a file has one write-back at a time");
         let mut state = active.state.lock();
         state.queued = false;
         self.restore_dirty(&mut state);

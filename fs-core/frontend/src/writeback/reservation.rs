@@ -9,7 +9,7 @@
 //! With several owners, each reserves only its share of the unreserved space. The share is renewed
 //! with every batch of news, and before a request is refused.
 //!
-//! In identifiers, `promised` means these reservations and `reserved` means preallocated file ranges.
+//! In identifiers, `for_dirty` means these reservations, and `reserved` alone means preallocated file ranges.
 
 use super::WriteBack;
 use crate::inode::active::State;
@@ -62,7 +62,7 @@ impl<'a> WriteBack<'a> {
     pub(crate) fn update_reservation(self, state: &mut State) {
         let taken = state.in_flight.as_ref().map_or(0, |dirty| self.needed(dirty.bytes()));
         let now = self.needed(state.dirty.bytes()) + taken;
-        let before = std::mem::replace(&mut state.promised, now);
+        let before = std::mem::replace(&mut state.for_dirty, now);
         self.state.reserved_bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         let bytes = state.dirty.bytes() + state.in_flight.as_ref().map_or(0, |dirty| dirty.bytes());
         crate::quotas::Reservation::shrink(&mut state.quota, bytes);
@@ -182,14 +182,14 @@ impl<'a> WriteBack<'a> {
     pub(crate) fn reserve_for_compaction(self, bytes: usize) -> Option<CounterGuard<'a>> {
         let Usage { unused, held_back, .. } = self.core.stripes.usage();
         let need = self.core.stripes.stored_bytes(bytes as u64);
-        let kept = |promised: u64| held_back / if promised > 0 { 2 } else { 4 };
+        let kept = |for_dirty: u64| held_back / if for_dirty > 0 { 2 } else { 4 };
         let unused = unused.saturating_sub(self.core.stripes.stored_bytes(self.core.preallocated_bytes()));
         self.take(need, |now| now + kept(now.saturating_sub(need)) <= unused)
     }
 
     fn take(self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<CounterGuard<'a>> {
         let counter = &self.state.reserved_bytes;
-        let others = self.core.peers().promised.load(Ordering::Relaxed);
+        let others = self.core.peers().for_dirty.load(Ordering::Relaxed);
         let grown = |now: u64| now.checked_add(bytes).filter(|then| fits(then.saturating_add(others)));
         counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).ok()?;
         Some(CounterGuard { counter, bytes })
@@ -201,7 +201,7 @@ impl<'a> WriteBack<'a> {
         self.state
             .reserved_bytes
             .load(Ordering::Relaxed)
-            .saturating_add(self.core.peers().promised.load(Ordering::Relaxed))
+            .saturating_add(self.core.peers().for_dirty.load(Ordering::Relaxed))
     }
 
     /// The space that is the other owners': their reservations, and their shares of the unreserved space.
@@ -220,12 +220,12 @@ impl<'a> WriteBack<'a> {
     /// Takes a new share of the free space.
     pub(crate) async fn renew_space_share(self) {
         let peers = self.core.peers();
-        let (now, most) = (peers.promised.load(Ordering::SeqCst), peers.reserved_max.load(Ordering::SeqCst));
+        let (now, most) = (peers.for_dirty.load(Ordering::SeqCst), peers.reserved_max.load(Ordering::SeqCst));
         if now < most {
             // What the others no longer reserve, they may have written.
             self.core.stripes.look_at_usage().await;
             peers.reserved_max.store(now, Ordering::SeqCst);
-            peers.reserved_max.fetch_max(peers.promised.load(Ordering::SeqCst), Ordering::SeqCst);
+            peers.reserved_max.fetch_max(peers.for_dirty.load(Ordering::SeqCst), Ordering::SeqCst);
         }
         peers.withheld.store(self.space_of_others(), Ordering::Relaxed);
     }
@@ -249,6 +249,6 @@ impl<'a> WriteBack<'a> {
         }
         self.core.peers().exchange_news(true).await?;
         self.core.stripes.look_at_usage().await;
-        if fits(&self.core.peers().promised) { Ok(()) } else { Err(FsError::NoSpace) }
+        if fits(&self.core.peers().for_dirty) { Ok(()) } else { Err(FsError::NoSpace) }
     }
 }

@@ -72,8 +72,8 @@ pub struct Coherent {
     contested: ContentionTracker,
     /// Contended directories, in which no negative-entry leases are granted for now.
     filling: ContentionTracker,
-    sought: FailedLookups,
-    naming: NameLocks,
+    failed_lookups: FailedLookups,
+    name_locks: NameLocks,
     /// Notified when a lease is returned.
     back: Notify,
     delegating: DelegationTable,
@@ -162,7 +162,7 @@ impl Coherent {
         let (listeners, mounted) = (Arc::<Listeners>::default(), Mutex::default());
         let (shared, contested, filling) =
             (ContentionTracker::default(), ContentionTracker::default(), ContentionTracker::default());
-        let (sought, back) = (FailedLookups::default(), Notify::new());
+        let (failed_lookups, back) = (FailedLookups::default(), Notify::new());
         let (begun, former, returning, closed) = (begun.into(), None, None, Arc::<AtomicBool>::default());
         let of_inner = inner.clone();
         let may_claim = Box::new(move |client| of_inner.may_claim(Some(client)));
@@ -185,8 +185,8 @@ impl Coherent {
             shared,
             contested,
             filling,
-            sought,
-            naming: NameLocks::default(),
+            failed_lookups,
+            name_locks: NameLocks::default(),
             back,
             delegating,
             unsynced,
@@ -273,7 +273,7 @@ impl Coherent {
     #[env::boxed]
     pub async fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        self.distrust(|_| true).await;
+        self.invalidate(|_| true).await;
         self.clear(|| true).await;
     }
 
@@ -303,7 +303,7 @@ impl Coherent {
     }
 
     /// Whether entries of `dir` may be leased.
-    pub(crate) fn lets_trust_names(&self, dir: FileId) -> bool {
+    pub(crate) fn may_lease_names(&self, dir: FileId) -> bool {
         !self.shared.has(dir)
     }
 
@@ -352,7 +352,7 @@ impl Coherent {
         match what {
             Leased::Attributes(file) => self.holds.foreign(file).is_none() && !self.contested.has(file),
             Leased::Names(_) => true,
-            Leased::Missing(dir, _) => !self.filling.has(dir) && self.sought.again(client, what),
+            Leased::Missing(dir, _) => !self.filling.has(dir) && self.failed_lookups.again(client, what),
         }
     }
 
@@ -465,10 +465,10 @@ impl Coherent {
     /// The filesystem has been removed: waits until all leases in it have ended.
     #[env::boxed]
     pub async fn gone(&self, fs: FsId) {
-        self.distrust(|file| file.fs == fs).await;
+        self.invalidate(|file| file.fs == fs).await;
     }
 
-    async fn distrust(&self, which: impl Fn(FileId) -> bool) {
+    async fn invalidate(&self, which: impl Fn(FileId) -> bool) {
         let all = {
             let mut leases = self.leases.lock();
             // Reads that started earlier and have not been answered yet get no lease.
@@ -521,7 +521,7 @@ impl Coherent {
         for holder in &holders {
             let notified = Invalidation { what: holder.what, lease: holder.lease.0 };
             // If the holder no longer listens, its lease has to expire.
-            let _ = self.listeners.tell(holder.client, Callback::Invalidate(notified));
+            let _ = self.listeners.notify(holder.client, Callback::Invalidate(notified));
         }
         for holder in holders {
             let until = self.begun + Duration::from_millis(holder.until);

@@ -252,8 +252,8 @@ mod tests {
 
     #[tokio::test]
     async fn delegations_survive_a_restart_and_are_unknown_after_power_loss() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("delegated");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("delegated");
         let open = |boot: &str| DelegationFile::open(path.clone(), boot).unwrap();
         let run = Arc::new(open("a"));
         assert_eq!((run.left(), path.exists()), (&Recovered::Nothing, false));

@@ -200,7 +200,7 @@ impl DelegationTable {
         if ctx.restores || ctx.again {
             return Ok(());
         }
-        let patience = awake::now() + BRIEF_WAIT;
+        let brief_deadline = awake::now() + BRIEF_WAIT;
         loop {
             let gone = self.gone.notified();
             // The caller may be cancelled at any await: nothing may suspend until the callbacks are sent.
@@ -224,12 +224,12 @@ impl DelegationTable {
                 continue;
             }
             let until = found.until.map(|until| self.begun + Duration::from_millis(until));
-            let until = until.into_iter().chain(ctx.impatient.then_some(patience)).min();
+            let until = until.into_iter().chain(ctx.impatient.then_some(brief_deadline)).min();
             match until {
                 Some(until) => drop(Box::pin(awake::timeout_at(until, gone)).await),
                 None => gone.await,
             }
-            if ctx.impatient && awake::now() >= patience {
+            if ctx.impatient && awake::now() >= brief_deadline {
                 return Err(FsError::Delay);
             }
         }

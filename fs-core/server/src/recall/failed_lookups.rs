@@ -50,14 +50,15 @@ mod tests {
 
     #[test]
     fn a_second_miss_is_recognized_unless_the_client_created_the_name() {
-        let sought = FailedLookups::default();
+        let failed_lookups = FailedLookups::default();
         let missing = |number| Leased::Missing(FileId::root(FsId(1)), number);
         let [one, two] = [1, 2].map(ClientId);
-        assert!(!sought.again(one, missing(1)) && sought.again(one, missing(1)));
-        assert!(!sought.again(two, missing(1)), "the miss was another client's");
-        sought.made(one, missing(1));
-        assert!(!sought.again(one, missing(1)));
-        let known = || (0..2 * PLACES as u64).filter(|number| sought.again(one, missing(*number))).count();
+        assert!(!failed_lookups.again(one, missing(1)) && failed_lookups.again(one, missing(1)));
+        assert!(!failed_lookups.again(two, missing(1)), "the miss was another client's");
+        failed_lookups.made(one, missing(1));
+        assert!(!failed_lookups.again(one, missing(1)));
+        let known =
+            || (0..2 * PLACES as u64).filter(|number| failed_lookups.again(one, missing(*number))).count();
         known();
         let known = known();
         assert!(known < PLACES, "{known} are remembered");

@@ -63,8 +63,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_marker_survives_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || LeaseMarker::open(folder.path().join("trusted")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let open = || LeaseMarker::open(directory.path().join("trusted")).unwrap();
         let run = open();
         assert!(!run.is_trusted());
         run.note().await.unwrap();

@@ -481,17 +481,17 @@ mod tests {
 
     #[tokio::test]
     async fn requests_wait_for_live_mounts() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || MountRegistry::open(folder.path().join("mounts")).unwrap();
-        let life = open();
-        life.wait(&impatient(), BRIEF_WAIT).await.unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let open = || MountRegistry::open(directory.path().join("mounts")).unwrap();
+        let run = open();
+        run.wait(&impatient(), BRIEF_WAIT).await.unwrap();
         let own = Process::of(std::process::id()).unwrap();
         let gone = Process { began: own.began + 1, ..own };
         let [here, far, dead, left] = [1, 2, u128::MAX, 4].map(ClientId);
         for (client, process) in [(here, Some(own)), (far, None), (dead, Some(gone)), (left, Some(own))] {
-            life.enter(client, process, true).await.unwrap();
+            run.enter(client, process, true).await.unwrap();
         }
-        life.leave(left).await.unwrap();
+        run.leave(left).await.unwrap();
 
         let next = open();
         assert_eq!(next.wait(&impatient(), BRIEF_WAIT).await, Err(FsError::Delay));
@@ -506,24 +506,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_fenced_mount_cannot_replay_until_it_has_caught_up() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || MountRegistry::open(folder.path().join("mounts")).unwrap();
-        let (life, one) = (open(), ClientId(1));
-        life.enter(one, None, true).await.unwrap();
-        assert!(!life.may_pass(one) && open().may_return(one));
-        life.pass(one).await.unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let open = || MountRegistry::open(directory.path().join("mounts")).unwrap();
+        let (run, one) = (open(), ClientId(1));
+        run.enter(one, None, true).await.unwrap();
+        assert!(!run.may_pass(one) && open().may_return(one));
+        run.pass(one).await.unwrap();
         assert!(!open().may_return(one));
-        life.enter(one, None, false).await.unwrap();
+        run.enter(one, None, false).await.unwrap();
         assert!(!open().may_return(one), "it may still have state from before the fence");
-        let first = life.passed(one).unwrap();
-        assert!(life.may_pass(one));
-        life.caught_up(one, None, first).await.unwrap();
+        let first = run.passed(one).unwrap();
+        assert!(run.may_pass(one));
+        run.caught_up(one, None, first).await.unwrap();
         assert!(!open().may_return(one), "it has been fenced again since");
-        life.caught_up(one, None, life.passed(one).unwrap()).await.unwrap();
-        assert!(!life.may_pass(one) && open().may_return(one));
+        run.caught_up(one, None, run.passed(one).unwrap()).await.unwrap();
+        assert!(!run.may_pass(one) && open().may_return(one));
 
         // A run whose registry no longer lists the mount.
-        life.leave(one).await.unwrap();
+        run.leave(one).await.unwrap();
         let next = open();
         next.enter(one, None, false).await.unwrap();
         assert!(next.may_pass(one) && !open().may_return(one));

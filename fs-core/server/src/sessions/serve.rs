@@ -93,7 +93,7 @@ impl Service {
     fn let_trust(&self, client: ClientId, asked: &Asked, heard: &mut Reply, mark: Mark) -> bool {
         let trusted = |granted: Option<Granted>| if granted.is_some() { LEASE_TTL } else { Duration::ZERO };
         let attributes = |file, lasts| self.vfs.grant(client, Leased::Attributes(file), mark, lasts);
-        let dir = asked.dir.filter(|dir| self.vfs.lets_trust_names(*dir));
+        let dir = asked.dir.filter(|dir| self.vfs.may_lease_names(*dir));
         let name = |name: Option<&Name>, file, own, lasts| {
             self.vfs.grant_name(client, dir.zip(name)?, file, (mark, lasts), own)
         };
@@ -178,7 +178,7 @@ impl Service {
             (_, Some(_)) => return (Err(FsError::Invalid), None),
         };
         let mark = self.vfs.mark();
-        let (asked, folder) = (Asked::of(&request), request.effects().directory);
+        let (asked, directory) = (Asked::of(&request), request.effects().directory);
         let renamed =
             if let Request::Rename(rename) = &request { Some(rename.to_name.clone()) } else { None };
         // A client that ends another client keeps its own leases.
@@ -208,7 +208,7 @@ impl Service {
         {
             if self.let_trust(ctx.client, &asked, heard, mark) {
                 beside = Some(Piggyback::ExtendedLease);
-            } else if let Some(dir) = folder {
+            } else if let Some(dir) = directory {
                 beside = self.beside(ctx, dir, renamed).await;
             }
         }

@@ -38,10 +38,10 @@ pub struct PeerState {
     /// Set when this owner's slots must be scanned for missed work, and the others need no notice.
     pub(crate) missed: AtomicBool,
     /// Sums over the reports, for the path of a write.
-    pub(crate) promised: AtomicU64,
-    pub(crate) unfolded: AtomicU64,
+    pub(crate) for_dirty: AtomicU64,
+    pub(crate) inline: AtomicU64,
     pub(crate) reserved: AtomicU64,
-    /// The highest `promised` since the drives were last asked for their free space on that account.
+    /// The highest `for_dirty` since the drives were last asked for their free space on that account.
     pub(crate) reserved_max: AtomicU64,
     /// The free space that this owner leaves to the others, in bytes on drives.
     pub(crate) withheld: AtomicU64,

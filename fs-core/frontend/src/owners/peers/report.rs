@@ -32,8 +32,8 @@ impl Counters {
 /// The counters of one owner.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    promised: u64,
-    unfolded: u64,
+    for_dirty: u64,
+    inline: u64,
     pub(crate) dirty_bytes: u64,
     /// Over its slots.
     pub(crate) total: Counters,
@@ -48,10 +48,10 @@ pub(crate) struct Report {
 impl Peers<'_> {
     pub(super) fn own_report(self) -> Report {
         // Reservations first: what leaves them is counted elsewhere before.
-        let promised = self.core.write_back().reserved_bytes.load(Ordering::SeqCst);
+        let for_dirty = self.core.write_back().reserved_bytes.load(Ordering::SeqCst);
         Report {
-            promised,
-            unfolded: self.core.ledger.unfolded(),
+            for_dirty,
+            inline: self.core.ledger.inline(),
             dirty_bytes: self.core.write_back().dirty_bytes.load(Ordering::Relaxed),
             total: Counters::new(self.core.ledger.last_total()),
             can_free: !self.core.maintenance().progress.freeing_fails.load(Ordering::Relaxed),
@@ -68,11 +68,11 @@ impl Peers<'_> {
         let mut reports = peers.reports.lock();
         reports.insert(from, report);
         let sum = |part: fn(&Report) -> u64| reports.values().map(part).fold(0, u64::saturating_add);
-        peers.unfolded.store(sum(|report| report.unfolded), Ordering::SeqCst);
+        peers.inline.store(sum(|report| report.inline), Ordering::SeqCst);
         peers.reserved.store(sum(|report| report.total.0.reserved), Ordering::SeqCst);
-        let promised = sum(|report| report.promised);
-        peers.promised.store(promised, Ordering::SeqCst);
-        peers.reserved_max.fetch_max(promised, Ordering::SeqCst);
+        let for_dirty = sum(|report| report.for_dirty);
+        peers.for_dirty.store(for_dirty, Ordering::SeqCst);
+        peers.reserved_max.fetch_max(for_dirty, Ordering::SeqCst);
         drop(reports);
         self.core.write_back().withhold_space();
     }

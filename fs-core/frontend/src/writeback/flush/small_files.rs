@@ -2,7 +2,7 @@
 //! than for data, or be written several times through the metadata logs and stores before it is destaged.
 
 use super::batches::{Batch, batches_of};
-use super::{Taken, TellOfEnd, graver};
+use super::{NotifyOnDrop, Taken, graver};
 use crate::inode::active::{Held, State};
 use crate::propose::run_to_completion;
 use crate::writeback::WriteBack;
@@ -178,7 +178,7 @@ impl WriteBack<'_> {
 
     /// Commits the file's share of a stripe, or writes the file back on its own.
     async fn finish(self, file: File, share: Option<VecDeque<Batch>>) -> Result<(), FsError> {
-        let _told = TellOfEnd(&self.state.ended);
+        let _notify = NotifyOnDrop(&self.state.ended);
         let (of, taken) = (file.active.file, &file.taken);
         let mut result = Err(FsError::Invalid);
         if let Some(batches) = share {

@@ -96,7 +96,7 @@ impl Coherent {
                 }
                 Target::New(dir, ref name) => {
                     let missing = Leased::missing(dir, name);
-                    self.sought.made(client, missing);
+                    self.failed_lookups.made(client, missing);
                     if !touched.leased.contains(&missing) {
                         touched.leased.push(missing);
                     }

@@ -58,7 +58,7 @@ impl HeadSessions<'_> {
     /// Notifies a head session that `client` now belongs to another one.
     pub(crate) fn notify_moved(self, session: ClientId, client: ClientId) {
         // A disconnected session learns it when it attaches its clients again.
-        let _ = self.0.listeners.tell(session, Callback::Moved { client });
+        let _ = self.0.listeners.notify(session, Callback::Moved { client });
     }
 
     /// Handles a write that `session` retains until it is durable.

@@ -394,7 +394,7 @@ operations! {
         self.delegating.claimed(client);
         if let Some(returning) = &self.returning {
             returning.came_back(client);
-            self.delegating.tell_passed(client);
+            self.delegating.notify_fenced(client);
         }
         Ok(())
     }

@@ -156,8 +156,10 @@ impl Coherent {
         let mut alone = self.alone(ctx, request.effects()).await?;
         let mut reply = alone.make(|| self.inner.write(writer, request)).await?;
         // A client that cannot receive callbacks keeps replay data at its own risk.
-        let is_told = self.listeners.has(ctx.client);
-        let Some(replacing) = alone.replacing.first().filter(|_| is_told) else { return Ok((reply, 0)) };
+        let is_subscribed = self.listeners.has(ctx.client);
+        let Some(replacing) = alone.replacing.first().filter(|_| is_subscribed) else {
+            return Ok((reply, 0));
+        };
         if reply.durability != Durability::Unstable {
             replacing.done(ctx.client);
             return Ok((reply, 0));

@@ -87,7 +87,7 @@ impl Coherent {
     async fn answer_hold_call(&self, call: HoldCall) -> FsResult<Bytes> {
         match call {
             HoldCall::Names(ticket, names) => {
-                let _names = self.naming.hold(names).await;
+                let _names = self.name_locks.hold(names).await;
                 self.holds.keep(ticket, false).await;
             }
             HoldCall::Recall(ticket, ctx, recall) => {
@@ -139,7 +139,7 @@ impl Coherent {
     /// Locks the names among `places`.
     pub(super) async fn hold_names(&self, places: &[Target]) -> FsResult<HeldNames<'_>> {
         let names = places.iter().filter_map(Target::name).collect();
-        self.holds.lock_names(&self.naming, names, HoldCall::Names).await
+        self.holds.lock_names(&self.name_locks, names, HoldCall::Names).await
     }
 
     /// Whether another owner has any of the names among `places`.

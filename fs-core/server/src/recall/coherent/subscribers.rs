@@ -33,7 +33,7 @@ impl Subscribers<'_> {
             }
             self.0.delegating.ask_again(client);
             self.register(client, process.and_then(Process::of), is_new).await;
-            self.0.delegating.tell_passed(client);
+            self.0.delegating.notify_fenced(client);
         }
         true
     }

@@ -25,8 +25,8 @@ impl Drop for Late<'_> {
     }
 }
 
-fn tell(returning: &MountRegistry, listeners: &Listeners, client: ClientId) -> bool {
-    returning.passed(client).is_some_and(|passing| listeners.tell(client, Callback::Fenced { passing }))
+fn notify(returning: &MountRegistry, listeners: &Listeners, client: ClientId) -> bool {
+    returning.passed(client).is_some_and(|passing| listeners.notify(client, Callback::Fenced { passing }))
 }
 
 impl DelegationTable {
@@ -52,9 +52,9 @@ impl DelegationTable {
                 self.listeners.ask(client, |question| Callback::Flush { file, question }).await
             }
             // A mount that is not listening now gets the recall when it reconnects.
-            HolderQuestion::GiveBack => self.listeners.tell(client, Callback::Recall { file, id }),
+            HolderQuestion::GiveBack => self.listeners.notify(client, Callback::Recall { file, id }),
             // Its buffered writes are refused from now on.
-            HolderQuestion::Lost => self.tell_passed(client),
+            HolderQuestion::Lost => self.notify_fenced(client),
         }
     }
 
@@ -76,7 +76,7 @@ impl DelegationTable {
             if let Err(error) = returning.pass(client).await {
                 tracing::warn!(%error, client = format!("{:032x}", client.0), "cannot record that a mount is fenced: the next run will not know");
             }
-            tell(&returning, &listeners, client);
+            notify(&returning, &listeners, client);
         });
         // Fails only when the runtime shuts down.
         let _ = passing.await;
@@ -85,8 +85,8 @@ impl DelegationTable {
 
     /// Notifies the mount if it has been fenced, so that it finds out what it lost. Returns whether a
     /// callback was queued.
-    pub(crate) fn tell_passed(&self, client: ClientId) -> bool {
-        self.returning.as_ref().is_some_and(|returning| tell(returning, &self.listeners, client))
+    pub(crate) fn notify_fenced(&self, client: ClientId) -> bool {
+        self.returning.as_ref().is_some_and(|returning| notify(returning, &self.listeners, client))
     }
 
     /// Whether another client than `client` has a write-behind delegation on the file.
@@ -107,7 +107,7 @@ impl DelegationTable {
     /// Resends the pending recalls to a client that has reconnected and may have missed them.
     pub(crate) fn ask_again(&self, client: ClientId) {
         for Held { file, id, .. } in self.table.lock().asked_of(client) {
-            let _ = self.listeners.tell(client, Callback::Recall { file, id });
+            let _ = self.listeners.notify(client, Callback::Recall { file, id });
         }
     }
 
