@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 #[test]
-#[ignore = "plans for half a minute; run by the full tests"]
+#[ignore = "plans for half a minute; run by the long run growth"]
 fn large_clusters_fit_the_document() {
     for (nodes, bays) in [(7, 1), (24, 12), (100, 12), (999, 1), (999, 4)] {
         let mut topology = Topology::new([1; 16], nodes, None).unwrap();

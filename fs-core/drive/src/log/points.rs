@@ -331,14 +331,14 @@ async fn every_point_of_random_longer_histories() {
 }
 
 #[tokio::test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run further-seeds"]
 async fn further_seeds() {
     random_histories(12..60).await;
 }
 
 /// What does not fit into every run.
 #[tokio::test]
-#[ignore = "run by the ninth part of test-full"]
+#[ignore = "run by the long run seeds"]
 async fn chosen_seeds() {
     random_histories(histories::chosen()).await;
 }

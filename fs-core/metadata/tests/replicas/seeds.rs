@@ -83,7 +83,7 @@ fn shared_tenures_of_seeds_0_to_5() {
 
 /// `PLEXUS_SEED` is the first and `PLEXUS_SEEDS` their number; by default, the 1,000 after the ordinary ones.
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn chosen_seeds() {
     let first = number("PLEXUS_SEED");
     let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { 1000 });
@@ -92,7 +92,7 @@ fn chosen_seeds() {
 
 /// As [`chosen_seeds`].
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn chosen_seeds_with_shared_tenures() {
     let first = number("PLEXUS_SEED");
     let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { 1000 });

@@ -83,7 +83,7 @@ fn every_request_takes_effect_once_across_fail_overs() {
 
 /// `PLEXUS_SEEDS` is their number.
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run further-seeds"]
 fn further_seeds() {
     let count = std::env::var("PLEXUS_SEEDS").map_or(100, |count| count.parse().unwrap());
     (4..4 + count).for_each(simulate);

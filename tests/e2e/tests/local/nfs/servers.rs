@@ -2,9 +2,9 @@
 
 use crate::nfs::client::*;
 use env::{SeededRandom, SystemClock};
+use frontend::{Frontend, Options};
 use nfs::NfsConfig;
 use nfs_wire::*;
-use server::{Frontend, Options};
 use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 
 use admin::S3KeyReport;
 use env::{Clock, SystemClock, SystemRandom};
+use frontend::{Frontend, Options};
 use harness::s3_request::{S3Answer, S3Request, exchange, now};
 use s3::{AccessKey, Account, Accounts, S3Config, Server, Webhook};
-use server::{Frontend, Options};
 use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use std::net::SocketAddr;

@@ -3,10 +3,10 @@
 use crate::smb::driver::{CREATE, OPEN, OPEN_IF, OVERWRITE, READ, READ_WRITE, Smb};
 use crate::smb::fixture::{PASSWORD, USER};
 use env::{SystemClock, SystemRandom};
+use frontend::{Frontend, Options};
 use identity::{LocalUser, LocalUsers};
 use serde_json::json;
 use serve::{Share, Shares};
-use server::{Frontend, Options};
 use sim::parts::{Life, MemoryShards, MemoryStripes};
 use sim::weather::Weather;
 use smb::SmbConfig;

@@ -90,7 +90,7 @@ fn clients_keep_what_was_acknowledged() {
 
 /// `PLEXUS_SEED` is the first and `PLEXUS_SEEDS` their number; by default, the first 1,000.
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn chosen_seeds() {
     let first = number("PLEXUS_SEED");
     let count = number("PLEXUS_SEEDS").unwrap_or(if first.is_some() { 1 } else { 1000 });
@@ -108,19 +108,19 @@ fn is_found(bug: ReplicationBug, violation: Violation, first: u64) -> bool {
 }
 
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn a_quorum_that_counts_an_absent_voter_is_found() {
     assert!(is_found(ReplicationBug::Quorum, Violation::Stale, 60));
 }
 
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn a_missing_fence_is_found() {
     assert!(is_found(ReplicationBug::Fencing, Violation::Unfenced, 7));
 }
 
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run replication-seeds"]
 fn a_lease_that_is_too_long_is_found() {
     assert!(is_found(ReplicationBug::Lease, Violation::Stale, 22));
 }

@@ -208,20 +208,20 @@ async fn tasks_at_several_owners_leave_the_tree_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run feature-seeds"]
 async fn many_seeds_with_several_owners() {
     pass_the_suite(1..8).await;
     are_linearizable(100..1100).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run feature-seeds"]
 async fn models_of_many_seeds_with_several_owners() {
     agree_with_the_model(100..164).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run feature-seeds"]
 async fn races_of_many_seeds_with_several_owners() {
     leave_the_tree_in_order(100..164).await;
     crate::frontend::holds::races(100..400).await;

@@ -314,7 +314,7 @@ async fn usage_equals_a_walk_after_faults_and_crashes() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn quotas_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 8)..).take(number("PLEXUS_SEEDS", 1000) as usize) {

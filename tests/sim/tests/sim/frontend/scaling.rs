@@ -168,7 +168,7 @@ async fn requests(count: u32, is_shared: bool) -> [f64; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run feature-seeds"]
 async fn throughput_grows_with_the_nodes() {
     let mut rows = Vec::new();
     for count in [3, 6, 12, 24] {

@@ -200,7 +200,7 @@ fn the_first_200_seeds() {
 }
 
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run further-seeds"]
 fn further_seeds_up_to_1000() {
     for first in (200..1000).step_by(200) {
         cover(first..first + 200);
@@ -214,14 +214,14 @@ fn drives_are_added_and_drained_between_crashes() {
 }
 
 #[test]
-#[ignore = "run by the nineteenth part of make test-full"]
+#[ignore = "run by the long run further-seeds"]
 fn further_seeds_with_added_and_drained_drives() {
     all_of(RESIZING_SEEDS + 15..RESIZING_SEEDS + 1000, 1);
 }
 
 /// `PLEXUS_SEED` is the first, `PLEXUS_SEEDS` their number; `RUST_LOG` tells the story.
 #[test]
-#[ignore = "run by the ninth part of make test-full"]
+#[ignore = "run by the long run seeds"]
 fn chosen_seeds() {
     let number = |name, or| std::env::var(name).map_or(or, |number| number.parse().expect("a number"));
     let (first, count) = (number("PLEXUS_SEED", 1000), number("PLEXUS_SEEDS", 1));

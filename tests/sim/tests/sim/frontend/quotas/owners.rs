@@ -73,7 +73,7 @@ async fn every_verdict_and_usage_equals_the_model() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn verdicts_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 7)..).take(number("PLEXUS_SEEDS", 20) as usize) {

@@ -204,7 +204,7 @@ async fn a_filesystem_that_changes_while_its_data_arrive_equals_the_model() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn arrivals_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 2)..).take(number("PLEXUS_SEEDS", 40) as usize) {

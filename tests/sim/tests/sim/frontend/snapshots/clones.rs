@@ -164,7 +164,7 @@ async fn a_removal_survives_extents_whose_pieces_it_has_deleted() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn clones_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 8)..).take(number("PLEXUS_SEEDS", 1000) as usize) {

@@ -182,7 +182,7 @@ async fn all_features_equal_the_model_and_nothing_is_left() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn all_features_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 3)..).take(number("PLEXUS_SEEDS", 20) as usize) {

@@ -152,7 +152,7 @@ async fn every_snapshot_equals_the_model_and_nothing_is_left() {
 
 /// `PLEXUS_SEED` is the first seed, and `PLEXUS_SEEDS` their number.
 #[tokio::test(start_paused = true)]
-#[ignore = "run by the full test"]
+#[ignore = "run by the long run feature-seeds"]
 async fn snapshots_of_many_seeds() {
     let number = |name, default| std::env::var(name).map_or(default, |text: String| text.parse().unwrap());
     for seed in (number("PLEXUS_SEED", 16)..).take(number("PLEXUS_SEEDS", 1000) as usize) {
