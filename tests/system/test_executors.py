@@ -8,7 +8,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import Case, Daemon, wait_for
+from harness import Daemon, wait_for
+from trees import TreeCase
 
 
 def threads(daemon):
@@ -29,7 +30,7 @@ def is_runnable(daemon, thread):
     return Path(f"/proc/{daemon.process.pid}/task/{thread}/stat").read_text().rpartition(")")[2].split()[0] == "R"
 
 
-class Executors(Case):
+class Executors(TreeCase):
     def test_the_workers_are_pinned_to_the_last_processors(self):
         processors = sorted(os.sched_getaffinity(0))
         for count in {1, min(2, len(processors))}:
@@ -54,6 +55,13 @@ class Executors(Case):
 
                 wait_for(f"a {name} worker", is_as_configured)
                 daemon.kill()
+
+    def test_the_other_threads_of_a_cluster_are_not_pinned(self):
+        for node in self.cluster("executors.count = 1"):
+            wait_for("the thread of TLS", lambda node=node: "fabric-tls" in threads(node))
+            found = threads(node)
+            for name in {"fabric-tls", "owner", "drive-io"} & found.keys():
+                self.assertEqual(os.sched_getaffinity(found[name]), os.sched_getaffinity(0), name)
 
     def test_an_old_configuration_starts_with_one_warning(self):
         daemon = self.daemon('fabric.transport = "tcp"\nexecutors.count = 1\nexecutors.poll = true')

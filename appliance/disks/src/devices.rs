@@ -134,8 +134,7 @@ pub(crate) fn list(smart: bool) -> Result<Vec<Device>, String> {
     let (sender, probed) = mpsc::sync_channel(entries.len());
     for (index, entry) in entries.into_iter().enumerate() {
         let sender = sender.clone();
-        std::thread::Builder::new()
-            .spawn(move || sender.send((index, entry.probe(smart))).is_ok())
+        env::threads::spawn("disk-probe", move || sender.send((index, entry.probe(smart))).is_ok())
             .map_err(|error| format!("cannot start a thread: {error}"))?;
     }
     drop(sender);

@@ -76,7 +76,7 @@ async fn detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new().spawn(move || sender.send(work()).is_ok()).ok()?;
+    env::threads::spawn("disk-call", move || sender.send(work()).is_ok()).ok()?;
     tokio::time::timeout(limit, receiver).await.ok()?.ok()
 }
 

@@ -4,9 +4,10 @@
 //! undoes that, so that only the workers of [`pinned_runtime`] stay pinned.
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use std::cell::Cell;
 use std::io;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Runtime};
 
@@ -14,6 +15,10 @@ const PINNED_PREFIX: &str = "executor-";
 
 /// The processors that the process may use. Set before the first thread is pinned.
 static ALLOWED: OnceLock<CpuSet> = OnceLock::new();
+
+thread_local! {
+    static HAS_PARKED: Cell<bool> = const { Cell::new(false) };
+}
 
 /// How many threads the process can run at once, also when the calling thread is pinned.
 #[must_use]
@@ -36,16 +41,13 @@ pub fn spawn<T: Send + 'static>(
     })
 }
 
-/// Starts a runtime with a worker for each processor. Its threads are named `name`.
+/// Starts a runtime with a worker for each processor, up to `workers_max`. Its threads are named `name`.
 ///
 /// # Errors
 /// The system cannot start a thread.
-pub fn runtime(name: &str) -> io::Result<Runtime> {
+pub fn runtime(name: &str, workers_max: usize) -> io::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
-    // Otherwise Tokio counts the processors of the calling thread, or obeys `TOKIO_WORKER_THREADS`.
-    if ALLOWED.get().is_some() {
-        builder.worker_threads(parallelism());
-    }
+    builder.worker_threads(parallelism().min(workers_max));
     builder.thread_name(name).on_thread_start(unpin).enable_all().build()
 }
 
@@ -63,9 +65,10 @@ pub fn pinned_runtime(count: usize, polls: bool) -> io::Result<Runtime> {
     // Both must be read while the calling thread is not pinned.
     let _ = (ALLOWED.set(allowed), parallelism());
     let started = AtomicUsize::new(0);
+    let (parked, is_parked) = mpsc::sync_channel(count);
     let runtime = Builder::new_multi_thread()
         .worker_threads(count)
-        // Tokio starts all workers before any thread for blocking work.
+        // The first `count` threads run the workers, because no blocking work is queued until all of them do.
         .thread_name_fn(move || match started.fetch_add(1, Ordering::Relaxed) {
             number if number < count => format!("{PINNED_PREFIX}{number}"),
             _ => "blocking".to_owned(),
@@ -74,8 +77,16 @@ pub fn pinned_runtime(count: usize, polls: bool) -> io::Result<Runtime> {
             Some(number) => pin(processors[number]),
             None => unpin(),
         })
+        .on_thread_park(move || {
+            if !HAS_PARKED.replace(true) {
+                // Fails once nothing waits for it.
+                let _ = parked.try_send(());
+            }
+        })
         .enable_all()
         .build()?;
+    // Workers and blocking work share one queue of threads, so an early blocking task could get a pinned thread.
+    is_parked.iter().take(count).for_each(drop);
     for _ in 0..if polls { count } else { 0 } {
         // While a task has yielded, its worker checks sockets and timers without sleeping.
         runtime.spawn(async {
@@ -122,7 +133,7 @@ mod tests {
         let seen = pinned.block_on(pinned.spawn(async {
             let blocking = tokio::task::spawn_blocking(usable).await.unwrap();
             let thread = spawn("test", usable).unwrap().join().unwrap();
-            let second = runtime("test").unwrap();
+            let second = runtime("test", usize::MAX).unwrap();
             let of_second = second.spawn(async { usable() }).await.unwrap();
             let workers = second.metrics().num_workers();
             second.shutdown_background();

@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -24,9 +24,7 @@ pub(crate) fn runtime() -> io::Result<Handle> {
     if let Some(runtime) = &*runtime {
         return Ok(runtime.handle().clone());
     }
-    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS));
-    let started =
-        Builder::new_multi_thread().worker_threads(threads).thread_name("fabric-tls").enable_all().build()?;
+    let started = env::threads::runtime("fabric-tls", MAX_THREADS)?;
     Ok(runtime.insert(started).handle().clone())
 }
 

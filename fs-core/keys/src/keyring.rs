@@ -51,7 +51,7 @@ fn on_each<T: Send + 'static>(
     let (sender, results) = mpsc::sync_channel(drives.len());
     for drive in drives {
         let (sender, work) = (sender.clone(), work.clone());
-        drop(std::thread::Builder::new().spawn(move || sender.send(work(drive)).is_ok()));
+        drop(env::threads::spawn("keyring", move || sender.send(work(drive)).is_ok()));
     }
     drop(sender);
     let deadline = Instant::now() + DRIVE_TIMEOUT;

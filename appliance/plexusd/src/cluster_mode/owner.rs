@@ -66,7 +66,7 @@ async fn serve_on_own_runtime(
     tenure: &Tenure,
     mut stopped: Shutdown,
 ) -> Result<(), Failure> {
-    let runtime = env::threads::runtime("owner")?;
+    let runtime = env::threads::runtime("owner", usize::MAX)?;
     let serving = runtime.spawn(serve(
         context.clone(),
         tenure.clone(),
