@@ -97,6 +97,7 @@ impl Worker {
             let pause = match self.step(&map, &mut planned).await {
                 Err(error) if store.epoch() == map.epoch => {
                     tracing::warn!(%error, "cannot move or rebuild all data now; will retry");
+                    self.progress.failed.fetch_add(1, Ordering::Relaxed);
                     self.progress.stall(None, error.to_string());
                     let doubled = (backoff * 2).min(PAUSE_MAX);
                     std::mem::replace(&mut backoff, doubled)

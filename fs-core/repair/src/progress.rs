@@ -19,6 +19,8 @@ pub struct Progress {
     pub(crate) written: AtomicU64,
     /// Bytes that rebalancing has copied.
     pub(super) moved: AtomicU64,
+    /// Steps that failed and were repeated.
+    pub(super) failed: AtomicU64,
     /// How often a rebuild has met a live stripe with too few chunks.
     pub(super) lost: AtomicU64,
     /// See [`Progress::pause_moves`].
@@ -91,6 +93,7 @@ impl Default for Progress {
         Progress {
             written: AtomicU64::new(0),
             moved: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             moves: AsyncMutex::default(),
             // An earlier run may have left some.
@@ -159,6 +162,11 @@ impl Progress {
     /// The bytes that rebalancing has copied since the start.
     pub fn moved(&self) -> u64 {
         self.moved.load(Ordering::Relaxed)
+    }
+
+    /// The number of steps that failed and were repeated.
+    pub fn failed_steps(&self) -> u64 {
+        self.failed.load(Ordering::Relaxed)
     }
 
     /// Whether a rebuild has met a live stripe with too few chunks.

@@ -4,14 +4,14 @@ use crate::whole::site::Core;
 use cluster::{CellState, ClusterMap};
 use data::{ChunkPeer, StripeStore, Workers};
 use drive::ChunkStore;
-use frontend::Frontend;
+use frontend::{Frontend, stripe_place};
 use parking_lot::Mutex;
 use repair::{Failure, MapEdit, MapKeeper, Progress, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use types::DriveId;
+use types::{DriveId, StripeId};
 
 /// Longer than any run, because the fault plan alone decides which drives are replaced.
 const REPLACE_AFTER: Duration = Duration::from_secs(86_400);
@@ -60,7 +60,7 @@ impl MapKeeper for Keeper {
         let mut map = self.map.lock();
         edit(&mut map);
         if map.epoch != self.store.epoch() {
-            self.store.update(map.clone(), self.peers.clone())?;
+            self.store.update(map.clone(), self.peers.clone()).unwrap();
         }
         Ok(())
     }
@@ -72,9 +72,9 @@ impl MapKeeper for Keeper {
 }
 
 impl Core {
-    /// Runs the repair task until every stripe is whole, the map is balanced and surplus copies are deleted. Adds the
-    /// bytes that it moves to `moved`.
-    pub(crate) async fn repair(&self, moved: &AtomicU64) {
+    /// Runs the repair task until no cell is filling, the map is balanced and surplus copies are deleted. Adds the
+    /// bytes that it moves to `moved`. Returns how many steps failed.
+    pub(crate) async fn repair(&self, moved: &AtomicU64) -> u64 {
         let keeper = Keeper {
             map: self.map.clone(),
             store: self.store.clone(),
@@ -97,15 +97,34 @@ impl Core {
                 moved.store(before + progress.moved(), Ordering::Relaxed);
                 assert!(!progress.has_met_loss(), "a live stripe cannot be rebuilt");
                 if !progress.has_copies() && is_whole() {
-                    return;
+                    return progress.failed_steps();
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
-            () = done => {}
+            failed = done => failed,
             () = repair::run(Arc::new(keeper), files, progress.clone(), settings) => unreachable!("it never ends"),
+        }
+    }
+
+    /// Runs the daemon's scrub, and then checks that every live stripe has all its chunks.
+    pub(crate) async fn scrub(&self) {
+        self.files.write_back().stripes_landed().await.unwrap();
+        self.files.maintenance().scrub().await.unwrap();
+        for fs in self.files.snapshots().filesystems_with_stripes().await.unwrap() {
+            for stripe in self.files.live_stripes(fs, StripeId(0), usize::MAX).await.unwrap() {
+                let place = stripe_place(stripe).unwrap();
+                let report = self.store.repair(&place).await;
+                if self.files.knows_stripe(fs, stripe.stripe).await.unwrap() {
+                    let report = report.unwrap();
+                    assert!(report.away.is_empty() && report.repaired.is_empty(), "{stripe:?}: {report:?}");
+                } else {
+                    // It was freed meanwhile, and the check may have written a chunk again.
+                    let _ = self.store.free(&place).await;
+                }
+            }
         }
     }
 }

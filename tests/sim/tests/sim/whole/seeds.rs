@@ -110,7 +110,8 @@ fn run_on(size: Size, seed: u64, bug: Option<Bug>) -> Outcome {
     site.end_faults();
     site.live(async |core| {
         begin(&mut clients, &mut tenant, core, true).await;
-        core.repair(&moved).await;
+        assert_eq!(core.repair(&moved).await, 0, "steps of the repair failed although no drive has a fault");
+        core.scrub().await;
         core.check().await;
         outcome.note(core);
         core.close().await;
