@@ -78,7 +78,7 @@ def select(options):
         if (not options.filters or matches(entry, options.filters))
         and not matches(entry, options.skip)
         and (not options.ignored or entry.ignored)
-        and (not options.long or entry.long_run == options.long)
+        and (not options.long or entry.long_run == options.long or entry.name.endswith("::import"))
     ]
 
 

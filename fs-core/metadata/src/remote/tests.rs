@@ -281,7 +281,10 @@ async fn a_shard_is_served_over_a_socket_and_found_again() {
     server.abort();
     assert!(server.await.is_err());
     fixed.until_views(0).await;
-    assert!(shard.submit(Bytes::from_static(b"x"), false).await.is_err());
+    // The outcome is unknown until the client has seen the end of its connection. Then it cannot connect.
+    while !matches!(shard.submit(Bytes::from_static(b"x"), false).await.unwrap_err(), MetadataError::Busy) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     std::fs::remove_file(&at).unwrap();
     let listener = UnixListener::bind(&at).unwrap();
     let server = serve(listener, ShardId(3));
