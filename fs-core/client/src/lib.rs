@@ -1,6 +1,6 @@
 //! The mount's client of the VFS interface. It keeps a mount working while the daemon restarts.
 //!
-//! [`VfsClient`] implements the VFS interface by sending requests to a daemon over a Unix socket or TCP; the
+//! [`VfsClient`] implements the VFS interface by sending requests to a daemon over a Unix socket or TLS; the
 //! `rpc` crate defines the messages. When the connection is lost, requests wait and are resent with their
 //! original request ID. After a restart of the daemon, the client reopens files, reclaims locks and replays
 //! unstable writes before it sends any other request. Callers see a pause. The client does not replay data

@@ -1,7 +1,7 @@
 //! Benchmarks metadata operations on the local disk: many clients, one frontend, and one drive that stores no
 //! file data.
 //!
-//! `cargo run --release -p server --example names -- DIR [SHARDS] [CLIENTS] [SECONDS]`
+//! `cargo run --release -p frontend --example names -- DIR [SHARDS] [CLIENTS] [SECONDS]`
 
 use bytes::Bytes;
 use cluster::SlotTable;

@@ -1,7 +1,7 @@
 //! Records changes and refusals at the VFS boundary, where the requests of all protocols and nodes meet.
 //!
-//! `events` says what a request is, and `paths` finds the names of its inodes. Both run before the reply, so that a
-//! later rename by the same client cannot change the recorded path.
+//! [`vfs::Operation::audit_event`] says what a request is, and `paths` finds the names of its inodes. Both run before the
+//! reply, so that a later rename by the same client cannot change the recorded path.
 
 mod paths;
 

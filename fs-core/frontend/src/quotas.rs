@@ -8,7 +8,7 @@
 //! - `admit`: checks commands and writes.
 //! - `moves`: renames and links across directory quotas.
 //! - `manage`: setting, removing and listing quotas, and their effect on `statfs`.
-//! - `sharing`: usage, reservations and admission with several owners.
+//! - `owners`: usage, reservations and admission with several owners.
 //! - `upkeep`: the background task that counts existing files and relabels trees.
 
 mod admit;

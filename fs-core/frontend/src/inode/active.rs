@@ -140,8 +140,8 @@ impl Default for ActiveInodes {
     }
 }
 
-/// A reference to an active inode. Dropping the last one evicts the node if it is idle. Must not be dropped
-/// while the active inode's state is locked.
+/// A reference to an active inode. Dropping the last one evicts it if it is idle. Must not be dropped
+/// while its state is locked.
 pub(crate) struct Held {
     /// Only [`Drop`] takes it.
     active: Option<Arc<ActiveInode>>,

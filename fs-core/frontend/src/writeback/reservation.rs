@@ -9,7 +9,8 @@
 //! With several owners, each reserves only its share of the unreserved space. The share is renewed
 //! with every batch of news, and before a request is refused.
 //!
-//! In identifiers, `for_dirty` means these reservations, and `reserved` alone means preallocated file ranges.
+//! In identifiers, `for_dirty` and `reserved_bytes` mean these reservations, and `reserved` alone means
+//! preallocated file ranges.
 
 use super::WriteBack;
 use crate::inode::active::State;
@@ -206,7 +207,7 @@ impl<'a> WriteBack<'a> {
 
     /// The space that is the other owners': their reservations, and their shares of the unreserved space.
     fn space_of_others(self) -> u64 {
-        let others = self.core.peers().reserved_max.load(Ordering::SeqCst);
+        let others = self.core.peers().for_dirty_max.load(Ordering::SeqCst);
         let taken = self.state.reserved_bytes.load(Ordering::Relaxed).saturating_add(self.set_aside());
         let spare = self.core.stripes.usage().room.saturating_sub(taken).saturating_sub(others);
         others + (spare - spare / self.core.owners().map().count() as u64)
@@ -220,12 +221,13 @@ impl<'a> WriteBack<'a> {
     /// Takes a new share of the free space.
     pub(crate) async fn renew_space_share(self) {
         let peers = self.core.peers();
-        let (now, most) = (peers.for_dirty.load(Ordering::SeqCst), peers.reserved_max.load(Ordering::SeqCst));
+        let (now, most) =
+            (peers.for_dirty.load(Ordering::SeqCst), peers.for_dirty_max.load(Ordering::SeqCst));
         if now < most {
             // What the others no longer reserve, they may have written.
             self.core.stripes.look_at_usage().await;
-            peers.reserved_max.store(now, Ordering::SeqCst);
-            peers.reserved_max.fetch_max(peers.for_dirty.load(Ordering::SeqCst), Ordering::SeqCst);
+            peers.for_dirty_max.store(now, Ordering::SeqCst);
+            peers.for_dirty_max.fetch_max(peers.for_dirty.load(Ordering::SeqCst), Ordering::SeqCst);
         }
         peers.withheld.store(self.space_of_others(), Ordering::Relaxed);
     }

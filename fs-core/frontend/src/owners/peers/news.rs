@@ -42,7 +42,7 @@ pub struct PeerState {
     pub(crate) inline: AtomicU64,
     pub(crate) reserved: AtomicU64,
     /// The highest `for_dirty` since the drives were last asked for their free space on that account.
-    pub(crate) reserved_max: AtomicU64,
+    pub(crate) for_dirty_max: AtomicU64,
     /// The free space that this owner leaves to the others, in bytes on drives.
     pub(crate) withheld: AtomicU64,
 }

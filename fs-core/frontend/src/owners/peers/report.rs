@@ -72,7 +72,7 @@ impl Peers<'_> {
         peers.reserved.store(sum(|report| report.total.0.reserved), Ordering::SeqCst);
         let for_dirty = sum(|report| report.for_dirty);
         peers.for_dirty.store(for_dirty, Ordering::SeqCst);
-        peers.reserved_max.fetch_max(for_dirty, Ordering::SeqCst);
+        peers.for_dirty_max.fetch_max(for_dirty, Ordering::SeqCst);
         drop(reports);
         self.core.write_back().withhold_space();
     }

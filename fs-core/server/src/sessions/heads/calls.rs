@@ -13,7 +13,7 @@ use rpc::wire::{self, Answer, CallId, Piggyback, RequestNote};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use types::FsError;
-use vfs::{Backend, ClientId, Ctx, FsResult, Lock, Reply, Request, Vfs};
+use vfs::{ClientId, Ctx, FsResult, Lock, Reply, Request, Vfs};
 
 /// A request with its context and note.
 type HeadRequest = (Ctx, Request, Option<RequestNote>);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
-use vfs::{Backend, ClientId, EndClient, FsResult, Head, KeptClients, Vfs};
+use vfs::{ClientId, EndClient, FsResult, Head, KeptClients, Vfs};
 
 /// How long a disconnected session's own clients keep their opens and locks.
 const SESSION_LEASE: Duration = Duration::from_secs(10);
