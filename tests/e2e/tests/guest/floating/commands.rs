@@ -67,6 +67,8 @@ fn addresses_are_checked_served_moved_and_removed() {
         .wait_for("the release", || (!site.holders(addresses[1]).contains(&cut_off)).then_some(()))
         .unwrap();
     ip(&format!("link set port{cut_off} master switch"));
+    // Until then, a stop would be the second failure, and the remaining nodes would give up their addresses.
+    site.wait_all_up();
     let nodes = site.wait_served(|_| true);
     let (stopped, _) = (nodes[0], greet(&site, nodes));
 

@@ -1,6 +1,6 @@
 //! Three nodes, each in a network namespace, on a bridge with the test and a guest's tap device.
 
-use admin::{AddressReport, AddressState, Addresses};
+use admin::{AddressReport, AddressState, Addresses, NodeState};
 use harness::{Cluster, ClusterOptions, DaemonOptions, Network};
 use std::process::Command;
 use tempfile::TempDir;
@@ -73,6 +73,14 @@ impl Site {
     /// The nodes whose interface has `address`.
     pub(crate) fn holders(&self, address: &str) -> Vec<usize> {
         (1..=3).filter(|node| ip(&format!("-n node{node} address show dev eth0")).contains(address)).collect()
+    }
+
+    /// Waits until every node has heard from every other.
+    pub(crate) fn wait_all_up(&self) {
+        let sees_all = |node| {
+            self.cluster.node_list(node).is_ok_and(|nodes| nodes.iter().all(|it| it.state == NodeState::Up))
+        };
+        self.cluster.wait_for("all nodes to be up", || (1..=3).all(sees_all).then_some(())).unwrap();
     }
 
     /// Waits until each address is served and is on its node alone, and `holds` accepts the list of these nodes.
