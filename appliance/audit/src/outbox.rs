@@ -6,7 +6,7 @@
 use super::line::{Fields, marker};
 use super::sink::{Connection, Sink};
 use admin::AuditReport;
-use env::{Random, SystemRandom};
+use env::{Random, SpawnOn, SystemRandom};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -57,7 +57,7 @@ impl Outbox {
             pushed: Notify::new(),
         });
         outbox.push(marker("audit_start"));
-        runtime.spawn(outbox.clone().deliver());
+        runtime.spawn_boxed(outbox.clone().deliver());
         outbox
     }
 

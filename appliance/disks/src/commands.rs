@@ -98,7 +98,7 @@ impl Node {
 pub async fn to_the_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, ControlError>> + Send + 'static,
 ) -> Result<T, ControlError> {
-    tokio::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
+    env::spawn(change).await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?
 }
 
 /// The refusal of a second setup.

@@ -9,6 +9,7 @@ use super::{detached, devices, link, links, private_directory};
 use control::data_directory::COPY_FILE;
 use crypto::cluster_key;
 use directories::Target;
+use env::SpawnIn;
 use env::durable;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -149,7 +150,10 @@ pub async fn keep(data: PathBuf, mut stop: BoxFuture<'static, ()>) {
                     newest.send_replace(bytes);
                     for target in wanted {
                         if !targets.iter().any(|(known, _)| *known == target) {
-                            targets.push((target.clone(), writers.spawn(write(target, newest.subscribe()))));
+                            targets.push((
+                                target.clone(),
+                                writers.spawn_boxed(write(target, newest.subscribe())),
+                            ));
                         }
                     }
                     seen = now;

@@ -227,7 +227,7 @@ impl Inventory {
         let set = own.find_map(|device| Some(device.volume.as_ref()?.set.clone()));
         let set = set.unwrap_or_else(|| format!("{:08x}", SystemRandom.next() as u32));
         let start = |device: &&Device| {
-            tokio::spawn(
+            env::spawn(
                 Request::Format { device: Box::new((*device).clone()), set: set.clone() }.call::<String>(),
             )
         };

@@ -8,6 +8,7 @@ pub use sources::Mounts;
 
 use admin::{ClientReport, Clients, ControlError, ErrorKind};
 use bytes::Bytes;
+use env::SpawnIn;
 use fabric::{Access, Client, Handler, Limits, Peer, Query, Registration};
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
@@ -108,7 +109,7 @@ impl ClientDirectory {
                     // In a task of its own, because a close must not stop half-way.
                     let id = id.clone();
                     answer.has_closed |=
-                        tokio::spawn(async move { source.close(&id).await }).await.unwrap_or(false);
+                        env::spawn(async move { source.close(&id).await }).await.unwrap_or(false);
                 }
             }
         }
@@ -127,7 +128,9 @@ impl ClientDirectory {
                     let client: Client<Question, Answer> = address?.connect(SERVICE, limits()).await.ok()?;
                     Some(client.call(question, Bytes::new(), None).await.ok()?.0)
                 };
-                calls.spawn(async move { (id, tokio::time::timeout(TIMEOUT, call).await.ok().flatten()) });
+                calls.spawn_boxed(
+                    async move { (id, tokio::time::timeout(TIMEOUT, call).await.ok().flatten()) },
+                );
             }
         }
         let (mut all, mut unreachable) = (self.answer(&question).await, Vec::new());

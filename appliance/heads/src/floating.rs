@@ -6,6 +6,7 @@
 use super::{Heads, ServerIdentity, nfs_config};
 use crate::smb_service::{SmbListener, SmbService};
 use config::Config;
+use env::SpawnIn;
 use rustix::net::sockopt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -130,21 +131,21 @@ impl Heads {
         let mut listeners = JoinSet::new();
         if let Some(sockets) = for_nfs3 {
             let (nfs, stopped) = (nfs.clone(), stopped.clone());
-            listeners.spawn(async move { nfs.serve_version3(sockets, stopped).await });
+            listeners.spawn_boxed(async move { nfs.serve_version3(sockets, stopped).await });
         }
         if let Some((listener, certificate)) = for_s3_tls.zip(self.certificate.clone()) {
-            listeners.spawn(self.s3_server.clone().serve_tls(
+            listeners.spawn_boxed(self.s3_server.clone().serve_tls(
                 listener,
                 certificate.in_force,
                 stopped.clone(),
             ));
         }
         if let Some(listener) = for_s3 {
-            listeners.spawn(self.s3_server.clone().serve(listener, stopped.clone()));
+            listeners.spawn_boxed(self.s3_server.clone().serve(listener, stopped.clone()));
         }
         if let Some(listener) = for_nfs {
             let nfs = nfs.clone();
-            listeners.spawn(async move { nfs.serve(listener, stopped).await });
+            listeners.spawn_boxed(async move { nfs.serve(listener, stopped).await });
         }
         let smb = SmbListener(for_smb).start(
             config,

@@ -132,7 +132,7 @@ impl Holder {
                     let problem = failed.or_else(|| self.check(entry));
                     checks.insert(entry.server_id, problem);
                     if entry.node == Some(id) && (problem.is_none() || entry.is_removed) {
-                        let hold = || tokio::spawn(self.clone().hold(entry.server_id, stopped.clone()));
+                        let hold = || env::spawn(self.clone().hold(entry.server_id, stopped.clone()));
                         tasks.entry(entry.server_id).or_insert_with(hold);
                     }
                 }
@@ -182,7 +182,7 @@ impl Holder {
             outcome = self.serve(&entry, &tenancy, files.clone(), &mut serving) => (outcome, true),
         };
         // Connections close while the address is still here, so that the clients notice at once.
-        let servers = serving.servers.map(|servers| tokio::spawn(servers.stop()));
+        let servers = serving.servers.map(|servers| env::spawn(servers.stop()));
         if has_session {
             // Commits the unstable writes, and spares the next owner the wait for this session.
             let ctx = Ctx { client: session, ..Ctx::new(Cred::root()) };

@@ -26,7 +26,7 @@ use crate::webhooks::webhooks;
 use addresses::AddressStore;
 use addresses::host::reachable;
 use config::{Config, GroupSource, Overrides};
-use env::{Clock, Random};
+use env::{Clock, Random, SpawnIn};
 use nfs::NfsConfig;
 use s3::S3Config;
 use settings::DEFAULT_FILESYSTEM;
@@ -199,18 +199,18 @@ impl Listeners {
         let (stop, stopped) = serve::shutdown();
         let mut listeners = JoinSet::new();
         if let Some((listener, certificate)) = self.s3_tls {
-            listeners.spawn(heads.s3_server.clone().serve_tls(
+            listeners.spawn_boxed(heads.s3_server.clone().serve_tls(
                 listener,
                 certificate.in_force,
                 stopped.clone(),
             ));
         }
         if let Some(listener) = self.s3 {
-            listeners.spawn(heads.s3_server.clone().serve(listener, stopped.clone()));
+            listeners.spawn_boxed(heads.s3_server.clone().serve(listener, stopped.clone()));
         }
         if let Some(sockets) = self.nfs3 {
             let (server, stopped) = (nfs_server.clone(), stopped.clone());
-            listeners.spawn(async move { server.serve_version3(sockets, stopped).await });
+            listeners.spawn_boxed(async move { server.serve_version3(sockets, stopped).await });
         }
         if let Some(listener) = self.nfs {
             let (addresses, is_of_other_tenant) = (identity.addresses.clone(), identity.is_of_other_tenant());
@@ -218,7 +218,8 @@ impl Listeners {
                 is_of_other_tenant(ip)
                     || addresses.as_ref().is_some_and(|addresses| addresses.is_floating(ip))
             };
-            listeners.spawn(async move { nfs_server.serve_except(listener, stopped, is_foreign).await });
+            listeners
+                .spawn_boxed(async move { nfs_server.serve_except(listener, stopped, is_foreign).await });
         }
         let smb = self.smb.start(config, identity, files, &heads.users, &heads.shares, &heads.kerberos);
         Ok((Arc::new(heads), HeadTasks { stop, listeners, smb }))

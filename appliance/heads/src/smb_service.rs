@@ -73,7 +73,7 @@ impl SmbListener {
             let server = smb::Server::new(files, config, identity.clock.clone(), identity.random.clone());
             let server = Arc::new(server);
             identity.clients.add(server.clone());
-            tokio::spawn(server.serve_except(listener, stopped, identity.is_of_other_tenant()))
+            env::spawn(server.serve_except(listener, stopped, identity.is_of_other_tenant()))
         });
         SmbService { stop, task }
     }

@@ -8,6 +8,7 @@ use crate::{HeadTasks, Heads, Listeners, ServerIdentity, Settings};
 use admin::errors::failed;
 use admin::{Answer, ControlCall, ControlError, DeleteFilesystem, ErrorKind, Removal, Routed};
 use config::{Config, GroupSource};
+use env::SpawnIn;
 use serve::Shutdown;
 use settings::tenants::row::Address;
 use settings::tenants::{Pending, Servers, Tenant, Tenants, storage};
@@ -79,7 +80,7 @@ impl TenantHeads {
         let weak = Arc::downgrade(&all);
         all.tenants.set_servers(weak.clone() as Weak<dyn Servers>);
         let mut changes = all.tenants.changes();
-        tokio::spawn(async move {
+        env::spawn(async move {
             while let Some(all) = weak.upgrade() {
                 all.reconcile().await;
                 drop(all);
@@ -131,7 +132,7 @@ impl TenantHeads {
             for served in all {
                 if !jobs.iter().any(|(other, _)| Arc::ptr_eq(&served, other)) {
                     let (stop, stopped) = serve::shutdown();
-                    tasks.spawn(served.heads.clone().run_s3_jobs(stopped));
+                    tasks.spawn_boxed(served.heads.clone().run_s3_jobs(stopped));
                     jobs.push((served, stop));
                 }
             }
@@ -154,9 +155,9 @@ impl TenantHeads {
         let mut stopping = JoinSet::new();
         for Running { tasks, addresses, .. } in running.drain(..) {
             for (_, servers) in addresses {
-                stopping.spawn(servers.stop());
+                stopping.spawn_boxed(servers.stop());
             }
-            stopping.spawn(async move { _ = tasks.stop().await });
+            stopping.spawn_boxed(async move { _ = tasks.stop().await });
         }
         while stopping.join_next().await.is_some() {}
     }
@@ -281,7 +282,7 @@ impl TenantHeads {
 
 impl Servers for TenantHeads {
     fn settle(self: Arc<Self>) -> Pending<()> {
-        let settling = tokio::spawn(async move { self.reconcile().await });
+        let settling = env::spawn(async move { self.reconcile().await });
         Box::pin(async move {
             settling.await.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))
         })

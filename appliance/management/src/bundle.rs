@@ -2,6 +2,7 @@
 
 use super::{Front, event_log, failed, host_name};
 use admin::{Access, Control, ControlCall, ControlError, Download, ManagementHandler, OPERATIONS};
+use env::SpawnIn;
 use serde_json::json;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -31,7 +32,7 @@ pub(super) async fn create(front: &Front) -> Result<Download, ControlError> {
             continue;
         }
         let front = front.clone();
-        reads.spawn(async move {
+        reads.spawn_boxed(async move {
             let reply = tokio::time::timeout(TIMEOUT, front.call(call))
                 .await
                 .unwrap_or_else(|_| Err(failed("timed out")));

@@ -10,6 +10,7 @@ use admin::{
     Answer, Control, ControlCall, ControlError, ErrorKind, Login, Role, Session, TenantServers,
     UserExplanation, UserSource, unix_now,
 };
+use env::SpawnIn;
 use parking_lot::Mutex;
 use settings::tenants::Tenants;
 use std::collections::BTreeSet;
@@ -168,7 +169,7 @@ pub(super) async fn review(front: Front) {
         let mut answers = JoinSet::new();
         for (tenant, name) in users {
             let daemon = directory_of(&front, &tenant);
-            answers.spawn(async move {
+            answers.spawn_boxed(async move {
                 let current = tokio::time::timeout(REVIEW_TIMEOUT, administrator(&daemon, &name)).await;
                 (tenant, name, current)
             });

@@ -34,6 +34,7 @@ use admin::errors::{conflict, invalid};
 use admin::{AdminListeners, Control, ControlError, ErrorKind, Event, Gate, Session};
 use certificate::AdminCertificate;
 use config::Config;
+use env::SpawnIn;
 use event_log::EventLog;
 use front::Front;
 use futures_util::future::BoxFuture;
@@ -141,10 +142,10 @@ impl Management {
             let _service = state.peers.as_ref().map(|peers| peers.serve(state.clone()));
             let front = Front { state: state.clone(), daemon };
             let mut background = JoinSet::new();
-            background.spawn(monitor::run(front.clone()));
-            background.spawn(directory_logins::review(front.clone()));
-            background.spawn(performance::run(state.clone()));
-            background.spawn(async move { state.sinks.deliver().await });
+            background.spawn_boxed(monitor::run(front.clone()));
+            background.spawn_boxed(directory_logins::review(front.clone()));
+            background.spawn_boxed(performance::run(state.clone()));
+            background.spawn_boxed(async move { state.sinks.deliver().await });
             let stop = async move {
                 stop.await;
                 // Before the file system closes, which would look like a failure.

@@ -2,6 +2,7 @@
 
 use super::{State, event_log, monitor};
 use bytes::Bytes;
+use env::SpawnIn;
 use fabric::{Access, Handler, Limits, Link, Peer, Query, Registration};
 use node::cluster_node::ClusterNode;
 use parking_lot::Mutex;
@@ -64,7 +65,7 @@ impl Peers {
         let mut calls = JoinSet::new();
         for id in self.node.topology().members().map(|member| member.id).filter(|id| *id != self.node.id()) {
             let link = self.link(id);
-            calls.spawn(async move { (id, call(link, question).await) });
+            calls.spawn_boxed(async move { (id, call(link, question).await) });
         }
         let replies = calls.join_all().await;
         let (mut answers, mut silent) = (Vec::new(), Vec::new());

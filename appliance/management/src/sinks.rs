@@ -8,6 +8,7 @@ use admin::{
     Alert, AlertSink, ControlError, Delivery, Endpoint, MailSecurity, MailSink, SetAlertSink, Severity,
     Trust, WebhookSink,
 };
+use env::SpawnIn;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor};
@@ -159,7 +160,7 @@ impl Sinks {
             drop(timeout(RETRY_PAUSE / 4, self.wake.notified()).await);
             let mut sending = JoinSet::new();
             for (sink, messages) in self.take_due() {
-                sending.spawn(async move { (send_in_turn(&sink, messages).await, sink.name) });
+                sending.spawn_boxed(async move { (send_in_turn(&sink, messages).await, sink.name) });
             }
             for (results, name) in sending.join_all().await {
                 let mut outboxes = self.outboxes.lock();

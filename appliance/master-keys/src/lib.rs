@@ -13,6 +13,7 @@ use config::Config;
 use control::documents::Documents;
 use crypto::Key;
 use crypto::cluster_key::{self, ENVELOPE_FILE};
+use env::SpawnOn;
 use fabric::{Access, Client, Handler, Limits, Peer, Query};
 use keys::{Envelope, Keyring};
 use node::cluster_node::ClusterNode;
@@ -138,7 +139,7 @@ impl NodeKeys {
             if let Some(node) = self.node.get().cloned() {
                 // The caller may be cancelled.
                 let installed =
-                    node.runtime().clone().spawn(async move { node.cluster_key_installed().await });
+                    node.runtime().clone().spawn_boxed(async move { node.cluster_key_installed().await });
                 installed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
             }
         }

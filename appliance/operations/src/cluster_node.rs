@@ -208,7 +208,7 @@ impl NodeHandler for NodeAdmin {
         self.heads().await?;
         // It runs to its end even if the caller goes away.
         let added =
-            tokio::spawn(async move { node.add_drive(request.path.as_ref(), request.size).await }).await;
+            env::spawn(async move { node.add_drive(request.path.as_ref(), request.size).await }).await;
         let added = added.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?;
         let drive = added.map_err(control_error)?;
         let mut topology = self.parts.node.watch_topology();

@@ -137,7 +137,7 @@ impl EncodingAdmin {
     pub(crate) fn start(files: Arc<Frontend>) -> EncodingAdmin {
         let (changing, problems, changed) = Default::default();
         let state = Arc::new(Encodings { files, changing, problems, changed });
-        EncodingAdmin { unlocking: tokio::spawn(unlock::run(state.clone())), state }
+        EncodingAdmin { unlocking: env::spawn(unlock::run(state.clone())), state }
     }
 
     /// Creates the filesystem of a request whose name has been checked.

@@ -151,7 +151,7 @@ async fn report_trouble(files: Weak<Frontend>, shared: Weak<Coherent>) {
 impl QuotaAdmin {
     /// Also keeps the alerts up to date, until the server is dropped.
     pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> QuotaAdmin {
-        tokio::spawn(report_trouble(Arc::downgrade(files), Arc::downgrade(shared)));
+        env::spawn(report_trouble(Arc::downgrade(files), Arc::downgrade(shared)));
         QuotaAdmin { files: files.clone(), shared: shared.clone() }
     }
 

@@ -108,7 +108,7 @@ impl Daemon {
 async fn detached<T: Send + 'static>(
     change: impl Future<Output = Result<T, DriveChangeError>> + Send + 'static,
 ) -> Result<T, ControlError> {
-    let ended = tokio::spawn(change).await;
+    let ended = env::spawn(change).await;
     ended.map_err(|error| ControlError::new(ErrorKind::Failed, error.to_string()))?.map_err(drive_error)
 }
 

@@ -138,8 +138,8 @@ async fn report_failures(files: Weak<Frontend>) {
 impl SnapshotAdmin {
     /// Also starts following the schedules, until the server is dropped.
     pub(crate) fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>) -> SnapshotAdmin {
-        tokio::spawn(Coherent::run_snapshot_schedules(Arc::downgrade(shared)));
-        tokio::spawn(report_failures(Arc::downgrade(files)));
+        env::spawn(Coherent::run_snapshot_schedules(Arc::downgrade(shared)));
+        env::spawn(report_failures(Arc::downgrade(files)));
 
         SnapshotAdmin { files: files.clone(), shared: shared.clone() }
     }

@@ -90,7 +90,7 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
     table.apply(files.tier().object_stores(), &mut opened);
-    tokio::spawn(async move {
+    env::spawn(async move {
         loop {
             tokio::time::sleep(PERIOD).await;
             let Some(files) = weak.upgrade() else { return };
@@ -139,7 +139,7 @@ impl TierAdmin {
             random,
         };
         this.apply();
-        tokio::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
+        env::spawn(watch(Arc::downgrade(files), this.table.clone(), this.opened.clone()));
         this
     }
 

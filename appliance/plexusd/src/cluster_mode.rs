@@ -10,7 +10,7 @@ use addresses::AddressStore;
 use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
-use env::{Random, SystemRandom};
+use env::{Random, SpawnIn, SystemRandom};
 use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
 use node::cluster_node::ClusterNode;
 use operations::{ClusterMember, MountTokenStore, NodeParts};
@@ -78,7 +78,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     let node =
         ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
     let scheme = node.topology().scheme.to_string();
-    tokio::spawn(master_keys::follow(node.clone()));
+    env::spawn(master_keys::follow(node.clone()));
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
@@ -116,14 +116,14 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         random: context.random.clone(),
     };
     let control = Arc::new(ClusterMember::new(parts, context.config.data.clone()));
-    let admin = tokio::spawn(management.serve(
+    let admin = env::spawn(management.serve(
         listeners,
         control,
         Box::pin(async move { admin_stopped.fired().await }),
     ));
-    let owner = tokio::spawn(owner::run(context.clone(), stopped));
+    let owner = env::spawn(owner::run(context.clone(), stopped));
     let mut background = JoinSet::new();
-    background.spawn(keep_endpoint(context.clone()));
+    background.spawn_boxed(keep_endpoint(context.clone()));
     // The service manager must not wait for other nodes.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
@@ -156,8 +156,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
             tenants: context.tenants.clone(),
             random: context.random.clone(),
         };
-        let holder =
-            tokio::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
+        let holder = env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
         crate::console::announce_ready(&heads, &context.config);
         loop {
             tokio::select! {

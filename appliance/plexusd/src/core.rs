@@ -76,14 +76,9 @@ impl Core {
         }
         let rebuilt = Arc::new(repair::Progress::default());
         let background = [
-            tokio::spawn(repair::run(
-                drives.clone(),
-                files.clone(),
-                rebuilt.clone(),
-                repair_settings(config),
-            )),
-            tokio::spawn(replica_monitor::run(drives.clone())),
-            tokio::spawn(headrooms::run(headrooms.clone(), {
+            env::spawn(repair::run(drives.clone(), files.clone(), rebuilt.clone(), repair_settings(config))),
+            env::spawn(replica_monitor::run(drives.clone())),
+            env::spawn(headrooms::run(headrooms.clone(), {
                 let drives = drives.clone();
                 move || drives.current().headrooms()
             })),

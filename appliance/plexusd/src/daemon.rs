@@ -60,7 +60,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let returning = MountRegistry::open(config.data.join(MOUNTS_FILE))?;
     let shared = Coherent::new(core.files.clone(), begun).after(former).with_delegations(delegated)?;
     let shared = Arc::new(shared.awaiting(returning));
-    let outliving = tokio::spawn({
+    let outliving = env::spawn({
         let shared = shared.clone();
         async move { shared.outlive().await }
     });
@@ -77,7 +77,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();
     let tenant_heads = TenantHeads::start(&config, &identity, heads.clone()).await;
-    let s3_jobs = tokio::spawn(tenant_heads.clone().run_s3_jobs(stopped.clone()));
+    let s3_jobs = env::spawn(tenant_heads.clone().run_s3_jobs(stopped.clone()));
 
     let enroller = Arc::new(Enroller::new(&config, cluster, &core, shared.clone()));
     let parts = CoreParts {
@@ -93,7 +93,7 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let of_console = tenant_heads.clone();
     let admin_listeners = crate::console::add(admin_listeners, move || Some(of_console.clone()));
     let mut admin_stopped = stopped.clone();
-    let admin = tokio::spawn(management.serve(
+    let admin = env::spawn(management.serve(
         admin_listeners,
         control,
         Box::pin(async move { admin_stopped.fired().await }),
@@ -170,5 +170,5 @@ fn serve_mounts(
     }
     let listener = UnixListener::bind(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let shutdown = async move { stopped.fired().await };
-    Ok(tokio::spawn(server::serve_unix(files, listener, options, shutdown)))
+    Ok(env::spawn(server::serve_unix(files, listener, options, shutdown)))
 }

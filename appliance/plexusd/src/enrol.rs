@@ -108,7 +108,7 @@ impl Enroller {
         let token: JoinToken = request.token.parse().map_err(invalid)?;
         let first = token.addresses.first().copied().unwrap_or(ELSEWHERE);
         let applicant = self.applicant(request.address, request.domain, first)?;
-        let joining = tokio::spawn(async move {
+        let joining = env::spawn(async move {
             let slot = self.begin().await?;
             self.check_empty().await?;
             if crypto::cluster_key::get().is_some() {

@@ -111,12 +111,10 @@ async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn s
     if !Box::pin(setup::complete(&mut config, &options)).await? {
         return Ok(());
     }
-    tokio::spawn(disks::smart::watch(config.data.clone()));
+    env::spawn(disks::smart::watch(config.data.clone()));
     let (stop, mut stopped) = serve::shutdown();
-    let copies = tokio::spawn(disks::copies::keep(
-        config.data.clone(),
-        Box::pin(async move { stopped.fired().await }),
-    ));
+    let copies =
+        env::spawn(disks::copies::keep(config.data.clone(), Box::pin(async move { stopped.fired().await })));
     if NodeDirectory::is_at(&config.data) {
         Box::pin(cluster_mode::run(config, options)).await?;
     } else {

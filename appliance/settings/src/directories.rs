@@ -179,6 +179,7 @@ impl DirectoryStore {
     }
 
     /// Connects to each server of the domain.
+    #[env::boxed]
     pub async fn test(&self) -> Result<DirectoryTest, ControlError> {
         let checks = self.service()?.test().await.map_err(failure)?;
         let report = |check: directory::ServerCheck| admin::DirectoryServerTest {
@@ -189,6 +190,7 @@ impl DirectoryStore {
     }
 
     /// Changes the password of the computer account.
+    #[env::boxed]
     pub async fn rotate(&self) -> Result<(), ControlError> {
         keeper::rotate(&self.service()?, &self.rows, true).await
     }

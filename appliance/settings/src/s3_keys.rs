@@ -201,7 +201,7 @@ impl S3Keys {
         let rows = self.rows.clone();
         users.on_change(move || rows.republish());
         let (rows, directory) = (Arc::downgrade(&self.rows), users.table.directory().clone());
-        tokio::spawn(directory_users::follow(rows, self.resolver.clone(), directory));
+        env::spawn(directory_users::follow(rows, self.resolver.clone(), directory));
     }
 
     /// A user of this machine, by name or number. It may block.

@@ -163,7 +163,7 @@ impl<R: Clone + PartialEq + Send + 'static> Table<R> {
             }
             Storage::Cluster(documents) => {
                 let documents = documents.clone();
-                tokio::spawn(async move {
+                env::spawn(async move {
                     let _changing = changing;
                     table.update_document(&*documents, change).await
                 })

@@ -100,6 +100,7 @@ async fn identify(connection: &Connection, site: &Site) -> Result<(String, [u32;
 }
 
 /// Creates the computer account, or takes it over, with a new password.
+#[env::boxed]
 pub async fn join(
     site: &Site,
     credentials: Credentials,
@@ -175,6 +176,7 @@ pub async fn join(
 }
 
 /// Deletes the computer account, if it exists.
+#[env::boxed]
 pub async fn delete_account(site: &Site, credentials: Credentials, machine: &Machine) -> Result<(), Error> {
     let connection = connect(site, credentials).await?;
     let Some(account) = find_account(&connection, site, &machine.name).await? else { return Ok(()) };

@@ -2,6 +2,7 @@
 
 use crate::connection::Connection;
 use crate::{Account, Error, Site, transport};
+use env::SpawnIn;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -151,7 +152,7 @@ impl Servers {
             let socket = transport::secure(stream, &server.host, self.tls.clone()).await?;
             let settings = LdapConnSettings::new().set_std_stream(StdStream::Unix(socket));
             let (driver, ldap) = LdapConnAsync::with_settings(settings, "ldapi://relay").await?;
-            tokio::spawn(driver.drive());
+            env::spawn(driver.drive());
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>((ldap, address))
         };
         let opened = timeout(CONNECT_TIMEOUT, open).await.unwrap_or_else(|_| Err("timed out".into()));
@@ -185,7 +186,7 @@ impl Servers {
         let mut attempts = JoinSet::new();
         for (server, index) in servers.into_iter().zip(0..) {
             let this = self.clone();
-            attempts.spawn(async move {
+            attempts.spawn_boxed(async move {
                 tokio::time::sleep(HEAD_START * index).await;
                 this.open(&server).await
             });

@@ -279,6 +279,7 @@ impl Service {
     }
 
     /// Finds out whether a server answers. The owner of the service calls this every few seconds.
+    #[env::boxed]
     pub async fn probe(&self) -> Result<(), Error> {
         let checked = self.0.ask(true, |connection| self.0.check(connection)).await;
         let mut health = self.0.health.lock();
@@ -288,6 +289,7 @@ impl Service {
     }
 
     /// Connects and binds to each server anew. With Active Directory this also sets up a secure channel.
+    #[env::boxed]
     pub async fn test(&self) -> Result<Vec<ServerCheck>, Error> {
         let mut checks = Vec::new();
         for server in self.0.servers.list().await? {
@@ -301,7 +303,7 @@ impl Service {
                     None => Ok(()),
                 }
             };
-            checks.push((url, tokio::spawn(check)));
+            checks.push((url, env::spawn(check)));
         }
         let mut results = Vec::new();
         for (server, check) in checks {
@@ -313,11 +315,13 @@ impl Service {
     }
 
     /// The second step of a rotation: see [`Machine::begin_rotation`](crate::Machine::begin_rotation).
+    #[env::boxed]
     pub async fn send_password(&self, machine: &crate::Machine) -> Result<(u32, Secret), Error> {
         crate::machine::send_password(&self.0.servers, &self.0.membership().site, machine).await
     }
 
     /// Has the directory check a user's password.
+    #[env::boxed]
     pub async fn check_password(&self, user: &DirectoryUser, password: Secret) -> Result<(), LogonError> {
         self.0.refuse_during_outage().map_err(unavailable)?;
         match self.0.servers.connect(&Account::Reader { dn: user.dn.clone(), password }, None).await {
@@ -344,7 +348,7 @@ impl Service {
             }
             // In a task of its own it finishes when the caller stops waiting, and a panic of ldap3 stays there.
             let shared = self.0.clone();
-            let refresh = tokio::spawn(async move {
+            let refresh = env::spawn(async move {
                 let _lane = lane;
                 shared.refresh::<T>(key).await
             });

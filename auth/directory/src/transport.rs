@@ -102,7 +102,7 @@ pub(crate) async fn secure(
     let (from_server, mut to_server) = tokio::io::split(TlsConnector::from(tls).connect(name, stream).await?);
     let (inner, outer) = UnixStream::pair()?;
     let (mut from_client, mut to_client) = inner.into_split();
-    tokio::spawn(async move {
+    env::spawn(async move {
         let replies = async {
             let mut from_server = BufReader::new(from_server);
             loop {

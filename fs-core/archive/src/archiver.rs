@@ -84,7 +84,7 @@ impl Archiver {
     #[must_use]
     pub fn start(files: &Arc<Frontend>, shared: &Arc<Coherent>, stores: Stores) -> Self {
         let jobs = Arc::new(Jobs::default());
-        let task = tokio::spawn(jobs::run(
+        let task = env::spawn(jobs::run(
             Arc::downgrade(files),
             Arc::downgrade(shared),
             stores.clone(),

@@ -9,6 +9,7 @@ use crate::record::{self, Archive, Record, Restore, SNAPSHOTS_MAX};
 use crate::repository::Repository;
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result, staged, upload};
+use env::SpawnIn;
 use frontend::{Frontend, SnapshotInfo};
 use objects::Stores;
 use parking_lot::Mutex;
@@ -174,7 +175,7 @@ pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: S
                     (job.snapshot(), Arc::new(Progress::default()), jobs.clone());
                 let (files, shared, stores) = (files.clone(), shared.clone(), stores.clone());
                 let worker = Worker { files, shared, stores, fs, progress: progress.clone() };
-                let task = tasks.spawn(async move { ended.ended(fs, &name, worker.run(job).await) });
+                let task = tasks.spawn_boxed(async move { ended.ended(fs, &name, worker.run(job).await) });
                 let mut states = jobs.states.lock();
                 let state = states.entry(fs).or_default();
                 (state.running, state.progress) = (Some((task, snapshot)), progress);

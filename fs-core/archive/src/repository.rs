@@ -5,6 +5,7 @@ use crate::record::{Archive, Place, SNAPSHOTS_MAX};
 use crate::{ArchiveError, Result};
 use bytes::Bytes;
 use crypto::Cipher;
+use env::SpawnIn;
 use objects::{Store, StoreError, Stores};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -252,7 +253,7 @@ impl<'a> PackWriter<'a> {
         if !bytes.is_empty() {
             self.bytes += bytes.len() as u64;
             let key = self.repository.key(&of_pack((self.upload, number)));
-            self.writing.spawn(put(self.repository.store.clone(), key, bytes.into()));
+            self.writing.spawn_boxed(put(self.repository.store.clone(), key, bytes.into()));
         }
         Ok(())
     }

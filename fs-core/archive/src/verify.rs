@@ -10,6 +10,7 @@ use crate::format::{
 use crate::reader::check_runs;
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
+use env::SpawnIn;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -74,7 +75,7 @@ impl Verifications {
         let report = Verification { id, locator, total: wanted.len(), ..Verification::default() };
         let verifier = Verifier { repository, report: Arc::new(Mutex::new(report.clone())) };
         all.push_back(verifier.report.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let result = verifier.run(wanted).await.map_err(|error| error.to_string());
             verifier.report.lock().result = Some(result);
         });

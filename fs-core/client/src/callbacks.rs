@@ -4,6 +4,7 @@
 use crate::bundle::{Bundle, Member};
 use crate::session::{Backoff, Shared};
 use bytes::Bytes;
+use env::SpawnIn;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rpc::callback::Callback;
@@ -63,7 +64,7 @@ where
 {
     let mut answering = JoinSet::new();
     let (passed, passings) = watch::channel(Fences::new());
-    answering.spawn(catch_up(shared.clone(), passings));
+    answering.spawn_boxed(catch_up(shared.clone(), passings));
     let own = shared.options.client();
     let poll = |bundle: Bundle, owner: usize| async move {
         let mut pauses = Backoff::new();
@@ -106,13 +107,13 @@ where
                         forgotten.push(change);
                         continue;
                     }
-                    answering.spawn(async move {
+                    answering.spawn_boxed(async move {
                         telling.await;
                         say_forgotten(client, vec![change]).await;
                     });
                 }
                 Callback::Flush { file, question } => {
-                    answering.spawn(async move {
+                    answering.spawn_boxed(async move {
                         shared.trees.drain_tree(file).await;
                         shared.deliver(file).await;
                         answer(&client, question).await;
@@ -120,7 +121,7 @@ where
                 }
                 Callback::Discard { file, range, before, question } => {
                     shared.retained.forget(file, range, before);
-                    answering.spawn(async move { answer(&client, question).await });
+                    answering.spawn_boxed(async move { answer(&client, question).await });
                 }
                 Callback::Fenced { passing } => {
                     passed.send_modify(|fences| drop(fences.insert(owner, (client, passing))))
@@ -128,12 +129,12 @@ where
                 Callback::Moved { client } => shared.lose_clients(&[client]),
                 Callback::Recall { file, id } => {
                     let bundle = bundle.clone();
-                    answering.spawn(async move { shared.return_file(&bundle, file, id).await });
+                    answering.spawn_boxed(async move { shared.return_file(&bundle, file, id).await });
                 }
             }
         }
         if !forgotten.is_empty() {
-            answering.spawn(say_forgotten(client, forgotten));
+            answering.spawn_boxed(say_forgotten(client, forgotten));
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::bundle::Bundle;
 use crate::session::Shared;
 use crate::write_behind::FLUSH_AGE;
 use bytes::Bytes;
+use env::SpawnIn;
 use fabric::FabricError;
 use rpc::wire::{Answer, Call};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub(crate) async fn send(shared: Arc<Shared>) {
         while sending.try_join_next().is_some() {}
         for file in shared.behind.wanted() {
             let shared = shared.clone();
-            sending.spawn(async move { shared.ask_for(file).await });
+            sending.spawn_boxed(async move { shared.ask_for(file).await });
         }
         let now = Instant::now();
         let (due, later) = shared.behind.due(now);
@@ -36,11 +37,11 @@ pub(crate) async fn send(shared: Arc<Shared>) {
         more = later || again || !due.is_empty();
         for file in untold {
             let shared = shared.clone();
-            sending.spawn(async move { shared.tell_locks(file).await });
+            sending.spawn_boxed(async move { shared.tell_locks(file).await });
         }
         for file in due {
             let shared = shared.clone();
-            sending.spawn(async move { shared.deliver(file).await });
+            sending.spawn_boxed(async move { shared.deliver(file).await });
         }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) use gathering::Joined;
 use crate::connection::{self, ConnectError, Connection, Greeted, Nodes};
 use crate::token_access::TokenAccess;
 use bytes::Bytes;
+use env::SpawnIn;
 use gathering::Gathering;
 use rpc::wire::{self, Call};
 use std::collections::{BTreeMap, HashSet};
@@ -45,7 +46,7 @@ pub(crate) async fn find(
             let key = key_of(&address);
             if !gathering.has(key) && pending.insert(key) {
                 let (token, hello) = (token.cloned(), hello());
-                attempts.spawn(async move {
+                attempts.spawn_boxed(async move {
                     match token {
                         Some(token) => (key, token.greet(address, hello).await),
                         None => (key, connection::greet(address, wire::cluster_limits(), hello).await),
@@ -81,7 +82,7 @@ pub(crate) async fn find(
                     );
                     if let Some(all) = gathering.add(key, joined) {
                         let (token, hello) = (token.cloned(), hello());
-                        greetings.spawn(async move { (all.instance, all.greet(hello, token).await) });
+                        greetings.spawn_boxed(async move { (all.instance, all.greet(hello, token).await) });
                     }
                 }
                 Err(error @ ConnectError::TokenRefused) => return Err(error),

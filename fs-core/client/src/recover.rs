@@ -45,7 +45,7 @@ pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Conn
             // The mount may have been fenced, and other clients may have overwritten data that it would
             // replay after a restart.
             let shared = shared.clone();
-            tokio::spawn(async move { shared.commit_older(Instant::now()).await });
+            env::spawn(async move { shared.commit_older(Instant::now()).await });
         }
         current = Some(greeted);
     }

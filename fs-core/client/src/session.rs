@@ -135,7 +135,7 @@ impl VfsClient {
         let client = VfsClient::start(address, options, None, Some(head));
         // The session holds no cache leases, but must discard retained writes that others overwrite.
         let listening = callbacks::listen(client.shared.clone(), Arc::new(|_| std::future::ready(())));
-        client.tasks.lock().push(tokio::spawn(listening).abort_handle());
+        client.tasks.lock().push(env::spawn(listening).abort_handle());
         client
     }
 
@@ -171,9 +171,9 @@ impl VfsClient {
             head,
             is_abandoned: AtomicBool::new(false),
         });
-        let keeper = tokio::spawn(recover::keep_connected(shared.clone(), connection)).abort_handle();
-        let committer = tokio::spawn(commit_old(shared.clone())).abort_handle();
-        let sender = tokio::spawn(flush::send(shared.clone())).abort_handle();
+        let keeper = env::spawn(recover::keep_connected(shared.clone(), connection)).abort_handle();
+        let committer = env::spawn(commit_old(shared.clone())).abort_handle();
+        let sender = env::spawn(flush::send(shared.clone())).abort_handle();
         VfsClient { shared, tasks: Mutex::new(vec![keeper, committer, sender]) }
     }
 
@@ -184,7 +184,7 @@ impl VfsClient {
     #[env::boxed]
     pub async fn buffer_metadata(&self) -> FsResult<()> {
         self.shared.enable_trees().await?;
-        self.tasks.lock().push(tokio::spawn(trees::send(self.shared.clone())).abort_handle());
+        self.tasks.lock().push(env::spawn(trees::send(self.shared.clone())).abort_handle());
         Ok(())
     }
 

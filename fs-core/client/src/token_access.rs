@@ -3,6 +3,7 @@
 use crate::connection::{self, ConnectError, Connection, Greeted, Nodes};
 use crate::owner;
 use bytes::Bytes;
+use env::SpawnIn;
 use fabric::Client;
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
@@ -68,7 +69,7 @@ impl TokenAccess {
         let mut attempts = JoinSet::new();
         for address in self.addresses() {
             let secret = self.secret;
-            attempts.spawn(async move {
+            attempts.spawn_boxed(async move {
                 let client: Client<ListNodes, NodeList> =
                     address.connect(token_mount::NODES_SERVICE, token_mount::nodes_limits()).await?;
                 client.call(ListNodes { secret }, Bytes::new(), Some(LIST_TIMEOUT)).await

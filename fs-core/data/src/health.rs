@@ -128,7 +128,7 @@ impl Health {
     pub(crate) fn hangs_until(&self, request: impl Future + Send + 'static) {
         if !self.hangs.swap(true, Ordering::Relaxed) {
             let hangs = self.hangs.clone();
-            tokio::spawn(async move {
+            env::spawn(async move {
                 request.await;
                 hangs.store(false, Ordering::Relaxed);
             });

@@ -14,6 +14,7 @@ pub mod random;
 pub mod sim;
 pub mod space;
 pub mod started;
+pub mod tasks;
 pub mod threads;
 pub mod workers;
 
@@ -28,4 +29,5 @@ pub use clock::{BootClock, Clock, SystemClock};
 pub use process::ProcessState;
 pub use random::{Random, SeededRandom, SystemRandom};
 pub use started::{answer_and_go_on, start_here};
+pub use tasks::{SpawnIn, SpawnOn, spawn};
 pub use workers::{Running, Workers};

@@ -4,6 +4,7 @@ use crate::frame::{Failure, Frame, Hello, Kind};
 use crate::outbox::{Outbox, Sink, greet, widen};
 use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
+use env::SpawnOn;
 use std::collections::HashMap;
 use std::future::Future;
 use std::path::Path;
@@ -121,10 +122,10 @@ impl<Q: Query, A: Message> Client<Q, A> {
         let (alive, gone) = watch::channel(());
         let pending_end = pending.clone();
         let (reading, open) = watch::channel(());
-        tokio::spawn(frames.clone().run());
+        env::spawn(frames.clone().run());
         let reader = read_all(from, pending.clone(), gone, limits.clone());
         let ending = frames.clone();
-        tokio::spawn(async move {
+        env::spawn(async move {
             let mut reader = pin!(reader);
             tokio::select! {
                 () = &mut reader => {}
@@ -167,7 +168,7 @@ impl<Q: Query, A: Message> Client<Q, A> {
             Way::InProcess(local, peer) => {
                 // As over a wire: what was sent is carried out, though the caller may go away.
                 let work = local(query, payload);
-                let task = tokio::spawn(async move {
+                let task = env::spawn(async move {
                     let answer = work.await;
                     drop(permit);
                     answer
@@ -261,7 +262,7 @@ impl<A> Drop for Guard<'_, A> {
             if let Err(Some(frame)) = frames.offer(frame) {
                 // Only from a task of a runtime; elsewhere nobody is left to wait for room.
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                    runtime.spawn(async move { frames.send(frame).await });
+                    runtime.spawn_boxed(async move { frames.send(frame).await });
                 }
             }
         }

@@ -159,7 +159,7 @@ where
     };
     let has_failed = lock(&OUTCOMES).has_failed(address, Instant::now());
     // The task records a failure even if the caller gives up first; otherwise it might never get to use TCP.
-    let connected = if has_failed { None } else { tokio::spawn(attempt).await.ok().flatten() };
+    let connected = if has_failed { None } else { env::spawn(attempt).await.ok().flatten() };
     FALLBACKS.fetch_add(connected.is_none().into(), Relaxed);
     connected
 }

@@ -10,6 +10,7 @@ use crate::outbox::greet;
 use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
 use bytes::Bytes;
+use env::SpawnOn;
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, pending};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -116,7 +117,7 @@ impl Port {
         let (runtime, max_connections) = (Handle::current(), limits.connections.max(1));
         let start = move |peer: Peer, from: Reader, to: Writer| {
             let (handler, limits) = (handler.clone(), limits.clone());
-            runtime.spawn(async move {
+            runtime.spawn_boxed(async move {
                 let from = BufReader::new(from);
                 if let Err(error) = serve_connection::<Q, A, H>(&handler, &limits, &peer, from, to).await {
                     tracing::debug!(%error, ?peer, "connection failed");
@@ -136,7 +137,7 @@ impl Port {
         }
         // A runtime that shuts down drops its tasks, and with this one the service.
         let with_runtime = withdrawal();
-        let sentinel = tokio::spawn(async move {
+        let sentinel = env::spawn(async move {
             let _withdrawal = with_runtime;
             pending::<()>().await;
         });

@@ -5,6 +5,7 @@ use crate::outbox::{Outbox, Sink, greet, widen};
 use crate::{FabricError, Handler, Limits, Message, Peer, Query, Who};
 use bytes::Bytes;
 use env::start_here;
+use env::{SpawnIn, SpawnOn};
 use std::collections::HashMap;
 use std::future::Future;
 use std::marker::PhantomData;
@@ -74,7 +75,7 @@ pub async fn serve_unix<Q: Query, A: Message, H: Handler<Q, A>>(
         let refusal = (uid != own && uid != 0).then(|| format!("user {uid} may not use this socket"));
         let process = credentials.pid().and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
         let (peer, service) = (Peer::new(Who::Unix { uid, process }), service.clone());
-        connections.spawn(async move {
+        connections.spawn_boxed(async move {
             if let Err(error) = service.connection(&peer, from, to, refusal).await {
                 tracing::debug!(%error, ?peer, "connection failed");
             }
@@ -140,7 +141,7 @@ pub(crate) async fn serve_connection<Q: Query, A: Message, H: Handler<Q, A>>(
     let replies = Closing(Outbox::new(to, limits.in_flight));
     peer.attach(&replies.0);
     let mut tasks = JoinSet::new();
-    tasks.spawn(replies.0.clone().run());
+    tasks.spawn_boxed(replies.0.clone().run());
     requests::<Q, A, H>(handler, limits, peer, from, &replies.0, &mut tasks).await
 }
 
@@ -217,12 +218,12 @@ async fn requests<Q: Query, A: Message, H: Handler<Q, A>>(
         });
         if waits {
             cancellable.retain(|_, task| !task.is_finished());
-            cancellable.insert(id, tasks.spawn(work));
+            cancellable.insert(id, tasks.spawn_boxed(work));
         } else if is_light {
             // What was received is carried out, also when the connection ends. Nobody else is kept waiting.
             start_here(&Handle::current(), work);
         } else {
-            tokio::spawn(work);
+            env::spawn(work);
         }
     }
 }
@@ -252,7 +253,7 @@ impl Drop for Lost {
             return;
         };
         let id = self.id;
-        runtime.spawn(async move { fail(&replies, id, &Failure::Lost, &limits).await });
+        runtime.spawn_boxed(async move { fail(&replies, id, &Failure::Lost, &limits).await });
     }
 }
 

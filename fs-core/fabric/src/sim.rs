@@ -24,6 +24,6 @@ pub(crate) async fn connect<Q: Query, A: Message>(
     limits: Limits,
 ) -> Result<Client<Q, A>, FabricError> {
     let (from, to, pump) = channel();
-    tokio::spawn(pump.run(stream, Instant::now(), || true));
+    env::spawn(pump.run(stream, Instant::now(), || true));
     Client::greet(from, to, Hello { service: service.to_owned(), token: None }, limits).await
 }

@@ -48,9 +48,9 @@ pub(crate) async fn connect<Q: Query, A: Message>(
         let (from, to, pump) = channel();
         if let Some(rdma) = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await {
             drop(stream);
-            tokio::spawn(pump.run(rdma, process_epoch(), || true));
+            env::spawn(pump.run(rdma, process_epoch(), || true));
         } else {
-            tokio::spawn(pump.run(stream, process_epoch(), || true));
+            env::spawn(pump.run(stream, process_epoch(), || true));
         }
         Client::<Q, A>::greet(from, to, hello, limits).await
     };

@@ -179,7 +179,7 @@ impl ArchiveRestore<'_> {
         let open = Arc::new(OpenReader { revision, reader: reader.clone(), is_used: AtomicBool::new(true) });
         readers.retain(|_, other| other.strong_count() > 0);
         readers.insert(fs, Arc::downgrade(&open));
-        tokio::spawn(async move {
+        env::spawn(async move {
             while open.is_used.swap(false, Ordering::Relaxed) {
                 tokio::time::sleep(READER_IDLE).await;
             }

@@ -69,7 +69,7 @@ impl DataPlane {
         };
         let (weak, rest) =
             (Arc::downgrade(&plane.usage), DataPlane { usage: Arc::default(), ..plane.clone() });
-        tokio::spawn(async move {
+        env::spawn(async move {
             let mut ticks = tokio::time::interval(CAPACITY_PERIOD);
             loop {
                 ticks.tick().await;

@@ -87,10 +87,10 @@ pub(crate) async fn start(
     leftovers::take_over(frontend).await?;
     crate::owners::peers::start(frontend);
     let (weak, options) = (Arc::downgrade(&frontend.0), &frontend.options);
-    tokio::spawn(work(weak.clone(), receiver));
-    tokio::spawn(age(weak.clone(), options.dirty_age));
-    tokio::spawn(reply_expiry::run(weak.clone(), frontend.reclaim().reply_expiry.clone()));
-    tokio::spawn(grace::run(weak.clone(), frontend.reclaim().clients.clone(), options.grace));
+    env::spawn(work(weak.clone(), receiver));
+    env::spawn(age(weak.clone(), options.dirty_age));
+    env::spawn(reply_expiry::run(weak.clone(), frontend.reclaim().reply_expiry.clone()));
+    env::spawn(grace::run(weak.clone(), frontend.reclaim().clients.clone(), options.grace));
     let upkeep = upkeep(weak, frontend.maintenance().activity.clone(), options.clone(), ended);
     options.workers.start_with_sockets("upkeep", upkeep).map_err(|error| {
         tracing::error!(%error, "cannot start the background work thread");
@@ -106,22 +106,22 @@ async fn upkeep(
     options: Options,
     ended: oneshot::Receiver<Infallible>,
 ) {
-    tokio::spawn(garbage::run(weak.clone()));
-    tokio::spawn(destage::run(weak.clone(), users.clone()));
-    tokio::spawn(compaction::run(weak.clone(), users, options.compaction_period));
+    env::spawn(garbage::run(weak.clone()));
+    env::spawn(destage::run(weak.clone(), users.clone()));
+    env::spawn(compaction::run(weak.clone(), users, options.compaction_period));
     // The first owner directs the work that has phases over all slots.
     let is_first = options.owners.is_first();
     if is_first && let Some(more) = weak.upgrade().map(|core| Frontend(core).encodings().to_convert.clone()) {
-        tokio::spawn(encrypt::run(weak.clone(), more));
+        env::spawn(encrypt::run(weak.clone(), more));
     }
-    tokio::spawn(usage_audit::run(weak.clone()));
-    tokio::spawn(crate::quotas::run(weak.clone()));
+    env::spawn(usage_audit::run(weak.clone()));
+    env::spawn(crate::quotas::run(weak.clone()));
     crate::tier::start(weak.clone());
     if is_first {
-        tokio::spawn(filesystem_removal::run(weak.clone()));
-        tokio::spawn(crate::snapshots::run(weak.clone()));
+        env::spawn(filesystem_removal::run(weak.clone()));
+        env::spawn(crate::snapshots::run(weak.clone()));
     }
-    tokio::spawn(scrub::run(weak, options.scrub_period));
+    env::spawn(scrub::run(weak, options.scrub_period));
     // Nothing is ever sent.
     let _ = ended.await;
 }
@@ -213,7 +213,7 @@ async fn work(weak: Weak<Core>, mut receiver: mpsc::Receiver<Work>) {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let Some(core) = weak.upgrade() else { return };
         let this = Frontend(core);
-        tokio::spawn(async move {
+        env::spawn(async move {
             let _ = match work {
                 // The flush logs its own error; the data stays dirty.
                 Work::Flush(group) => this.write_back().flush_together(group).await,

@@ -219,9 +219,9 @@ impl TierState {
 
 /// Starts the tier's background work, which ends with the frontend.
 pub(crate) fn start(weak: Weak<Core>) {
-    tokio::spawn(mover::run(weak.clone()));
-    tokio::spawn(reclaim::run(weak.clone()));
-    tokio::spawn(reclaim::scrub(weak));
+    env::spawn(mover::run(weak.clone()));
+    env::spawn(reclaim::run(weak.clone()));
+    env::spawn(reclaim::scrub(weak));
 }
 
 impl<'a> Tier<'a> {

@@ -9,6 +9,7 @@ pub(crate) mod stripe_ids;
 pub(crate) mod turns;
 
 use crate::maintenance;
+use env::SpawnIn;
 use std::sync::atomic::AtomicU64;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::JoinSet;
@@ -51,7 +52,7 @@ impl WriteBack<'_> {
                 result = flush::graver(result, maintenance::ended(under_way.join_next().await));
             }
             let this = self.core.clone();
-            under_way.spawn(async move { this.write_back().flush_together(group).await });
+            under_way.spawn_boxed(async move { this.write_back().flush_together(group).await });
         }
         while !under_way.is_empty() {
             result = flush::graver(result, maintenance::ended(under_way.join_next().await));

@@ -56,6 +56,7 @@ impl KeyServer {
     ///
     /// # Errors
     /// The server is away or refuses.
+    #[env::boxed]
     pub async fn wrap(&self, key: &Key) -> Result<Vec<u8>, String> {
         let wrapped = match &self.service {
             Service::Vault { mount, token } => {
@@ -73,6 +74,7 @@ impl KeyServer {
     ///
     /// # Errors
     /// The server is away or refuses, or returns another key.
+    #[env::boxed]
     pub async fn unwrap(&self, wrapped: &[u8], id: u64) -> Result<Key, String> {
         let unwrap = async {
             let key = match &self.service {
@@ -93,6 +95,7 @@ impl KeyServer {
     ///
     /// # Errors
     /// The server is away or refuses.
+    #[env::boxed]
     pub async fn rotate(&self) -> Result<String, String> {
         match &self.service {
             Service::Vault { mount, token } => {
@@ -105,6 +108,7 @@ impl KeyServer {
     }
 
     /// Extends the lease of a Vault token. One that is not renewable shows when it is next used.
+    #[env::boxed]
     pub async fn renew(&self) {
         if let Service::Vault { mount, token } = &self.service {
             drop(self.timed(vault::Client { server: self, mount, token }.renew()).await);

@@ -121,7 +121,7 @@ impl Homes {
         }
         let homes = Arc::downgrade(&self.0);
         let (mut next, latest) = (Instant::now() + PATIENCE, Instant::now() + LATER);
-        tokio::spawn(async move {
+        env::spawn(async move {
             loop {
                 sleep_until(next).await;
                 let Some(homes) = homes.upgrade() else { return };

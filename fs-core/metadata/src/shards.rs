@@ -13,7 +13,7 @@ use crate::{Age, DigestKey, Locking, Member, MetadataError, Refused};
 use active::Active;
 use bytes::Bytes;
 use cluster::SlotTable;
-use env::{Clock, Random};
+use env::{Clock, Random, SpawnIn};
 use futures_util::future::try_join_all;
 use map::{Locked, Machine};
 use parking_lot::Mutex;
@@ -70,7 +70,7 @@ impl Tasks {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.0.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn_boxed(task);
     }
 }
 

@@ -115,7 +115,7 @@ impl MemoryShard {
     pub fn board_of_the_late(&self, by: Duration) -> Arc<Board> {
         let (board, late) = (self.0.board.clone(), Arc::new(Board::default()));
         let shown = Arc::downgrade(&late);
-        tokio::spawn(async move {
+        env::spawn(async move {
             let mut known = Arc::<Pending>::default();
             let mut leaving: Vec<(Instant, TxId)> = Vec::new();
             while let Some(shown) = shown.upgrade() {

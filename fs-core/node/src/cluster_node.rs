@@ -36,7 +36,7 @@ use control::node_directory::{NodeDirectory, NodeState};
 use control::snapshot::Snapshot;
 use control::topology::{self, Topology, TopologyError};
 use drive::IdentityError;
-use env::Random;
+use env::{Random, SpawnIn};
 use fabric::{Address, Credentials, FabricError, Identity, Port};
 use metadata::{MetadataError, ReplicaSet, Tenure};
 use parking_lot::{Mutex, RwLock};
@@ -198,16 +198,16 @@ impl ClusterNode {
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {
             let mut tasks = node.tasks.lock();
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 let _services = services;
                 port.serve(listener, std::future::pending()).await;
             });
-            tasks.spawn(peers::run(node.clone()));
-            tasks.spawn(local::run(node.clone()));
-            tasks.spawn(upgrade::record_switch(node.clone()));
-            tasks.spawn(documents::serve_while_forming(node.clone()));
-            tasks.spawn(join::renew_certificate(node.clone()));
-            tasks.spawn(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));
+            tasks.spawn_boxed(peers::run(node.clone()));
+            tasks.spawn_boxed(local::run(node.clone()));
+            tasks.spawn_boxed(upgrade::record_switch(node.clone()));
+            tasks.spawn_boxed(documents::serve_while_forming(node.clone()));
+            tasks.spawn_boxed(join::renew_certificate(node.clone()));
+            tasks.spawn_boxed(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));
         }
         Ok(node)
     }

@@ -434,7 +434,7 @@ impl DriveManager {
         self.install(next).await?;
         if let Ok(open) = was {
             // A drive that hangs must not hold up other changes, or its own rebuild.
-            let closing = tokio::spawn(async move { open.close().await });
+            let closing = env::spawn(async move { open.close().await });
             if tokio::time::timeout(std::time::Duration::from_secs(15), closing).await.is_err() {
                 tracing::warn!(bay = number, "the drive does not close; going on without it");
             }

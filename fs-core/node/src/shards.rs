@@ -3,7 +3,7 @@
 use crate::bays::DriveSettings;
 use crate::drives::DriveSet;
 use bytes::Bytes;
-use env::SystemClock;
+use env::{SpawnIn, SystemClock};
 use metadata::{
     Answer, AnyView, LeaderShard, Locking, Member, MetadataError, Record, RemoteShard, Shard, ShardConfig,
     ShardSet, ShardSetConfig, Standing, TxId, UnderWay, View,
@@ -229,7 +229,7 @@ pub async fn open(
 ) -> Result<Shards, Box<dyn Error>> {
     let mut opening = JoinSet::new();
     for config in drives.shard_configs()? {
-        opening.spawn(async move { (config.id, ShardHandle::open(config).await) });
+        opening.spawn_boxed(async move { (config.id, ShardHandle::open(config).await) });
     }
     let mut members = BTreeMap::new();
     while let Some(opened) = opening.join_next().await {
@@ -256,7 +256,7 @@ async fn reopen_all(shards: &Shards, configs: Vec<ShardConfig>, is_joint: bool) 
     for config in configs {
         if let Some(shard) = shards.members().find(|(id, _)| *id == config.id).and_then(|(_, it)| it.single())
         {
-            opening.spawn(shard.clone().reopen(config, is_joint));
+            opening.spawn_boxed(shard.clone().reopen(config, is_joint));
         }
     }
     let mut result = Ok(());
@@ -271,7 +271,7 @@ async fn reopen_all(shards: &Shards, configs: Vec<ShardConfig>, is_joint: bool) 
 pub async fn close(shards: &Shards) -> Result<(), MetadataError> {
     let mut closing = JoinSet::new();
     for (_, shard) in shards.members() {
-        closing.spawn(shard.clone().close());
+        closing.spawn_boxed(shard.clone().close());
     }
     let mut result = Ok(());
     while let Some(closed) = closing.join_next().await {
@@ -295,7 +295,7 @@ pub(crate) fn replica_status_changed(shards: &Shards) -> impl Future<Output = ()
     for (_, shard) in shards.members() {
         if let Some(Ok(shard)) = shard.single().map(LocalShard::current) {
             let mut status = shard.standing();
-            changes.spawn(async move { drop(status.changed().await) });
+            changes.spawn_boxed(async move { drop(status.changed().await) });
         }
     }
     async move {

@@ -7,6 +7,7 @@ use super::{Failure, Next, StripeWalk, Worker};
 use crate::WorkKind;
 use cluster::ClusterMap;
 use data::{DataError, Dispatcher, Purpose, StripePlace};
+use env::SpawnIn;
 use frontend::{Frontend, PlacedStripe, placed, stripe_place};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -88,8 +89,9 @@ impl Worker {
                 && let Some(stripe) = stripes.next()
             {
                 let (dispatcher, files) = (self.dispatcher.clone(), self.files.clone());
-                running
-                    .spawn(async move { (stripe, rewrite(dispatcher, files, (fs, stripe), purpose).await) });
+                running.spawn_boxed(async move {
+                    (stripe, rewrite(dispatcher, files, (fs, stripe), purpose).await)
+                });
             }
             match running.join_next().await.transpose()? {
                 None => return Ok(failed),

@@ -4,6 +4,7 @@ use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
 use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
 use crate::WorkKind;
 use cluster::{CellState, ClusterMap};
+use env::SpawnIn;
 use frontend::PlacedStripe;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -150,7 +151,7 @@ impl Worker {
     fn begin_repair(&self, repairs: &mut Repairs, position: Position, stripe: PlacedStripe) {
         let (dispatcher, files) = (self.dispatcher.clone(), self.files.clone());
         repairs.order.insert(position, false);
-        repairs.running.spawn(async move {
+        repairs.running.spawn_boxed(async move {
             let worker = dispatcher.clone();
             let run = move |at| async move { worker.repair(&at).await };
             (position, stripe, repair_with(dispatcher.store(), &files, (position.1, stripe), run).await)

@@ -95,7 +95,7 @@ impl ClusterHandler {
             delayed: Mutex::default(),
             subtrees: Subtrees::new(),
         });
-        tokio::spawn(end_revoked(Arc::downgrade(&gate), changes));
+        env::spawn(end_revoked(Arc::downgrade(&gate), changes));
         let mut service = self.serve(port, Access::Nodes, |handler| handler);
         service.registrations.push(port.register(
             &token_mount::service(),
@@ -201,7 +201,7 @@ impl Gate {
             tracing::info!(peer = ?session.peer.who, "mount token revoked: ending the mount");
             // Its opens and locks are released now, not when its lease ends.
             let (vfs, client) = (self.vfs.clone(), session.client);
-            tokio::spawn(async move { vfs.session_owners().end_session_everywhere(client).await });
+            env::spawn(async move { vfs.session_owners().end_session_everywhere(client).await });
         }
         false
     }

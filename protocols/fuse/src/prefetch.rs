@@ -121,7 +121,7 @@ impl Prefetch {
             let mut state = self.state();
             state.index.record(dir, after, &reply.entries, &fetch);
             if state.used.replace(fetch.sent).is_none() {
-                tokio::spawn(sweep(Arc::downgrade(self)));
+                env::spawn(sweep(Arc::downgrade(self)));
             }
         }
         Ok((reply, fetch))
@@ -218,14 +218,14 @@ impl Prefetch {
         drop(state);
         for (file, job, turn) in jobs {
             let (vfs, ctx) = (rights.vfs.clone(), rights.ctx.clone());
-            tokio::spawn(async move {
+            env::spawn(async move {
                 job.result(&*vfs, &ctx, file, kind).await;
                 drop(turn);
             });
         }
         if let Some((dir, after)) = chunk {
             let (prefetch, rights) = (self.clone(), rights.clone());
-            tokio::spawn(async move { prefetch.list_chunk(&rights, dir, after).await });
+            env::spawn(async move { prefetch.list_chunk(&rights, dir, after).await });
         }
     }
 

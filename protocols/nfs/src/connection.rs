@@ -68,7 +68,7 @@ pub(crate) async fn run(
     let client = Peer::of(&stream, peer);
     let (reader, writer) = stream.into_split();
     let (replies, write) = Outlet::new(writer, REQUESTS_MAX + CALLS_MAX, STALL);
-    let write = tokio::spawn(write);
+    let write = env::spawn(write);
     let mut stop = shutdown;
     let line = Line::new(replies.downgrade());
     let broken = Arc::clone(&line.broken);
@@ -126,7 +126,7 @@ async fn read_requests(
             // Nobody else is kept waiting.
             start_here(&Handle::current(), work);
         } else {
-            tokio::spawn(work);
+            env::spawn(work);
         }
     }
 }

@@ -203,7 +203,7 @@ pub(crate) async fn close(shared: &Arc<Shared>, client: &Client, open: Option<Op
 pub(crate) async fn answer(shared: Arc<Shared>, question: AskHolder) -> bool {
     match question.what {
         HolderQuestion::GiveBack => {
-            tokio::spawn(ask_back(shared, question));
+            env::spawn(ask_back(shared, question));
             false
         }
         HolderQuestion::IsUnchanged => is_unchanged(&shared, &question).await.unwrap_or(false),
@@ -211,7 +211,7 @@ pub(crate) async fn answer(shared: Arc<Shared>, question: AskHolder) -> bool {
             let Some(client) = shared.clients.by_vfs_id(question.client) else { return false };
             let open = client.state().table.revoke(question.id);
             // Nothing comes through it any more; who asks does not wait for its end.
-            tokio::spawn(async move { close(&shared, &client, open).await });
+            env::spawn(async move { close(&shared, &client, open).await });
             false
         }
     }
@@ -224,7 +224,7 @@ pub(crate) fn refused(c: &Compound<'_>, stateid: Stateid) {
     let held = client.state().table.delegation_of(&stateid).map(|(file, held)| (file, held.id));
     let Ok((file, id)) = held else { return };
     let question = AskHolder { client: client.vfs, file, id, what: HolderQuestion::GiveBack };
-    tokio::spawn(ask_back(c.shared.clone(), question));
+    env::spawn(ask_back(c.shared.clone(), question));
 }
 
 /// Has the client asked until it has heard it, or there is nothing to give back any more.

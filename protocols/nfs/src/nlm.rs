@@ -151,7 +151,7 @@ fn send_results(shared: &Arc<Shared>, remote: Remote, procedure: u32, results: E
     if !shared.is_replying.load(std::sync::atomic::Ordering::Acquire) {
         return;
     }
-    tokio::spawn(async move {
+    env::spawn(async move {
         let sent = async { remote.connect(PROGRAM, VERSION).await?.send(procedure, results).await };
         if let Err(error) = sent.await {
             tracing::debug!(client = %remote.ip, %error, "cannot send the result of a lock request");

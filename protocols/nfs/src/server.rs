@@ -16,6 +16,7 @@ use crate::session::Session;
 use crate::subtree::{HandleKey, Subtrees};
 use crate::{NfsConfig, status};
 use bytes::Bytes;
+use env::SpawnIn;
 use env::awake;
 use nfs_wire::Status;
 use serve::{Limits, Shutdown};
@@ -339,11 +340,11 @@ impl Shared {
                 ending.join_next().await;
             }
             let vfs = Arc::clone(&self.vfs);
-            ending.spawn(async move {
+            ending.spawn_boxed(async move {
                 if !ends(&*vfs, &client).await {
                     // Other clients may be waiting for its state. The retries end with the file system session.
                     let vfs = Arc::downgrade(&vfs);
-                    tokio::spawn(async move {
+                    env::spawn(async move {
                         while let Some(vfs) = vfs.upgrade()
                             && !ends(&*vfs, &client).await
                         {

@@ -6,6 +6,7 @@ use crate::outlet::WeakOutlet;
 use crate::server::{Server, Shared};
 use crate::{Registration, connection, dispatch};
 use bytes::Bytes;
+use env::SpawnIn;
 use serve::{Limits, Peer, Shutdown};
 use std::io;
 use std::net::SocketAddr;
@@ -106,7 +107,7 @@ async fn serve_datagrams(shared: &Arc<Shared>, socket: UdpSocket, service: Servi
         };
         let (shared, socket, call) =
             (Arc::clone(shared), Arc::clone(&socket), Bytes::copy_from_slice(&buffer[..length]));
-        running.0.spawn(async move {
+        running.0.spawn_boxed(async move {
             // A reply that is longer than its call would amplify traffic to a forged source.
             if let Some(reply) = dispatch::answer(&shared, link, call).await
                 && reply.len() <= length

@@ -49,7 +49,7 @@ pub(crate) async fn send(
     let first = Step::of(length, &budget).read(&files, held.as_opened(), offset).await?;
     let (sender, receiver) = mpsc::channel(AHEAD);
     let (from, end) = (offset + first.len() as u64, offset + length);
-    tokio::spawn(async move { pass_on(&files, held.as_opened(), from..end, &budget, sender).await });
+    env::spawn(async move { pass_on(&files, held.as_opened(), from..end, &budget, sender).await });
     let first = Some(first).filter(|first| !first.is_empty());
     Ok(StreamingBlob::new(Download { first, receiver, left: length }))
 }

@@ -2,6 +2,7 @@
 
 use crate::error::{from_fs, from_staged, slow_down};
 use bytes::Bytes;
+use env::SpawnOn;
 use s3s::S3Result;
 use std::sync::{Arc, OnceLock};
 use types::{Attr, Cred, FileId, FsError, Mode, Name, SetAttr};
@@ -192,7 +193,7 @@ impl Files {
         open: impl Future<Output = FsResult<vfs::OpenReply>> + Send + 'static,
     ) -> FsResult<Held> {
         let files = self.clone();
-        let opened = tokio::spawn(async move {
+        let opened = env::spawn(async move {
             let reply = open.await?;
             Ok(Held { file: reply.attr.file, open: reply.open, first_write: OnceLock::new(), files })
         });
@@ -221,7 +222,7 @@ impl Drop for Held {
         // Outside a runtime the process ends, and every open with it.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (files, open) = (self.files.clone(), self.open);
-        runtime.spawn(async move {
+        runtime.spawn_boxed(async move {
             if let Err(error) = files.vfs.close(&files.ctx, Close { open }).await {
                 tracing::debug!(%error, "an open was not there to be closed");
             }

@@ -57,7 +57,7 @@ impl Hasher {
         let line = &self.0.lines[self.0.next.fetch_add(1, Ordering::Relaxed) % self.0.lines.len()];
         let begun = || async {
             let (sender, jobs) = mpsc::channel(QUEUE);
-            tokio::spawn(run(jobs));
+            env::spawn(run(jobs));
             sender
         };
         // What cannot be sent is told by its answer that does not come.

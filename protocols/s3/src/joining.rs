@@ -134,10 +134,10 @@ impl Head {
             return;
         }
         if self.is_clustered() && !one.watched.swap(true, Ordering::AcqRel) {
-            tokio::spawn(self.clone().watch(upload.dir, Arc::downgrade(&one)));
+            env::spawn(self.clone().watch(upload.dir, Arc::downgrade(&one)));
         }
         let (head, bucket) = (self.clone(), bucket.clone());
-        tokio::spawn(async move {
+        env::spawn(async move {
             let mut whole = one.whole.lock().await;
             one.asked.store(false, Ordering::Release);
             if let Err(error) = head.join_next(&bucket, &upload, &mut whole).await {

@@ -122,7 +122,7 @@ impl Head {
             let head = self.clone();
             // The stripe is the lock's owner, so its next use also releases a lock that a lost connection left behind.
             let owner = LockOwner { client, owner: position.stripe };
-            tokio::spawn(async move {
+            env::spawn(async move {
                 head.hold_byte(file, owner, position.byte, granted).await;
                 drop(stripe);
             });

@@ -53,7 +53,7 @@ pub(crate) async fn answer(
     good: Good,
     id: String,
 ) -> Answer {
-    let mut work = tokio::spawn(work);
+    let mut work = env::spawn(work);
     let early = good.0.notified().then(|()| sleep(EARLY));
     tokio::select! {
         done = &mut work => return done.unwrap_or_else(|error| Ok(failed(&error))),

@@ -118,7 +118,7 @@ impl Head {
             Err(error) => return Err(from_fs(error)),
         }
         let (head, dir) = (self.clone(), upload.dir);
-        tokio::spawn(async move {
+        env::spawn(async move {
             if let Err(error) = head.empty_upload(dir).await {
                 tracing::warn!(%error, "cannot delete the parts of a completed upload yet");
             }

@@ -6,6 +6,7 @@ use crate::leases::{Breaking, Lease, oplock_level};
 use crate::open::Open;
 use crate::server::Server;
 use crate::session::Session;
+use env::SpawnIn;
 use smb_wire::flags::{command, header};
 use smb_wire::request::HandleId;
 use smb_wire::{Header, continuity};
@@ -27,7 +28,7 @@ pub(crate) async fn relay(server: Arc<Server>) {
     let (ctx, mut after, mut tasks) = (server.ctx(Cred::root()), BreakCursor::default(), JoinSet::new());
     let revoke_all = |tasks: &mut JoinSet<()>| {
         for lease in server.leases.all() {
-            tasks.spawn(revoke(server.clone(), lease));
+            tasks.spawn_boxed(revoke(server.clone(), lease));
         }
     };
     loop {
@@ -52,7 +53,7 @@ pub(crate) async fn relay(server: Arc<Server>) {
         for sent in reply.breaks {
             if let Some(lease) = server.leases.find(sent.key) {
                 let server = server.clone();
-                tasks.spawn(async move { deliver(&server, &lease, Some(sent)).await });
+                tasks.spawn_boxed(async move { deliver(&server, &lease, Some(sent)).await });
             }
         }
     }

@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::session::{PendingLogon, Session};
 use crate::{ops, transport};
 use bytes::Bytes;
+use env::SpawnIn;
 use parking_lot::Mutex;
 use serve::Shutdown;
 use smb_wire::Header;
@@ -228,7 +229,7 @@ async fn read_requests(
         let permit = in_flight.clone().acquire_many_owned(compound.weight as u32).await;
         let watches = compound.members.iter().any(|member| member.header.command == command::CHANGE_NOTIFY);
         let (server, connection) = (server.clone(), connection.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             compound.run(&server, &connection).await;
             drop(permit);
         });

@@ -6,7 +6,7 @@ use crate::durable::{self, Durables};
 use crate::leases::Leases;
 use crate::persistent::{self, Restoration};
 use crate::session::Session;
-use env::{Clock, Random};
+use env::{Clock, Random, SpawnIn};
 use parking_lot::Mutex;
 use serve::{Limits, Shutdown};
 use std::collections::{BTreeMap, HashMap};
@@ -106,12 +106,12 @@ impl Server {
         let limits = Limits { connections: self.config.connections, ..Limits::default() };
         let server = self;
         let mut background = tokio::task::JoinSet::new();
-        background.spawn(crate::breaks::relay(server.clone()));
-        background.spawn(durable::expire(server.clone()));
-        background.spawn(persistent::restore(server.clone()));
+        background.spawn_boxed(crate::breaks::relay(server.clone()));
+        background.spawn_boxed(durable::expire(server.clone()));
+        background.spawn_boxed(persistent::restore(server.clone()));
         let serving = server.clone();
         let watching = server.clone();
-        let watches = tokio::spawn(async move { watching.serve_watches().await });
+        let watches = env::spawn(async move { watching.serve_watches().await });
         serve::run(listener, limits, shutdown.clone(), move |stream, peer| {
             let is_own = stream.local_addr().is_ok_and(|local| !is_foreign(local.ip().to_canonical()));
             let (server, shutdown) = (serving.clone(), shutdown.clone());

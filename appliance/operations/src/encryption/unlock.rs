@@ -2,6 +2,7 @@
 
 use super::{Encodings, node_keys};
 use admin::ControlError;
+use env::SpawnIn;
 use keys::KeyServer;
 use namespace::encoding::WrappedKey;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +94,7 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         }
     }
     for server in servers {
-        asking.spawn(ask(state.clone(), of(&server.name), server, renews));
+        asking.spawn_boxed(ask(state.clone(), of(&server.name), server, renews));
     }
     while let Some(Ok(found)) = asking.join_next().await {
         problems.keys.extend(found.keys);

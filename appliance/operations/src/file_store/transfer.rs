@@ -6,6 +6,7 @@ use super::path::FilePath;
 use super::{entry, owned_like, root};
 use admin::{ControlError, ErrorKind, FileEntry, FileReader, FileWriter};
 use bytes::{Bytes, BytesMut};
+use env::SpawnOn;
 use std::sync::Arc;
 use types::limits::IO_BYTES_MAX;
 use types::{AclChange, Attr, ByteRange, FileKind, FsError, Mode, Name, Retention, SetAttr, SetTime};
@@ -33,7 +34,7 @@ impl OpenFile {
     ) -> FsResult<OpenFile> {
         let opened =
             async move { open.await.map(|OpenReply { open, attr, .. }| OpenFile { vfs, open, attr }) };
-        tokio::spawn(opened).await.unwrap_or(Err(FsError::Io))
+        env::spawn(opened).await.unwrap_or(Err(FsError::Io))
     }
 }
 
@@ -42,7 +43,7 @@ impl Drop for OpenFile {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (vfs, open) = (self.vfs.clone(), self.open);
         // It fails only if a fail-over has already ended the open.
-        runtime.spawn(async move { vfs.close(&root(), Close { open }).await });
+        runtime.spawn_boxed(async move { vfs.close(&root(), Close { open }).await });
     }
 }
 

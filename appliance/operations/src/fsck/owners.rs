@@ -57,7 +57,7 @@ pub fn answer_checks(ownership: &Arc<Ownership>) {
 /// The pause ends when the sender is dropped, and closes it when it expires.
 async fn begin_pause(ownership: Arc<Ownership>) -> Result<watch::Sender<()>, FsError> {
     let ((pause, mut resumed), (paused, is_paused)) = (watch::channel(()), oneshot::channel());
-    tokio::spawn(async move {
+    env::spawn(async move {
         let Some(guard) = ownership.shards().pause_transactions().await else { return };
         let _ = paused.send(());
         let _ = timeout(PAUSE_MAX, resumed.changed()).await;

@@ -7,6 +7,7 @@ use super::{Context, STOP_TIMEOUT};
 use crate::core::{repair_settings, start_frontend};
 use control::documents::Documents;
 use control::topology::node_of_voter;
+use env::SpawnOn;
 use frontend::{DataPlane, Frontend};
 use metadata::Tenure;
 use node::cluster_node::Ownership;
@@ -67,7 +68,7 @@ async fn serve_on_own_runtime(
     mut stopped: Shutdown,
 ) -> Result<(), Failure> {
     let runtime = env::threads::runtime("owner", usize::MAX)?;
-    let serving = runtime.spawn(serve(
+    let serving = runtime.handle().spawn_boxed(serve(
         context.clone(),
         tenure.clone(),
         stopped.clone(),
@@ -114,7 +115,7 @@ async fn serve(
     operations::answer_checks(&ownership);
     repair::integrity::answer(ownership.store(), owners);
     let _mounts = context.clients.add(Arc::new(heads::clients::Mounts(files.clone(), shared.clone())));
-    let outliving = tokio::spawn({
+    let outliving = env::spawn({
         let shared = shared.clone();
         async move { shared.outlive().await }
     });
@@ -173,10 +174,10 @@ fn start_cluster_work(
     daemon: &tokio::runtime::Handle,
 ) -> (OwnerService, Trigger) {
     let Context { config, random, .. } = &**context;
-    tokio::spawn(repair::inventory::run(ownership.clone(), files.clone()));
+    env::spawn(repair::inventory::run(ownership.clone(), files.clone()));
     let rebuilt = Arc::new(repair::Progress::default());
-    tokio::spawn(repair::run(ownership.clone(), files.clone(), rebuilt.clone(), repair_settings(config)));
-    tokio::spawn(addresses::assigner::run(context.addresses.clone()));
+    env::spawn(repair::run(ownership.clone(), files.clone(), rebuilt.clone(), repair_settings(config)));
+    env::spawn(addresses::assigner::run(context.addresses.clone()));
     let parts = CoreParts {
         files: files.clone(),
         shared: shared.clone(),
@@ -186,7 +187,7 @@ fn start_cluster_work(
     };
     let admin = operations::serve_as_owner(parts, ownership.clone(), context.heads.subscribe(), has_lease);
     let (s3_jobs, s3_stopped) = serve::shutdown();
-    daemon.spawn(run_s3_jobs(context.clone(), s3_stopped));
+    daemon.spawn_boxed(run_s3_jobs(context.clone(), s3_stopped));
     (admin, s3_jobs)
 }
 

@@ -81,6 +81,7 @@ async fn enrol(site: &Site, request: JoinDirectory, old: Option<&Machine>) -> Re
 
 impl DirectoryStore {
     /// Joins a domain, or replaces the settings of the joined one.
+    #[env::boxed]
     pub async fn join(&self, request: JoinDirectory) -> Result<DirectoryStatus, ControlError> {
         let _changing = self.changing.lock().await;
         let (site, is_ldap) = (site(&request)?, request.kind == DirectoryKind::Ldap);
@@ -144,6 +145,7 @@ impl DirectoryStore {
     }
 
     /// Returns the directory that was left.
+    #[env::boxed]
     pub async fn leave(&self, request: LeaveDirectory) -> Result<DirectoryStatus, ControlError> {
         let _changing = self.changing.lock().await;
         let (status, membership) = (self.status(), self.row().ok_or_else(not_joined)?.membership);

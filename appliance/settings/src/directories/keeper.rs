@@ -7,6 +7,7 @@ use super::{Row, failure, invalid, not_joined};
 use crate::table::Table;
 use admin::ControlError;
 use directory::{Account, Machine, Service};
+use env::SpawnOn;
 use identity::DirectorySource;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ impl Keeper {
         let account =
             service.machine_account().map(|account| format!(" as {}", account.name)).unwrap_or_default();
         let alerts = Arc::new(Alerts(Some(format!("{place} {}{account}", service.domain().name)).into()));
-        let task = runtime.spawn(keep(service.clone(), rows, alerts.clone())).abort_handle();
+        let task = runtime.spawn_boxed(keep(service.clone(), rows, alerts.clone())).abort_handle();
         Keeper { service, alerts, task }
     }
 }

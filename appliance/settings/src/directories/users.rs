@@ -16,6 +16,7 @@ impl DirectoryStore {
     }
 
     /// Gives the members of a group a role in the console.
+    #[env::boxed]
     pub async fn set_role(&self, GroupRole { group, role }: GroupRole) -> Result<(), ControlError> {
         self.service()?;
         let missing = || {
@@ -36,6 +37,7 @@ impl DirectoryStore {
     }
 
     /// Does not ask the directory, which may be down or have lost the group.
+    #[env::boxed]
     pub async fn remove_role(&self, group: String) -> Result<(), ControlError> {
         self.refresh();
         let domain = self.directory.domain().ok_or_else(not_joined)?;
@@ -69,12 +71,14 @@ impl DirectoryStore {
     }
 
     /// The groups have no names yet.
+    #[env::boxed]
     pub async fn explain(&self, name: &str) -> Result<Option<UserExplanation>, ControlError> {
         self.refresh();
         self.directory.user(name).await.map_err(unavailable)?.map(|user| self.describe(&user)).transpose()
     }
 
     /// Has the directory check a user's password.
+    #[env::boxed]
     pub async fn check_login(
         &self,
         Login { name, password }: Login,

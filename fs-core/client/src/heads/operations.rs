@@ -160,7 +160,7 @@ impl Shared {
         self.await_owner(ctx).await?;
         let (sender, outcome) = oneshot::channel();
         let (received, receipt) = oneshot::channel();
-        tokio::spawn(self.clone().wait_for_lock(ctx.clone(), request, sender, receipt));
+        env::spawn(self.clone().wait_for_lock(ctx.clone(), request, sender, receipt));
         let outcome = outcome.await.unwrap_or(Err(FsError::Io));
         // The task is gone only if the runtime is.
         let _ = received.send(());

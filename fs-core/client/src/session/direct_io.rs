@@ -95,7 +95,7 @@ impl DirectIo {
         if !state.is_offered && state.asked.is_none_or(|asked| asked.elapsed() >= ASK_INTERVAL) {
             state.asked = Some(Instant::now());
             let this = self.clone();
-            tokio::spawn(async move {
+            env::spawn(async move {
                 if this.drives.is_offered().await {
                     this.state.lock().is_offered = true;
                 }

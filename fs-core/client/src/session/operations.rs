@@ -48,8 +48,8 @@ impl VfsClient {
         R: Future<Output = ()> + Send + 'static,
     {
         self.shared.listens.store(true, Ordering::Release);
-        let listening = tokio::spawn(callbacks::listen(self.shared.clone(), Arc::new(told))).abort_handle();
-        let keeping = tokio::spawn(callbacks::keep_heard(self.shared.clone())).abort_handle();
+        let listening = env::spawn(callbacks::listen(self.shared.clone(), Arc::new(told))).abort_handle();
+        let keeping = env::spawn(callbacks::keep_heard(self.shared.clone())).abort_handle();
         self.tasks.lock().extend([listening, keeping]);
     }
 

@@ -104,7 +104,7 @@ impl Shared {
         let (ctx, data) = (Ctx { request: None, ..ctx.clone() }, BytesMut::from(&write.data[..]));
         if let Some(full) = upload.run.replace(Run { ctx, open: write.open, offset, data, memory }) {
             let this = self.clone();
-            upload.sending = Some(tokio::spawn(async move { this.send_run(file, full).await }));
+            upload.sending = Some(env::spawn(async move { this.send_run(file, full).await }));
         }
         Ok(true)
     }

@@ -308,7 +308,7 @@ impl Shared {
             return;
         };
         let (shared, client) = (self.clone(), client.clone());
-        tokio::spawn(async move {
+        env::spawn(async move {
             tokio::time::sleep_until(used + KERNEL_TTL + ANSWER_DELAY).await;
             shared.trees.state.lock().trees.remove(&root);
             shared.trees.progress.notify_waiters();

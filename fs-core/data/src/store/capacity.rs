@@ -4,6 +4,7 @@ use super::write::{cells_of, narrowest};
 use super::{DEADLINE, Inner};
 use crate::place::stored_bytes;
 use drive::{DriveReply, DriveRequest, Purpose};
+use env::SpawnIn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,7 +116,7 @@ async fn refresh(inner: &Arc<Inner>) {
     for info in view.map.drives.iter().filter(|drive| drive.state.is_in_service()) {
         let Some(drive) = view.drives.get(&info.id).cloned() else { continue };
         let weight = u128::from(view.shares.get(&info.id).copied().unwrap_or(0));
-        asks.spawn(async move { (drive.id, weight, drive.call(DriveRequest::Stat, DEADLINE).await) });
+        asks.spawn_boxed(async move { (drive.id, weight, drive.call(DriveRequest::Stat, DEADLINE).await) });
     }
     let (mut weights, mut writable, mut stored, mut held_back) = (0u128, 0u128, 0u64, 0u64);
     let (mut total, mut by_drive) = (None::<(u64, u128)>, BTreeMap::new());

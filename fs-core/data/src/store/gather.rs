@@ -11,6 +11,7 @@ use crate::{DataError, StripePlace};
 use bytes::Bytes;
 use cluster::{Cell, CellState};
 use drive::{DriveError, DriveReply, DriveRequest};
+use env::SpawnIn;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -163,7 +164,7 @@ impl<'a> Gather<'a> {
         let window = self.chunks[index].wanted.map_or(window, |wanted| wanted.join(&window));
         self.chunks[index].asked = Some(window);
         let place = *self.place;
-        self.asks.spawn(async move { (index, window, fetch(&drive, &place, index, window).await) });
+        self.asks.spawn_boxed(async move { (index, window, fetch(&drive, &place, index, window).await) });
     }
 
     /// Takes an answer; whether it is bad news.

@@ -13,6 +13,7 @@ use super::{DEADLINE, Dispatcher, Inner, Outcome, Task, View};
 use crate::{DataError, StripePlace};
 use cluster::CellMove;
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest, WriteChunk};
+use env::{SpawnIn, SpawnOn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -99,7 +100,7 @@ impl Drop for CellCopies {
         {
             let end = Step::End { id: self.id, epoch: self.inner.view().map.epoch };
             // It fails only when all stores stop.
-            drop(runtime.spawn(siblings.call(SiblingCall(end))));
+            drop(runtime.spawn_boxed(siblings.call(SiblingCall(end))));
         }
     }
 }
@@ -232,7 +233,9 @@ impl CellCopies {
         let mut running = JoinSet::new();
         for (step, chunk) in chunks {
             let (dispatcher, task) = (dispatcher.clone(), Task::Copy { chunk, from: step.from, to: step.to });
-            running.spawn(async move { (step, chunk, dispatcher.run(Some(step.to), task, |_| true).await) });
+            running.spawn_boxed(
+                async move { (step, chunk, dispatcher.run(Some(step.to), task, |_| true).await) },
+            );
         }
         while let Some(ended) = running.join_next().await {
             let (step, chunk, outcome) = ended.map_err(|error| DataError::Unavailable(error.to_string()))?;
@@ -273,7 +276,7 @@ impl CellCopies {
             while running.len() < CONCURRENCY
                 && let Some((step, key)) = jobs.next()
             {
-                running.spawn(refresh_copy(self.inner.clone(), step, key));
+                running.spawn_boxed(refresh_copy(self.inner.clone(), step, key));
             }
             let Some(ended) = running.join_next().await else { return Ok(()) };
             ended.map_err(|error| DataError::Unavailable(error.to_string()))??;

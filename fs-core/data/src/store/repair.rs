@@ -5,6 +5,7 @@ use super::{DEADLINE, Inner, WRITE_DEADLINE, count};
 use crate::{DataError, StripePlace};
 use cluster::CellState;
 use drive::{DriveError, DriveReply, DriveRequest, Purpose, WriteChunk};
+use env::SpawnIn;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use types::limits::BLOCK_BYTES;
@@ -29,7 +30,7 @@ pub(super) fn later(inner: &Arc<Inner>, place: &StripePlace, faulty: &[usize]) {
     }
     let Ok(permit) = inner.repairs.clone().try_acquire_owned() else { return };
     let (inner, place, faulty) = (inner.clone(), *place, faulty.to_vec());
-    tokio::spawn(async move {
+    env::spawn(async move {
         for &index in &faulty {
             // Many readers may find the same chunk bad: one of them is enough.
             let key = place.key(index);
@@ -62,7 +63,7 @@ pub(super) async fn repair(inner: &Arc<Inner>, place: &StripePlace) -> Result<Re
             continue;
         };
         let request = DriveRequest::Verify { key: place.key(index) };
-        checks.spawn(async move { (index, drive.call(request, DEADLINE).await) });
+        checks.spawn_boxed(async move { (index, drive.call(request, DEADLINE).await) });
     }
     while let Some(ended) = checks.join_next().await {
         let (index, found) = ended.map_err(|error| DataError::Unavailable(error.to_string()))?;

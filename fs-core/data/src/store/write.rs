@@ -9,7 +9,7 @@ use cluster::{Cell, CellState, Scheme};
 use drive::chunk::block_crcs;
 use drive::service::FREE_MAX;
 use drive::{ChunkKey, DriveError, DriveRequest, Purpose, WriteChunk};
-use env::AlignedBuf;
+use env::{AlignedBuf, SpawnIn};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -263,7 +263,7 @@ async fn attempt(
             purpose,
             verified: true,
         };
-        writes.spawn(async move {
+        writes.spawn_boxed(async move {
             let result = drive.call(DriveRequest::Write(request), deadline).await;
             (index, drive, result)
         });
@@ -361,7 +361,7 @@ pub(super) async fn free(inner: &Arc<Inner>, places: &[StripePlace]) -> Vec<Resu
             continue;
         };
         let writer = inner.writer;
-        frees.spawn(async move {
+        frees.spawn_boxed(async move {
             let mut failed = Vec::new();
             for part in keys.chunks(FREE_MAX) {
                 let keys = part.iter().map(|(_, key)| *key).collect();

@@ -21,7 +21,7 @@ impl Guests {
         }
         peer.set_authenticated();
         let (shown, peer) = (self.0.clone(), peer.clone());
-        tokio::spawn(async move {
+        env::spawn(async move {
             let end = || shown.lock().get(&peer.connection).map(|at| *at + IDLE_MAX);
             while let Some(end) = end().filter(|end| *end > Instant::now()) {
                 sleep_until(end).await;

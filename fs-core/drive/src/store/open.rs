@@ -135,7 +135,7 @@ impl ChunkStore {
         });
         drop_torn(&shared, &mut journal, &tail, rebuilt).await?;
         let (commits, queue) = mpsc::channel(COMMIT_QUEUE);
-        let committer = tokio::spawn(commit::run(shared.clone(), journal, queue));
+        let committer = env::spawn(commit::run(shared.clone(), journal, queue));
         Ok(ChunkStore { shared, commits: Mutex::new(Some(commits)), committer: Mutex::new(Some(committer)) })
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn write(
     let (header, fence) = place(shared, &write)?;
     let shared = shared.clone();
     // A task of its own: what has begun ends, also when the asker gives up.
-    let task = tokio::spawn(async move {
+    let task = env::spawn(async move {
         let mut buffer = AlignedBuf::copied(BLOCK_BYTES, &write.data, 0);
         header.encode(&mut buffer);
         let change = Change::Put { header: header.clone(), replace: write.replace, fence };

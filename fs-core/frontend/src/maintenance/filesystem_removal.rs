@@ -10,6 +10,7 @@ use crate::metadata_read::read;
 use crate::propose::unexpected;
 use crate::{Core, Frontend};
 use bytes::Bytes;
+use env::SpawnIn;
 use namespace::queries::accounts;
 use namespace::queries::removal::{self, Left};
 use namespace::{Action, Reply};
@@ -159,7 +160,7 @@ impl Maintenance<'_> {
                 break;
             }
             let this = self.core.clone();
-            under_way.spawn(async move { this.maintenance().empty_slot(fs, slot, inodes).await });
+            under_way.spawn_boxed(async move { this.maintenance().empty_slot(fs, slot, inodes).await });
         }
         while let Some(one) = under_way.join_next().await {
             result = super::ended(Some(one)).and(result);

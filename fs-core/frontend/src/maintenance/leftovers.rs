@@ -25,7 +25,7 @@ pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
             frontend.maintenance().enqueue(Work::Drain(file));
         }
     }
-    tokio::spawn(uncommitted(frontend.clone(), born));
+    env::spawn(uncommitted(frontend.clone(), born));
     Ok(())
 }
 

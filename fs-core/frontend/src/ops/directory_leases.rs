@@ -5,6 +5,7 @@
 
 use crate::Frontend;
 use crate::inode::opens::Role;
+use env::SpawnOn;
 use locking::{CacheConflict, Caching, OpenKey};
 use types::{FileId, FileKind};
 use vfs::{CacheKey, OpenId};
@@ -46,7 +47,7 @@ impl Drop for ListedChange {
         if !fe.locks.breaks(|breaks| breaks.listed_changes.insert((file, named_in, spared))) {
             return;
         }
-        runtime.spawn(async move {
+        runtime.spawn_boxed(async move {
             fe.locks.breaks(|breaks| breaks.listed_changes.remove(&(file, named_in, spared)));
             for dir in leased_parents(&fe, file, named_in).await {
                 fe.locks.break_caching(dir, CacheConflict::Listing(spared));

@@ -131,7 +131,7 @@ impl Holds {
         let ((granted, is_granted), (outcome, awaited)) = (oneshot::channel(), oneshot::channel());
         self.0.pending.lock().insert(number, Pending { granted, outcome: awaited });
         let (this, (end, ended)) = (self.clone(), oneshot::channel());
-        tokio::spawn(async move {
+        env::spawn(async move {
             let result = this.owners().call(owner, call).await.map(drop);
             this.0.pending.lock().remove(&number);
             let _ = end.send(result);

@@ -110,7 +110,7 @@ pub(crate) fn start(frontend: &Frontend) {
     }
     frontend.write_back().withhold_space();
     let weak = Arc::downgrade(&frontend.0);
-    tokio::spawn(news::run(weak.clone(), frontend.peers().state.clone()));
+    env::spawn(news::run(weak.clone(), frontend.peers().state.clone()));
     frontend.owners().handle(move |call: Upkeep| {
         let this = weak.upgrade().map(Frontend);
         async move { this.ok_or(FsError::Uncertain)?.peers().answer_upkeep(call).await }

@@ -4,6 +4,7 @@ use super::Quotas;
 use super::TENANT_QUOTAS;
 use crate::maintenance::{CONCURRENT_FILES, ended};
 use crate::{Core, Frontend};
+use env::SpawnIn;
 use namespace::Reply;
 use namespace::quotas::{QuotaAction, queries};
 use std::sync::Weak;
@@ -42,7 +43,7 @@ pub(crate) async fn run(weak: Weak<Core>) {
         for fs in filesystems.into_iter().filter(|fs| this.removals().of(*fs).is_none()) {
             let (counting, reloads) = quotas.edit(fs, |book| (book.counting, book.reloads > 0));
             if counting && counts.iter().all(|(other, _)| *other != fs) {
-                counts.push((fs, tokio::spawn(count(weak.clone(), fs))));
+                counts.push((fs, env::spawn(count(weak.clone(), fs))));
             }
             if reloads && may_reload {
                 reload = now + RELOAD;
@@ -131,7 +132,7 @@ impl Quotas<'_> {
                 result = result.and(ended(steps.join_next().await));
             }
             let this = self.core.clone();
-            steps.spawn(async move { this.quotas().relabel_some(fs, slot, number).await });
+            steps.spawn_boxed(async move { this.quotas().relabel_some(fs, slot, number).await });
         }
         while !steps.is_empty() {
             result = result.and(ended(steps.join_next().await));

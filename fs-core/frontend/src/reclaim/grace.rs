@@ -5,6 +5,7 @@ use crate::metadata_read::read;
 use crate::reclaim::clients::Clients;
 use crate::reclaim::clients::owners::{self, ClientCall};
 use crate::{Core, Frontend};
+use env::SpawnIn;
 use env::awake;
 use namespace::queries::{inode, pending};
 use std::sync::atomic::Ordering;
@@ -92,7 +93,7 @@ impl Reclaim<'_> {
                 dropping.join_next().await;
             }
             let this = self.core.clone();
-            dropping.spawn(async move {
+            dropping.spawn_boxed(async move {
                 let active = this.inodes.get(file);
                 let _still = active.gate.write().await;
                 // With the gate held, no request is between removing the last link and recording that.

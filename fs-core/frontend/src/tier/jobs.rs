@@ -137,7 +137,7 @@ impl Tier<'_> {
         let report = TierJob { id, kind, path, on_drives: 0, tiered: 0, moved: 0, result: None };
         let (this, job) = (self.core.clone(), Arc::new(Mutex::new(report.clone())));
         jobs.push_back(job.clone());
-        tokio::spawn(async move {
+        env::spawn(async move {
             let result = this.tier().run_job(kind, top, &job).await;
             job.lock().result = Some(result.map_err(|error| error.to_string()));
         });

@@ -153,7 +153,7 @@ impl Tier<'_> {
             let (window, is_new) = read_ahead.window((id, index));
             if is_new && let Ok(permit) = read_ahead.fetches.clone().try_acquire_owned() {
                 let (this, object, window) = (self.core.clone(), object.clone(), window.clone());
-                tokio::spawn(async move {
+                env::spawn(async move {
                     this.tier().fill(&window, &object, index).await;
                     drop(permit);
                 });

@@ -4,6 +4,7 @@ use super::Tier;
 use super::{TierError, TierPolicy, TierState, TierUsage, layout};
 use crate::{PlacedStripe, StripeError};
 use bytes::Bytes;
+use env::SpawnIn;
 use namespace::queries::accounts;
 use namespace::records::Stripe;
 use namespace::tier::records::{Member, ObjectId};
@@ -105,7 +106,7 @@ impl Tier<'_> {
                 && let Some(bundle) = bundles.next()
             {
                 let (this, policy) = (self.core.clone(), policy.clone());
-                running.spawn(async move { this.tier().move_bundle(fs, &policy, bundle).await });
+                running.spawn_boxed(async move { this.tier().move_bundle(fs, &policy, bundle).await });
             }
             let Some(ended) = running.join_next().await else { break };
             result = result.and(ended.unwrap_or(Err(FsError::Io.into())));

@@ -12,6 +12,7 @@ use crate::writeback::dirty::Dirty;
 use crate::{PlacedStripe, Purpose, StripeError};
 use batches::{Batch, EXTENTS_PER_COMMAND, Packed, batches_of, in_commands, pack, shorter};
 use bytes::{Bytes, BytesMut};
+use env::SpawnIn;
 use env::aligned::joined;
 use namespace::records::{Body, Inode};
 use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Extent, Failure, Reply};
@@ -294,7 +295,7 @@ impl WriteBack<'_> {
                 && let Some(packed) = packed.next()
             {
                 let this = self.core.clone();
-                writes.spawn(async move { this.write_back().write_packed(file, packed).await });
+                writes.spawn_boxed(async move { this.write_back().write_packed(file, packed).await });
             }
             match writes.join_next().await {
                 Some(Ok((written, result))) => {

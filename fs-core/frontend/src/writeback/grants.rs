@@ -133,7 +133,7 @@ impl<'a> WriteBack<'a> {
         }
         self.state.reserved_bytes.fetch_add(stored, Ordering::Relaxed);
         let this = self.core.clone();
-        tokio::spawn(async move {
+        env::spawn(async move {
             let _ = timeout(GRANT_LIFETIME + CLOCK_MARGIN, entry.used.notified()).await;
             let unused = entry.grant.lock().await.take();
             this.write_back().reserved_bytes.fetch_sub(stored, Ordering::Relaxed);

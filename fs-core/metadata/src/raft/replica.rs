@@ -9,6 +9,7 @@ use crate::batch::{Batch, Replies};
 use crate::fence::Fence;
 use crate::maps::Maps;
 use crate::{MetadataError, ShardConfig};
+use env::SpawnOn;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
@@ -187,14 +188,17 @@ impl Replica {
     pub(crate) async fn on_snapshot(&self, from: u64, step: SnapshotStep) -> Result<Reply, MetadataError> {
         let (mut receiver, raft) = (self.receiver.clone().lock_owned().await, self.raft.clone());
         // A task of its own, so that the caller's timeout cannot cancel it halfway.
-        self.runtime.spawn(async move { receiver.step(&raft, from, step).await }).await.map_err(stopped)?
+        self.runtime
+            .spawn_boxed(async move { receiver.step(&raft, from, step).await })
+            .await
+            .map_err(stopped)?
     }
 
     /// Deletes what has arrived of a snapshot whose sender has fallen silent.
     pub(crate) fn expire_transfer(self: &Arc<Self>) {
         let receiver = self.receiver.clone().try_lock_owned().ok();
         if let Some(mut receiver) = receiver.filter(|receiver| receiver.is_abandoned()) {
-            self.runtime.spawn(async move {
+            self.runtime.spawn_boxed(async move {
                 if let Err(error) = receiver.delete_others().await {
                     tracing::warn!(%error, "cannot delete an incomplete snapshot of the metadata store");
                 }

@@ -4,6 +4,7 @@ use super::view::RemoteView;
 use super::wire::{Ask, Failure, ShardAsk, ShardLimits, ShardTell, Tell, VIEWS_MAX, service};
 use crate::{Answer, Locking, Member, MetadataError, Record, Tenure, TxId, UnderWay};
 use bytes::Bytes;
+use env::SpawnOn;
 use fabric::{Address, Client, FabricError, Link};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -113,7 +114,7 @@ impl Way {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if first {
             let way = Arc::downgrade(self);
-            runtime.spawn(async move {
+            runtime.spawn_boxed(async move {
                 tokio::time::sleep(RELEASE).await;
                 if let Some(way) = way.upgrade() {
                     way.tell_released().await;

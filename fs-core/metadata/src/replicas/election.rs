@@ -3,6 +3,7 @@
 
 use super::Voter;
 use crate::raft::wire::{Reply, Request};
+use env::SpawnIn;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,7 @@ async fn poll(voter: &Voter) -> bool {
     let mut calls = JoinSet::new();
     for peer in members.voters().into_iter().filter(|peer| *peer != voter.id) {
         let peers = voter.peers.clone();
-        calls.spawn(async move { (peer, peers.call(peer, Request::Poll { last, released }).await) });
+        calls.spawn_boxed(async move { (peer, peers.call(peer, Request::Poll { last, released }).await) });
     }
     let mut supporters = BTreeSet::from([voter.id]);
     let mut deadline = Instant::now() + Duration::from_secs(60);

@@ -11,6 +11,7 @@ use crate::fence::tenure_ended;
 use crate::raft::wire::{Renewal, Reply, Request, TenureId};
 use crate::sim::ReplicationBug;
 use bytes::Bytes;
+use env::SpawnOn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -80,7 +81,7 @@ pub(super) fn share(
     *sharing = Sharing { id, grant: Some(grant.clone()), members };
     voter.changed.notify_one();
     for (member, shards) in parts {
-        voter.runtime.spawn(supervise(tenure.clone(), id, *member, shards.clone(), note.clone()));
+        voter.runtime.spawn_boxed(supervise(tenure.clone(), id, *member, shards.clone(), note.clone()));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::MetadataError;
 use crate::raft::Replica;
 use crate::raft::wire::{Renewal, Reply, Request, TenureId};
 use bytes::Bytes;
+use env::{SpawnIn, SpawnOn};
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,7 +82,7 @@ pub(super) async fn next_offer(voter: &Voter) -> Offer {
 pub(super) async fn accept(voter: &Arc<Voter>, offer: Offer) -> Option<Tenure> {
     let mut beginning = Beginning::of(&offer.grant);
     let is_ready = Arc::new(AtomicBool::new(false));
-    voter.runtime.spawn(renew(voter.clone(), offer.clone(), is_ready.clone()));
+    voter.runtime.spawn_boxed(renew(voter.clone(), offer.clone(), is_ready.clone()));
     let begin = async {
         let grant = &offer.grant;
         let terms = voter.replicas().enumerate().map(|(position, replica)| async move {
@@ -138,7 +139,7 @@ async fn renew(voter: Arc<Voter>, Offer { id, leader, grant }: Offer, is_ready: 
                         voter.peers.retry_now();
                         while heartbeats.try_join_next().is_some() {}
                         let voter = voter.clone();
-                        heartbeats.spawn(async move {
+                        heartbeats.spawn_boxed(async move {
                             join_all(voter.replicas().map(|replica| replica.heartbeat())).await;
                         });
                     }
@@ -162,7 +163,7 @@ async fn renew(voter: Arc<Voter>, Offer { id, leader, grant }: Offer, is_ready: 
                 });
                 let request = Request::Renew(Renewal { id, acceptance: since, caught_up });
                 let peers = voter.peers.clone();
-                calls.spawn(async move { (sent, peers.call(leader, request).await) });
+                calls.spawn_boxed(async move { (sent, peers.call(leader, request).await) });
             }
         }
     }

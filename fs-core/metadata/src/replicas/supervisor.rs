@@ -6,6 +6,7 @@ use super::{Leadership, Voter, election, gather, sharing};
 use crate::MetadataError;
 use crate::raft::wire::{Reply, Request};
 use crate::sim::ReplicationBug;
+use env::SpawnIn;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -95,10 +96,10 @@ impl Drop for Exit {
 pub(super) async fn run(voter: Arc<Voter>) {
     let _exit = Exit(voter.clone());
     let mut tasks = JoinSet::new();
-    tasks.spawn(election::run(voter.clone()));
+    tasks.spawn_boxed(election::run(voter.clone()));
     for position in 0..voter.groups.len() {
         let voter = voter.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let group = &voter.groups[position];
             let reason = group.replica.watch(|| voter.changed.notify_one()).await;
             voter.stop(group.shard.failure().unwrap_or(reason));
@@ -258,7 +259,8 @@ impl Supervisor {
 
     fn send(&mut self, peer: u64, term: u64, request: Request) {
         let (peers, sent) = (self.voter.peers.clone(), self.voter.now());
-        self.pings.spawn(async move { Pong { peer, term, sent, reply: peers.call(peer, request).await } });
+        self.pings
+            .spawn_boxed(async move { Pong { peer, term, sent, reply: peers.call(peer, request).await } });
     }
 
     fn on_pong(&mut self, Pong { peer, term, sent, reply }: Pong) {
@@ -291,7 +293,7 @@ impl Supervisor {
         if (has_returned || peer_term > term) && self.heartbeats.as_ref().is_none_or(JoinHandle::is_finished)
         {
             let voter = self.voter.clone();
-            self.heartbeats = Some(tokio::spawn(async move {
+            self.heartbeats = Some(env::spawn(async move {
                 join_all(voter.replicas().map(|replica| replica.heartbeat())).await;
             }));
         }
@@ -327,7 +329,7 @@ impl Supervisor {
         let terms = terms.filter(|terms| terms[0] == leader.term);
         let has_lease = voter.now() < leader.lease.until();
         if terms.is_none() && has_lease && leader.gathering.as_ref().is_none_or(JoinHandle::is_finished) {
-            leader.gathering = Some(tokio::spawn(gather::run(voter.clone(), leader.term)));
+            leader.gathering = Some(env::spawn(gather::run(voter.clone(), leader.term)));
         }
         let published = voter.leadership.borrow().as_ref().map(|leadership| leadership.terms.clone());
         if published != terms {

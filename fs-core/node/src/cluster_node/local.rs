@@ -16,6 +16,7 @@ use control::topology::{Layout, Topology, Voter, drive_number};
 use crypto::cluster_key;
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
+use env::SpawnOn;
 use fabric::Registration;
 use futures_util::future::join_all;
 use map::Machine;
@@ -291,7 +292,7 @@ impl ClusterNode {
         running.services.remove(&number);
         let bay = self.local.bays.write().remove(&number);
         if let Some(Ok(open)) = bay.map(|bay| bay.open) {
-            let closing = self.runtime.spawn(async move { open.close().await });
+            let closing = self.runtime.spawn_boxed(async move { open.close().await });
             if timeout(DRIVE_TIMEOUT, closing).await.is_err() {
                 tracing::warn!(bay = number, "the drive does not close; going on without it");
             }

@@ -4,6 +4,7 @@ use super::ClusterNode;
 use control::topology::node_of_drive;
 use data::{ChunkPeer, PeerFuture, RemoteDrive};
 use drive::{DriveError, DriveReply, DriveRequest, Writer};
+use env::SpawnOn;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 use types::DriveId;
@@ -37,7 +38,7 @@ impl Inner {
         }
         let drive = self.node.local.drive(self.id).ok_or(DriveError::Closed)?;
         // The chunk store outlives the tenure, whose runtime may end in the middle of a request.
-        let call = self.node.runtime.spawn(async move { drive.peer.call(request).await });
+        let call = self.node.runtime.spawn_boxed(async move { drive.peer.call(request).await });
         call.await.unwrap_or(Err(DriveError::Closed))
     }
 }

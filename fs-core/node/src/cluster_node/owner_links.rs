@@ -9,6 +9,7 @@ use bytes::Bytes;
 use control::owners::Assignment;
 use control::topology::node_of_voter;
 use data::StripeStore;
+use env::SpawnOn;
 use fabric::{Access, Client, FabricError, Handler, Limits, Message, Peer, Query, Registration};
 use frontend::{OwnerLinks, Owners, Topic};
 use futures_util::future::{BoxFuture, join_all, try_join_all};
@@ -141,7 +142,7 @@ struct Loss {
 impl Loss {
     fn report(&self, why: &str) {
         let (Loss { tenure, voter, .. }, why) = (self.clone(), format!("an owner is lost: {why}"));
-        self.runtime.spawn(async move {
+        self.runtime.spawn_boxed(async move {
             sleep(BLAME_DELAY).await;
             tenure.end_blaming(voter, &why);
         });
@@ -213,7 +214,7 @@ impl Link {
         let to = node_of_voter(loss.voter);
         let client: Client<Request, Reply> = connect(node, to, owner_service(epoch), limits()).await;
         let (watched, of_watcher) = (client.clone(), loss.clone());
-        tokio::spawn(async move {
+        env::spawn(async move {
             watched.closed().await;
             of_watcher.report("its connection has closed");
         });
@@ -235,7 +236,7 @@ impl Link {
     /// Runs as a task, so that a caller that goes away does not cancel the request.
     fn call(&self, request: Request, message: Bytes) -> BoxFuture<'static, Result<Bytes, FsError>> {
         let Link { client, loss } = self.clone();
-        let call = self.loss.runtime.spawn(async move {
+        let call = self.loss.runtime.spawn_boxed(async move {
             match client.call(request, message, None).await {
                 Ok((reply, payload)) => reply.map(|()| payload),
                 Err(error @ FabricError::TooLarge { .. }) => {

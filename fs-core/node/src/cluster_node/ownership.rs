@@ -83,7 +83,7 @@ impl Ownership {
         let writer = Writer { id: WRITER, epoch: assignment.epoch.into() };
         let peers = peers_of(&node, &map, writer, &Peers::new());
         // Without waiting: a drive that misses this is fenced before its first change.
-        peers.values().for_each(|peer| drop(tokio::spawn(peer.call(DriveRequest::Fence { writer }))));
+        peers.values().for_each(|peer| drop(env::spawn(peer.call(DriveRequest::Fence { writer }))));
         let random = node.settings.random.clone();
         let store = StripeStore::open(StripeStoreConfig { map, peers: peers.clone(), writer, random });
         let store = store.map_err(NodeError::failed)?;

@@ -7,7 +7,7 @@ use super::{ClusterNode, NodeError};
 use bytes::Bytes;
 use control::snapshot::Snapshot;
 use control::topology::node_of_voter;
-use env::{Clock, SystemClock, awake};
+use env::{Clock, SpawnIn, SpawnOn, SystemClock, awake};
 use fabric::{Access, FabricError, Handler, Link, Registration};
 use frontend::Room;
 use futures_util::future::join_all;
@@ -241,8 +241,9 @@ impl ClusterNode {
         let heartbeat = Heartbeat { revision: *self.revision.borrow(), push, detailed };
         let (sent, link) = (Instant::now(), peer.clone());
         // A task of its own, so that a slow handshake is not cancelled with the heartbeat.
-        let call =
-            self.runtime.spawn(async move { link.heartbeats.call(heartbeat, Bytes::new(), None).await });
+        let call = self
+            .runtime
+            .spawn_boxed(async move { link.heartbeats.call(heartbeat, Bytes::new(), None).await });
         let reply = match awake::timeout_at(awake::now() + SILENCE, call).await {
             Ok(reply) => reply.unwrap_or(Err(FabricError::Closed)),
             Err(_) => Err(FabricError::TimedOut),
@@ -318,7 +319,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
     loop {
         for id in node.topology().members().map(|member| member.id).filter(|id| called.insert(*id)) {
             let node = node.clone();
-            callers.spawn(async move {
+            callers.spawn_boxed(async move {
                 while node.topology().members().any(|member| member.id == id) {
                     node.heartbeat(id, None, false).await;
                     tokio::time::sleep(INTERVAL).await;

@@ -3,6 +3,7 @@
 use super::ClusterNode;
 use bytes::Bytes;
 use control::topology::node_of_voter;
+use env::SpawnOn;
 use fabric::{Access, Handler, Limits, Link, Query, Registration};
 use metadata::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
 use parking_lot::Mutex;
@@ -63,8 +64,10 @@ impl RaftTransport for RaftLinks {
         let link = self.link(node_of_voter(to), urgent).filter(|_| self.enabled.load(Ordering::Acquire));
         let Some(link) = link else { return Box::pin(async { Err(io::ErrorKind::NotConnected.into()) }) };
         // The shards' threads have no sockets.
-        let call =
-            self.node.runtime.spawn(async move { link.call(Message, message, Some(CALL_TIMEOUT)).await });
+        let call = self
+            .node
+            .runtime
+            .spawn_boxed(async move { link.call(Message, message, Some(CALL_TIMEOUT)).await });
         Box::pin(async move {
             match call.await?.map_err(io::Error::other)? {
                 (true, reply) => Ok(reply),

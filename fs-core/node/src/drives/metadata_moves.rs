@@ -145,7 +145,7 @@ impl DriveManager {
             invalidated.into_iter().for_each(|epoch| self.invalidated.store(epoch, Ordering::Relaxed));
         }
         // It may hang.
-        closing.into_iter().for_each(|open| drop(tokio::spawn(async move { open.close().await })));
+        closing.into_iter().for_each(|open| drop(env::spawn(async move { open.close().await })));
         Ok(())
     }
 

@@ -106,7 +106,7 @@ impl ClusterHandler {
         wrap: impl FnOnce(ClusterHandler) -> H,
     ) -> ClusterService {
         self.heads.serve_owners();
-        tokio::spawn(self.heads.clone().recover());
+        env::spawn(self.heads.clone().recover());
         let lease = self.lease.clone();
         let registration = port.register(wire::SERVICE, access, Arc::new(wrap(self)), wire::cluster_limits());
         ClusterService { lease, registrations: vec![registration] }

@@ -14,6 +14,7 @@ use crate::sessions::mounts::POLL_INTERVAL;
 use crate::sessions::owners::{SessionCall, root};
 use crate::sessions::serve::{ServeOptions, Service};
 use calls::CachedCall;
+use env::SpawnOn;
 use fabric::Peer;
 use parking_lot::Mutex;
 use rpc::wire::{Answer, CallSlot, HeadClient};
@@ -203,7 +204,7 @@ impl Heads {
         // Outside a runtime the tenure is ending.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             drop(table);
-            runtime.spawn(self.clone().expire(session, Some(peer.connection)));
+            runtime.spawn_boxed(self.clone().expire(session, Some(peer.connection)));
         }
     }
 }

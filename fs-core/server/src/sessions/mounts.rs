@@ -302,7 +302,7 @@ impl MountRegistry {
             }
             Store::Replicated(save) => {
                 let (save, text) = (save.clone(), cluster_content(&known, &self.heads.lock().all));
-                let saving = tokio::spawn(async move {
+                let saving = env::spawn(async move {
                     save_until_stored(&save, &text).await;
                     drop(known);
                 });

@@ -4,7 +4,7 @@ use crate::recall::coherent::Coherent;
 use crate::sessions::mounts::Process;
 use crate::sessions::owners::{Departure, SessionCall};
 use bytes::Bytes;
-use env::{Clock, SystemClock, awake};
+use env::{Clock, SpawnOn, SystemClock, awake};
 use fabric::{Handler, Peer, Who};
 use frontend::run_to_completion;
 use locking::{Granted, Mark};
@@ -388,7 +388,7 @@ impl Handler<Call, Answer> for Service {
                 .several()
                 .filter(|owners| owners.is_first())
                 .map(|_| self.ending.clone());
-            runtime.spawn(async move {
+            runtime.spawn_boxed(async move {
                 let left = awake::now();
                 Process::ends_before(left + lease.min(RECONNECT_GRACE), process).await;
                 if all.lock().left.get(&client) != Some(&turn) {

@@ -23,7 +23,7 @@ impl Head {
             if owners.has_other_acl(&attr) {
                 // The kernel keeps its ACL over a stat(2). An invalidation now would make it drop this reply.
                 let (pages, file) = (pages.clone(), attr.file);
-                tokio::spawn(async move {
+                env::spawn(async move {
                     tokio::time::sleep(crate::trusted::TAKEN).await;
                     pages.invalidate(file).await;
                 });

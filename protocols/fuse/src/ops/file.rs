@@ -54,7 +54,7 @@ impl Head {
         let close = move |opened: OpenReply| {
             let ctx = Ctx { client, ..Ctx::new(Cred::root()) };
             // If this fails, the open ends with the mount.
-            tokio::spawn(async move { vfs.close(&ctx, Close { open: opened.open }).await });
+            env::spawn(async move { vfs.close(&ctx, Close { open: opened.open }).await });
         };
         // The kernel's locks keep later writers behind a truncation only until the reply.
         let caller = if flags.contains(OFlags::TRUNC) { UNTIL_DONE } else { request.pid };

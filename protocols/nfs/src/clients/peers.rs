@@ -62,7 +62,7 @@ impl Shared {
             return;
         }
         let (shared, client) = (Arc::clone(self), Arc::clone(client));
-        tokio::spawn(async move {
+        env::spawn(async move {
             let _one = client.recording.lock().await;
             client.state().peers.is_queued = false;
             let Some(record) = shared.clients.record(&client) else { return };

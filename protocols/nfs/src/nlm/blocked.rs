@@ -83,7 +83,7 @@ impl Shared {
         let id = SystemRandom.next();
         host.waiters.insert(target, Waiter { id, gained: None });
         let (shared, host) = (Arc::clone(self), Arc::clone(HostGuard::mutex(host)));
-        tokio::spawn(
+        env::spawn(
             Blocked { shared, host, id, file, target, lock: lock.clone(), remote, is_message, _permit }.run(),
         );
         Ok(Stat::Blocked)

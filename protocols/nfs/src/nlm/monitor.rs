@@ -10,6 +10,7 @@ use crate::dispatch::Request;
 use crate::rpc_client::encoded;
 use crate::server::Shared;
 use bytes::Bytes;
+use env::SpawnIn;
 use env::awake;
 use nfs_wire::nlm::Notify;
 use nfs_wire::nsm::{Args, PROC_NOTIFY, PROGRAM, VERSION};
@@ -71,7 +72,7 @@ impl Shared {
     pub(crate) async fn monitor_hosts(self: &Arc<Self>) {
         let (mut notifying, permits) = (JoinSet::new(), Arc::new(Semaphore::new(NOTIFYING_MAX)));
         for host in self.hosts() {
-            notifying.spawn(Arc::clone(self).notify(host, Arc::clone(&permits)));
+            notifying.spawn_boxed(Arc::clone(self).notify(host, Arc::clone(&permits)));
         }
         loop {
             tokio::time::sleep(TICK).await;

@@ -6,6 +6,7 @@ use super::record::EventRecord;
 use crate::files::Files;
 use crate::head::Head;
 use crate::records::decode;
+use env::SpawnIn;
 use futures_util::StreamExt;
 use futures_util::stream;
 use s3s::S3Result;
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(head: Head, mut shutdown: Shutdown) {
     let mut tasks = tokio::task::JoinSet::new();
     for name in head.0.events.names() {
-        tasks.spawn(one(head.clone(), name.clone()));
+        tasks.spawn_boxed(one(head.clone(), name.clone()));
     }
     tokio::select! {
         () = shutdown.fired() => {}

@@ -175,7 +175,7 @@ async fn remove(
     // This takes several steps. A client that disconnects must not stop it halfway, with the key's versions hidden.
     let (head, parts, bucket, only) = (head.clone(), parts.clone(), bucket.clone(), only.clone());
     let (key, version) = (key.to_owned(), version.map(str::to_owned));
-    let removing = tokio::spawn(crate::audit::from(crate::audit::current(), async move {
+    let removing = env::spawn(crate::audit::from(crate::audit::current(), async move {
         let _lock = lock;
         remove_locked(&head, &parts, &bucket, (&key, &path, version.as_deref()), &only, bypass).await
     }));

@@ -73,7 +73,7 @@ impl Reclaim<'_> {
         }
         let serial = self.begin_adoptions(&adopted);
         tracing::info!(clients = adopted.len(), "a restarted protocol server has adopted its clients");
-        tokio::spawn(expire(Arc::downgrade(&self.core.0), serial, self.core.options.grace));
+        env::spawn(expire(Arc::downgrade(&self.core.0), serial, self.core.options.grace));
         self.notify_of_clients(ClientCall::Adopt(adopted)).await
     }
 

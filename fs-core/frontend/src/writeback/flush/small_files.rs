@@ -8,6 +8,7 @@ use crate::propose::run_to_completion;
 use crate::writeback::WriteBack;
 use crate::{Options, Purpose};
 use bytes::Bytes;
+use env::SpawnIn;
 use env::aligned::joined;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -124,7 +125,7 @@ impl WriteBack<'_> {
         let mut others = JoinSet::new();
         for file in files {
             let (this, share) = (self.core.clone(), shares.pop_front());
-            others.spawn(async move { this.write_back().finish(file, share).await });
+            others.spawn_boxed(async move { this.write_back().finish(file, share).await });
         }
         while let Some(other) = others.join_next().await {
             result = graver(result, other.unwrap_or(Err(FsError::Io)));

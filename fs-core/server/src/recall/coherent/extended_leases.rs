@@ -2,6 +2,7 @@
 //! heartbeats.
 
 use super::{Changing, Coherent};
+use env::SpawnOn;
 use locking::Leases;
 use parking_lot::Mutex;
 use std::future::Future;
@@ -35,7 +36,7 @@ pub(super) fn end_later(leases: &Arc<Mutex<Leases<ClientId>>>, change: locking::
     let leases = leases.clone();
     // Outside a runtime the process is ending.
     if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(async move {
+        runtime.spawn_boxed(async move {
             tokio::time::sleep(DOUBT).await;
             leases.lock().end(change);
         });

@@ -70,7 +70,7 @@ impl DelegationTable {
         }
         let (syncs, returning, listeners) = (self.syncs.clone(), returning.clone(), self.listeners.clone());
         // The caller may be cancelled at any await, and the mount must be notified regardless.
-        let passing = tokio::spawn(async move {
+        let passing = env::spawn(async move {
             // Other clients have seen the writes that it sent, and it will not replay them.
             syncs(client).await;
             if let Err(error) = returning.pass(client).await {

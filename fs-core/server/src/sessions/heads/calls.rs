@@ -114,7 +114,7 @@ impl Heads {
         let is_resent = sender.is_none();
         if let Some(sender) = sender {
             let this = self.clone();
-            tokio::spawn(async move {
+            env::spawn(async move {
                 let executing = Box::pin(this.execute(session, request));
                 let outcome = match interrupt {
                     None => executing.await,

@@ -40,7 +40,7 @@ impl Heads {
         registry.start();
         for session in registry.missing_heads() {
             self.table.lock().sessions.entry(session).or_default();
-            tokio::spawn(self.clone().expire(session, None));
+            env::spawn(self.clone().expire(session, None));
         }
         sleep_until(awake::now() + HEAD_RECONNECT_TIMEOUT).await;
         self.lease.held().await;

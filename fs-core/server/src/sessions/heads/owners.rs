@@ -98,7 +98,7 @@ impl Heads {
             return false;
         }
         let this = self.clone();
-        tokio::spawn(async move {
+        env::spawn(async move {
             this.end_or_warn(|table| Vec::from_iter(is_unbound(table).then_some(client))).await;
         });
         true
