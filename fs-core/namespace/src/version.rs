@@ -12,8 +12,10 @@ pub const VERSION_3: u32 = 3;
 pub const VERSION_4: u32 = 4;
 /// Format 6: batches of metadata write-behind.
 pub const VERSION_5: u32 = 5;
+/// Format 7: the records that keep repair, retries and recovery from destroying data.
+pub const VERSION_6: u32 = 6;
 /// The highest cluster version that this release implements.
-pub const NEWEST_VERSION: u32 = VERSION_5;
+pub const NEWEST_VERSION: u32 = VERSION_6;
 
 impl Action {
     /// The lowest cluster version at which this may be logged.
