@@ -142,7 +142,7 @@ crate::declare::operations! {
         snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
             -> SnapshotDiff,
             GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin, shared(&["/name"], &[]);
-        /// Adds a snapshot schedule, or replaces the one of the same name.
+        /// Adds a snapshot schedule, or changes the one of the same name.
         snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)
             -> SnapshotSchedule,
             PUT "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin, shared(&["/name"], &[]);
@@ -226,6 +226,8 @@ crate::declare::operations! {
         tier_jobs() -> TierJobs, GET "/v1/tier/jobs", ReadOnly, CLUSTER;
         /// Starts counting, fetching or releasing the data of a file or directory.
         tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin, CLUSTER;
+        /// Lets a server that was copied or moved delete objects of the tier again. The original must be gone for good.
+        tier_adopt() -> (), POST "/v1/tier/adopt", Admin, CLUSTER;
     }
 
     /// Compression, keys and key servers, on the frontend.
@@ -377,6 +379,8 @@ crate::declare::operations! {
             DELETE "/v1/tenants/{name}", Admin, CLUSTER;
         /// The addresses, usage and limits of the request's tenant.
         tenant() -> TenantReport, GET "/v1/tenant", ReadOnly, AWARE;
+        /// The deleted filesystems whose space is still being freed.
+        removals() -> Removals, GET "/v1/removals", ReadOnly, shared(&[], &["/removals/*/name"]);
         /// Whether the first administrator has yet to be created.
         login_state() -> LoginState, GET "/v1/login", Public, CLUSTER;
         /// Starts a browser session and sets its cookie.

@@ -366,6 +366,16 @@ pub struct FilesystemReport {
     /// Its compression and encryption; absent if it never had either.
     #[serde(default)]
     pub encoding: Option<crate::EncodingReport>,
+    /// Whether it has S3 objects that are retained or on legal hold.
+    #[serde(default)]
+    pub retained: bool,
+}
+
+/// The deleted filesystems whose space is still being freed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Removals {
+    /// All of them.
+    pub removals: Vec<Removal>,
 }
 
 /// `plexus filesystem list`.

@@ -103,7 +103,7 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
             }
             let removal = client.filesystem_delete(&DeleteFilesystem { name, force, retained }).await?;
             if wait {
-                delete::wait(&client.in_tenant(None), &removal).await?;
+                delete::wait(&client, &removal).await?;
             }
             out.report(&removal, |removal| text::removed(removal, wait))?;
         }

@@ -79,6 +79,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
+    operations::location::follow(&node);
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }

@@ -111,6 +111,7 @@ async fn run(mut config: Config, options: args::Options) -> Result<(), Box<dyn s
     if !Box::pin(setup::complete(&mut config, &options)).await? {
         return Ok(());
     }
+    operations::location::init(&config.data);
     env::spawn(disks::smart::watch(config.data.clone()));
     let (stop, mut stopped) = serve::shutdown();
     let copies =

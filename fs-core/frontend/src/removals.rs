@@ -313,6 +313,17 @@ impl Removals<'_> {
         }
     }
 
+    /// Whether a filesystem has files that are retained or on hold.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn has_retained(&self, fs: FsId) -> Result<bool, FsError> {
+        let root =
+            self.core.query_stale(|map| namespace::queries::inode::inode(map, types::FileId::root(fs)));
+        Ok(root.await?.guard().stands(self.core.clock.now()))
+    }
+
     /// The filesystems being removed, with their remaining inodes and bytes.
     ///
     /// # Errors
