@@ -200,7 +200,9 @@ pub(crate) async fn get_bucket_location(
     let caller = head.caller(parts.credentials.as_ref())?;
     let bucket = head.bucket(&input.bucket).await?;
     bucket.permit(&caller, &parts.facts(&[]), &Act::bucket("s3:GetBucketLocation", None))?;
-    let location = Some(bucket.record.location.clone()).filter(|location| !location.is_empty());
+    // S3 reports us-east-1 as no constraint.
+    let region = Some(&head.0.config.region).filter(|region| *region != "us-east-1");
+    let location = Some(&bucket.record.location).filter(|location| !location.is_empty()).or(region).cloned();
     reply(GetBucketLocationOutput { location_constraint: location.map(BucketLocationConstraint::from) })
 }
 

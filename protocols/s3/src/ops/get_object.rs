@@ -180,13 +180,11 @@ fn slice(object: &Object, range: Option<&Range>, part: Option<i32>) -> S3Result<
         let sum = sum.map(|(whole, value)| Sum { value, ..whole.clone() });
         return Ok(Slice { parts_count: count, sum, ..part_of(offset, of_parts[at].size) });
     }
-    match range {
+    // RFC 9110 14.1.2: the tail of an empty object is satisfiable, but no Content-Range can describe it.
+    match range.filter(|range| size > 0 || !matches!(range, Range::Suffix { length: 1.. })) {
         None => Ok(Slice { offset: 0, length: size, range: None, parts_count: None, sum: None }),
         Some(range) => {
             let range = range.check(size).map_err(|_| unsatisfiable())?;
-            if range.is_empty() && size == 0 {
-                return Err(unsatisfiable());
-            }
             Ok(part_of(range.start, range.end - range.start))
         }
     }
