@@ -7,6 +7,7 @@ import random
 import shutil
 import subprocess
 import threading
+import time
 
 from botocore.exceptions import ClientError
 from harness import PASSWORD, PROGRAMS, Case, long_run, wait_for
@@ -195,6 +196,27 @@ class Single(EncryptionCase):
         daemon.plexus("filesystem", "delete", "copy", "--yes", "--force", "--wait")
         daemon.plexus("fsck")
 
+    def test_a_linked_key_file_stays_where_it_is_and_its_loss_is_noticed(self):
+        daemon = self.daemon()
+        daemon.plexus("encryption", "enable")
+        link, real = daemon.data / "encryption.key", self.scratch / "key"
+        link.rename(real)
+        link.symlink_to("../middle")
+        (daemon.directory / "middle").symlink_to(real)
+        old, new = real.read_text(), json.loads(daemon.plexus("--json", "encryption", "rotate"))["secret"]
+        self.assertIn(new, real.read_text())
+        self.assertEqual((link.is_symlink(), daemon.get("/v1/encryption")["key_file"]), (True, str(real)))
+
+        real.unlink()
+        wait_for("the alert", lambda: "key_file" in daemon.alerts())
+        self.assertIn("is missing", daemon.plexus("encryption", "rotate", status=1))
+        self.assertFalse(link.exists())
+        for text, why in [(old, "lacks the key"), ("nonsense", "mistyped")]:
+            real.write_text(text)
+            self.assertIn(why, daemon.plexus("encryption", "status"))
+        real.write_text(new)
+        wait_for("the alert's end", lambda: "key_file" not in daemon.alerts())
+
     def test_compression_is_skipped_where_it_does_not_pay(self):
         daemon = self.daemon()
         noise = random.randbytes(2 * MIB)
@@ -293,7 +315,10 @@ class KeyServers(EncryptionCase):
         daemon = self.outage_and_rotation(vault)
         add = ["encryption", "set-server", "keys", *vault.options()]
         self.assertIn("status 403", daemon.plexus(*add, stdin="wrong", status=1))
-        self.assertIn("certificate", daemon.plexus(*add[:-2], stdin=vault.token, status=1))
+        self.assertIn("certificate", daemon.plexus(*add[:-1], "/dev/null", stdin=vault.token, status=1))
+        for options, tenant in [([], "default"), (["--default-for", ""], None)]:
+            changed = daemon.plexus("--json", *add[:-2], *options, stdin=vault.token)
+            self.assertEqual(json.loads(changed)["default_for"], tenant)
         self.assertNotIn(vault.token, daemon.plexus("events") + daemon.plexus("--json", "encryption", "status"))
         # The rotation has left nothing under the first version.
         vault.call("POST", "transit/keys/plexus/config", {"min_decryption_version": 2, "deletion_allowed": True})
@@ -305,6 +330,58 @@ class KeyServers(EncryptionCase):
         daemon.plexus("filesystem", "delete", "safe", "--yes", "--force", "--wait")
         daemon.plexus("encryption", "remove-server", "keys")
         daemon.plexus("fsck")
+
+    def with_vault(self):
+        vault, daemon = Vault(self.scratch / "vault"), self.daemon()
+        self.addCleanup(vault.stop)
+        vault.start()
+        daemon.plexus("encryption", "set-server", "keys", *vault.options(), stdin=vault.token)
+        return vault, daemon
+
+    def test_a_key_moves_for_all_filesystems_that_have_it(self):
+        vault, daemon = self.with_vault()
+        self.create(daemon, "origin", "--encrypted")
+        self.fill(daemon, "origin")
+        daemon.plexus("snapshot", "create", "origin", "base")
+        for name in ["one", "two"]:
+            daemon.plexus("filesystem", "clone", "origin@base", name)
+        daemon.plexus("filesystem", "delete", "origin", "--yes", "--force")
+        self.assertIn("also moved for two", daemon.plexus("filesystem", "set", "one", "--key-server", "keys"))
+        vault.stop()
+        self.restart(daemon)
+        wait_for("the alert", lambda: "filesystem_locked" in daemon.alerts())
+        for name in ["one", "two"]:
+            self.assertIn("key server keys", encoding(daemon, name)["locked"])
+        vault.start()
+        wait_for("the key", lambda: not encoding(daemon, "two")["locked"])
+        daemon.plexus("filesystem", "set", "two", "--key-server", "key-file")
+        daemon.plexus("encryption", "remove-server", "keys")
+        self.restart(daemon)
+        self.verify(daemon, "one")
+
+    def test_a_token_is_renewed_in_time_or_raises_an_alert(self):
+        vault, daemon = self.with_vault()
+        add = ["encryption", "set-server", "keys", *vault.options()]
+
+        def token(**options):
+            return vault.call("POST", "auth/token/create", {"policies": ["plexus"], **options})["auth"]["client_token"]
+
+        for options in [{"ttl": "1h", "renewable": False}, {"period": "2h", "explicit_max_ttl": "1h"}]:
+            self.assertIn("expires within", daemon.plexus(*add, stdin=token(**options)))
+            wait_for("the alert", lambda: "key_server" in daemon.alerts())
+            self.assertNotIn("warning", daemon.plexus(*add, stdin=vault.secrets["root_token"]))
+            wait_for("the alert's end", lambda: "key_server" not in daemon.alerts())
+        self.assertNotIn("warning", daemon.plexus(*add, stdin=token(period="15s")))
+        time.sleep(20)
+        self.create(daemon, "safe", "--key-server", "keys")
+
+    def test_a_retired_version_under_any_filesystem_raises_an_alert(self):
+        vault, daemon = self.with_vault()
+        first = min((self.create(daemon, name, "--key-server", "keys") for name in "ab"), key=lambda it: it["id"])
+        vault.call("POST", "transit/keys/plexus/rotate")
+        vault.call("POST", "transit/keys/plexus/config", {"min_decryption_version": 2})
+        daemon.plexus("filesystem", "set", first["name"], "--key-server", "keys")
+        wait_for("the alert", lambda: "key_server" in daemon.alerts())
 
     def test_kmip(self):
         kmip = Kmip(self.scratch / "kmip")

@@ -48,6 +48,9 @@ pub struct EncodingReport {
     pub encrypted: bool,
     /// If so, the key server that wraps its key, or `key-file`.
     pub key_server: Option<String>,
+    /// The other filesystems that have the same key, as a clone and its origin do. Only the reply to a change lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shares_key_with: Vec<String>,
     /// Why its key is not available, if it is not. Its data can be neither read nor written then.
     pub locked: Option<String>,
     /// Whether data from before its encryption may still be unencrypted.
@@ -61,8 +64,10 @@ pub struct EncodingReport {
 pub struct EncryptionStatus {
     /// Whether metadata are encrypted, and filesystems can be.
     pub enabled: bool,
-    /// The key file's path on the owner.
+    /// The key file's path on the owner, after symbolic links.
     pub key_file: String,
+    /// Why the owner could not start again with that file.
+    pub key_file_problem: Option<String>,
     /// Whether that is on the same file system as a drive, so that stealing this disk yields the key too.
     pub key_file_shares_disk: bool,
     /// The id of the recovery key; a second one while a rotation is not finished.
@@ -100,7 +105,8 @@ pub enum KeyServerKind {
     Kmip,
 }
 
-/// A key server to add, or to replace the one of the same name. It is tried first.
+/// A key server to add, or to change the one of the same name. It is tried first. If `ca_certificate`, `default_for` or
+/// `mount` is omitted, it keeps its value; an empty text removes either of the first two.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetKeyServer {
@@ -141,6 +147,6 @@ pub struct KeyServerReport {
     pub default_for: Option<String>,
     /// The number of filesystems whose keys it wraps.
     pub filesystems: u64,
-    /// Why it did not unwrap a key when it was last asked.
+    /// Why it did not unwrap a key when it was last asked, or why its token will expire.
     pub problem: Option<String>,
 }

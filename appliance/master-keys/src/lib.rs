@@ -26,6 +26,8 @@ const SERVICE: &str = "keys/1";
 /// Longer than a node waits for a drive that hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often the key file is read again.
+const CHECK_PERIOD: Duration = Duration::from_secs(5);
 /// Attempts before a node that lacks the key raises an alert.
 const QUIET_ATTEMPTS: u32 = 20;
 
@@ -70,7 +72,31 @@ fn parse(texts: &[String]) -> Vec<Key> {
 pub async fn load(config: &Config) -> Result<(), String> {
     let key_file = config.encryption_key_file.clone().unwrap_or_else(|| config.data.join("encryption.key"));
     let ring = Keyring::new(key_file, config.data.clone());
-    KEYS.get_or_init(|| NodeKeys { ring, node: OnceLock::new() }).blocking(Keyring::load).await
+    let keys = KEYS.get_or_init(|| NodeKeys { ring, node: OnceLock::new() });
+    keys.blocking(Keyring::load).await?;
+    env::spawn(watch_key_file(keys));
+    Ok(())
+}
+
+/// Keeps an alert raised while this node could not start again with its key file.
+async fn watch_key_file(keys: &'static NodeKeys) {
+    let mut raised: Option<String> = None;
+    loop {
+        tokio::time::sleep(CHECK_PERIOD).await;
+        if keys.ring.envelope().is_none() {
+            continue;
+        }
+        if let Err(why) = keys.blocking(Keyring::check).await {
+            let node = keys.node.get().map_or("the server".to_owned(), |node| format!("node {}", node.id()));
+            let message = format!(
+                "{why}, and {node} needs it to start: put the file back, or write the key from `plexus encryption recovery-key` into it"
+            );
+            let subject = raised.get_or_insert_with(|| format!("key file of {node}"));
+            alerts::raise("key_file", subject, Severity::Critical, message);
+        } else if let Some(subject) = raised.take() {
+            alerts::clear("key_file", &subject);
+        }
+    }
 }
 
 /// This node's keys, after [`load`].

@@ -1,6 +1,7 @@
 //! The administration of compression and encryption, on a single node or on a cluster's owner.
 
 mod key_servers;
+mod tokens;
 mod unlock;
 
 use admin::errors::failed as failed_on;
@@ -18,7 +19,7 @@ use keys::Envelope;
 use master_keys::node_keys;
 use namespace::encoding::{Codec, Settings, WrappedKey};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::task::JoinHandle;
@@ -31,6 +32,8 @@ struct Encodings {
     /// Held through each change of keys, their wrapping or the key servers.
     changing: AsyncMutex<()>,
     problems: Mutex<Problems>,
+    /// Why a key server's token will expire, by the server's name.
+    expiring: Mutex<BTreeMap<String, String>>,
     /// Wakes the task.
     changed: Notify,
 }
@@ -87,7 +90,8 @@ impl Encodings {
         }
     }
 
-    /// The id of the current master key.
+    /// The id of the current master key. This must be the last check of a request: on its refusal the command line
+    /// enables encryption, which cannot be undone.
     async fn require_enabled(&self) -> Result<u64, ControlError> {
         self.require_format()?;
         let (envelope, _) = node_keys()?.current().await?;
@@ -102,7 +106,7 @@ impl Encodings {
 
     /// Wraps `key` for the filesystem `name` by the key server that is `asked` for, or by its tenant's default.
     async fn wrap(&self, key: &Key, name: &str, asked: Option<&str>) -> Result<WrappedKey, ControlError> {
-        let (master, servers) = (self.require_enabled().await?, self.key_servers().await?);
+        let servers = self.key_servers().await?;
         let tenant = name.split_once(':').map_or("default", |(tenant, _)| tenant);
         let mut allowed =
             servers.iter().filter(|it| it.default_for.as_deref().is_none_or(|only| only == tenant));
@@ -116,12 +120,30 @@ impl Encodings {
                 )
             })?),
         };
+        let master = self.require_enabled().await?;
         let wrapped = match server {
             Some(server) => server.wrap(key).await,
             None => node_keys()?.ring.wrap(master, key),
         };
         let server = server.map(|server| server.name.clone()).unwrap_or_default();
         Ok(WrappedKey { id: key.id(), server, wrapped: wrapped.map_err(failed)?.into() })
+    }
+
+    /// Gives `key`'s wrapping to all filesystems that have this key, and returns them. A clone and its origin, even a
+    /// deleted one, have one key, and any of their wrappings unlocks them all.
+    async fn rewrap_all(&self, key: &WrappedKey) -> Result<BTreeSet<FsId>, ControlError> {
+        // Until a listing finds no other: a clone made meanwhile may have copied the old wrapping.
+        let mut done = BTreeSet::new();
+        loop {
+            let mut old = self.wrapped_keys().await?;
+            old.retain(|(fs, other)| other.id == key.id && done.insert(*fs));
+            if old.is_empty() {
+                return Ok(done);
+            }
+            for (fs, _) in old {
+                self.rewrap(fs, key.clone()).await?;
+            }
+        }
     }
 
     /// Replaces the wrapping of a filesystem's key, unless the filesystem is gone.
@@ -135,8 +157,8 @@ impl Encodings {
 
 impl EncodingAdmin {
     pub(crate) fn start(files: Arc<Frontend>) -> EncodingAdmin {
-        let (changing, problems, changed) = Default::default();
-        let state = Arc::new(Encodings { files, changing, problems, changed });
+        let (changing, problems, expiring, changed) = Default::default();
+        let state = Arc::new(Encodings { files, changing, problems, expiring, changed });
         EncodingAdmin { unlocking: env::spawn(unlock::run(state.clone())), state }
     }
 
@@ -178,6 +200,9 @@ impl EncodingAdmin {
         }
         let sizes =
             files.encodings().compressed_by_filesystem().await.map_err(|e| failed_on("filesystems", e))?;
+        // A move that was interrupted, or made by an older release, has left a key under the key file too.
+        let keys = all.iter().filter_map(|(_, settings)| settings.key.as_ref());
+        let local: BTreeSet<u64> = keys.filter(|key| key.server.is_empty()).map(|key| key.id).collect();
         let report = |(fs, settings): (FsId, Settings)| {
             let (size, key) = (sizes.get(&fs).copied().unwrap_or_default(), settings.key.as_ref());
             let locked = key.filter(|key| files.encodings().unlocked_key(key.id).is_none());
@@ -191,7 +216,8 @@ impl EncodingAdmin {
                 stored_bytes: size.stored,
                 encrypted: key.is_some(),
                 key_server: key
-                    .map(|key| if key.server.is_empty() { KEY_FILE } else { &key.server }.to_owned()),
+                    .map(|key| if local.contains(&key.id) { KEY_FILE } else { &key.server }.to_owned()),
+                shares_key_with: Vec::new(),
                 locked: locked.map(|key| self.state.problems.lock().of_key(key.id)),
                 converting: settings.is_converting,
                 unencrypted_bytes: files.maintenance().unconverted(fs).filter(|_| settings.is_converting),
@@ -220,7 +246,7 @@ impl EncryptionHandler for EncodingAdmin {
         let _one = changing.lock().await;
         let known = files.filesystems().await.map_err(|e| failed_on("filesystems", e))?;
         let missing = || ControlError::new(ErrorKind::NotFound, format!("there is no filesystem {name}"));
-        let (_, fs) = known.into_iter().find(|(other, _)| *other == name).ok_or_else(missing)?;
+        let &(_, fs) = known.iter().find(|(other, _)| *other == name).ok_or_else(missing)?;
         let old = self.state.wrapped_keys().await?.into_iter().find(|(other, _)| *other == fs);
         let key = match (old, encrypted) {
             (Some(_), Some(false)) => {
@@ -241,10 +267,13 @@ impl EncryptionHandler for EncodingAdmin {
             (None, _) if key_server.is_some() => return Err(invalid(format!("{name} is not encrypted"))),
             (None, _) => None,
         };
-        let mut wrapped = None;
+        let (mut wrapped, mut moved) = (None, BTreeSet::new());
         if let Some(key) = key {
-            wrapped = Some(self.state.wrap(&key, &name, key_server.as_deref()).await?);
+            let new = self.state.wrap(&key, &name, key_server.as_deref()).await?;
             files.encodings().unlock(key);
+            moved = self.state.rewrap_all(&new).await?;
+            self.state.changed.notify_one();
+            wrapped = Some(new);
         }
         let change = move |settings: &mut Settings| {
             settings.compression = compression.map_or(settings.compression, codec);
@@ -253,7 +282,9 @@ impl EncryptionHandler for EncodingAdmin {
             }
         };
         files.encodings().change_encoding(fs, change).await.map_err(|e| failed_on(&name, e))?;
-        self.reports().await?.remove(&fs).ok_or_else(missing)
+        let others = known.iter().filter(|(_, other)| *other != fs && moved.contains(other));
+        let shares_key_with = others.map(|(name, _)| vfs::tenant::local(name).to_owned()).collect();
+        Ok(EncodingReport { shares_key_with, ..self.reports().await?.remove(&fs).ok_or_else(missing)? })
     }
 
     async fn encryption(&self) -> Result<EncryptionStatus, ControlError> {
@@ -261,7 +292,11 @@ impl EncryptionHandler for EncodingAdmin {
         let ids = masters(keys.ring.envelope().as_ref());
         Ok(EncryptionStatus {
             enabled: !ids.is_empty(),
-            key_file: keys.ring.key_file().display().to_string(),
+            key_file: keys
+                .blocking(|ring| Ok(ring.key_file().display().to_string()))
+                .await
+                .map_err(failed)?,
+            key_file_problem: keys.blocking(keys::Keyring::check).await.err(),
             key_file_shares_disk: keys
                 .blocking(|ring| Ok(ring.shares_disk_with_drive()))
                 .await

@@ -60,7 +60,7 @@ pub(crate) enum EncryptionCommand {
         #[arg(long, value_name = "NAME")]
         key_server: Option<String>,
     },
-    /// Add a Vault or KMIP server, or replace the one of the same name; Vault's token is read from standard input
+    /// Add a Vault or KMIP server, or change the one of the same name; Vault's token is read from standard input
     SetServer(ServerOptions),
     /// Remove a key server that no filesystem uses
     RemoveServer {
@@ -95,7 +95,7 @@ pub(crate) struct ServerOptions {
     /// A PEM file with its private key
     #[arg(long, value_name = "FILE")]
     client_key: Option<PathBuf>,
-    /// Make it the default of this tenant, and refuse it to others
+    /// Make it the default of this tenant, and refuse it to others; "" for no tenant [default: as before]
     #[arg(long, value_name = "TENANT")]
     default_for: Option<String>,
 }
@@ -128,7 +128,8 @@ async fn enable(client: &Client) -> Result<RecoveryKey, Failure> {
     Ok(key)
 }
 
-/// Runs `request`, after enabling encryption if it needs that, and prints the outcome.
+/// Runs `request`, after enabling encryption if it needs that, and prints the outcome. The daemon asks for that
+/// only when the request has passed all other checks.
 async fn enabling<T: Serialize>(
     (client, out): (&Client, &Output),
     request: impl AsyncFn() -> Result<T, ClientError>,
@@ -178,7 +179,13 @@ pub(crate) async fn set(
     let request = SetEncoding { compression, encrypted, key_server: options.key_server };
     let text = |report: &EncodingReport| {
         let [compression, encryption] = columns(Some(report));
-        format!("filesystem {}: compression {compression}, encryption {encryption}\n", printable(&name))
+        let mut text =
+            format!("filesystem {}: compression {compression}, encryption {encryption}\n", printable(&name));
+        if request.key_server.is_some() && !report.shares_key_with.is_empty() {
+            text +=
+                &format!("the key has also moved for {}\n", printable(&report.shares_key_with.join(", ")));
+        }
+        text
     };
     enabling((client, out), async || client.filesystem_set_encoding(&name, &request).await, text).await
 }
@@ -244,10 +251,12 @@ pub(crate) async fn run(command: EncryptionCommand, client: &Client, out: &Outpu
                 private_key: pem(options.client_key)?.map(Password),
             };
             let text = |it: &KeyServerReport| {
+                let warning = it.problem.as_ref().map(|why| format!("warning: {}\n", printable(why)));
                 format!(
-                    "key server {} works, with the key {}\n",
+                    "key server {} works, with the key {}\n{}",
                     printable(&it.name),
-                    printable(&it.key_name)
+                    printable(&it.key_name),
+                    warning.unwrap_or_default()
                 )
             };
             enabling((client, out), async || client.key_server_set(&request).await, text).await?;
@@ -275,6 +284,7 @@ fn status(status: &EncryptionStatus) -> String {
         printable(&status.key_file),
         printable(&status.recovery_key_ids.join(", ")),
     );
+    text.extend(status.key_file_problem.iter().map(|why| format!("problem       {}\n", printable(why))));
     let row = |it: &KeyServerReport| {
         let (tenant, state) =
             (it.default_for.as_deref().unwrap_or("-"), it.problem.as_deref().unwrap_or("ok"));

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 const COMMENT: &str =
     "# Plexus key file, version 1. Without a key below, the encrypted data cannot be read.\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// As many symbolic links as Linux follows.
+const LINKS_MAX: usize = 40;
 /// How long the drives may take; one may hang.
 const DRIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -71,10 +73,35 @@ impl Keyring {
         Keyring { key_file, data, changing: Mutex::new(()), state: Mutex::default() }
     }
 
-    /// Where the master keys are.
+    /// Where the master keys are: the configured path after its symbolic links, even if no file is there.
     #[must_use]
-    pub fn key_file(&self) -> &Path {
-        &self.key_file
+    pub fn key_file(&self) -> PathBuf {
+        let follow = |path: &PathBuf| Some(path.parent()?.join(std::fs::read_link(path).ok()?));
+        std::iter::successors(Some(self.key_file.clone()), follow)
+            .take(LINKS_MAX + 1)
+            .last()
+            .unwrap_or_default()
+    }
+
+    /// Checks that the key file still has the master keys that are in force.
+    ///
+    /// # Errors
+    /// It is missing, unreadable or incomplete.
+    pub fn check(&self) -> Result<(), String> {
+        let _one = self.changing.lock();
+        let Some(envelope) = self.envelope() else { return Ok(()) };
+        self.require_key_file()?;
+        let stored = self.read_key_file()?;
+        let lacking = envelope.masters().into_iter().find(|id| stored.iter().all(|key| key.id() != *id));
+        lacking.map_or(Ok(()), |id| Err(self.lacks(id)))
+    }
+
+    /// A missing file is not written again: its device may be unmounted, and the keys would land on another.
+    fn require_key_file(&self) -> Result<(), String> {
+        if self.envelope().is_some() && matches!(self.key_file.try_exists(), Ok(false)) {
+            return Err(format!("the key file {} is missing", self.key_file().display()));
+        }
+        Ok(())
     }
 
     fn drives(&self) -> Vec<PathBuf> {
@@ -155,14 +182,14 @@ impl Keyring {
             return Err(failed(&"it is in a drive's directory; set `encryption.key_file` to another path"));
         }
         let lines: String = masters.iter().map(|master| master.to_text() + "\n").collect();
-        durable::replace_secret(&self.key_file, format!("{COMMENT}{lines}").as_bytes())
+        durable::replace_secret(&self.key_file(), format!("{COMMENT}{lines}").as_bytes())
             .map_err(|e| failed(&e))?;
         self.state.lock().masters = masters;
         Ok(())
     }
 
     fn key_directory(&self) -> io::Result<PathBuf> {
-        std::path::absolute(&self.key_file)?.parent().unwrap_or(Path::new("/")).canonicalize()
+        std::path::absolute(self.key_file())?.parent().unwrap_or(Path::new("/")).canonicalize()
     }
 
     fn any_drive(&self, holds: impl Fn(PathBuf) -> io::Result<bool> + Clone + Send + 'static) -> bool {
@@ -178,6 +205,7 @@ impl Keyring {
 
     /// Makes the key file hold all that it has, all that this process knows, and `new`.
     fn add(&self, new: Vec<Key>) -> Result<(), String> {
+        self.require_key_file()?;
         let mut masters = self.read_key_file()?;
         let stored = masters.len();
         let known = self.state.lock().masters.clone();

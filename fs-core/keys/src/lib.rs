@@ -15,7 +15,7 @@ pub use envelope::Envelope;
 pub use keyring::Keyring;
 #[cfg(feature = "fuzz")]
 pub use kmip::fuzz;
-pub use server::{KeyServer, Service};
+pub use server::{KeyServer, Service, TokenLease};
 
 use crypto::{Cipher, Key};
 

@@ -45,6 +45,15 @@ pub enum Service {
     },
 }
 
+/// The state of a Vault token after an attempt to renew it.
+#[derive(Default, Debug)]
+pub struct TokenLease {
+    /// The time until it expires; `None` if it never does.
+    pub left: Option<Duration>,
+    /// Why renewals do not extend that time.
+    pub obstacle: Option<String>,
+}
+
 impl KeyServer {
     async fn timed<T>(&self, request: impl Future<Output = Result<T, String>>) -> Result<T, String> {
         let late = |_| Err(format!("no answer within {} s", TIMEOUT.as_secs()));
@@ -107,12 +116,28 @@ impl KeyServer {
         }
     }
 
-    /// Extends the lease of a Vault token. One that is not renewable shows when it is next used.
+    /// Extends the lease of a Vault token.
+    ///
+    /// # Errors
+    /// The server neither renews the token nor says how long it lasts.
     #[env::boxed]
-    pub async fn renew(&self) {
-        if let Service::Vault { mount, token } = &self.service {
-            drop(self.timed(vault::Client { server: self, mount, token }.renew()).await);
+    pub async fn renew(&self) -> Result<TokenLease, String> {
+        match &self.service {
+            Service::Vault { mount, token } => {
+                self.timed(vault::Client { server: self, mount, token }.renew()).await
+            }
+            Service::Kmip { .. } => Ok(TokenLease::default()),
         }
+    }
+
+    /// The part of a wrapped key that names the version of the master key: `vault:v2`, or a KMIP identifier.
+    #[must_use]
+    pub fn master_version<'a>(&self, wrapped: &'a [u8]) -> &'a [u8] {
+        let end = match self.service {
+            Service::Vault { .. } => wrapped.iter().rposition(|byte| *byte == b':'),
+            Service::Kmip { .. } => wrapped.iter().position(|byte| *byte == 0),
+        };
+        &wrapped[..end.unwrap_or(wrapped.len())]
     }
 }
 

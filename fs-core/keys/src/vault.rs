@@ -1,13 +1,14 @@
 //! The client of Vault's transit engine.
 
-use crate::KeyServer;
 use crate::server::quoted;
+use crate::{KeyServer, TokenLease};
 use base64_simd::STANDARD;
 use crypto::Key;
-use reqwest::{Certificate, Url, redirect};
+use reqwest::{Certificate, Method, Url, redirect};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::net::IpAddr;
+use std::time::Duration;
 
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
@@ -42,8 +43,23 @@ impl Client<'_> {
         Ok(self.server.key_name.clone())
     }
 
-    pub(crate) async fn renew(&self) -> Result<(), String> {
-        self.post(&["auth", "token", "renew-self"], json!({})).await.map(drop)
+    pub(crate) async fn renew(&self) -> Result<TokenLease, String> {
+        let seconds = |value: &Value| value.as_u64().map(Duration::from_secs);
+        match self.send(Method::POST, &["auth", "token", "renew-self"], Some(json!({}))).await {
+            Ok(reply) => {
+                // Vault warns when the token's maximum lifetime has shortened the lease.
+                let mut warnings =
+                    reply["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+                let obstacle = warnings.find(|warning| warning.contains("capped")).map(quoted);
+                Ok(TokenLease { left: seconds(&reply["auth"]["lease_duration"]), obstacle })
+            }
+            Err(why) => {
+                let found = self.send(Method::GET, &["auth", "token", "lookup-self"], None).await;
+                let token = &found.map_err(|_| format!("its token cannot be renewed: {why}"))?["data"];
+                let left = seconds(&token["ttl"]).filter(|_| !token["expire_time"].is_null());
+                Ok(TokenLease { left, obstacle: Some(why) })
+            }
+        }
     }
 
     async fn transit(&self, path: &[&str], body: Value) -> Result<Value, String> {
@@ -51,7 +67,7 @@ impl Client<'_> {
         if path.iter().any(|part| matches!(*part, "" | "." | "..")) {
             return Err("the mount or the key's name is not valid".to_owned());
         }
-        self.post(&path, body).await
+        self.send(Method::POST, &path, Some(body)).await
     }
 
     fn url(&self, path: &[&str]) -> Result<Url, String> {
@@ -67,7 +83,7 @@ impl Client<'_> {
         Ok(url)
     }
 
-    async fn post(&self, path: &[&str], body: Value) -> Result<Value, String> {
+    async fn send(&self, method: Method, path: &[&str], body: Option<Value>) -> Result<Value, String> {
         let url = self.url(path)?;
         // A redirect or a proxy would get the token.
         let mut client = reqwest::Client::builder().no_proxy().redirect(redirect::Policy::none());
@@ -75,8 +91,11 @@ impl Client<'_> {
             let pem = self.server.authorities.as_deref().unwrap_or_default();
             client = client.tls_certs_only(Certificate::from_pem_bundle(pem.as_bytes()).map_err(cause)?);
         }
-        let request =
-            client.build().map_err(cause)?.post(url).header("X-Vault-Token", self.token).json(&body);
+        let mut request =
+            client.build().map_err(cause)?.request(method, url).header("X-Vault-Token", self.token);
+        if let Some(body) = body {
+            request = request.json(&body);
+        }
         let (mut response, mut bytes) = (request.send().await.map_err(cause)?, Vec::new());
         while let Some(chunk) = response.chunk().await.map_err(cause)? {
             bytes.extend_from_slice(&chunk);

@@ -1,7 +1,7 @@
 //! The table of key servers. It is kept with the metadata, under the cluster key, so that it is wherever the wrapped
 //! keys are and no restored backup can replace it.
 
-use super::{Encodings, conflict, failed, invalid};
+use super::{Encodings, conflict, failed, invalid, tokens};
 use admin::errors::failed as failed_on;
 use admin::{ControlError, ErrorKind, KEY_FILE, KeyServerKind, KeyServerReport, SetKeyServer};
 use crypto::Key;
@@ -16,6 +16,28 @@ const TABLE_BYTES_MAX: usize = 240 << 10;
 
 fn not_found(name: &str) -> ControlError {
     ControlError::new(ErrorKind::NotFound, format!("there is no key server {name:?}"))
+}
+
+/// Fills the omitted fields of a request from the server that it changes.
+fn over(mut request: SetKeyServer, old: Option<&KeyServer>) -> SetKeyServer {
+    if let Some(old) = old {
+        request.default_for = request.default_for.or_else(|| old.default_for.clone());
+        request.ca_certificate = request.ca_certificate.or_else(|| old.authorities.clone());
+        if let (KeyServerKind::Vault, Service::Vault { mount, .. }) = (request.kind, &old.service) {
+            request.mount.get_or_insert_with(|| mount.clone());
+        }
+    }
+    request.default_for.take_if(|text| text.is_empty());
+    request.ca_certificate.take_if(|text| text.is_empty());
+    request
+}
+
+fn encode(servers: &[KeyServer]) -> Result<String, ControlError> {
+    let text = settings::table_file::encode_as(TABLE, 1, servers)?;
+    if text.len() > TABLE_BYTES_MAX {
+        return Err(conflict("the key servers and their certificates would exceed 240 KiB"));
+    }
+    Ok(text)
 }
 
 fn row(request: SetKeyServer) -> Result<KeyServer, ControlError> {
@@ -73,10 +95,9 @@ impl Encodings {
     }
 
     async fn save_key_servers(&self, servers: &[KeyServer]) -> Result<(), ControlError> {
-        let text = settings::table_file::encode_as(TABLE, 1, servers)?;
-        if text.len() > TABLE_BYTES_MAX {
-            return Err(conflict("the key servers and their certificates would exceed 240 KiB"));
-        }
+        let text = encode(servers)?;
+        // Without the cluster key, the credentials would be on the drives in clear.
+        self.require_enabled().await?;
         self.files.encodings().set_key_servers(text).await.map_err(|e| failed_on("key servers", e))?;
         self.changed.notify_one();
         Ok(())
@@ -114,12 +135,11 @@ impl Encodings {
         &self,
         request: SetKeyServer,
     ) -> Result<KeyServerReport, ControlError> {
-        let mut new = row(request)?;
-        // Without the cluster key, the credentials would be on the drives in clear.
-        self.require_enabled().await?;
+        self.require_format()?;
         let _one = self.changing.lock().await;
         let mut servers = self.key_servers().await?;
-        let old = servers.iter().position(|server| server.name == new.name).map(|at| servers.remove(at));
+        let old = servers.iter().position(|server| server.name == request.name).map(|at| servers.remove(at));
+        let mut new = row(over(request, old.as_ref()))?;
         if let Some(other) =
             servers.iter().find(|it| it.default_for.is_some() && it.default_for == new.default_for)
         {
@@ -136,11 +156,11 @@ impl Encodings {
             };
         }
         new.wrap(&Key::generate()).await.map_err(conflict)?;
-        let name = new.name.clone();
+        let (name, (problem, _)) = (new.name.clone(), tokens::renew(&new).await);
         servers.push(new);
         servers.sort_by(|a, b| a.name.cmp(&b.name));
         self.save_key_servers(&servers).await?;
-        self.key_server_report(&name).await
+        Ok(KeyServerReport { problem, ..self.key_server_report(&name).await? })
     }
 
     pub(super) async fn rotate_key_server(&self, name: &str) -> Result<KeyServerReport, ControlError> {

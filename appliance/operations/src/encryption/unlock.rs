@@ -1,5 +1,6 @@
 //! Unwraps the keys of filesystems for the frontend, and watches the key servers that a restart would need.
 
+use super::tokens::Renewals;
 use super::{Encodings, node_keys};
 use admin::ControlError;
 use env::SpawnIn;
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 /// The pause while a filesystem is locked or a server fails, and otherwise.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
-const RENEWAL_PERIOD: Duration = Duration::from_secs(600);
 
 /// What failed in the last round.
 #[derive(Default)]
@@ -58,21 +58,22 @@ impl Drop for Raised {
 }
 
 pub(super) async fn run(state: Arc<Encodings>) {
-    let (mut raised, mut renewed) = (Raised::default(), None::<Instant>);
+    let (mut raised, mut renewals) = (Raised::default(), Renewals::default());
     loop {
-        let renews = renewed.is_none_or(|at| at.elapsed() >= RENEWAL_PERIOD);
-        if renews {
-            renewed = Some(Instant::now());
-        }
-        let result = round(&state, &mut raised, renews).await;
+        let result = round(&state, &mut raised, &mut renewals).await;
         let result =
             result.inspect_err(|error| tracing::warn!(%error, "cannot read the keys of filesystems"));
-        let pause = if result.is_ok() && raised.0.is_empty() { CHECK_PERIOD } else { RETRY_PAUSE };
+        let pause =
+            if result.is_ok() && state.problems.lock().keys.is_empty() { CHECK_PERIOD } else { RETRY_PAUSE };
         drop(tokio::time::timeout(pause, state.changed.notified()).await);
     }
 }
 
-async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Result<(), ControlError> {
+async fn round(
+    state: &Arc<Encodings>,
+    raised: &mut Raised,
+    renewals: &mut Renewals,
+) -> Result<(), ControlError> {
     let files = &state.files;
     let (wrapped, servers) = {
         // A new key is unlocked before its filesystem is recorded.
@@ -82,6 +83,7 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         files.encodings().retain_keys(|id| ids.contains(&id));
         (wrapped, state.key_servers().await?)
     };
+    renewals.follow(state, &servers).await;
     let of = |server: &str| {
         wrapped.iter().map(|(_, key)| key.clone()).filter(|key| key.server == server).collect()
     };
@@ -94,11 +96,14 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         }
     }
     for server in servers {
-        asking.spawn_boxed(ask(state.clone(), of(&server.name), server, renews));
+        asking.spawn_boxed(ask(state.clone(), of(&server.name), server));
     }
     while let Some(Ok(found)) = asking.join_next().await {
         problems.keys.extend(found.keys);
         problems.servers.extend(found.servers);
+    }
+    for (name, why) in state.expiring.lock().iter() {
+        problems.servers.entry(name.clone()).or_insert_with(|| why.clone());
     }
 
     let mut now = Vec::new();
@@ -108,10 +113,19 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
         now.push(("key_server", format!("key server {name}"), Severity::Warning, message));
     }
     for (name, fs) in files.filesystems().await.map_err(super::failed)? {
-        let key = wrapped
-            .iter()
-            .find(|(other, key)| *other == fs && files.encodings().unlocked_key(key.id).is_none());
-        if let Some(why) = key.and_then(|(_, key)| problems.keys.get(&key.id)) {
+        let Some((_, key)) = wrapped.iter().find(|(other, _)| *other == fs) else { continue };
+        if !key.server.is_empty() && wrapped.iter().any(|(_, it)| it.id == key.id && it.server != key.server)
+        {
+            let server = &key.server;
+            let message = format!(
+                "filesystem {name} can be read without the key server {server}, through its origin or a clone: run \
+                 `plexus filesystem set` with `--key-server {server}` on it again"
+            );
+            now.push(("key_server", format!("filesystem {name}"), Severity::Warning, message));
+        }
+        if let Some(why) =
+            problems.keys.get(&key.id).filter(|_| files.encodings().unlocked_key(key.id).is_none())
+        {
             let message = format!("filesystem {name} is locked and waits for its key: {why}");
             now.push(("filesystem_locked", format!("filesystem {name}"), Severity::Critical, message));
         }
@@ -126,21 +140,22 @@ async fn round(state: &Arc<Encodings>, raised: &mut Raised, renews: bool) -> Res
     Ok(())
 }
 
-/// Unwraps those of a server's `keys` that are locked, or one to see that it still works.
-async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer, renews: bool) -> Problems {
-    let mut problems = Problems::default();
-    let sample = keys.first().cloned();
-    keys.retain(|key| state.files.encodings().unlocked_key(key.id).is_none());
-    let locked = keys.len();
-    let mut slow = None;
-    for key in keys.into_iter().chain(sample.filter(|_| locked == 0)) {
+/// Unwraps those of a server's `keys` that are locked, and one under each version of its master key, to see that this
+/// still works.
+async fn ask(state: Arc<Encodings>, keys: Vec<WrappedKey>, server: KeyServer) -> Problems {
+    let (mut problems, mut versions, mut slow) = (Problems::default(), BTreeSet::new(), None);
+    for key in &keys {
+        let is_locked = state.files.encodings().unlocked_key(key.id).is_none();
+        if !versions.insert(server.master_version(&key.wrapped)) && !is_locked {
+            continue;
+        }
         let begun = Instant::now();
         let result = match slow.clone() {
             Some(why) => Err(why),
             None => server.unwrap(&key.wrapped, key.id).await,
         };
         match result {
-            Ok(key) if locked > 0 => state.files.encodings().unlock(key),
+            Ok(key) if is_locked => state.files.encodings().unlock(key),
             Ok(_) => {}
             Err(why) => {
                 // A server that hangs is not waited for again with each key.
@@ -149,9 +164,6 @@ async fn ask(state: Arc<Encodings>, mut keys: Vec<WrappedKey>, server: KeyServer
                 problems.servers.insert(server.name.clone(), why);
             }
         }
-    }
-    if renews && slow.is_none() {
-        server.renew().await;
     }
     problems
 }
