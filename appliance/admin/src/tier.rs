@@ -122,7 +122,7 @@ pub struct TieredFilesystem {
     pub live_bytes: u64,
 }
 
-/// An object that is missing or has a wrong checksum.
+/// An object that is missing, cannot be read or has a wrong checksum.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DamagedObject {
     /// Its store.
@@ -140,6 +140,15 @@ pub struct TierStatus {
     pub stores: Vec<ObjectStoreReport>,
     /// Up to 1,000 damaged objects that were found since the owner started.
     pub damaged: Vec<DamagedObject>,
+    /// Up to 1,000 files with data in those objects, as `FS/PATH`, also in snapshots.
+    #[serde(default)]
+    pub damaged_files: Vec<String>,
+    /// Whether the search for such files is still running.
+    #[serde(default)]
+    pub searching: bool,
+    /// Whether no object is deleted, because the server has been copied or moved.
+    #[serde(default)]
+    pub is_copy: bool,
     /// Bytes uploaded since the owner started.
     pub uploaded_bytes: u64,
     /// Bytes downloaded since then.
@@ -185,6 +194,9 @@ pub struct TierJob {
     pub tier_bytes: u64,
     /// Bytes of files that it has moved.
     pub moved_bytes: u64,
+    /// Up to 1,000 files that a fetch could not read in full.
+    #[serde(default)]
+    pub unreadable: Vec<String>,
     /// Whether it has ended.
     pub finished: bool,
     /// Why it has failed.

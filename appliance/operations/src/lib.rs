@@ -32,3 +32,4 @@ pub use layout::require_upgrade;
 pub use mount_tokens::MountTokenStore;
 pub use owner::serve_as_owner;
 pub use single_node::SingleNode;
+pub use tier::location;

@@ -1,5 +1,7 @@
 //! The administration of object stores and the object tier, on a single node or on a cluster's owner.
 
+pub mod location;
+
 use admin::errors::{conflict, failed};
 use admin::{
     AddObjectStore, ControlError, DamagedObject, ErrorKind, ObjectStoreReport, ObjectStores,
@@ -55,22 +57,41 @@ impl Raised {
     }
 }
 
+/// Gives the frontend the stores of `table`, after it knows whether it may delete their objects.
+fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
+    files.tier().keep_objects(location::is_copy());
+    table.apply(files.tier().object_stores(), opened);
+    if !opened.is_empty() {
+        location::record();
+    }
+}
+
 /// Follows changes of the table by other nodes and by restores, and raises alerts, until the frontend is dropped.
 async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex<Vec<Row>>>) {
     let mut raised = Raised::default();
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
-        table.apply(files.tier().object_stores(), &mut opened.lock());
+        // A copy that has no objects shares none with its original.
+        if location::is_copy() && files.tier().has_objects().await == Ok(false) {
+            drop(location::adopt().await);
+        }
+        apply(&files, &table, &mut opened.lock());
         let (report, mut now) = (files.tier().tier_report(), Raised::default());
+        if location::is_copy() {
+            let message = "this server has been copied or moved, so it deletes no objects of the tier: if the original is \
+                           gone for good, run `plexus tier adopt`";
+            now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
+        }
         for (name, (_, error)) in report.outages.iter().filter(|(_, (since, _))| *since >= OUTAGE_ALERT) {
             let message =
                 format!("the object store {name} fails, so cold data cannot be read or moved out: {error}");
             now.raise("object_store_failing", format!("object store {name}"), Severity::Critical, message);
         }
         for (name, _) in &report.damaged {
-            let message =
-                format!("objects in the store {name} are missing or damaged; see `plexus tier status`");
+            let message = format!(
+                "objects in the store {name} are missing, unreadable or damaged; `plexus tier status` names their files"
+            );
             now.raise("tier_object_damaged", format!("object store {name}"), Severity::Critical, message);
         }
         for (fs, policy) in &report.policies {
@@ -89,12 +110,12 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
 /// Keeps the object stores of an owner other than the first equal to `table`, until the frontend is dropped.
 pub(crate) fn follow(files: &Arc<Frontend>, table: ObjectStoreTable) {
     let (weak, mut opened) = (Arc::downgrade(files), Vec::new());
-    table.apply(files.tier().object_stores(), &mut opened);
+    apply(files, &table, &mut opened);
     env::spawn(async move {
         loop {
             tokio::time::sleep(PERIOD).await;
             let Some(files) = weak.upgrade() else { return };
-            table.apply(files.tier().object_stores(), &mut opened);
+            apply(&files, &table, &mut opened);
         }
     });
 }
@@ -105,7 +126,7 @@ async fn names(files: &Frontend) -> Result<BTreeMap<FsId, String>, ControlError>
 }
 
 fn job_report(job: frontend::TierJob) -> TierJob {
-    let frontend::TierJob { id, kind, path, on_drives, tiered, moved, result } = job;
+    let frontend::TierJob { id, kind, path, on_drives, tiered, moved, unreadable, result } = job;
     let kind = match kind {
         frontend::TierJobKind::Count => TierJobKind::Count,
         frontend::TierJobKind::Fetch => TierJobKind::Fetch,
@@ -119,6 +140,7 @@ fn job_report(job: frontend::TierJob) -> TierJob {
         drive_bytes: on_drives,
         tier_bytes: tiered,
         moved_bytes: moved,
+        unreadable,
         finished,
         error,
     }
@@ -144,7 +166,7 @@ impl TierAdmin {
     }
 
     fn apply(&self) {
-        self.table.apply(self.files.tier().object_stores(), &mut self.opened.lock());
+        apply(&self.files, &self.table, &mut self.opened.lock());
     }
 
     fn require_version(&self) -> Result<(), ControlError> {
@@ -239,7 +261,11 @@ impl TierHandler for TierAdmin {
             };
         let mut filesystems: Vec<TieredFilesystem> = known.into_iter().map(filesystem).collect();
         filesystems.sort_by(|a, b| a.filesystem.cmp(&b.filesystem));
+        let (damaged_files, searching) = self.files.tier().damaged_files(&report.damaged).await;
         Ok(TierStatus {
+            damaged_files,
+            searching,
+            is_copy: location::is_copy(),
             filesystems,
             stores: self.stores(&report),
             damaged: report.damaged.into_iter().map(|(store, key)| DamagedObject { store, key }).collect(),
@@ -276,6 +302,10 @@ impl TierHandler for TierAdmin {
             return Err(ControlError::new(ErrorKind::NotFound, format!("{filesystem} has no tier policy")));
         }
         self.files.tier().set_tier_policy(fs, None).await.map_err(|error| failed(&filesystem, error))
+    }
+
+    async fn tier_adopt(&self) -> Result<(), ControlError> {
+        location::adopt().await.map(|()| self.apply())
     }
 
     async fn tier_jobs(&self) -> Result<TierJobs, ControlError> {

@@ -3,7 +3,8 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
-use crate::snapshot::{duration, period};
+use crate::setting::Setting;
+use crate::snapshot::period;
 use crate::text::{bytes, table, word};
 use admin::{
     Client, SetTierPolicy, StartTierJob, TierJob, TierJobKind, TierJobs, TierStatus, TieredFilesystem,
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum TierCommand {
-    /// Move a filesystem's cold data to an object store, in place of any earlier policy
+    /// Move a filesystem's cold data to an object store; omitted options keep their values
     Set {
         /// The filesystem
         #[arg(value_name = "FS")]
@@ -24,9 +25,9 @@ pub(crate) enum TierCommand {
         /// The object store
         #[arg(long)]
         store: String,
-        /// Move data that were neither written nor read for this long, such as 30d [default: only when the drives fill]
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
-        age: Option<u64>,
+        /// Move data that were neither written nor read for this long, such as 30d [default: none, so only when the drives fill]
+        #[arg(long, value_name = "DURATION", value_parser = Setting::duration)]
+        age: Option<Setting>,
         /// Move the coldest data while the drives are this full [default: 80]
         #[arg(long, value_name = "PERCENT")]
         full: Option<u8>,
@@ -57,6 +58,12 @@ pub(crate) enum TierCommand {
     },
     /// List the running and recent fetches and releases
     Jobs,
+    /// Let a server that was copied or moved delete objects again; the original must be gone for good
+    Adopt {
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 fn size(text: &str) -> Result<u64, String> {
@@ -68,7 +75,14 @@ fn size(text: &str) -> Result<u64, String> {
 pub(crate) async fn run(command: TierCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
         TierCommand::Set { filesystem, store, age, full, capacity } => {
-            let request = SetTierPolicy { store, age_seconds: age, full_percent: full, capacity };
+            let all = client.tier_status().await?.filesystems;
+            let old = all.iter().find(|it| it.filesystem == filesystem).and_then(|it| it.policy.as_ref());
+            let request = SetTierPolicy {
+                store,
+                age_seconds: Setting::over(age, old.and_then(|old| old.age_seconds)),
+                full_percent: full.or(old.map(|old| old.full_percent)),
+                capacity: capacity.or(old.map(|old| old.capacity)),
+            };
             client.tier_policy_set(&filesystem, &request).await?;
             out.done(&format!("cold data of {filesystem} move to {}", request.store))?;
         }
@@ -91,6 +105,18 @@ pub(crate) async fn run(command: TierCommand, client: &Client, out: &Output) -> 
         TierCommand::Release { path } => {
             let job = job(client, TierJobKind::Release, path).await?;
             out.report(&job, |job| format!("released {}\n", bytes(job.moved_bytes)))?;
+        }
+        TierCommand::Adopt { yes } => {
+            if !yes {
+                eprint!(
+                    "Delete objects that the original of this server would need? Only if it is gone for good. [y/N] "
+                );
+                if !crate::delete::is_answer_yes()? {
+                    return Err(io::Error::other("the tier is left as it is").into());
+                }
+            }
+            client.tier_adopt().await?;
+            out.done("this server deletes the objects that it no longer needs")?;
         }
         TierCommand::Jobs => out.report(&client.tier_jobs().await?, jobs)?,
     }
@@ -120,6 +146,10 @@ async fn job(client: &Client, kind: TierJobKind, path: String) -> Result<TierJob
         progress.set_length(bytes_to_move(&job).max(1));
         progress.set_position(job.moved_bytes);
     }
+    drop(progress);
+    for path in &job.unreadable {
+        eprintln!("plexus: cannot read {}", printable(path));
+    }
     match &job.error {
         Some(error) => Err(io::Error::other(format!("{}: {error}", job.path)).into()),
         None => Ok(job),
@@ -141,6 +171,13 @@ fn status(status: &TierStatus) -> String {
     text += &format!("\n{}", crate::object_store::list(&status.stores));
     for object in &status.damaged {
         text += &format!("missing or damaged in {}: {}\n", printable(&object.store), printable(&object.key));
+    }
+    text.extend(status.damaged_files.iter().map(|path| format!("affected file: {}\n", printable(path))));
+    if status.searching {
+        text += "the search for affected files is still running; run this command again\n";
+    }
+    if status.is_copy {
+        text += "this server has been copied or moved, and deletes no objects; see `plexus tier adopt`\n";
     }
     text
 }

@@ -4,12 +4,15 @@
 //! - `mover`: finds the stripes that are old, or the coldest when the drives fill.
 //! - `upload`: moves one bundle of stripes.
 //! - `read`: ranged reads, with read-ahead.
-//! - `reclaim`: deletes and checks objects, and sums them up.
+//! - `reclaim`: deletes and scrubs objects, and sums them up.
+//! - `damage`: checks an object, and finds the files of damaged ones.
+//! - `walk`: the extents and paths of a tree.
 //! - `report`: usage and outages, over all owners.
 //! - `jobs`: `plexus tier fetch` and `release`.
 //!
 //! The reasons are in `docs/internals/tier.md`.
 
+mod damage;
 mod jobs;
 mod layout;
 mod mover;
@@ -17,6 +20,7 @@ mod read;
 mod reclaim;
 mod report;
 mod upload;
+mod walk;
 
 pub use jobs::{TierJob, TierJobKind};
 pub use namespace::tier::records::Policy as TierPolicy;
@@ -51,6 +55,8 @@ const RECORDS_MAX: usize = 1024;
 const UPLOADS_MAX: usize = 4;
 /// Damaged objects that are remembered.
 const DAMAGED_MAX: usize = 1000;
+/// Files that a job or the search for damage names.
+const NAMED_FILES_MAX: usize = 1000;
 /// How often a writer without space looks for progress.
 const WRITER_POLL: Duration = Duration::from_millis(100);
 /// A writer gives up after this many times [`crate::Options::tier_wait`] in which no space was freed.
@@ -82,6 +88,8 @@ enum TierError {
     Shared,
     #[error("the filesystem's objects have reached the capacity of its tier policy")]
     Full,
+    #[error("data of {0} of its files cannot be read from the object store; all other data are fetched")]
+    Unreadable(u64),
 }
 
 /// A store whose last request has failed. Times are on the monotonic clock.
@@ -163,6 +171,11 @@ pub struct TierState {
     usage: Mutex<BTreeMap<FsId, TierUsage>>,
     outages: Mutex<BTreeMap<String, Outage>>,
     damaged: Mutex<BTreeMap<ObjectId, (String, String)>>,
+    search: Mutex<damage::Search>,
+    /// Set while another server may need the objects that this one has retired.
+    keeps_objects: AtomicBool,
+    /// An object is closed when it has this many bytes.
+    object_bytes: AtomicU64,
     jobs: Mutex<jobs::Jobs>,
     uploaded: AtomicU64,
     downloaded: AtomicU64,
@@ -189,6 +202,9 @@ impl Default for TierState {
             usage: Mutex::default(),
             outages: Mutex::default(),
             damaged: Mutex::default(),
+            search: Mutex::default(),
+            keeps_objects: AtomicBool::new(false),
+            object_bytes: AtomicU64::new(upload::OBJECT_BYTES),
             jobs: Mutex::default(),
             uploaded: AtomicU64::new(0),
             downloaded: AtomicU64::new(0),
@@ -229,6 +245,13 @@ impl<'a> Tier<'a> {
     #[must_use]
     pub fn object_stores(self) -> &'a Stores {
         &self.state.stores
+    }
+
+    /// Stops or resumes the deletion of objects. Their records stay meanwhile.
+    pub fn keep_objects(self, keeps: bool) {
+        if self.state.keeps_objects.swap(keeps, Ordering::SeqCst) != keeps {
+            self.state.needs_reclaim.store(true, Ordering::Relaxed);
+        }
     }
 
     pub(crate) async fn load_tier_policies(self) -> Result<(), FsError> {

@@ -3,30 +3,31 @@
 //! Fetching writes new stripes and repoints the extents, as compaction does. A job lives in memory; after a restart
 //! the same request goes on with what is left.
 
-use super::Tier;
-use super::TierError;
+use super::damage::Damage;
+use super::walk::TreeWalk;
+use super::{NAMED_FILES_MAX, Tier, TierError};
 use crate::maintenance::Pace;
 use crate::owners::peers::{Answer, Upkeep, unexpected};
-use crate::{Frontend, PlacedStripe, Purpose, StripeError};
-use bytes::BytesMut;
+use crate::{PlacedStripe, Purpose, StripeError};
+use bytes::{Bytes, BytesMut};
 use namespace::Move;
 use namespace::queries::sparse::Part;
 use namespace::queries::{accounts, inode, pending};
 use namespace::records::Stripe;
-use namespace::tier::queries;
+use namespace::tier::records::ObjectId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-use types::{Cookie, Cred, FileId, FileKind, FsError, FsId, InodeId, StripeId};
-use vfs::{Ctx, OwnerId, ReadDir, Vfs};
+use types::{FileId, FsError, FsId, InodeId, StripeId};
+use vfs::OwnerId;
 
 /// Jobs that run at the same time, and that are remembered.
 const RUNNING_MAX: usize = 4;
 const REMEMBERED_MAX: usize = 32;
-/// Directory entries or extents read in one step. A command relocates at most 128 extents.
-const PAGE: usize = 64;
+/// Extents that are fetched into one stripe. A command relocates at most 128.
+const MOVES_MAX: usize = 64;
 /// A release moves what it has gathered at this many bytes or stripes.
 const BATCH_BYTES: u64 = 128 << 20;
 const BATCH_STRIPES: usize = 4096;
@@ -59,6 +60,8 @@ pub struct TierJob {
     pub tiered: u64,
     /// Bytes that it has moved.
     pub moved: u64,
+    /// The first of the files that a fetch could not read in full.
+    pub unreadable: Vec<String>,
     /// How it has ended.
     pub result: Option<Result<(), String>>,
 }
@@ -69,52 +72,11 @@ type Shared = Arc<Mutex<TierJob>>;
 #[derive(Default)]
 pub(super) struct Jobs(VecDeque<Shared>);
 
-/// The extents of all files of a tree, depth first.
-struct TreeWalk {
-    /// Each directory on the way, with the last entry that was visited.
-    directories: Vec<(FileId, Cookie)>,
-    /// Files to visit, each with the offset at which to go on.
-    files: VecDeque<(FileId, u64)>,
-}
-
-impl TreeWalk {
-    fn new(top: FileId, kind: FileKind) -> TreeWalk {
-        TreeWalk {
-            directories: (kind == FileKind::Directory).then_some((top, Cookie(0))).into_iter().collect(),
-            files: (kind == FileKind::File).then_some((top, 0)).into_iter().collect(),
-        }
-    }
-
-    /// Some extents of one file, perhaps none; `None` at the end. What is deleted meanwhile is passed over.
-    async fn next(&mut self, frontend: &Frontend) -> Result<Option<Vec<(Part, Stripe)>>, FsError> {
-        tokio::task::yield_now().await;
-        if let Some((file, from)) = self.files.pop_front() {
-            let look = || frontend.query(|map| queries::parts(map, file, from, PAGE));
-            let (parts, next) = match frontend.unlocked(look).await {
-                Err(FsError::Stale) => (Vec::new(), None),
-                found => found?,
-            };
-            next.into_iter().for_each(|from| self.files.push_front((file, from)));
-            return Ok(Some(parts));
-        }
-        let Some((dir, after)) = self.directories.pop() else { return Ok(None) };
-        let request = ReadDir { dir, after, limit: PAGE as u32, attrs: false };
-        let listing = match frontend.readdir(&Ctx::new(Cred::root()), request).await {
-            Err(FsError::Stale | FsError::NotFound) => return Ok(Some(Vec::new())),
-            listing => listing?,
-        };
-        self.directories
-            .extend(listing.entries.last().filter(|_| !listing.end).map(|last| (dir, last.cookie)));
-        // A directory of snapshots is another filesystem.
-        for entry in listing.entries.into_iter().filter(|entry| entry.file.fs == dir.fs) {
-            match entry.kind {
-                FileKind::Directory => self.directories.push((entry.file, Cookie(0))),
-                FileKind::File => self.files.push_back((entry.file, 0)),
-                _ => {}
-            }
-        }
-        Ok(Some(Vec::new()))
-    }
+/// Extents of one slot that a fetch has read, for one new stripe.
+#[derive(Default)]
+struct Batch {
+    data: BytesMut,
+    moves: Vec<Move>,
 }
 
 impl Tier<'_> {
@@ -134,7 +96,16 @@ impl Tier<'_> {
         if jobs.len() >= REMEMBERED_MAX {
             jobs.remove(jobs.iter().position(|job| job.lock().result.is_some()).unwrap_or(0));
         }
-        let report = TierJob { id, kind, path, on_drives: 0, tiered: 0, moved: 0, result: None };
+        let report = TierJob {
+            id,
+            kind,
+            path,
+            on_drives: 0,
+            tiered: 0,
+            moved: 0,
+            unreadable: Vec::new(),
+            result: None,
+        };
         let (this, job) = (self.core.clone(), Arc::new(Mutex::new(report.clone())));
         jobs.push_back(job.clone());
         env::spawn(async move {
@@ -156,7 +127,9 @@ impl Tier<'_> {
         }
         let look = || self.core.query(|map| Ok(inode::attr_of(top, &inode::inode(map, top)?).kind));
         let top_kind = self.core.unlocked(look).await?;
-        let mut walk = TreeWalk::new(top, top_kind);
+        let path = job.lock().path.clone();
+        let tree = || TreeWalk::new(top, top_kind, &path);
+        let mut walk = tree();
         while let Some(parts) = walk.next(self.core).await? {
             let mut job = job.lock();
             for (part, record) in parts {
@@ -166,9 +139,9 @@ impl Tier<'_> {
         }
         match kind {
             TierJobKind::Count => Ok(()),
-            TierJobKind::Fetch => self.fetch_tree(top.fs, TreeWalk::new(top, top_kind), job).await,
+            TierJobKind::Fetch => self.fetch_tree(top.fs, tree(), job).await,
             TierJobKind::Release => {
-                self.release_tree(TreeWalk::new(top, top_kind), job).await?;
+                self.release_tree(tree(), job).await?;
                 // A stripe that files share may have moved before the walk came to all of them.
                 let mut job = job.lock();
                 job.moved = job.moved.max(job.on_drives);
@@ -251,59 +224,94 @@ impl Tier<'_> {
         self.release_own(fs, stripes).await.map_err(|error| error.to_string())
     }
 
+    /// Passes over the data of damaged objects, and ends when the store fails.
     async fn fetch_tree(self, fs: FsId, mut walk: TreeWalk, job: &Shared) -> Result<(), TierError> {
-        let (mut batch, mut bytes): (Vec<(Part, Stripe)>, usize) = (Vec::new(), 0);
+        let (mut batch, mut checked) = (Batch::default(), None);
+        let (mut unreadable, mut last_unreadable) = (0, None);
         while let Some(parts) = walk.next(self.core).await? {
-            for (part, record) in parts.into_iter().filter(|(_, record)| record.is_tiered()) {
-                let fits = batch.first().is_none_or(|(first, _)| first.ino.slot() == part.ino.slot())
-                    && bytes + part.length as usize <= self.core.stripes.stripe_bytes_max()
-                    && batch.len() < PAGE;
+            for (part, record) in parts {
+                let Some(id) = record.object(part.stripe) else { continue };
+                let (ino, offset, length, seen) = (part.ino, part.offset, part.length, part.seen());
+                let fits = batch.moves.first().is_none_or(|first| first.ino.slot() == ino.slot())
+                    && batch.data.len() + length as usize <= self.core.stripes.stripe_bytes_max()
+                    && batch.moves.len() < MOVES_MAX;
                 if !fits {
-                    self.fetch_parts(fs, std::mem::take(&mut batch)).await?;
-                    job.lock().moved += std::mem::take(&mut bytes) as u64;
+                    self.store_batch(fs, std::mem::take(&mut batch), job).await?;
                 }
                 // A file with several names is found once for each.
-                if !batch.iter().any(|(other, _)| (other.ino, other.offset) == (part.ino, part.offset)) {
-                    bytes += part.length as usize;
-                    batch.push((part, record));
+                if batch.moves.iter().any(|other| (other.ino, other.offset) == (ino, offset)) {
+                    continue;
+                }
+                // Each read of a refused object would wait as for an outage.
+                if checked.is_none_or(|(other, _)| other != id) {
+                    checked = Some((id, matches!(self.damage_of(id).await, Ok(Some(Damage::Refused(_))))));
+                }
+                let read = if checked == Some((id, true)) {
+                    Ok(None)
+                } else {
+                    self.read_part(fs, id, &part, &record).await
+                };
+                match read {
+                    Ok(Some(bytes)) => {
+                        // A stripe is at most 16 MiB long.
+                        batch.moves.push(Move { ino, offset, length, seen, at: batch.data.len() as u32 });
+                        batch.data.extend_from_slice(&bytes);
+                    }
+                    Ok(None) if last_unreadable.replace(ino) != Some(ino) => {
+                        unreadable += 1;
+                        let named = &mut job.lock().unreadable;
+                        named.extend((named.len() < NAMED_FILES_MAX).then(|| walk.path().to_owned()));
+                    }
+                    Ok(None) | Err(StripeError::Gone(_)) => {}
+                    Err(error) => return Err(error.into()),
                 }
             }
         }
-        self.fetch_parts(fs, batch).await?;
-        job.lock().moved += bytes as u64;
-        Ok(())
+        self.store_batch(fs, batch, job).await?;
+        if unreadable == 0 { Ok(()) } else { Err(TierError::Unreadable(unreadable)) }
     }
 
-    /// Copies extents of one slot into one new stripe. An extent that has changed meanwhile stays as it is.
-    async fn fetch_parts(self, fs: FsId, parts: Vec<(Part, Stripe)>) -> Result<(), TierError> {
-        let (mut data, mut moves) = (BytesMut::new(), Vec::new());
-        for (part, record) in parts {
-            match self
-                .core
-                .encodings()
-                .read_plain(part.stripe, &record, part.at()..part.at().saturating_add(part.length))
-                .await
-            {
-                Ok(bytes) => {
-                    let (ino, offset, length, seen) = (part.ino, part.offset, part.length, part.seen());
-                    // A stripe is at most 16 MiB long.
-                    moves.push(Move { ino, offset, length, seen, at: data.len() as u32 });
-                    data.extend_from_slice(&bytes);
-                }
-                Err(StripeError::Gone(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
+    async fn damage_of(self, id: ObjectId) -> Result<Option<Damage>, TierError> {
+        let Some(object) = self.object_record(id).await? else { return Ok(None) };
+        self.check_object(id, &object).await.map_err(|error| TierError::Store(object.store.clone(), error))
+    }
+
+    /// `None` if the extent cannot be read although the store answers and the filesystem has its key.
+    async fn read_part(
+        self,
+        fs: FsId,
+        id: ObjectId,
+        part: &Part,
+        record: &Stripe,
+    ) -> Result<Option<Bytes>, StripeError> {
+        let (encodings, range) = (self.core.encodings(), part.at()..part.at().saturating_add(part.length));
+        match encodings.read_plain(part.stripe, record, range).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error @ StripeError::Gone(_)) => Err(error),
+            Err(error) if encodings.is_locked(fs).await || self.damage_of(id).await.is_err() => Err(error),
+            Err(_) => Ok(None),
         }
+    }
+
+    /// Writes the new stripe. An extent that has changed meanwhile stays as it is.
+    async fn store_batch(
+        self,
+        fs: FsId,
+        Batch { data, moves }: Batch,
+        job: &Shared,
+    ) -> Result<(), TierError> {
         let Some(first) = moves.first() else { return Ok(()) };
+        let bytes = data.len() as u64;
         let reserved = self.core.write_back().reserve_for_destaging(data.len()).ok_or(FsError::NoSpace)?;
         let laid = self.core.write_back().stripe_id(FileId { fs, ino: first.ino }).await?;
         let new =
             self.core.encodings().write_stripe(Purpose::Ordinary, fs, laid.stripe, data.freeze()).await?;
         drop(reserved);
-        Ok(self
-            .core
+        self.core
             .maintenance()
             .relocate(fs, new, vec![moves], &AtomicU64::new(0), &mut Pace::awaited())
-            .await?)
+            .await?;
+        job.lock().moved += bytes;
+        Ok(())
     }
 }

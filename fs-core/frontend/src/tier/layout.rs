@@ -17,7 +17,12 @@ pub(super) fn key(object: &Object) -> String {
 }
 
 fn key_of(fs: u32, nonce: &[u8; 16]) -> String {
-    format!("tier/{fs}/{:032x}", u128::from_be_bytes(*nonce))
+    format!("{}{:032x}", directory(fs), u128::from_be_bytes(*nonce))
+}
+
+/// The beginning of the keys of a filesystem's objects.
+pub(super) fn directory(fs: u32) -> String {
+    format!("tier/{fs}/")
 }
 
 /// Bytes that `length` bytes take with their checksums.

@@ -35,7 +35,7 @@ pub(super) struct ReadAhead {
     streams: Table<ObjectId, (u64, u64)>,
     /// The oldest first.
     windows: Mutex<VecDeque<((ObjectId, u64), Window)>>,
-    /// Bounds the windows that are still being fetched after they were dropped.
+    /// Bounds the requests that no read waits for.
     fetches: Arc<Semaphore>,
 }
 
@@ -114,6 +114,13 @@ impl Tier<'_> {
                     return Err(failed(&StoreError::NotFound));
                 }
                 Err(error) if self.core.clock.monotonic() + RETRY_PAUSE >= deadline => {
+                    // The store may work and refuse only this object.
+                    if let Ok(permit) = self.state.read_ahead.fetches.clone().try_acquire_owned() {
+                        let (this, object) = (self.core.clone(), object.clone());
+                        env::spawn(
+                            async move { drop((this.tier().check_object(id, &object).await, permit)) },
+                        );
+                    }
                     return Err(failed(&error));
                 }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -122,7 +129,7 @@ impl Tier<'_> {
     }
 
     /// The state in the record may be out of date.
-    async fn object_record(self, id: ObjectId) -> Result<Option<Arc<Object>>, StripeError> {
+    pub(super) async fn object_record(self, id: ObjectId) -> Result<Option<Arc<Object>>, StripeError> {
         if let Some(object) = self.state.records.get(&id) {
             return Ok(Some(object));
         }

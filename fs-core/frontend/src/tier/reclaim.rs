@@ -100,7 +100,7 @@ pub(super) async fn run(weak: Weak<Core>) {
     }
 }
 
-/// Asks for the length of each object once in each scrub period. Reading them would cost as much as storing them.
+/// Checks each object once in each scrub period. Reading them in full would cost as much as storing them.
 pub(super) async fn scrub(weak: Weak<Core>) {
     let period = weak.upgrade().map_or(Duration::ZERO, |core| core.options.scrub_period);
     let mut pause = (period / 8).min(SCRUB_FIRST_MAX);
@@ -118,10 +118,8 @@ pub(super) async fn scrub(weak: Weak<Core>) {
             }
             let Ok(Some(page)) = walk.next(&this).await else { break };
             for (id, object) in page.iter().filter(|(_, object)| object.state == ObjectState::Stored) {
-                match this.tier().has_object(object).await {
-                    Ok(true) => {}
-                    Ok(false) => this.tier().note_missing(*id, object).await,
-                    Err(_) => pause = (period / 16).min(SCRUB_FIRST_MAX),
+                if this.tier().check_object(*id, object).await.is_err() {
+                    pause = (period / 16).min(SCRUB_FIRST_MAX);
                 }
                 tokio::time::sleep(SCRUB_PAUSE).await;
             }
@@ -141,12 +139,30 @@ impl Tier<'_> {
         }
         // Policies first: an object is begun only under one.
         let policies = self.core.unlocked(|| self.core.query_with_removed(queries::policies)).await?;
-        let mut is_used = policies.iter().any(|(_, policy)| policy.store == name);
+        let keeps = self.state.keeps_objects.load(Ordering::SeqCst);
+        let needs_store = |it: &Object| {
+            it.store == name && it.state != ObjectState::Abandoned && !(keeps && it.state.is_retired())
+        };
+        Ok(policies.iter().any(|(_, policy)| policy.store == name) || self.any_object(needs_store).await?)
+    }
+
+    /// Whether any object has a record.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn has_objects(&self) -> Result<bool, FsError> {
+        self.any_object(|_| true).await
+    }
+
+    async fn any_object(self, is_wanted: impl Fn(&Object) -> bool) -> Result<bool, FsError> {
         let mut walk = ObjectWalk::new();
-        while !is_used && let Some(page) = walk.next(self.core).await? {
-            is_used = page.iter().any(|(_, it)| it.store == name && it.state != ObjectState::Abandoned);
+        while let Some(page) = walk.next(self.core).await? {
+            if page.iter().any(|(_, object)| is_wanted(object)) {
+                return Ok(true);
+            }
         }
-        Ok(is_used)
+        Ok(false)
     }
 
     async fn drop_dead_policies(self) -> Result<(), FsError> {
@@ -234,15 +250,21 @@ impl Tier<'_> {
         tier.damaged.lock().remove(&id);
         let is_early = matches!(object.state, ObjectState::Uploading | ObjectState::Abandoned)
             && self.core.clock.now().seconds < object.created.saturating_add(UPLOAD_SECONDS_MAX);
-        // The store of an abandoned upload may have been removed.
-        let is_unreachable =
-            object.state == ObjectState::Abandoned && tier.stores.get(&object.store).is_err();
+        // In this order: a copy learns that it is one before it gets its stores.
+        let store = tier.stores.get(&object.store);
+        let keeps = tier.keeps_objects.load(Ordering::SeqCst);
+        // The store of an abandoned upload may have been removed, and so may that of a copy.
+        let is_unreachable = store.is_err() && (keeps || object.state == ObjectState::Abandoned);
+        if keeps && !is_unreachable {
+            pass.needs_revisit = true;
+            return Ok(());
+        }
         if pass.failing.contains(&object.store) {
             return Ok(());
         }
         if !is_unreachable {
             let key = layout::key(object);
-            let delete = |store: objects::Store| async move { store.delete(&key).await };
+            let delete = |_| async move { store?.delete(&key).await };
             self.request(&object.store, (self.core.options.tier_wait, false), delete)
                 .await
                 .map_err(failed)?;
@@ -257,26 +279,9 @@ impl Tier<'_> {
         Ok(())
     }
 
-    async fn has_object(self, object: &Object) -> Result<bool, StoreError> {
-        let key = layout::key(object);
-        let size = |store: objects::Store| async move { store.size(&key).await };
-        match self.request(&object.store, (self.core.options.tier_wait, false), size).await {
-            Err(StoreError::NotFound) => Ok(false),
-            size => Ok(size? == layout::length(object)),
-        }
-    }
-
-    /// An object that was retired since its record was read is not missing.
-    async fn note_missing(self, id: ObjectId, object: &Object) {
-        let now = self.core.query_stale(|map| queries::object(map, id)).await;
-        if now.is_ok_and(|now| now.is_some_and(|now| now.state == ObjectState::Stored)) {
-            self.state.note_damage(id, object, "is missing or has the wrong length");
-        }
-    }
-
     /// Reads and verifies `members`.
     async fn is_intact(self, object: &Object, members: &[Member]) -> Result<bool, StoreError> {
-        if !self.has_object(object).await? {
+        if self.find_damage(object).await?.is_some() {
             return Ok(false);
         }
         for &Member { stripe, length } in members {

@@ -15,10 +15,16 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use types::{FsError, FsId};
 
-/// An object is closed when it has this many bytes.
-const OBJECT_BYTES: u64 = 32 << 20;
-/// An upload may take [`crate::Options::tier_wait`], and a second more for each so many bytes.
-const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+/// The size at which an object is closed, on a fast link and on the slowest.
+pub(super) const OBJECT_BYTES: u64 = 32 << 20;
+const OBJECT_BYTES_MIN: u64 = 1 << 20;
+/// Objects are made small enough for an upload to take about this long.
+const UPLOAD_TIME: Duration = Duration::from_secs(60);
+/// An upload may take [`crate::Options::tier_wait`], and a second more for each so many bytes. After that it goes on
+/// only while the store answers other requests.
+const UPLOAD_BYTES_PER_SECOND: u64 = 256 << 10;
+/// Well below the time for which the record of an abandoned upload stays.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long chunks stay for reads that have looked them up. A later read looks again.
 const READER_GRACE: Duration = Duration::from_secs(1);
 /// Attempts at a commit whose outcome is unknown.
@@ -39,15 +45,36 @@ impl Drop for Uploading<'_> {
     }
 }
 
+/// The size of the next objects, after an upload of `bytes` has ended. One that took long counts even if it has failed.
+fn next_object_bytes(current: u64, bytes: u64, took: Duration, is_stored: bool) -> u64 {
+    let fitting = bytes * UPLOAD_TIME.as_secs() / took.as_secs().max(1);
+    let next = match (took > UPLOAD_TIME, is_stored) {
+        (true, _) => current.min(fitting),
+        (false, true) => current.max(fitting),
+        (false, false) => current,
+    };
+    next.clamp(OBJECT_BYTES_MIN, OBJECT_BYTES)
+}
+
+/// Returns when the store leaves a request unanswered for `wait`. The first is sent after `delay`.
+async fn until_silent(store: &objects::Store, delay: Duration, wait: Duration) -> StoreError {
+    tokio::time::sleep(delay).await;
+    // Any reply will do, and no object has this key.
+    while tokio::time::timeout(wait, store.size("probe")).await.is_ok() {
+        tokio::time::sleep(wait).await;
+    }
+    StoreError::Failed(format!("no answer within {} s", wait.as_secs()))
+}
+
 /// Splits stripes into objects. Ids grow as a file is written, so in their order a file's data stay together.
-fn bundles(mut stripes: Vec<PlacedStripe>) -> Vec<Vec<PlacedStripe>> {
+fn bundles(mut stripes: Vec<PlacedStripe>, object_bytes: u64) -> Vec<Vec<PlacedStripe>> {
     stripes.sort_unstable_by_key(|place| place.stripe);
     stripes.dedup_by_key(|place| place.stripe);
     let (mut bundles, mut bytes): (Vec<Vec<PlacedStripe>>, u64) = (Vec::new(), 0);
     for place in stripes {
         let has_room = |bundle: &Vec<PlacedStripe>| {
             let is_same_range = ObjectId::range_of(bundle[0].stripe) == ObjectId::range_of(place.stripe);
-            is_same_range && bytes < OBJECT_BYTES && bundle.len() < MEMBERS_MAX
+            is_same_range && bytes < object_bytes && bundle.len() < MEMBERS_MAX
         };
         match bundles.last_mut().filter(|bundle| has_room(bundle)) {
             Some(bundle) => bundle.push(place),
@@ -99,7 +126,8 @@ impl Tier<'_> {
             room.is_some()
         });
         let is_full = stripes.len() < wanted;
-        let (mut bundles, mut running, mut result) = (bundles(stripes).into_iter(), JoinSet::new(), Ok(()));
+        let mut bundles = bundles(stripes, self.state.object_bytes.load(Ordering::Relaxed)).into_iter();
+        let (mut running, mut result) = (JoinSet::new(), Ok(()));
         loop {
             while running.len() < BUNDLES_MAX
                 && result.is_ok()
@@ -187,10 +215,17 @@ impl Tier<'_> {
             .unlocked(|| self.core.query_with_removed(|map| queries::last_object(map, range)))
             .await?;
         let id = ObjectId { range, number: last.checked_add(1).ok_or(FsError::NoSpace)? };
-        // The key is random for each run, so no other cluster, owner or copy of this one has the same.
+        // The key is random for each run, so no other cluster, owner or copy of this one has the same. The time
+        // tells apart virtual machines that were copied or put back together with their memory.
+        let now = self.core.clock.now();
         let nonce = namespace::digest(
             &self.core.maintenance().digest_key,
-            [&range.0.to_le_bytes()[..], &id.number.to_le_bytes()],
+            [
+                &range.0.to_le_bytes()[..],
+                &id.number.to_le_bytes(),
+                &now.seconds.to_le_bytes(),
+                &now.nanoseconds.to_le_bytes(),
+            ],
         );
         tier.uploading.lock().insert(id);
         let _uploading = Uploading { tier, id };
@@ -206,16 +241,30 @@ impl Tier<'_> {
             tokio::task::yield_now().await;
         }
         let (key, bytes) = (layout::key(&object), layout::length(&object));
+        let (wait, begun) = (self.core.options.tier_wait, self.core.clock.monotonic());
         let put = |store: objects::Store| async move {
-            store.put(&key, parts).await?;
-            // The drives' copy is about to go, so a store that has dropped the object must be noticed now.
-            match store.size(&key).await? {
-                size if size == bytes => Ok(()),
-                size => Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}"))),
+            let stored = async {
+                store.put(&key, parts).await?;
+                // The drives' copy is about to go, so a store that has dropped the object must be noticed now.
+                match store.size(&key).await? {
+                    size if size == bytes => Ok(()),
+                    size => {
+                        Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}")))
+                    }
+                }
+            };
+            let expected = Duration::from_secs(1 + bytes / UPLOAD_BYTES_PER_SECOND);
+            tokio::select! {
+                biased;
+                result = stored => result,
+                error = until_silent(&store, expected, wait) => Err(error),
             }
         };
-        let timeout = self.core.options.tier_wait + Duration::from_secs(bytes / UPLOAD_BYTES_PER_SECOND_MIN);
-        let uploaded = self.request(store, (timeout, true), put).await;
+        let uploaded = self.request(store, (UPLOAD_TIMEOUT, true), put).await;
+        let took = self.core.clock.monotonic().saturating_sub(begun);
+        let next =
+            next_object_bytes(tier.object_bytes.load(Ordering::Relaxed), bytes, took, uploaded.is_ok());
+        tier.object_bytes.store(next, Ordering::Relaxed);
         uploaded.map_err(|error| TierError::Store(store.to_owned(), error))?;
         tier.uploaded.fetch_add(bytes, Ordering::Relaxed);
 
@@ -246,5 +295,24 @@ impl Tier<'_> {
         let freed = moved.iter().map(|place| place.chunk_stored_bytes() * place.width()).sum();
         self.core.maintenance().progress.freed.fetch_add(freed, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_shrink_on_a_slow_link_and_grow_again() {
+        let next = |current: u64, mib: u64, seconds, is_stored| {
+            next_object_bytes(current << 20, mib << 20, Duration::from_secs(seconds), is_stored) >> 20
+        };
+        assert_eq!([next(32, 32, 300, false), next(32, 32, 120, true), next(2, 2, 900, false)], [6, 16, 1]);
+        assert_eq!([next(4, 4, 30, true), next(4, 4, 0, true)], [8, 32]);
+        assert_eq!(
+            [next(4, 4, 0, false), next(32, 1, 5, true)],
+            [4, 32],
+            "neither says how fast the link is"
+        );
     }
 }

@@ -1,0 +1,126 @@
+"""The object tier with lost and archived objects, over a slow link, and on a copy of the server."""
+
+import re
+import subprocess
+import time
+
+from harness import Owners, long_run, wait_for
+from seaweed import ACCESS_KEY, SECRET, Proxy
+from test_tier import Site, TierCase, content
+
+DATA = content(1, 200_000)
+
+
+class SafetyCase(TierCase):
+    def release(self, site, name):
+        """Puts a file into an object of its own, and returns the object's key."""
+        before = self.objects()
+        site.put(name, DATA)
+        site.job("release", name)
+        (key,) = self.objects().keys() - before.keys()
+        return key
+
+    def check_copy(self, site, nodes):
+        daemon = site.daemon
+        self.release(site, "file")
+        stored = self.objects()
+
+        def exchange(away, back):
+            daemon.kill()
+            for node in nodes:
+                node.data.rename(node.directory / away)
+                if not (node.directory / back).exists():
+                    subprocess.run(["cp", "-a", away, back], cwd=node.directory, check=True)
+                (node.directory / back).rename(node.data)
+            daemon.start()
+
+        exchange("original", "copy")
+        wait_for("the object to be counted", lambda: daemon.get("/v1/tier")["filesystems"][0]["objects"] == 1)
+        site.delete("file")
+        wait_for("the object to be retired", lambda: daemon.get("/v1/tier")["filesystems"][0]["objects"] == 0)
+        self.assertEqual(self.objects(), stored)
+        wait_for("the alert", lambda: "tier_copy" in daemon.alerts())
+        exchange("copy", "original")
+        self.assert_same(site.get("file"), DATA)
+        self.assertFalse(daemon.get("/v1/tier")["is_copy"])
+        exchange("original", "copy")
+        self.assertIn("left as it is", daemon.plexus("tier", "adopt", stdin="n", status=1))
+        self.assertEqual((daemon.get("/v1/tier")["is_copy"], self.objects()), (True, stored))
+        nodes[-1].plexus("tier", "adopt", "--yes")
+        wait_for("the deletion", lambda: not self.objects() and "tier_copy" not in daemon.alerts())
+        site.restart()
+        self.assertFalse(daemon.get("/v1/tier")["is_copy"])
+
+    def site_behind(self, intercept, options):
+        """`intercept` sees each request for the store, and returns whether to refuse it."""
+        store = self.store
+
+        class Link(Proxy):
+            def handle_request(self):
+                self.server.store, self.close_connection = store, True
+                if intercept(self.command, self.path):
+                    self.send_error(403, "InvalidObjectState")
+                else:
+                    self.forward()
+
+            def end_headers(self):
+                self.send_header("Connection", "close")
+                super().end_headers()
+
+            def log_message(self, *_):
+                pass
+
+            do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = handle_request
+
+        endpoint, daemon = f"http://127.0.0.1:{self.serve(Link)[0]}", self.daemon(options)
+        daemon.plexus("object-store", "add", "cold", "--endpoint", endpoint, "--bucket", self.bucket, "--access-key", ACCESS_KEY, stdin=SECRET)
+        daemon.plexus("tier", "set", "default", "--store", "cold")
+        return Site(daemon)
+
+
+class Single(SafetyCase):
+    def test_a_copy_deletes_no_object_until_it_is_adopted(self):
+        site = self.site()
+        self.check_copy(site, [site.daemon, *getattr(site.daemon, "others", [])])
+
+    def test_the_files_of_damaged_objects_are_named_and_all_others_are_fetched(self):
+        archived = []
+        site = self.site_behind(lambda verb, path: verb == "GET" and path.endswith(tuple(archived)), "scrub.period = 4")
+        daemon, bad, good = site.daemon, ["a/archived", "b/changed", "missing"], ["a/good", "b/good", "good"]
+        keys = {name: self.release(site, name) for name in bad + good}
+        daemon.plexus("snapshot", "create", "default", "old")
+        daemon.plexus("filesystem", "clone", "default@old", "clone")
+        archived.append(keys["a/archived"])
+        wait_for("the scrubber", lambda: [it["key"] for it in daemon.get("/v1/tier")["damaged"]] == archived)
+        self.store.s3.delete_object(Bucket=self.bucket, Key=keys["missing"])
+        self.store.s3.put_object(Bucket=self.bucket, Key=keys["b/changed"], Body=bytes(self.objects()[keys["b/changed"]]))
+
+        output = daemon.plexus("tier", "fetch", "default", status=1)
+        self.assertCountEqual(re.findall("cannot read default/buckets/files/(.*)", output), bad)
+        for name in good:
+            self.assertEqual(site.on_drives(name), len(DATA))
+            self.assert_same(site.get(name), DATA)
+        paths = {f"{top}/buckets/files/{name}" for top in ["default", "default/.snapshots/old", "clone"] for name in bad}
+        wait_for("the files", lambda: set(re.findall("affected file: (.*)", daemon.plexus("tier", "status"))) == paths)
+        archived.clear()
+        self.assertEqual(site.job("fetch", "a")["moved_bytes"], len(DATA))
+
+
+@long_run("tier")
+class Slow(SafetyCase):
+    def test_a_slow_upload_goes_on_while_the_store_answers(self):
+        site = self.site_behind(lambda verb, path: verb == "PUT" and "/tier/" in path and time.sleep(12), "tier.wait = 4")
+        self.release(site, "file")
+        self.assert_same(site.get("file"), DATA)
+        site.put("other", DATA)
+        self.store.outage = "hang"
+        self.addCleanup(setattr, self.store, "outage", None)
+        self.assertIn("no answer within 4 s", site.daemon.plexus("tier", "release", "default", status=1))
+
+    def test_a_copy_of_a_cluster_deletes_no_object_until_it_is_adopted(self):
+        cluster = Owners(self.scratch / "node", "", "128M")
+        self.addCleanup(cluster.kill)
+        cluster.start()
+        self.store.add_to(cluster, "cold", self.bucket)
+        cluster.plexus("tier", "set", "default", "--store", "cold")
+        self.check_copy(Site(cluster), [cluster, *cluster.others])
