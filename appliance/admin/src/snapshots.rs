@@ -81,9 +81,9 @@ pub struct SetSnapshotSchedule {
     pub every_seconds: u64,
     /// How many of its snapshots are kept.
     pub keep: u32,
-    /// How long each of its snapshots is locked.
-    #[serde(default)]
-    pub lock_seconds: u64,
+    /// How long each of its snapshots is locked; 0 for no lock. If omitted, an existing schedule keeps its value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lock_seconds: Option<u64>,
 }
 
 /// One schedule.

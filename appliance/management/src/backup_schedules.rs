@@ -26,7 +26,7 @@ pub(super) struct Row {
 impl Row {
     fn rule(&self) -> SetSnapshotSchedule {
         let Row { every_seconds, keep, lock_seconds, .. } = *self;
-        SetSnapshotSchedule { every_seconds, keep, lock_seconds }
+        SetSnapshotSchedule { every_seconds, keep, lock_seconds: Some(lock_seconds) }
     }
 }
 

@@ -3,7 +3,7 @@
 //! It checks the cluster version and the limits of tenants, and then passes the call to its handler. The daemon
 //! behind it knows neither alerts nor which tenant has an address, so this layer adds both.
 
-use super::{Daemon, State, version_gate};
+use super::{Daemon, State, tenant_guards, version_gate};
 use admin::{Answer, Control, ControlCall, ControlError, CreateFilesystem, ErrorKind, Routed, Status};
 use serde::Serialize;
 use serde_json::Value;
@@ -40,6 +40,7 @@ impl Front {
     /// Refuses a call that the cluster version or a tenant's limits rule out.
     async fn admit(&self, call: &ControlCall) -> Result<(), ControlError> {
         version_gate::check(&*self.daemon, call).await?;
+        tenant_guards::check(&*self.daemon, call).await?;
         match call {
             ControlCall::filesystem_create { request: CreateFilesystem { name, .. } } => {
                 self.check_filesystem_count(name).await

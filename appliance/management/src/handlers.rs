@@ -60,6 +60,10 @@ impl ManagementHandler for Front {
         Ok(admin::Tenants { tenants: self.list_tenants().await? })
     }
 
+    async fn removals(&self) -> Result<admin::Removals, ControlError> {
+        Ok(admin::Removals { removals: self.daemon.status().await?.removing })
+    }
+
     async fn tenant(&self) -> Result<admin::TenantReport, ControlError> {
         self.describe_tenant(&admin::tenant()?).await
     }

@@ -26,6 +26,7 @@ mod quota_gauges;
 mod sinks;
 mod storage_gauges;
 mod tenant_capacity;
+mod tenant_guards;
 mod tenants;
 mod version_gate;
 

@@ -165,14 +165,16 @@ impl Front {
         }
         let (wanted, capacity) = (name.clone(), request.capacity);
         tenant_capacity::check(capacity)?;
-        self.change_tenants(move |rows| {
+        let change = move |rows: &mut Vec<Row>| {
             let at = row::position(rows, &wanted)?;
             row::change(rows, at, &request)
-        })
-        .await?;
+        };
+        // Either step can be refused, so the second is tried on a copy before the first is taken.
+        change(&mut self.state.tenants.rows.rows())?;
         if let Some(capacity) = capacity {
             self.set_capacity(&name, capacity).await?;
         }
+        self.change_tenants(change).await?;
         self.describe_tenant(&name).await
     }
 
@@ -212,7 +214,9 @@ impl Front {
                 )));
             }
         }
-        // The tenant stays if one of them cannot go, for a locked snapshot or a retained object.
+        for filesystem in &filesystems {
+            self.check_deletable(filesystem, retained).await?;
+        }
         self.delete_filesystems_of(&name, force, retained).await?;
         self.state.accounts.remove_tenant(&name).await?;
         let gone = name.clone();
@@ -228,6 +232,27 @@ impl Front {
             Some(tenant) => self.state.tenants.erase(&tenant.row).await,
             None => Ok(()),
         }
+    }
+
+    /// Refuses a filesystem that even a forced deletion would leave.
+    async fn check_deletable(
+        &self,
+        filesystem: &FilesystemReport,
+        retained: bool,
+    ) -> Result<(), ControlError> {
+        let name = &filesystem.name;
+        let snapshots = self.daemon.snapshots(name.clone()).await?.snapshots;
+        if snapshots.iter().any(|snapshot| snapshot.locked_until > Some(admin::unix_now())) {
+            return Err(conflict(format!(
+                "{name} has a locked snapshot, and cannot be deleted before its date"
+            )));
+        }
+        if filesystem.retained && !retained {
+            return Err(conflict(format!(
+                "objects in {name} are retained or on hold: use --retained to remove them anyway"
+            )));
+        }
+        Ok(())
     }
 
     /// These are kept by name, so they would apply to a later tenant.
@@ -249,15 +274,21 @@ impl Front {
         let mut names: Vec<_> = self.filesystems_of(tenant).await?.into_iter().map(|it| it.name).collect();
         // The tenant needs that one for as long as it stays.
         names.sort_by_key(|name| tenant::local(name) == settings::DEFAULT_FILESYSTEM);
-        for name in names {
-            let request = DeleteFilesystem { name, force, retained };
-            match self.state.tenants.find(tenant) {
+        for (done, name) in names.iter().enumerate() {
+            let request = DeleteFilesystem { name: name.clone(), force, retained };
+            let deleted = match self.state.tenants.find(tenant) {
                 // As `filesystem delete` does it, with the exports and shares, in case a later one is refused.
-                Some(_) if force && tenant::local(&request.name) != settings::DEFAULT_FILESYSTEM => {
-                    self.delete_filesystem(request).await?
+                Some(_) if force && tenant::local(name) != settings::DEFAULT_FILESYSTEM => {
+                    self.delete_filesystem(request).await
                 }
-                _ => self.daemon.filesystem_delete(request).await?,
+                _ => self.daemon.filesystem_delete(request).await,
             };
+            deleted.map_err(|error| match &names[..done] {
+                [] => error,
+                gone => {
+                    ControlError::new(error.kind, format!("{error}; already deleted: {}", gone.join(", ")))
+                }
+            })?;
         }
         Ok(())
     }

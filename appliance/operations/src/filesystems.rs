@@ -309,6 +309,7 @@ impl FilesystemHandler for CoreAdmin {
                 snapshots,
                 newest_snapshot,
                 encoding: encodings.remove(&id),
+                retained: self.files.removals().has_retained(id).await == Ok(true),
             });
         }
         Ok(Filesystems { filesystems })
@@ -336,6 +337,7 @@ impl FilesystemHandler for CoreAdmin {
             snapshots: 0,
             newest_snapshot: None,
             encoding: self.encodings.reports().await?.remove(&fs),
+            retained: false,
         })
     }
 }

@@ -55,7 +55,7 @@ fn checked(limits: &QuotaLimits) -> Result<frontend::QuotaLimits, ControlError> 
     }
     // Other systems take 0 for "no limit".
     if all.iter().flatten().any(|limit| !(1..=LIMIT_MAX).contains(limit)) {
-        return Err(invalid("a limit must be between 1 and 2^60; leave it out for no limit"));
+        return Err(invalid("a limit must be between 1 and 2^60, or none"));
     }
     if [soft_bytes.zip(bytes), soft_files.zip(files)].iter().flatten().any(|(soft, hard)| soft > hard) {
         return Err(invalid("a soft limit must not be above its hard limit"));

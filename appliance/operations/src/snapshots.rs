@@ -293,13 +293,11 @@ impl SnapshotHandler for SnapshotAdmin {
     ) -> Result<SnapshotSchedule, ControlError> {
         check_schedule(&schedule, &request)?;
         let SetSnapshotSchedule { every_seconds, keep, lock_seconds } = request;
+        let fs = self.filesystem(&name).await?;
+        let old = self.files.snapshots().list(fs).schedules.into_iter().find(|(other, _)| *other == schedule);
+        let lock_seconds = lock_seconds.or(old.map(|(_, old)| old.lock_seconds)).unwrap_or(0);
         let rule = frontend::SnapshotSchedule { every_seconds, keep, lock_seconds };
-        match self
-            .files
-            .snapshots()
-            .set_snapshot_schedule(self.filesystem(&name).await?, &schedule, Some(rule))
-            .await
-        {
+        match self.files.snapshots().set_snapshot_schedule(fs, &schedule, Some(rule)).await {
             Ok(()) => Ok(schedule_report((schedule, rule))),
             Err(FsError::QuotaExceeded) => {
                 Err(conflict(format!("{name} has too many schedules: remove one")))

@@ -32,8 +32,13 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
     let progress = crate::progress::bar("removing", 100);
     let mut most = begun.clone();
     loop {
-        let status = client.status().await?;
-        let left = status.removing.iter().find(|removal| removal.id == begun.id);
+        let all = client.removals().await.map_err(|error| {
+            let name = printable(&begun.name);
+            io::Error::other(format!(
+                "filesystem {name} is deleted, but waiting for its space failed: {error}"
+            ))
+        })?;
+        let left = all.removals.iter().find(|removal| removal.id == begun.id);
         if let Some(left) = left {
             most.inodes = most.inodes.max(left.inodes);
             most.left = most.left.max(left.left);

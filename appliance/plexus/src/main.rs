@@ -37,6 +37,7 @@ mod reachability;
 mod reference;
 mod remote;
 mod run;
+mod setting;
 mod share;
 mod snapshot;
 mod status;

@@ -3,30 +3,33 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
+use crate::setting::Setting;
 use crate::snapshot::{duration, utc};
 use crate::text::{bytes, table};
-use admin::{AllQuotas, Client, QuotaLimits, QuotaList, QuotaReport, QuotaState, QuotaUsage, SetQuota};
+use admin::{
+    AllQuotas, Client, QuotaKind, QuotaLimits, QuotaList, QuotaReport, QuotaState, QuotaUsage, SetQuota,
+};
 use clap::{Args, Subcommand};
 use std::io;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum QuotaCommand {
-    /// Add a quota, or replace all its limits; existing files are counted in the background
+    /// Add or change a quota; omitted limits keep their values, and "none" removes one
     Set {
         #[command(flatten)]
         target: Target,
         /// The hard limit on bytes, such as 500G
-        #[arg(long, value_name = "SIZE", value_parser = size)]
-        bytes: Option<u64>,
+        #[arg(long, value_name = "SIZE", value_parser = Setting::size)]
+        bytes: Option<Setting>,
         /// Bytes that may be exceeded only for the grace time
-        #[arg(long, value_name = "SIZE", value_parser = size)]
-        soft_bytes: Option<u64>,
+        #[arg(long, value_name = "SIZE", value_parser = Setting::size)]
+        soft_bytes: Option<Setting>,
         /// The hard limit on files and directories
-        #[arg(long, value_name = "N")]
-        files: Option<u64>,
+        #[arg(long, value_name = "N", value_parser = Setting::count)]
+        files: Option<Setting>,
         /// Files and directories that may be exceeded only for the grace time
-        #[arg(long, value_name = "N")]
-        soft_files: Option<u64>,
+        #[arg(long, value_name = "N", value_parser = Setting::count)]
+        soft_files: Option<Setting>,
         /// The grace time of the soft limits [default: 7d]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         grace: Option<u64>,
@@ -57,9 +60,18 @@ pub(crate) struct Target {
     group: Option<String>,
 }
 
-fn size(text: &str) -> Result<u64, String> {
-    let size = text.parse::<config::Size>().map_err(|()| "expected a size such as 500M, 20G or 1.5T")?;
-    Ok(size.0)
+/// Whether `request` would replace `quota`.
+fn is_target(quota: &QuotaReport, request: &SetQuota) -> bool {
+    fn parts(path: &str) -> Vec<&str> {
+        path.split('/').filter(|part| !part.is_empty()).collect()
+    }
+    let directory = parts(request.directory.as_deref().unwrap_or_default());
+    match (request.uid, request.gid) {
+        (Some(uid), _) => quota.kind == QuotaKind::User && quota.name == uid.to_string(),
+        (_, Some(gid)) => quota.kind == QuotaKind::Group && quota.name == gid.to_string(),
+        _ if directory.is_empty() => quota.kind == QuotaKind::Filesystem,
+        _ => quota.kind == QuotaKind::Directory && parts(&quota.name) == directory,
+    }
 }
 
 fn unknown(what: &str, name: &str) -> Failure {
@@ -104,11 +116,29 @@ pub(crate) async fn run(command: QuotaCommand, client: &Client, out: &Output) ->
     };
     match command {
         QuotaCommand::Set { target, bytes, soft_bytes, files, soft_files, grace } => {
-            let limits = QuotaLimits { bytes, soft_bytes, files, soft_files, grace_seconds: grace };
+            let over = |old: Option<&QuotaReport>| {
+                let soft_bytes = Setting::over(soft_bytes, old.and_then(|old| old.bytes.soft));
+                let soft_files = Setting::over(soft_files, old.and_then(|old| old.files.soft));
+                let old_grace = soft_bytes.or(soft_files).and(old).map(|old| old.grace_seconds);
+                QuotaLimits {
+                    bytes: Setting::over(bytes, old.and_then(|old| old.bytes.hard)),
+                    soft_bytes,
+                    files: Setting::over(files, old.and_then(|old| old.files.hard)),
+                    soft_files,
+                    grace_seconds: grace.or(old_grace),
+                }
+            };
             let (filesystem, quota) = match target.tenant()? {
-                Some(tenant) => ("", client.tenant_quota_set(tenant, &limits).await?),
+                Some(tenant) => {
+                    let limits =
+                        over(client.tenant_quotas().await?.quotas.iter().find(|it| it.name == tenant));
+                    ("", client.tenant_quota_set(tenant, &limits).await?)
+                }
                 None => {
                     let (filesystem, request) = target.resolve(client).await?;
+                    let limits = over(
+                        client.quotas(filesystem).await?.quotas.iter().find(|it| is_target(it, &request)),
+                    );
                     (filesystem, client.quota_set(filesystem, &SetQuota { limits, ..request }).await?)
                 }
             };

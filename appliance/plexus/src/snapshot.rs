@@ -3,6 +3,7 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::printable::printable;
+use crate::setting::Setting;
 use crate::text::table;
 use admin::{
     Client, CreateSnapshot, DiffChange, DiffKind, LockSnapshot, RestoreSnapshot, SetSnapshotSchedule,
@@ -83,7 +84,7 @@ pub(crate) enum SnapshotCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ScheduleCommand {
-    /// Add a schedule, or replace the one of the same name
+    /// Add a schedule, or change the one of the same name
     Set {
         /// The filesystem
         #[arg(value_name = "FS")]
@@ -96,9 +97,9 @@ pub(crate) enum ScheduleCommand {
         /// How many of its snapshots to keep
         #[arg(long, value_name = "N")]
         keep: u32,
-        /// Lock each snapshot for this long
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
-        lock: Option<u64>,
+        /// Lock each snapshot for this long, or none [default: as before]
+        #[arg(long, value_name = "DURATION", value_parser = Setting::duration)]
+        lock: Option<Setting>,
     },
     /// Remove a schedule; its snapshots stay
     Remove {
@@ -213,7 +214,8 @@ pub(crate) async fn run(command: SnapshotCommand, client: &Client, out: &Output)
             out.report(&restored, line("restored"))?;
         }
         SnapshotCommand::Schedule(ScheduleCommand::Set { filesystem, name, every, keep, lock }) => {
-            let request = SetSnapshotSchedule { every_seconds: every, keep, lock_seconds: lock.unwrap_or(0) };
+            let lock_seconds = lock.map(|Setting(seconds)| seconds.unwrap_or(0));
+            let request = SetSnapshotSchedule { every_seconds: every, keep, lock_seconds };
             out.report(&client.snapshot_schedule_set(&filesystem, &name, &request).await?, schedule)?;
         }
         SnapshotCommand::Schedule(ScheduleCommand::Remove { filesystem, name }) => {

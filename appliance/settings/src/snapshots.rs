@@ -17,7 +17,7 @@ pub const LOCK_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 pub fn check_schedule(name: &str, rule: &SetSnapshotSchedule) -> Result<(), ControlError> {
     if rule.every_seconds < PERIOD_SECONDS_MIN
         || !(1..=KEEP_MAX).contains(&rule.keep)
-        || rule.lock_seconds > LOCK_SECONDS_MAX
+        || rule.lock_seconds > Some(LOCK_SECONDS_MAX)
     {
         return Err(invalid(format!(
             "a schedule needs a period of at least a minute, keeps 1 to {KEEP_MAX} snapshots, and locks for at most 100 years"
