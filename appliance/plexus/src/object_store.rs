@@ -48,6 +48,15 @@ pub(crate) enum ObjectStoreCommand {
         /// Trust these PEM certificates instead of the system's
         #[arg(long, value_name = "FILE")]
         ca_file: Option<PathBuf>,
+        /// A file with the session token of temporary S3 credentials
+        #[arg(long, value_name = "FILE")]
+        session_token_file: Option<PathBuf>,
+        /// Name the bucket in the host (BUCKET.HOST) instead of the path, for S3
+        #[arg(long)]
+        virtual_hosted: bool,
+        /// Never write or delete there; enough to restore and verify archives
+        #[arg(long)]
+        read_only: bool,
     },
     /// List the object stores and their state
     List,
@@ -61,6 +70,15 @@ pub(crate) enum ObjectStoreCommand {
         /// Trust these PEM certificates from now on
         #[arg(long, value_name = "FILE")]
         ca_file: Option<PathBuf>,
+        /// A file with the session token of temporary S3 credentials
+        #[arg(long, value_name = "FILE")]
+        session_token_file: Option<PathBuf>,
+        /// Never write or delete there from now on
+        #[arg(long)]
+        read_only: bool,
+        /// Write and delete there again
+        #[arg(long, conflicts_with = "read_only")]
+        read_write: bool,
     },
     /// Remove a store that no policy and no tiered data need
     Remove {
@@ -85,7 +103,7 @@ fn read_secret() -> io::Result<Password> {
     read_text(io::stdin().lock(), "the secret").map(Password)
 }
 
-fn read_certificates(path: PathBuf) -> io::Result<String> {
+fn read_file(path: PathBuf) -> io::Result<String> {
     let path = with_home(path);
     let name = path.display().to_string();
     read_text(File::open(&path).map_err(|error| io::Error::other(format!("{name}: {error}")))?, &name)
@@ -93,7 +111,19 @@ fn read_certificates(path: PathBuf) -> io::Result<String> {
 
 pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ObjectStoreCommand::Add { name, provider, endpoint, region, bucket, prefix, access_key, ca_file } => {
+        ObjectStoreCommand::Add {
+            name,
+            provider,
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            access_key,
+            ca_file,
+            session_token_file,
+            virtual_hosted,
+            read_only,
+        } => {
             let request = AddObjectStore {
                 name,
                 provider: match provider {
@@ -106,16 +136,32 @@ pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Outp
                 bucket,
                 prefix: prefix.unwrap_or_default(),
                 access_key: access_key.unwrap_or_default(),
-                ca_certificate: ca_file.map(read_certificates).transpose()?,
+                ca_certificate: ca_file.map(read_file).transpose()?,
+                session_token: session_token_file.map(read_file).transpose()?.map(Password),
+                virtual_hosted,
+                read_only,
                 secret: read_secret()?,
             };
             client.object_store_add(&request).await?;
             out.done(&format!("added the object store {}", request.name))?;
         }
         ObjectStoreCommand::List => out.report(&client.object_stores().await?, |all| list(&all.stores))?,
-        ObjectStoreCommand::SetCredentials { name, access_key, ca_file } => {
-            let ca_certificate = ca_file.map(read_certificates).transpose()?;
-            let request = SetStoreCredentials { access_key, ca_certificate, secret: read_secret()? };
+        ObjectStoreCommand::SetCredentials {
+            name,
+            access_key,
+            ca_file,
+            session_token_file,
+            read_only,
+            read_write,
+        } => {
+            let ca_certificate = ca_file.map(read_file).transpose()?;
+            let request = SetStoreCredentials {
+                access_key,
+                ca_certificate,
+                session_token: session_token_file.map(read_file).transpose()?.map(Password),
+                read_only: (read_only || read_write).then_some(read_only),
+                secret: read_secret()?,
+            };
             client.object_store_set_credentials(&name, &request).await?;
             out.done(&format!("changed the credentials of {name}"))?;
         }
@@ -129,8 +175,8 @@ pub(crate) async fn run(command: ObjectStoreCommand, client: &Client, out: &Outp
 
 pub(crate) fn list(stores: &[ObjectStoreReport]) -> String {
     let row = |it: &ObjectStoreReport| {
-        let (endpoint, state) =
-            (it.endpoint.as_deref().unwrap_or("-"), it.problem.as_deref().unwrap_or("ok"));
+        let ok = if it.read_only { "ok, read-only" } else { "ok" };
+        let (endpoint, state) = (it.endpoint.as_deref().unwrap_or("-"), it.problem.as_deref().unwrap_or(ok));
         [&it.name, &word(&it.provider), endpoint, &it.bucket, &it.prefix, state].map(printable)
     };
     table(

@@ -30,6 +30,12 @@ pub struct Row {
     access_key: String,
     secret: String,
     ca_certificate: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    session_token: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    virtual_hosted: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    read_only: bool,
 }
 
 impl Row {
@@ -41,12 +47,30 @@ impl Row {
             StoreProvider::Azure => Provider::Azure,
             StoreProvider::Gcs => Provider::Gcs,
         };
-        StoreSettings { provider, endpoint, region, bucket, prefix, access_key, secret, ca_certificate }
-            .open()
+        StoreSettings {
+            provider,
+            endpoint,
+            region,
+            bucket,
+            prefix,
+            access_key,
+            secret,
+            ca_certificate,
+            session_token: self.session_token.clone(),
+            is_virtual_hosted: self.virtual_hosted,
+            is_read_only: self.read_only,
+        }
+        .open()
     }
 
-    /// Checks that the store takes, returns and deletes an object.
-    async fn probe(&self, nonce: u64) -> Result<(), ControlError> {
+    /// Checks that every node can read the row, and that the store works with it.
+    async fn check(&self, nonce: u64, has_version_6: bool) -> Result<(), ControlError> {
+        if !has_version_6 && (self.session_token.is_some() || self.virtual_hosted || self.read_only) {
+            return Err(conflict(
+                "read-only stores, session tokens and virtual-hosted requests need cluster version 6: \
+                 run `plexus upgrade finish`",
+            ));
+        }
         let store = self.open().map_err(|error| ControlError::new(ErrorKind::Invalid, error.to_string()))?;
         let why = match tokio::time::timeout(PROBE_TIMEOUT, store.probe(nonce)).await {
             Ok(Ok(())) => return Ok(()),
@@ -95,7 +119,7 @@ impl ObjectStoreTable {
     /// Makes `stores` equal to the table, unless that still has the rows `opened`.
     pub fn apply(&self, stores: &Stores, opened: &mut Vec<Row>) {
         let rows = self.0.rows();
-        if rows == *opened {
+        if rows == *opened && stores.is_loaded() {
             return;
         }
         let mut all = BTreeMap::new();
@@ -109,21 +133,24 @@ impl ObjectStoreTable {
         *opened = rows;
     }
 
-    /// All stores, without their credentials.
-    pub fn list(&self) -> Vec<ObjectStoreReport> {
-        let report = |Row { name, provider, endpoint, bucket, prefix, .. }| ObjectStoreReport {
-            name,
-            provider,
-            endpoint,
-            bucket,
-            prefix,
-            problem: None,
+    /// All stores without their credentials, each with the failure that is reported for it in `stores`.
+    pub fn list(&self, stores: &Stores) -> Vec<ObjectStoreReport> {
+        let report = |row: Row| {
+            let failure = stores.get(&row.name).map_or_else(|_| row.open().err(), |store| store.failure());
+            let Row { name, provider, endpoint, bucket, prefix, read_only, .. } = row;
+            let problem = failure.map(|error| error.to_string());
+            ObjectStoreReport { name, provider, endpoint, bucket, prefix, read_only, problem }
         };
         self.0.rows().into_iter().map(report).collect()
     }
 
     /// Adds a store after probing it with an object that is named after `nonce`.
-    pub async fn add(&self, request: AddObjectStore, nonce: u64) -> Result<(), ControlError> {
+    pub async fn add(
+        &self,
+        request: AddObjectStore,
+        nonce: u64,
+        has_version_6: bool,
+    ) -> Result<(), ControlError> {
         let AddObjectStore {
             name,
             provider,
@@ -134,6 +161,9 @@ impl ObjectStoreTable {
             access_key,
             secret,
             ca_certificate,
+            session_token,
+            virtual_hosted,
+            read_only,
         } = request;
         crate::names::check_name(&name)?;
         let row = Row {
@@ -146,8 +176,11 @@ impl ObjectStoreTable {
             access_key,
             secret: secret.0,
             ca_certificate,
+            session_token: session_token.map(|token| token.0),
+            virtual_hosted,
+            read_only,
         };
-        row.probe(nonce).await?;
+        row.check(nonce, has_version_6).await?;
         let add = move |rows: &mut Vec<Row>| {
             if rows.iter().any(|other| other.name == row.name) {
                 return Err(conflict(format!("the object store {} already exists", row.name)));
@@ -167,6 +200,7 @@ impl ObjectStoreTable {
         name: &str,
         request: SetStoreCredentials,
         nonce: u64,
+        has_version_6: bool,
     ) -> Result<(), ControlError> {
         let old =
             self.0.rows().into_iter().find(|row| row.name == name).ok_or_else(|| no_such_store(name))?;
@@ -175,8 +209,15 @@ impl ObjectStoreTable {
             return Err(conflict("the storage account of a store cannot change".to_owned()));
         }
         let ca_certificate = request.ca_certificate.or_else(|| old.ca_certificate.clone());
-        let new = Row { access_key, secret: request.secret.0, ca_certificate, ..old.clone() };
-        new.probe(nonce).await?;
+        let new = Row {
+            access_key,
+            secret: request.secret.0,
+            ca_certificate,
+            session_token: request.session_token.map(|token| token.0),
+            read_only: request.read_only.unwrap_or(old.read_only),
+            ..old.clone()
+        };
+        new.check(nonce, has_version_6).await?;
         let set = move |rows: &mut Vec<Row>| {
             *rows.iter_mut().find(|row| **row == old).ok_or_else(|| no_such_store(&old.name))? = new.clone();
             Ok(())
@@ -207,5 +248,14 @@ mod tests {
         );
         let format = table_file::format::<Row>(TABLE);
         assert_eq!((format.encode)(TABLE, &(format.decode)(TABLE, frozen).unwrap()).unwrap(), frozen);
+    }
+
+    #[test]
+    fn the_fields_of_cluster_version_6_are_frozen() {
+        let frozen = concat!(
+            r#"{"name":"n","provider":"s3","endpoint":null,"region":null,"bucket":"b","prefix":"","access_key":"a","#,
+            r#""secret":"s","ca_certificate":null,"session_token":"t","virtual_hosted":true,"read_only":true}"#,
+        );
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Row>(frozen).unwrap()).unwrap(), frozen);
     }
 }

@@ -4,8 +4,11 @@
 
 #![forbid(unsafe_code)]
 
+mod error;
 mod settings;
 mod store;
+mod trust;
 
+pub use error::StoreError;
 pub use settings::{Provider, StoreSettings};
-pub use store::{Faults, Store, StoreError, Stores};
+pub use store::{FailureReport, Faults, Store, Stores};

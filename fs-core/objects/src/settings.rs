@@ -4,7 +4,7 @@
 //! variables and follows redirects. So every builder gets explicit credentials and an HTTP client made here.
 
 use crate::{Store, StoreError};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -16,8 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit for one request; enough for 64 MiB at 2 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The protocol of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,6 +48,12 @@ pub struct StoreSettings {
     pub secret: String,
     /// Certificates in PEM form to trust instead of the system's.
     pub ca_certificate: Option<String>,
+    /// The session token of temporary credentials, for S3.
+    pub session_token: Option<String>,
+    /// Whether the bucket is named in the host instead of the path, for S3.
+    pub is_virtual_hosted: bool,
+    /// Whether Plexus must neither write nor delete.
+    pub is_read_only: bool,
 }
 
 #[derive(Debug)]
@@ -84,6 +89,11 @@ impl StoreSettings {
             max_retries: 3,
             retry_timeout: Duration::from_secs(10),
         };
+        let prefix = Path::parse(&self.prefix).map_err(invalid)?;
+        let below_prefix = |store: Arc<dyn ObjectStore>| -> Arc<dyn ObjectStore> {
+            Arc::new(PrefixStore::new(store, prefix.clone()))
+        };
+        let mut with_checksums = None;
         let store: Arc<dyn ObjectStore> = match self.provider {
             Provider::S3 => {
                 let mut builder = AmazonS3Builder::new()
@@ -91,11 +101,19 @@ impl StoreSettings {
                     .with_region(self.region.as_deref().unwrap_or("us-east-1"))
                     .with_access_key_id(&self.access_key)
                     .with_secret_access_key(&self.secret)
-                    .with_disable_bulk_delete(true);
+                    .with_virtual_hosted_style_request(self.is_virtual_hosted)
+                    .with_disable_bulk_delete(true)
+                    .with_retry(retry)
+                    .with_http_connector(connector);
                 if let Some(endpoint) = endpoint {
-                    builder = builder.with_endpoint(endpoint);
+                    builder = builder.with_endpoint(self.s3_endpoint(endpoint)?);
                 }
-                Arc::new(builder.with_retry(retry).with_http_connector(connector).build().map_err(invalid)?)
+                if let Some(token) = &self.session_token {
+                    builder = builder.with_token(token);
+                }
+                let second = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
+                with_checksums = Some(below_prefix(Arc::new(second.map_err(invalid)?)));
+                Arc::new(builder.build().map_err(invalid)?)
             }
             Provider::Azure => {
                 let mut builder = MicrosoftAzureBuilder::new()
@@ -117,8 +135,20 @@ impl StoreSettings {
                 Arc::new(builder.with_retry(retry).with_http_connector(connector).build().map_err(invalid)?)
             }
         };
-        let prefix = Path::parse(&self.prefix).map_err(invalid)?;
-        Ok(Store::new(Arc::new(PrefixStore::new(store, prefix))))
+        Ok(Store::new(below_prefix(store), with_checksums, self.is_read_only))
+    }
+
+    /// For virtual-hosted requests, puts the bucket before the host unless it is there.
+    fn s3_endpoint(&self, endpoint: String) -> Result<String, StoreError> {
+        if !self.is_virtual_hosted {
+            return Ok(endpoint);
+        }
+        let label = format!("{}.", self.bucket.to_lowercase());
+        match Url::parse(&endpoint).map_err(invalid)?.domain() {
+            None => Err(invalid("virtual-hosted requests need an endpoint with a host name")),
+            Some(host) if host.starts_with(&label) => Ok(endpoint),
+            Some(_) => parse_endpoint(&endpoint.replacen("://", &format!("://{label}"), 1)),
+        }
     }
 
     fn check(&self) -> Result<(), StoreError> {
@@ -131,6 +161,9 @@ impl StoreSettings {
             }
             Provider::Gcs => self.access_key.is_empty(),
         };
+        let is_token = |text: &str| {
+            (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+        };
         let problem = if !is_plain(&self.bucket) {
             "a bucket's name consists of letters, digits, '-', '.' and '_'"
         } else if !is_access_key_valid {
@@ -141,6 +174,12 @@ impl StoreSettings {
             "only S3 has a region"
         } else if self.region.as_deref().is_some_and(|region| !is_plain(region) || region.contains('.')) {
             "a region consists of letters, digits and '-'"
+        } else if (self.session_token.is_some() || self.is_virtual_hosted) && self.provider != Provider::S3 {
+            "only S3 has session tokens and virtual-hosted requests"
+        } else if !self.session_token.as_deref().is_none_or(is_token) {
+            "a session token is one line of up to 16 KiB, without spaces"
+        } else if self.is_virtual_hosted && Url::parse(&format!("https://{}.invalid", self.bucket)).is_err() {
+            "the bucket's name cannot be part of a host name"
         } else if self.prefix.len() > 512 {
             "the prefix is longer than 512 bytes"
         } else {
@@ -155,14 +194,12 @@ impl StoreSettings {
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .http1_only()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT);
+            .connect_timeout(CONNECT_TIMEOUT);
         if let Some(pem) = &self.ca_certificate {
-            let certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes()).unwrap_or_default();
-            if certificates.is_empty() || is_plain_http {
+            let Some(config) = crate::trust::trusting(pem).filter(|_| !is_plain_http) else {
                 return Err(invalid("a CA certificate must be in PEM form, and needs an https endpoint"));
-            }
-            builder = builder.tls_certs_only(certificates);
+            };
+            builder = builder.tls_backend_preconfigured(config);
         } else if is_plain_http {
             // Loading the system's certificates fails on a machine that has none.
             builder = builder.tls_certs_only([]);

@@ -1,42 +1,30 @@
 //! The requests that Plexus makes of a store, and the stores by name.
 
+use crate::StoreError;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutPayload};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-/// Longest error text that is passed on; it can contain a reply's whole body.
-const MESSAGE_CHARS_MAX: usize = 400;
+/// A request fails when the store has sent nothing for this long. A slow download has no other limit.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How often a long upload checks that the store still answers.
+const LIVENESS_PERIOD: Duration = Duration::from_secs(15);
+/// The slowest upload that is waited for.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
 
-/// Why a request failed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum StoreError {
-    /// The settings are invalid, or there are none of that name.
-    #[error("{0}")]
-    Settings(String),
-    /// The store says that the object, or the bucket, does not exist.
-    #[error("the object or its bucket does not exist")]
-    NotFound,
-    /// The store is away, overloaded or refuses the request. A change may have happened all the same.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<object_store::Error> for StoreError {
-    fn from(error: object_store::Error) -> StoreError {
-        if matches!(error, object_store::Error::NotFound { .. }) {
-            return StoreError::NotFound;
-        }
-        let text = error.to_string();
-        let line = text.chars().map(|c| if c.is_control() { ' ' } else { c });
-        StoreError::Failed(line.take(MESSAGE_CHARS_MAX).collect())
-    }
+async fn within<T>(
+    timeout: Duration,
+    request: impl Future<Output = object_store::Result<T>>,
+) -> Result<T, StoreError> {
+    Ok(tokio::time::timeout(timeout, request).await.map_err(|_| StoreError::silent(timeout))??)
 }
 
 /// Failures that a simulation injects into a store in memory.
@@ -53,18 +41,65 @@ pub struct Faults {
 #[derive(Clone, Debug)]
 pub struct Store {
     inner: Arc<dyn ObjectStore>,
+    /// The same bucket, with a checksum header on uploads. Object lock requires it, and some providers refuse it.
+    with_checksums: Option<Arc<dyn ObjectStore>>,
+    is_read_only: bool,
+    observed: Arc<Observed>,
     faults: Option<Arc<Faults>>,
 }
 
+/// What requests have shown about a store since it was opened.
+#[derive(Debug, Default)]
+struct Observed {
+    needs_checksums: AtomicBool,
+    failures: Mutex<Vec<Weak<StoreError>>>,
+}
+
+/// While this exists, [`Store::failure`] has an error.
+#[derive(Debug)]
+pub struct FailureReport {
+    _error: Arc<StoreError>,
+}
+
 impl Store {
-    pub(crate) fn new(inner: Arc<dyn ObjectStore>) -> Store {
-        Store { inner, faults: None }
+    pub(crate) fn new(
+        inner: Arc<dyn ObjectStore>,
+        with_checksums: Option<Arc<dyn ObjectStore>>,
+        is_read_only: bool,
+    ) -> Store {
+        Store { inner, with_checksums, is_read_only, observed: Arc::default(), faults: None }
     }
 
     /// An empty store in memory, for simulations.
     #[must_use]
     pub fn in_memory(faults: Arc<Faults>) -> Store {
-        Store { inner: Arc::new(InMemory::new()), faults: Some(faults) }
+        Store { faults: Some(faults), ..Store::new(Arc::new(InMemory::new()), None, false) }
+    }
+
+    /// Checks that the settings allow writing and deleting.
+    ///
+    /// # Errors
+    /// [`StoreError::Settings`].
+    pub fn require_writable(&self) -> Result<(), StoreError> {
+        if self.is_read_only {
+            return Err(StoreError::Settings("the object store has read-only credentials".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Marks the store as failing, until the report is dropped or the store gets new settings.
+    #[must_use]
+    pub fn report_failure(&self, error: StoreError) -> FailureReport {
+        let (error, mut failures) = (Arc::new(error), self.observed.failures.lock());
+        failures.retain(|other| other.strong_count() > 0);
+        failures.push(Arc::downgrade(&error));
+        FailureReport { _error: error }
+    }
+
+    /// The newest failure that is still reported.
+    #[must_use]
+    pub fn failure(&self) -> Option<StoreError> {
+        self.observed.failures.lock().iter().rev().find_map(Weak::upgrade).as_deref().cloned()
     }
 
     fn inject(&self, fault: fn(&Faults) -> &AtomicBool) -> Result<(), StoreError> {
@@ -87,8 +122,46 @@ impl Store {
     /// Any [`StoreError`].
     #[env::boxed]
     pub async fn put(&self, key: &str, parts: Vec<Bytes>) -> Result<(), StoreError> {
-        self.inner.put(&self.path(key)?, PutPayload::from_iter(parts)).await?;
+        self.require_writable()?;
+        let (path, payload) = (self.path(key)?, PutPayload::from_iter(parts));
+        let needs_checksums = &self.observed.needs_checksums;
+        match &self.with_checksums {
+            None => self.upload(&self.inner, &path, payload).await?,
+            Some(client) if needs_checksums.load(Ordering::Relaxed) => {
+                self.upload(client, &path, payload).await?
+            }
+            Some(client) => match self.upload(&self.inner, &path, payload.clone()).await {
+                Err(error) if error.is_bad_request() => {
+                    self.upload(client, &path, payload).await?;
+                    needs_checksums.store(true, Ordering::Relaxed);
+                }
+                written => written?,
+            },
+        }
         self.inject(|faults| &faults.loses_replies)
+    }
+
+    /// A store is silent during an upload, so a second request tells a slow link from a store that hangs.
+    async fn upload(
+        &self,
+        client: &Arc<dyn ObjectStore>,
+        path: &Path,
+        payload: PutPayload,
+    ) -> Result<(), StoreError> {
+        let transfer = Duration::from_secs(payload.content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
+        let hangs = async {
+            loop {
+                tokio::time::sleep(LIVENESS_PERIOD).await;
+                if tokio::time::timeout(SILENCE_MAX, self.inner.head(path)).await.is_err() {
+                    return StoreError::silent(SILENCE_MAX);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            written = within(SILENCE_MAX + transfer, client.put(path, payload)) => written.map(drop),
+            error = hangs => Err(error),
+        }
     }
 
     /// Reads a whole object.
@@ -118,13 +191,33 @@ impl Store {
         Ok(data)
     }
 
+    /// Reads as much of `range` as the object has.
+    ///
+    /// # Errors
+    /// Any [`StoreError`].
+    #[env::boxed]
+    pub async fn get_up_to(&self, key: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
+        let read = self.read(key, options, range.end - range.start).await;
+        // Stores report a range beyond the end as they report an outage.
+        let is_refused = matches!(&read, Err(error @ StoreError::Failed(_)) if !error.is_silence());
+        if is_refused && self.size(key).await.is_ok_and(|size| size <= range.start) {
+            return Ok(Bytes::new());
+        }
+        read
+    }
+
     /// Does not trust the length that the store announces.
     async fn read(&self, key: &str, options: GetOptions, bytes_max: u64) -> Result<Bytes, StoreError> {
-        let reply = self.inner.get_opts(&self.path(key)?, options).await?;
+        let reply = within(SILENCE_MAX, self.inner.get_opts(&self.path(key)?, options)).await;
+        let reply = reply.map_err(|error| error.of_read(key))?;
         let announced = reply.range.end.saturating_sub(reply.range.start).min(bytes_max);
         let mut data = BytesMut::with_capacity(usize::try_from(announced).unwrap_or(0));
         let mut stream = reply.into_stream();
-        while let Some(part) = stream.try_next().await? {
+        while let Some(part) = within(SILENCE_MAX, stream.try_next()).await? {
             if (data.len() + part.len()) as u64 > bytes_max {
                 return Err(StoreError::Failed(format!("object {key} is longer than {bytes_max} bytes")));
             }
@@ -139,7 +232,7 @@ impl Store {
     /// Any [`StoreError`].
     #[env::boxed]
     pub async fn size(&self, key: &str) -> Result<u64, StoreError> {
-        Ok(self.inner.head(&self.path(key)?).await?.size)
+        Ok(within(SILENCE_MAX, self.inner.head(&self.path(key)?)).await?.size)
     }
 
     /// Deletes an object, if it exists.
@@ -148,7 +241,8 @@ impl Store {
     /// Any [`StoreError`] but [`StoreError::NotFound`].
     #[env::boxed]
     pub async fn delete(&self, key: &str) -> Result<(), StoreError> {
-        match self.inner.delete(&self.path(key)?).await.map_err(StoreError::from) {
+        self.require_writable()?;
+        match within(SILENCE_MAX, self.inner.delete(&self.path(key)?)).await {
             Ok(()) | Err(StoreError::NotFound) => self.inject(|faults| &faults.loses_replies),
             Err(error) => Err(error),
         }
@@ -161,22 +255,26 @@ impl Store {
     #[env::boxed]
     pub async fn list(&self, prefix: &str, limit: usize) -> Result<Vec<(String, u64)>, StoreError> {
         let (mut stream, mut listed) = (self.inner.list(Some(&self.path(prefix)?)).take(limit), Vec::new());
-        while let Some(object) = stream.try_next().await? {
+        while let Some(object) = within(SILENCE_MAX, stream.try_next()).await? {
             listed.push((object.location.to_string(), object.size));
         }
         Ok(listed)
     }
 
     /// Checks that the credentials may write, read a range and delete, with an object whose key ends in `nonce`.
+    /// Read-only credentials must be able to list.
     ///
     /// # Errors
     /// Any [`StoreError`].
     #[env::boxed]
     pub async fn probe(&self, nonce: u64) -> Result<(), StoreError> {
+        if self.is_read_only {
+            return self.list("snapshots", 1).await.map(drop);
+        }
         let key = format!("probe-{nonce:016x}");
         self.put(&key, vec![Bytes::from_static(b"plexus probe")]).await?;
         let read = self.get_range(&key, 7..12).await;
-        self.delete(&key).await?;
+        self.delete(&key).await.or_else(|error| if error.is_retained() { Ok(()) } else { Err(error) })?;
         if read? != b"probe"[..] {
             return Err(StoreError::Failed("the store returned other bytes than were written".into()));
         }
@@ -186,20 +284,41 @@ impl Store {
 
 /// The configured stores by name. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Stores(Arc<RwLock<BTreeMap<String, Store>>>);
+pub struct Stores {
+    all: Arc<RwLock<Option<BTreeMap<String, Store>>>>,
+    is_copy: Arc<AtomicBool>,
+}
 
 impl Stores {
     /// The store of that name.
     ///
     /// # Errors
-    /// [`StoreError::Settings`] if there is none.
+    /// [`StoreError::Settings`] if there is none, and [`StoreError::Failed`] until the stores are loaded.
     pub fn get(&self, name: &str) -> Result<Store, StoreError> {
-        let store = self.0.read().get(name).cloned();
+        let loading = || StoreError::Failed("the object stores are still being loaded".to_owned());
+        let store = self.all.read().as_ref().ok_or_else(loading)?.get(name).cloned();
         store.ok_or_else(|| StoreError::Settings(format!("there is no object store named {name}")))
+    }
+
+    /// Whether [`Self::replace`] has been called.
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        self.all.read().is_some()
+    }
+
+    /// Records whether this cluster is known to be a copy of another, whose objects it must not delete.
+    pub fn set_copy(&self, is_copy: bool) {
+        self.is_copy.store(is_copy, Ordering::SeqCst);
+    }
+
+    /// What [`Self::set_copy`] has recorded.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.is_copy.load(Ordering::SeqCst)
     }
 
     /// Replaces all stores. Requests in progress finish with the old settings.
     pub fn replace(&self, stores: BTreeMap<String, Store>) {
-        *self.0.write() = stores;
+        *self.all.write() = Some(stores);
     }
 }
