@@ -42,6 +42,15 @@ pub struct AddObjectStore {
     pub secret: Password,
     /// Certificates in PEM form to trust instead of the system's.
     pub ca_certificate: Option<String>,
+    /// The session token of temporary credentials, for S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Password>,
+    /// Whether requests name the bucket in the host instead of the path, for S3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_hosted: bool,
+    /// Whether Plexus must neither write nor delete there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
 }
 
 /// New credentials for an object store.
@@ -54,6 +63,12 @@ pub struct SetStoreCredentials {
     pub secret: Password,
     /// Certificates in PEM form; unchanged if absent.
     pub ca_certificate: Option<String>,
+    /// The session token that belongs to the secret; none if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Password>,
+    /// Whether Plexus must neither write nor delete there; unchanged if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<bool>,
 }
 
 /// One object store.
@@ -69,6 +84,9 @@ pub struct ObjectStoreReport {
     pub bucket: String,
     /// The directory in the bucket.
     pub prefix: String,
+    /// Whether Plexus neither writes nor deletes there.
+    #[serde(default)]
+    pub read_only: bool,
     /// The last error, while the store fails.
     pub problem: Option<String>,
 }

@@ -63,6 +63,17 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
         let Some(files) = files.upgrade() else { return };
         table.apply(files.tier().object_stores(), &mut opened.lock());
         let (report, mut now) = (files.tier().tier_report(), Raised::default());
+        for ObjectStoreReport { name, problem, .. } in table.list(files.tier().object_stores()) {
+            if let Some(error) = problem {
+                let message = format!("the object store {name} fails: {error}");
+                now.raise(
+                    "object_store_failing",
+                    format!("object store {name}"),
+                    Severity::Critical,
+                    message,
+                );
+            }
+        }
         for (name, (_, error)) in report.outages.iter().filter(|(_, (since, _))| *since >= OUTAGE_ALERT) {
             let message =
                 format!("the object store {name} fails, so cold data cannot be read or moved out: {error}");
@@ -153,9 +164,10 @@ impl TierAdmin {
     }
 
     fn stores(&self, report: &frontend::TierReport) -> Vec<ObjectStoreReport> {
-        let mut stores = self.table.list();
+        let mut stores = self.table.list(self.files.tier().object_stores());
         for store in &mut stores {
-            store.problem = report.outages.get(&store.name).map(|(_, error)| error.clone());
+            store.problem =
+                report.outages.get(&store.name).map(|(_, error)| error.clone()).or(store.problem.take());
         }
         stores
     }
@@ -188,7 +200,8 @@ impl TierHandler for TierAdmin {
 
     async fn object_store_add(&self, request: AddObjectStore) -> Result<(), ControlError> {
         self.require_version()?;
-        self.table.add(request, self.random.next()).await.map(|()| self.apply())
+        let has_version_6 = self.files.cluster_version() >= namespace::VERSION_6;
+        self.table.add(request, self.random.next(), has_version_6).await.map(|()| self.apply())
     }
 
     async fn object_store_set_credentials(
@@ -196,7 +209,11 @@ impl TierHandler for TierAdmin {
         name: String,
         request: SetStoreCredentials,
     ) -> Result<(), ControlError> {
-        self.table.set_credentials(&name, request, self.random.next()).await.map(|()| self.apply())
+        let has_version_6 = self.files.cluster_version() >= namespace::VERSION_6;
+        self.table
+            .set_credentials(&name, request, self.random.next(), has_version_6)
+            .await
+            .map(|()| self.apply())
     }
 
     async fn object_store_remove(&self, name: String) -> Result<(), ControlError> {
@@ -265,7 +282,8 @@ impl TierHandler for TierAdmin {
         let fs = self.filesystem(&filesystem).await?;
         let _alone = self.using.lock().await;
         self.apply();
-        self.files.tier().object_stores().get(&store).map_err(|_| no_such_store(&store))?;
+        let opened = self.files.tier().object_stores().get(&store).map_err(|_| no_such_store(&store))?;
+        opened.require_writable().map_err(|error| conflict(error.to_string()))?;
         let policy = frontend::TierPolicy { store, age_seconds, full_percent, capacity };
         self.files.tier().set_tier_policy(fs, Some(policy)).await.map_err(|error| failed(&filesystem, error))
     }
