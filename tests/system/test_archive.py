@@ -1,5 +1,7 @@
 """Snapshots in SeaweedFS, and restoring them after the loss of everything else. Needs root."""
 
+import base64
+import errno
 import json
 import os
 import re
@@ -7,7 +9,8 @@ import shutil
 import stat
 import subprocess
 
-from harness import long_run, wait_for
+from harness import REPOSITORY, long_run, wait_for
+from key_servers import Vault
 from seaweed import Seaweed
 from trees import TreeCase, describe, overwrite
 
@@ -23,6 +26,11 @@ def archive(daemon, filesystem):
 
 def archived(daemon, filesystem):
     return [it["name"] for it in archive(daemon, filesystem).get("snapshots", [])]
+
+
+def alert(daemon, kind):
+    """The messages of the alerts of this kind."""
+    return "\n".join(it["message"] for it in daemon.get("/v1/alerts")["alerts"] if it["kind"] == kind)
 
 
 class ArchiveCase(TreeCase):
@@ -46,6 +54,152 @@ class ArchiveCase(TreeCase):
         daemon.plexus("snapshot", "create", filesystem, snapshot)
         daemon.plexus("archive", "upload", f"{filesystem}@{snapshot}")
         return self.store.transferred("PUT") - before
+
+
+class Integrity(ArchiveCase):
+    def test_an_archive_gives_back_what_was_stored_or_fails(self):
+        self.node = self.daemon()
+        self.locator, self.key = self.archive_in_store(self.node, "default")
+        for part in [self.copies, self.earlier_release, self.newest, self.small_files, self.removed_schedule]:
+            with self.subTest(part.__name__):
+                part()
+
+    def archived_filesystem(self, name):
+        self.node.plexus("filesystem", "create", name)
+        access = json.loads(self.node.plexus("--json", "archive", "set", name, "--store", "cold"))
+        return access["locator"], access["key"]
+
+    def restart(self, save, load=None):
+        """Keeps the node's data as `save`, and goes on with them or with those kept as `load`."""
+        self.node.kill()
+        if load:
+            self.node.data.rename(self.scratch / save)
+            (self.scratch / load).rename(self.node.data)
+        else:
+            subprocess.run(["cp", "-a", self.node.data, self.scratch / save], check=True)
+        self.node.start()
+
+    def copies(self):
+        def day(name):
+            (self.fuse(node) / name).write_bytes(os.urandom(100_000))
+            self.upload(node, "default", name)
+
+        def assert_shut_out(advice):
+            before = self.store.objects("cold")
+            node.plexus("snapshot", "create", "default", "friday")
+            self.assertIn(advice, node.plexus("archive", "upload", "default@friday", status=1))
+            self.assertIn(advice, node.plexus("archive", "delete", "default@monday", status=1))
+            self.assertIn(advice, wait_for("the alert", lambda: alert(node, "archive_failed")))
+            self.assertLessEqual(before.items(), self.store.objects("cold").items())
+
+        node = self.node
+        day("monday")
+        self.restart(save="older")
+        day("tuesday")
+        self.restart(save="original", load="older")
+        assert_shut_out("begin a new one")
+        node.plexus("archive", "set", "default", "--take-over", status=1)
+        node.plexus("snapshot", "schedule", "set", "default", "daily", "--every", "1d", "--keep", 1)
+        wait_for("the schedule", lambda: len(node.get("/v1/filesystems/default/snapshots")["snapshots"]) >= 3)
+        node.plexus("archive", "set", "default", "--schedule", "daily", "--keep", 1)
+        wait_for("the refusal", lambda: "another copy" in (archive(node, "default")["error"] or ""))
+
+        # This copy lacks no snapshot, but the original has run since it was made.
+        subprocess.run(["cp", "-a", self.scratch / "original", self.scratch / "recent"], check=True)
+        self.restart(save="discarded", load="original")
+        self.upload(node, "default", "brief")
+        node.plexus("archive", "delete", "default@brief")
+        wait_for("the pruning", lambda: sum("/tables/" in it for it in self.store.objects("cold")) == 2)
+        self.restart(save="gone", load="recent")
+        assert_shut_out("--take-over")
+        node.plexus("archive", "set", "default", "--take-over")
+        day("saturday")
+        report = node.plexus("archive", "verify", self.locator, stdin=self.key)
+        self.assertIn("monday: intact\ntuesday: intact\nsaturday: intact\n", report)
+        written = [path for verb, path, _ in self.store.requests if verb == "PUT" and "/snapshots/" in path]
+        self.assertEqual(len(written), len(set(written)), "no object is written twice")
+
+    def earlier_release(self):
+        """In the fixture, the upload of friday has overwritten that of tuesday, whose data wednesday needs."""
+        node, fixture = self.node, json.loads((REPOSITORY / "tests/fixtures/archives/format-6.json").read_text())
+        for name, content in fixture["objects"].items():
+            self.store.s3.put_object(Bucket="cold", Key=name, Body=base64.b64decode(content))
+        for name, status in [("friday", 0), ("wednesday", 1)]:
+            command = ["archive", "restore", fixture["locator"], name, "--snapshot", name]
+            report = node.plexus(*command, stdin=fixture["key"], status=status)
+            top = self.fuse(node, name)
+            for file in ["monday", name]:
+                self.assertEqual((top / file).read_bytes(), base64.b64decode(fixture["files"][file]))
+        self.assertIn("does not match its digest", report)
+        with self.assertRaises(OSError) as failure:
+            (top / "tuesday").read_bytes()
+        self.assertEqual(failure.exception.errno, errno.EIO)
+
+    def newest(self):
+        node, (locator, key) = self.node, self.archived_filesystem("order")
+        node.plexus("snapshot", "create", "order", "one")
+        node.plexus("snapshot", "create", "order", "two")
+        node.plexus("archive", "upload", "order@two")
+        node.plexus("archive", "upload", "order@one")
+        self.assertIn("restored two", node.plexus("archive", "restore", locator, "newest", stdin=key))
+        self.upload(node, "order", "three")
+        summary = max(it for it in self.store.objects("cold") if f"{locator[-16:]}/summaries/" in it)
+        for content in [b"", b"short", bytes(10_000), None]:
+            if content is None:
+                self.store.s3.delete_object(Bucket="cold", Key=summary)
+            else:
+                self.store.s3.put_object(Bucket="cold", Key=summary, Body=content)
+            failure = node.plexus("archive", "restore", locator, "older", stdin=key, status=1)
+            self.assertRegex(failure, f"damaged: the object {summary} .* --snapshot two")
+            self.assertIn(summary, node.plexus("archive", "show", locator, stdin=key))
+        node.plexus("archive", "restore", locator, "older", "--snapshot", "two", stdin=key)
+
+    def small_files(self):
+        node, (locator, key) = self.node, self.archived_filesystem("mail")
+        top = self.fuse(node, "mail")
+        for number in range(120):
+            (top / str(number % 20)).mkdir(exist_ok=True)
+            (top / f"{number % 20}/{number}").write_bytes(os.urandom(5000))
+        size = self.upload(node, "mail", "one")
+        for command in [["restore", locator, "mail2"], ["verify", locator]]:
+            self.store.requests.clear()
+            node.plexus("archive", *command, stdin=key)
+            reads = [length for _, path, length in self.store.requests if f"{locator[-16:]}/packs/" in path]
+            self.assertLess(len(reads), 10)
+            self.assertLess(sum(reads), 1.2 * size)
+        self.assertEqual(describe(self.fuse(node, "mail2")), describe(top))
+
+    def removed_schedule(self):
+        node = self.node
+        self.archived_filesystem("planned")
+        node.plexus("snapshot", "schedule", "set", "planned", "daily", "--every", "1d", "--keep", 1)
+        node.plexus("archive", "set", "planned", "--schedule", "daily", "--keep", 1)
+        node.plexus("snapshot", "schedule", "remove", "planned", "daily")
+        self.assertIn("daily has been removed", node.plexus("archive", "list"))
+        self.upload(node, "planned", "manual")
+        wait_for("the alert", lambda: "daily has been removed" in alert(node, "archive_failed"))
+        node.plexus("archive", "set", "planned", "--schedule", "")
+        wait_for("the end of the alert", lambda: "daily" not in alert(node, "archive_failed"))
+
+
+@long_run("encryption")
+class Locked(ArchiveCase):
+    def test_an_upload_that_waits_for_a_key_is_reported(self):
+        daemon, vault = self.daemon(), Vault(self.scratch / "vault")
+        self.addCleanup(vault.stop)
+        vault.start()
+        daemon.plexus("encryption", "set-server", "keys", *vault.options(), stdin=vault.token)
+        daemon.plexus("filesystem", "create", "safe", "--key-server", "keys")
+        (self.fuse(daemon, "safe") / "file").write_bytes(os.urandom(MIB))
+        self.archive_in_store(daemon, "safe")
+        daemon.plexus("snapshot", "create", "safe", "one")
+        vault.stop()
+        daemon.kill()
+        daemon.start()
+        self.assertIn("is locked", daemon.plexus("archive", "upload", "safe@one", status=1))
+        self.assertIn("is locked", wait_for("the alert", lambda: alert(daemon, "archive_failed")))
+        vault.start()
+        wait_for("the upload", lambda: archived(daemon, "safe") and "archive_failed" not in daemon.alerts())
 
 
 @long_run("archives")

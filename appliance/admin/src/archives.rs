@@ -14,6 +14,9 @@ pub struct SetArchive {
     pub schedule: Option<String>,
     /// How many of that schedule's snapshots the archive keeps; required with a schedule.
     pub keep: Option<u32>,
+    /// Take the archive back from another copy of this cluster, which can then no longer change it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 /// All that a cluster needs to read an archive, beside its object store.
@@ -58,6 +61,9 @@ pub struct ArchivedSnapshot {
 pub struct ArchivedSnapshots {
     /// In the order of their uploads.
     pub snapshots: Vec<ArchivedSnapshot>,
+    /// What is wrong with each further snapshot, whose name cannot be read.
+    #[serde(default)]
+    pub unreadable: Vec<String>,
 }
 
 /// How far an upload or a restore is.
@@ -96,8 +102,11 @@ pub struct ArchiveReport {
     pub missing_bytes: Option<u64>,
     /// The upload or restore that is running.
     pub activity: Option<ArchiveActivity>,
-    /// Why the last attempt failed. It is repeated every minute.
+    /// Why the last attempt failed. It is repeated within a minute.
     pub error: Option<String>,
+    /// Why the schedule gives the archive no more snapshots.
+    #[serde(default)]
+    pub schedule_error: Option<String>,
 }
 
 /// `plexus archive list`.

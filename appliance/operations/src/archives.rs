@@ -44,6 +44,7 @@ fn report(filesystem: String, status: Status) -> ArchiveReport {
         missing_bytes,
         activity,
         error,
+        schedule_error,
     } = status;
     let (schedule, keep) = retention.map(|it| (it.schedule, it.keep)).unzip();
     let activity =
@@ -61,6 +62,7 @@ fn report(filesystem: String, status: Status) -> ArchiveReport {
         missing_bytes,
         activity,
         error,
+        schedule_error,
     }
 }
 
@@ -132,6 +134,12 @@ impl ArchiveHandler for ArchiveAdmin {
             }
         };
         let fs = self.filesystem(&name).await?;
+        if request.take_over {
+            if request.store.is_some() || retention.is_some() {
+                return Err(ControlError::new(ErrorKind::Invalid, "a take-over changes no other setting"));
+            }
+            self.archiver.take_over(fs).await.map_err(refused)?;
+        }
         let (locator, key) = self.archiver.set(fs, request.store, retention).await.map_err(refused)?;
         Ok(ArchiveAccess { locator, key: Password(key) })
     }
@@ -150,7 +158,10 @@ impl ArchiveHandler for ArchiveAdmin {
 
     async fn archive_show(&self, request: ArchiveAccess) -> Result<ArchivedSnapshots, ControlError> {
         let found = self.archiver.read(&request.locator, &request.key.0).await.map_err(refused)?;
-        Ok(ArchivedSnapshots { snapshots: found.into_iter().map(snapshot).collect() })
+        Ok(ArchivedSnapshots {
+            snapshots: found.iter().cloned().map(snapshot).collect(),
+            unreadable: found.errors().map(ToString::to_string).collect(),
+        })
     }
 
     async fn archive_restore(

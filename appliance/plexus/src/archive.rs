@@ -33,6 +33,9 @@ pub(crate) enum ArchiveCommand {
         /// How many of the schedule's snapshots the archive keeps
         #[arg(long, value_name = "N", requires = "schedule")]
         keep: Option<u32>,
+        /// Take the archive back from another copy of this cluster, which can then no longer change it
+        #[arg(long, conflicts_with_all = ["store", "schedule"])]
+        take_over: bool,
     },
     /// List the archives of this cluster's filesystems, and the restores in progress
     List,
@@ -104,8 +107,9 @@ fn read_key() -> io::Result<Password> {
 
 pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
-        ArchiveCommand::Set { filesystem, store, schedule, keep } => {
-            let access = client.archive_set(&filesystem, &SetArchive { store, schedule, keep }).await?;
+        ArchiveCommand::Set { filesystem, store, schedule, keep, take_over } => {
+            let access =
+                client.archive_set(&filesystem, &SetArchive { store, schedule, keep, take_over }).await?;
             out.report(&access, |ArchiveAccess { locator, key }| {
                 let (locator, key) = (printable(locator), printable(&key.0));
                 format!("locator  {locator}\nkey      {key}\nKeep both outside this cluster: a restore needs them.\n")
@@ -136,7 +140,12 @@ pub(crate) async fn run(command: ArchiveCommand, client: &Client, out: &Output) 
         }
         ArchiveCommand::Show { locator } => {
             let found = client.archive_show(&ArchiveAccess { locator, key: read_key()? }).await?;
-            out.report(&found, |found| snapshots(&found.snapshots))?;
+            out.report(&found, |found| {
+                let add = |text, why: &String| {
+                    format!("{text}a further snapshot is unreadable: {}\n", printable(why))
+                };
+                found.unreadable.iter().fold(snapshots(&found.snapshots), add)
+            })?;
         }
         ArchiveCommand::Restore { locator, filesystem, snapshot, background, until_served } => {
             let request = RestoreArchive { locator, key: read_key()?, snapshot };
@@ -277,6 +286,7 @@ fn list(archives: &[ArchiveReport]) -> String {
                 .map(|it| format!("  {}: {} files and {} done", it.snapshot, it.files, bytes(it.bytes))),
         );
         lines.extend(archive.error.as_ref().map(|error| format!("  failed, and will be repeated: {error}")));
+        lines.extend(archive.schedule_error.as_ref().map(|error| format!("  {error}")));
         for line in lines {
             let _ = writeln!(text, "{}", printable(&line));
         }

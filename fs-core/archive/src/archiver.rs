@@ -1,5 +1,7 @@
 //! The operations on archives. They change the filesystem's record, and leave the work to `jobs`.
 
+use crate::catalog::Catalog;
+use crate::claim::{Writer, require_original};
 use crate::format::Summary;
 use crate::jobs::{self, Jobs};
 use crate::record::{self, Archive, Place, Record, Restore, Retention, SNAPSHOTS_MAX};
@@ -12,12 +14,15 @@ use namespace::arrival::Stage;
 use objects::Stores;
 use server::Coherent;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinHandle;
 use types::{Cookie, Cred, FileId, FsId};
 use vfs::{Ctx, Vfs};
 
 /// Uploads that can wait for one filesystem.
 const REQUESTS_MAX: usize = 64;
+/// How long an operation waits for the store to show whether the archive has another writer.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The archives of a node, or of a cluster on its owner. Their jobs end when this is dropped.
 pub struct Archiver {
@@ -61,6 +66,8 @@ pub struct Status {
     pub activity: Option<Activity>,
     /// Why the last job failed. It will be repeated.
     pub error: Option<String>,
+    /// Why the schedule gives the archive no more snapshots.
+    pub schedule_error: Option<String>,
 }
 
 fn conflict<T>(why: impl Into<String>) -> Result<T> {
@@ -100,6 +107,31 @@ impl Archiver {
         changed
     }
 
+    async fn open_own(&self, fs: FsId) -> Result<(Place, Repository)> {
+        let place = archive_of(&mut record::read(&self.files, fs).await?.0)?.place.clone();
+        Repository::open_writable(&self.stores, &place).map(|repository| (place, repository))
+    }
+
+    /// Refuses a change that is known to fail. While the store is away it is accepted, and its job checks again.
+    async fn check_writer(&self, fs: FsId) -> Result<()> {
+        let (place, repository) = &self.open_own(fs).await?;
+        let writer = Writer { files: &self.files, fs, place, repository };
+        match tokio::time::timeout(CHECK_TIMEOUT, writer.check()).await {
+            Ok(Err(error @ ArchiveError::Conflict(_))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes this cluster the writer of an archive that another copy of it has claimed.
+    ///
+    /// # Errors
+    /// There is no archive, or the other copy has added snapshots; any error of the store.
+    #[env::boxed]
+    pub async fn take_over(&self, fs: FsId) -> Result<()> {
+        let (place, repository) = &self.open_own(fs).await?;
+        Writer { files: &self.files, fs, place, repository }.take_over().await.map(|()| self.jobs.wake(fs))
+    }
+
     /// Gives a filesystem an archive in `store`, or changes the one that it has. Returns the locator and the key.
     ///
     /// # Errors
@@ -130,7 +162,7 @@ impl Archiver {
             }
             if let (None, Some(store)) = (&record.archive, &store) {
                 let place = Place { store: store.clone(), key: *Key::generate().as_bytes() };
-                Repository::open(&self.stores, &place)?;
+                Repository::open_writable(&self.stores, &place)?;
                 let (requested, snapshots) = (Vec::new(), Vec::new());
                 let (retention, last_upload, last_scheduled, needs_pruning) = (None, 0, 0, false);
                 record.archive = Some(Archive {
@@ -172,12 +204,13 @@ impl Archiver {
     /// Requests the upload of a snapshot.
     ///
     /// # Errors
-    /// There is no such snapshot or no archive, or the archive has a snapshot of that name or is full.
+    /// There is no such snapshot or no archive, or the archive has a snapshot of that name, is full or has another writer.
     #[env::boxed]
     pub async fn upload(&self, fs: FsId, name: &str) -> Result<()> {
         let found = self.files.snapshots().list(fs).snapshots.into_iter().find(|it| it.name == name);
         let number = found.and_then(|it| it.id.snapshot_number());
         let number = number.ok_or_else(|| ArchiveError::NotFound(format!("there is no snapshot {name}")))?;
+        self.check_writer(fs).await?;
         let change = |record: &mut Record| {
             let archive = archive_of(record)?;
             if archive.has(name) {
@@ -197,9 +230,11 @@ impl Archiver {
     /// Deletes a snapshot from the archive. Its objects are deleted in the background.
     ///
     /// # Errors
-    /// The archive has no such snapshot.
+    /// The archive has no such snapshot, or has another writer.
     #[env::boxed]
     pub async fn delete(&self, fs: FsId, name: &str) -> Result<()> {
+        self.check_writer(fs).await?;
+        require_original(&self.stores)?;
         let change = |record: &mut Record| {
             let archive = archive_of(record)?;
             if !archive.has(name) {
@@ -236,6 +271,7 @@ impl Archiver {
         let is_requested = |id: FsId| id.snapshot_number().is_some_and(|it| archive.requested.contains(&it));
         let local = self.files.snapshots().list(fs).snapshots.into_iter();
         Ok(Some(Status {
+            schedule_error: jobs::schedule_error(&self.files, fs, &archive),
             locator: Some(archive.place.locator()?),
             requested: local.filter(|it| is_requested(it.id)).map(|it| it.name).collect(),
             snapshots: archive.snapshots.into_iter().map(|(summary, _)| summary).collect(),
@@ -249,20 +285,20 @@ impl Archiver {
     /// # Errors
     /// A wrong locator or key, and any error of the store.
     #[env::boxed]
-    pub async fn read(&self, locator: &str, key: &str) -> Result<Vec<Summary>> {
-        Repository::open(&self.stores, &Place::parse(locator, key)?)?.summaries().await
+    pub async fn read(&self, locator: &str, key: &str) -> Result<Catalog> {
+        Catalog::read(&Repository::open(&self.stores, &Place::parse(locator, key)?)?).await
     }
 
     /// The snapshot of this name in any archive, or its newest.
     ///
     /// # Errors
-    /// As [`Self::read`], and if there is no such snapshot.
+    /// As [`Self::read`], if there is no such snapshot, and if the newest may be an unreadable one.
     #[env::boxed]
     pub async fn find(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Summary> {
-        let named =
-            self.read(locator, key).await?.into_iter().filter(|it| name.is_none_or(|name| it.name == name));
+        let catalog = self.read(locator, key).await?;
+        let found = name.map_or_else(|| catalog.newest(), |name| catalog.named(name))?;
         let missing = || format!("the archive {locator} has no snapshot {}", name.unwrap_or("in this store"));
-        named.max_by_key(|it| (it.created, it.upload)).ok_or_else(|| ArchiveError::NotFound(missing()))
+        found.cloned().ok_or_else(|| ArchiveError::NotFound(missing()))
     }
 
     /// Begins to verify the snapshot of this name in any archive, or all that the store has.
@@ -273,10 +309,10 @@ impl Archiver {
     pub async fn verify(&self, locator: &str, key: &str, name: Option<&str>) -> Result<Verification> {
         let repository = Repository::open(&self.stores, &Place::parse(locator, key)?)?;
         let mut wanted = Vec::new();
-        for upload in repository.uploads().await? {
+        for upload in repository.snapshots().await? {
             wanted.push(match repository.summary(upload).await {
                 Err(ArchiveError::Damaged(_)) => (upload, format!("(upload {upload})")),
-                summary => (upload, summary?.name),
+                summary => (upload, summary?.0.name),
             });
         }
         self.start_verification(locator.to_owned(), repository, wanted, name)

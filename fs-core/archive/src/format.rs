@@ -55,6 +55,21 @@ pub struct Summary {
     pub is_encrypted: bool,
 }
 
+/// Where a snapshot stands among those of its filesystem, without a clock. It follows the [`Summary`] in its object.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rank {
+    /// The snapshot's number. A later snapshot has a higher one.
+    pub(crate) number: u32,
+    /// The highest number of this and the earlier uploads.
+    pub(crate) highest: u32,
+}
+
+/// Earlier releases write no rank, and ignore one.
+pub(crate) fn decode_summary(plain: &[u8]) -> Result<(Summary, Option<Rank>)> {
+    let ranked = decode::<(Summary, Rank)>(plain).map(|(summary, rank)| (summary, Some(rank)));
+    ranked.or_else(|_| Ok((decode(plain)?, None)))
+}
+
 /// A pack: the number of its upload, and its own within that.
 pub(crate) type PackId = (u64, u32);
 
@@ -64,6 +79,12 @@ pub(crate) struct Blob {
     pub(crate) pack: PackId,
     pub(crate) offset: u32,
     pub(crate) length: u32,
+}
+
+impl Blob {
+    pub(crate) fn range(self) -> std::ops::Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.length)
+    }
 }
 
 /// A blob with some items of a list.
@@ -101,6 +122,11 @@ pub(crate) trait Item: Serialize + DeserializeOwned + Send + Sync {
     /// The packs that it refers to.
     fn packs(&self) -> Vec<PackId> {
         Vec::new()
+    }
+
+    /// The digest of a page with these items, which `plain` encodes.
+    fn digest(_items: &[Self], plain: &[u8]) -> Result<Digest> {
+        Ok(digest_of(plain))
     }
 }
 
@@ -188,6 +214,10 @@ pub(crate) struct Node {
 }
 
 impl Item for Node {
+    fn digest(nodes: &[Node], _: &[u8]) -> Result<Digest> {
+        Ok(digest_of(&encode(&nodes.iter().map(|node| &node.stamp).collect::<Vec<_>>())?))
+    }
+
     fn packs(&self) -> Vec<PackId> {
         self.attributes.packs().chain(self.entries.packs()).chain(self.blocks.packs()).collect()
     }

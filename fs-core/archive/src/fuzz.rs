@@ -2,7 +2,7 @@
 //! nothing would get past the cipher.
 
 use crate::format::{self, Attribute, Block, Entry, Item, Node, Run, Summary, Table, encode, page_at};
-use crate::reader::check_runs;
+use crate::packs::check_runs;
 use crate::repository::decompress;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ fn read<T: Serialize + DeserializeOwned + PartialEq + Debug>(plain: &[u8]) -> Op
 /// Reads `plain` as each kind of blob, and returns which it is, in the order of [`seeds`].
 fn read_all(plain: &[u8]) -> [bool; 7] {
     [
-        read::<Summary>(plain).is_some(),
+        read::<Summary>(plain).is_some() && format::decode_summary(plain).is_ok(),
         read::<Table>(plain).is_some_and(|table| page_at(&table.pages, 7).is_some()),
         read::<Vec<Node>>(plain).is_some_and(|nodes| nodes.iter().flat_map(Item::packs).count() > 0),
         read::<Vec<Attribute>>(plain).is_some(),

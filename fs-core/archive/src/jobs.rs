@@ -4,16 +4,14 @@
 //! state beside the record: after a failure or a restart it begins again.
 
 use crate::archiver::Activity;
-use crate::format::{Summary, Table};
-use crate::record::{self, Archive, Record, Restore, SNAPSHOTS_MAX};
-use crate::repository::Repository;
-use crate::restore::{self, Data};
-use crate::{ArchiveError, Progress, Result, staged, upload};
+use crate::record::{self, Archive, Record, Restore};
+use crate::worker::Worker;
+use crate::{ArchiveError, Progress, Result};
 use env::SpawnIn;
 use frontend::{Frontend, SnapshotInfo};
-use objects::Stores;
+use objects::{FailureReport, StoreError, Stores};
 use parking_lot::Mutex;
-use server::{Coherent, Routed};
+use server::Coherent;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,8 +24,18 @@ use types::{FsError, FsId};
 const ALERT: &str = "archive_failed";
 /// How often the records are read, and how soon a job that met a busy filesystem is repeated.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The pause after any other failure.
+/// The pause after a failure of the store, and after any other.
+const STORE_PAUSE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(60);
+/// How often a starting daemon checks whether its object stores are loaded.
+const LOAD_POLL: Duration = Duration::from_millis(50);
+/// How long an upload or restore waits without an alert for a key, which takes a moment after a start, and for a
+/// filesystem that is busy otherwise.
+const LOCKED_ALERT: Duration = Duration::from_secs(10);
+const BUSY_ALERT: Duration = Duration::from_secs(300);
+/// How often the claim on an archive is renewed. A copy of the cluster that is older than this is recognised.
+pub(crate) const RENEWAL_PERIOD: Duration = Duration::from_secs(900);
+/// Uploads and restores at a time. As many prunings and renewals run concurrently with them.
 const JOBS_MAX: usize = 4;
 
 /// What the operations and the task share.
@@ -39,37 +47,137 @@ pub(crate) struct Jobs {
 
 #[derive(Default)]
 struct State {
-    running: Option<(AbortHandle, Option<String>)>,
+    running: Option<Running>,
     /// Of the running job, or of the last.
     progress: Arc<Progress>,
     failure: Option<Failure>,
+    schedule_alert: Option<Alert>,
     not_before: Option<Instant>,
+    /// The record has changed since the last job began. A failed pruning must not hold up a new request.
+    is_woken: bool,
+    /// Since when the jobs meet a busy filesystem.
+    busy_since: Option<Instant>,
+    /// When a job of this run last claimed the archive.
+    claimed: Option<Instant>,
 }
 
-/// An error, with its alert.
+struct Running {
+    task: AbortHandle,
+    store: String,
+    /// Of an upload or a restore.
+    snapshot: Option<String>,
+}
+
 struct Failure {
-    subject: String,
     message: String,
+    alert: Alert,
+    /// If the store is the cause.
+    store: Option<FailureReport>,
 }
 
-impl Drop for Failure {
-    fn drop(&mut self) {
-        alerts::clear(ALERT, &self.subject);
+/// The subject of an alert that ends when this is dropped.
+struct Alert(String);
+
+impl Alert {
+    fn raise(&self, filesystem: &str, why: &str) {
+        alerts::raise(ALERT, &self.0, Severity::Warning, format!("the archive of {filesystem} fails: {why}"));
     }
+}
+
+impl Drop for Alert {
+    fn drop(&mut self) {
+        alerts::clear(ALERT, &self.0);
+    }
+}
+
+/// The error, if it means that the store does not work.
+fn outage(error: &ArchiveError) -> Option<&StoreError> {
+    let ArchiveError::Store(error) = error else { return None };
+    (!error.is_cold() && !error.is_retained()).then_some(error)
+}
+
+impl State {
+    fn fail(&mut self, name: &str, stores: &Stores, error: &ArchiveError) {
+        let store = self.running.as_ref().and_then(|running| stores.get(&running.store).ok());
+        let store = store.zip(outage(error)).map(|(store, error)| store.report_failure(error.clone()));
+        let alert = self.failure.take().map_or_else(|| Alert(format!("filesystem {name}")), |old| old.alert);
+        let message = error.to_string();
+        alert.raise(name, &message);
+        self.failure = Some(Failure { message, alert, store });
+    }
+
+    /// Takes over what the running job has learnt about its store.
+    fn follow_store(&mut self, name: &str, stores: &Stores) {
+        let news = self.progress.store.lock().take();
+        match news.filter(|_| self.running.is_some()) {
+            Some(Ok(())) => drop(self.failure.take_if(|failure| failure.store.is_some())),
+            Some(Err(error)) => self.fail(name, stores, &error.into()),
+            None => {}
+        }
+    }
+
+    fn follow_schedule(&mut self, name: &str, error: Option<String>) {
+        let subject = || Alert(format!("schedule of filesystem {name}"));
+        match error {
+            Some(why) => self.schedule_alert.get_or_insert_with(subject).raise(name, &why),
+            None => self.schedule_alert = None,
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.running.is_none() && self.not_before.is_none_or(|time| time <= Instant::now())
+    }
+
+    fn ended(&mut self, name: &str, stores: &Stores, job: &Job, result: Result<()>, is_locked: bool) {
+        let (now, busy_since) = (Instant::now(), self.busy_since.take());
+        *self.progress.store.lock() = None;
+        match result {
+            Ok(()) => (self.failure, self.claimed) = (None, (!matches!(job, Job::Restore(_))).then_some(now)),
+            Err(ArchiveError::Fs(FsError::Delay | FsError::Grace | FsError::Stale)) => {
+                let (limit, why) = match is_locked {
+                    true => (LOCKED_ALERT, "the filesystem is locked: see `plexus encryption status`"),
+                    false => (BUSY_ALERT, "the filesystem stays busy or unavailable: see `plexus status`"),
+                };
+                self.busy_since = job.snapshot().map(|_| busy_since.unwrap_or(now));
+                if self.busy_since.is_some_and(|since| now >= since + limit) {
+                    self.fail(name, stores, &ArchiveError::Conflict(why.to_owned()));
+                }
+                self.not_before = Some(now + PERIOD);
+            }
+            Err(_) if self.is_woken && job.snapshot().is_none() => {}
+            Err(error) => {
+                tracing::warn!(filesystem = name, %error, "an archive's job failed; will retry");
+                self.fail(name, stores, &error);
+                self.not_before = Some(now + if outage(&error).is_some() { STORE_PAUSE } else { PAUSE });
+            }
+        }
+    }
+}
+
+/// Why an archive with a schedule gets no more snapshots.
+pub(crate) fn schedule_error(files: &Frontend, fs: FsId, archive: &Archive) -> Option<String> {
+    let schedule = &archive.retention.as_ref()?.schedule;
+    files.snapshots().list(fs).schedules.iter().all(|(name, _)| name != schedule).then(|| {
+        format!(
+            "the snapshot schedule {schedule} has been removed, so the archive gets no more snapshots: \
+             set it again, or name another with `plexus archive set`"
+        )
+    })
 }
 
 impl Jobs {
     /// The filesystem's record has changed.
     pub(crate) fn wake(&self, fs: FsId) {
         if let Some(state) = self.states.lock().get_mut(&fs) {
-            (state.not_before, state.failure) = (None, None);
+            (state.not_before, state.failure, state.is_woken) = (None, None, true);
         }
         self.more.notify_one();
     }
 
     pub(crate) fn cancel(&self, fs: FsId) {
-        if let Some((task, ..)) = self.states.lock().get(&fs).and_then(|state| state.running.as_ref()) {
-            task.abort();
+        if let Some(state) = self.states.lock().get_mut(&fs) {
+            state.running.iter().for_each(|running| running.task.abort());
+            state.claimed = None;
         }
     }
 
@@ -77,7 +185,7 @@ impl Jobs {
     pub(crate) fn state(&self, fs: FsId) -> (Option<Activity>, Option<String>) {
         let states = self.states.lock();
         let Some(State { running, progress, failure, .. }) = states.get(&fs) else { return (None, None) };
-        let activity = running.as_ref().and_then(|(_, snapshot)| {
+        let activity = running.as_ref().and_then(|Running { snapshot, .. }| {
             let (files, bytes) = progress.read();
             Some(Activity { snapshot: snapshot.clone()?, files, bytes })
         });
@@ -89,45 +197,51 @@ impl Jobs {
         *self.states.lock().get(&fs)?.progress.missing.lock()
     }
 
-    fn is_due(&self, fs: FsId) -> bool {
-        self.states.lock().get(&fs).is_none_or(|state| {
-            state.running.is_none() && state.not_before.is_none_or(|time| time <= Instant::now())
-        })
-    }
-
-    fn ended(&self, fs: FsId, name: &str, result: Result<()>) {
+    /// Brings a filesystem's alerts up to date, and starts its next job if that is due.
+    async fn visit(self: &Arc<Self>, name: String, worker: Worker, tasks: &mut JoinSet<()>) {
+        let (files, fs) = (&worker.files, worker.fs);
+        // This comes first, since a job that ends later may change the record after it is read.
+        let is_due = self.states.lock().get(&fs).is_none_or(State::is_due);
+        let Ok((record, _)) = record::read(files, fs).await else { return };
         let mut states = self.states.lock();
-        let state = states.entry(fs).or_default();
-        match result {
-            Ok(()) => state.failure = None,
-            Err(ArchiveError::Fs(FsError::Delay | FsError::Grace | FsError::Stale)) => {
-                state.not_before = Some(Instant::now() + PERIOD);
-            }
-            Err(error) => {
-                tracing::warn!(filesystem = name, %error, "an archive's job failed; will retry");
-                let failure = Failure { subject: format!("filesystem {name}"), message: error.to_string() };
-                let Failure { subject, message } = state.failure.insert(failure);
-                alerts::raise(
-                    ALERT,
-                    subject,
-                    Severity::Warning,
-                    format!("the archive of {name} fails: {message}"),
-                );
-                state.not_before = Some(Instant::now() + PAUSE);
-            }
+        if record == Record::default() && is_due {
+            states.remove(&fs);
+            return;
         }
+        let state = states.entry(fs).or_default();
+        state.follow_store(&name, &worker.stores);
+        state.follow_schedule(&name, record.archive.as_ref().and_then(|it| schedule_error(files, fs, it)));
+        let Some(job) = Job::next(record, &files.snapshots().list(fs).snapshots, state).filter(|_| is_due)
+        else {
+            return;
+        };
+        let (snapshot, store) = (job.snapshot(), job.store().to_owned());
+        let running = states.values().filter_map(|state| state.running.as_ref());
+        if running.filter(|other| other.snapshot.is_some() == snapshot.is_some()).count() >= JOBS_MAX {
+            return;
+        }
+        let (progress, jobs) = (worker.progress.clone(), self.clone());
+        let task = tasks.spawn_boxed(async move {
+            let result = worker.run(&job).await;
+            let is_locked = result.is_err() && worker.files.snapshots().waits_for_key(fs).await;
+            jobs.states.lock().entry(fs).or_default().ended(&name, &worker.stores, &job, result, is_locked);
+        });
+        let state = states.entry(fs).or_default();
+        state.is_woken = false;
+        (state.running, state.progress) = (Some(Running { task, store, snapshot }), progress);
     }
 }
 
-enum Job {
+pub(crate) enum Job {
     Restore(Restore),
     /// With whether it is for the schedule.
     Upload(Archive, SnapshotInfo, bool),
     Prune(Archive),
+    Renew(Archive),
 }
 
 impl Job {
-    fn next(record: Record, local: &[SnapshotInfo]) -> Option<Job> {
+    fn next(record: Record, local: &[SnapshotInfo], state: &State) -> Option<Job> {
         if let Some(restore) = record.restore {
             return Some(Job::Restore(restore));
         }
@@ -141,7 +255,19 @@ impl Job {
         });
         match requested.or(scheduled) {
             Some(info) => Some(Job::Upload(archive.clone(), info.clone(), requested.is_none())),
-            None => archive.needs_pruning.then_some(Job::Prune(archive)),
+            None if state.claimed.is_none_or(|time| time.elapsed() >= RENEWAL_PERIOD) => {
+                Some(Job::Renew(archive))
+            }
+            None if archive.needs_pruning => Some(Job::Prune(archive)),
+            // The job that failed is no longer wanted. This shows whether the cause is gone too.
+            None => state.failure.is_some().then_some(Job::Renew(archive)),
+        }
+    }
+
+    fn store(&self) -> &str {
+        match self {
+            Job::Restore(restore) => &restore.place.store,
+            Job::Upload(archive, ..) | Job::Prune(archive) | Job::Renew(archive) => &archive.place.store,
         }
     }
 
@@ -149,36 +275,29 @@ impl Job {
         match self {
             Job::Restore(restore) => Some(restore.summary.name.clone()),
             Job::Upload(_, info, _) => Some(info.name.clone()),
-            Job::Prune(_) => None,
+            Job::Prune(_) | Job::Renew(_) => None,
         }
     }
 }
 
 pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: Stores, jobs: Arc<Jobs>) {
+    while !stores.is_loaded() {
+        tokio::time::sleep(LOAD_POLL).await;
+    }
     let mut tasks: JoinSet<()> = JoinSet::new();
     while let Some((files, shared)) = files.upgrade().zip(shared.upgrade()) {
         while tasks.try_join_next().is_some() {}
         if let Ok(all) = files.filesystems().await {
             jobs.states.lock().retain(|fs, state| {
                 let exists = all.iter().any(|(_, other)| other == fs);
-                state.running.take_if(|(task, ..)| task.is_finished());
-                state.running.iter().filter(|_| !exists).for_each(|(task, ..)| task.abort());
+                state.running.take_if(|running| running.task.is_finished());
+                state.running.iter().filter(|_| !exists).for_each(|running| running.task.abort());
                 exists
             });
             for (name, fs) in all {
-                if tasks.len() >= JOBS_MAX || !jobs.is_due(fs) {
-                    continue;
-                }
-                let Ok((record, _)) = record::read(&files, fs).await else { continue };
-                let Some(job) = Job::next(record, &files.snapshots().list(fs).snapshots) else { continue };
-                let (snapshot, progress, ended) =
-                    (job.snapshot(), Arc::new(Progress::default()), jobs.clone());
                 let (files, shared, stores) = (files.clone(), shared.clone(), stores.clone());
-                let worker = Worker { files, shared, stores, fs, progress: progress.clone() };
-                let task = tasks.spawn_boxed(async move { ended.ended(fs, &name, worker.run(job).await) });
-                let mut states = jobs.states.lock();
-                let state = states.entry(fs).or_default();
-                (state.running, state.progress) = (Some((task, snapshot)), progress);
+                jobs.visit(name, Worker { files, shared, stores, fs, progress: Arc::default() }, &mut tasks)
+                    .await;
             }
         }
         drop((files, shared));
@@ -187,131 +306,5 @@ pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: S
             () = jobs.more.notified() => {}
             () = tokio::time::sleep(PERIOD) => {}
         }
-    }
-}
-
-struct Worker {
-    files: Arc<Frontend>,
-    shared: Arc<Coherent>,
-    stores: Stores,
-    fs: FsId,
-    progress: Arc<Progress>,
-}
-
-impl Worker {
-    async fn run(self, job: Job) -> Result<()> {
-        match job {
-            Job::Restore(restore) => self.restore(&restore).await,
-            Job::Upload(archive, info, is_scheduled) => {
-                // Uploads that follow each other without a pause must not fill the store. An error here comes
-                // back, with its alert, when there is nothing to upload.
-                if archive.needs_pruning
-                    && let Err(error) = self.prune(&archive).await
-                {
-                    tracing::warn!(fs = self.fs.0, %error, "cannot delete unneeded objects of an archive");
-                }
-                self.upload(&archive, info, is_scheduled).await
-            }
-            Job::Prune(archive) => self.prune(&archive).await,
-        }
-    }
-
-    async fn restore(&self, restore: &Restore) -> Result<()> {
-        let (fs, progress, files) = (self.fs, &*self.progress, Routed::new(self.shared.clone()));
-        let repository = Repository::open(&self.stores, &restore.place)?;
-        if self.files.archive_restore().serves_archives()
-            || self.files.archive_restore().restore_stage(fs).await?.is_some()
-        {
-            staged::run((&self.files, &files), fs, (restore, &repository), progress).await?;
-        } else {
-            let table = repository.table(restore.summary.upload).await?;
-            let target = (&files as &dyn vfs::Vfs, Data::Copied);
-            restore::below_root(target, fs, (&repository, &table), progress).await?;
-            restore::root(target, fs, (&repository, &table), progress).await?;
-            let done = |record: &mut Record| {
-                record.restore = None;
-                Ok(())
-            };
-            record::update(&self.files, fs, done).await?;
-        }
-        tracing::info!(fs = fs.0, snapshot = restore.summary.name, "snapshot restored from its archive");
-        Ok(())
-    }
-
-    /// Whether a filesystem of this cluster is being restored from an upload that `archive` has dropped.
-    async fn has_dependent_restore(&self, archive: &Archive) -> Result<bool> {
-        for (_, fs) in self.files.filesystems().await? {
-            if let Some(Restore { place, summary }) = record::read(&self.files, fs).await?.0.restore
-                && place.key == archive.place.key
-                && !archive.snapshots.iter().any(|(kept, _)| kept.upload == summary.upload)
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Changes the record of `archive`, unless that has been removed.
-    async fn update<T>(&self, archive: &Archive, change: impl Fn(&mut Archive) -> T) -> Result<T> {
-        let change = |record: &mut Record| {
-            let same = record.archive.as_mut().filter(|now| now.place == archive.place);
-            same.map(&change).ok_or(FsError::Stale.into())
-        };
-        record::update(&self.files, self.fs, change).await
-    }
-
-    async fn prune(&self, archive: &Archive) -> Result<()> {
-        // After this change, no delayed command can add an upload that the record lacks.
-        let fenced = self.update(archive, |now| now.clone()).await?;
-        if self.has_dependent_restore(&fenced).await? {
-            return Err(FsError::Delay.into());
-        }
-        Repository::open(&self.stores, &fenced.place)?.prune(&fenced).await?;
-        self.update(archive, |now| now.needs_pruning = now.snapshots != fenced.snapshots).await
-    }
-
-    async fn upload(&self, archive: &Archive, info: SnapshotInfo, is_scheduled: bool) -> Result<()> {
-        let _held = self.files.snapshots().hold_snapshot(self.fs, info.id);
-        let repository = Repository::open(&self.stores, &archive.place)?;
-        let begin = |now: &mut Archive| {
-            (now.last_upload, now.needs_pruning) = (now.last_upload + 1, true);
-            (now.last_upload, now.snapshots.last().map(|(base, _)| base.upload), now.snapshots.len())
-        };
-        let (upload, base, count) = self.update(archive, begin).await?;
-        if count >= SNAPSHOTS_MAX {
-            return Err(ArchiveError::Conflict("the archive has too many snapshots: delete some".to_owned()));
-        }
-        let (name, created, is_encrypted) =
-            (info.name, info.created.seconds, self.files.encodings().is_encrypted(self.fs).await?);
-        let summary = Summary { upload, name, created, files: 0, bytes: 0, uploaded_bytes: 0, is_encrypted };
-        let base = match base {
-            Some(base) => repository.complete_table(base).await,
-            None => Ok(Table::default()),
-        };
-        let base = match base {
-            Err(error @ ArchiveError::Damaged(_)) => {
-                tracing::warn!(fs = self.fs.0, %error, "the previous upload is incomplete; uploading everything");
-                Table::default()
-            }
-            base => base?,
-        };
-        let summary =
-            upload::upload(&self.files, (info.id, summary), (&repository, &base), &self.progress).await?;
-        let number = info.id.snapshot_number().unwrap_or_default();
-        let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
-        let commit = |now: &mut Archive| {
-            now.snapshots.push((summary.clone(), is_scheduled));
-            now.requested.retain(|other| *other != number && local.contains(&FsId::snapshot(*other)));
-            now.last_scheduled = if is_scheduled { number } else { now.last_scheduled };
-            now.expire();
-        };
-        self.update(archive, commit).await?;
-        tracing::info!(
-            fs = self.fs.0,
-            snapshot = summary.name,
-            bytes = summary.uploaded_bytes,
-            "snapshot archived"
-        );
-        Ok(())
     }
 }

@@ -4,21 +4,25 @@
 //! the *packs*. An upload writes only the blobs that the previous one lacks.
 //!
 //! - `format`: what the store holds. `record`: what the cluster remembers.
-//! - `repository`: reading, writing and pruning objects.
+//! - `repository`: reading, writing and pruning objects. `packs`: reading and checking pages and blocks.
+//! - `claim`: which copy of a cluster may write. `catalog`: the snapshots in a store, and their order.
 //! - `upload`, `restore`: one snapshot each way.
 //! - `staged`, `reader`: a restore that is served before its data have arrived, and reading these.
 //! - `verify`: checking an archive without a restore.
-//! - [`Archiver`]: the operations, and the background task that runs the uploads and restores.
+//! - [`Archiver`]: the operations. `jobs`, `worker`: the background task, and one upload, restore or pruning.
 //!
 //! The reasons are in `docs/internals/archive.md`, the bytes in `docs/formats/archive.md`.
 
 #![forbid(unsafe_code)]
 
 mod archiver;
+mod catalog;
+mod claim;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod jobs;
+mod packs;
 mod reader;
 mod record;
 mod repository;
@@ -28,8 +32,10 @@ mod staged;
 mod tests;
 mod upload;
 mod verify;
+mod worker;
 
 pub use archiver::{Activity, Archiver, Status};
+pub use catalog::Catalog;
 pub use format::Summary;
 pub use reader::open_archive;
 pub use record::{Retention, user_of_store};
@@ -62,6 +68,14 @@ pub enum ArchiveError {
     Fs(#[from] FsError),
 }
 
+impl ArchiveError {
+    /// Whether one object is unreadable, while the store works.
+    fn is_of_object(&self) -> bool {
+        matches!(self, ArchiveError::Damaged(_))
+            || matches!(self, ArchiveError::Store(error) if error.is_cold())
+    }
+}
+
 type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 
 /// What a job has done so far.
@@ -71,12 +85,18 @@ struct Progress {
     bytes: AtomicU64,
     /// The bytes that a restore has yet to fetch, once it has counted them.
     missing: parking_lot::Mutex<Option<u64>>,
+    /// Whether the store works, if the job has learnt that since the background task last took this.
+    store: parking_lot::Mutex<Option<Result<(), StoreError>>>,
 }
 
 impl Progress {
     fn add(&self, bytes: u64) {
         self.files.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn note_store(&self, result: Result<(), StoreError>) {
+        *self.store.lock() = Some(result);
     }
 
     fn read(&self) -> (u64, u64) {

@@ -62,7 +62,7 @@ pub struct Retention {
 pub(crate) struct Archive {
     pub(crate) place: Place,
     pub(crate) retention: Option<Retention>,
-    /// The number of the last upload that was begun.
+    /// The last claim that was begun. No upload has a higher number.
     pub(crate) last_upload: u64,
     /// The newest snapshot that was uploaded for the schedule.
     pub(crate) last_scheduled: u32,

@@ -1,17 +1,20 @@
 //! An archive's objects: sealing and opening blobs, filling packs, and deleting what no snapshot needs.
 
-use crate::format::{Blob, PackId, Summary, Table, decode, encode};
+use crate::claim::History;
+use crate::format::{Blob, PackId, Rank, Summary, Table, decode, decode_summary, encode};
 use crate::record::{Archive, Place, SNAPSHOTS_MAX};
-use crate::{ArchiveError, Result};
+use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
 use crypto::Cipher;
 use env::SpawnIn;
 use objects::{Store, StoreError, Stores};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// A pack is written once it has this many bytes.
 const PACK_BYTES: usize = 8 << 20;
@@ -24,18 +27,26 @@ const LZ4_RATIO_MAX: usize = 255;
 const SUMMARY_BYTES_MAX: u64 = 4096;
 /// Objects of one kind that are listed. Packs beyond this count as missing, and are never pruned.
 const OBJECTS_MAX: usize = 1 << 24;
-/// How often, and at which interval, a failed write is repeated before the upload is abandoned.
-const WRITE_TRIES: usize = 30;
-const WRITE_PAUSE: Duration = Duration::from_secs(5);
+/// The pause before a job repeats a write or a listing.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// A job reports a request that has failed for this long, even if it goes on trying.
+pub(crate) const REPORT_AFTER: Duration = Duration::from_secs(10);
+/// The content of a claim's object.
+const CLAIM: &[u8] = b"plexus claim 1\n";
 
 const SUMMARIES: &str = "summaries";
 const TABLES: &str = "tables";
 const PACKS: &str = "packs";
 
+#[derive(Clone)]
 pub(crate) struct Repository {
-    store: Store,
-    prefix: String,
-    cipher: Cipher,
+    stores: Stores,
+    store: String,
+    id: u64,
+    cipher: Arc<Cipher>,
+    /// How long a failing write or listing is repeated.
+    retry_timeout: Duration,
+    progress: Arc<Progress>,
 }
 
 fn of_upload(kind: &str, upload: u64) -> String {
@@ -57,29 +68,89 @@ pub(crate) fn decompress(packed: &[u8]) -> Option<Vec<u8>> {
     lz4_flex::block::decompress(rest, length).ok()
 }
 
-async fn put(store: Store, key: String, content: Bytes) -> Result<()> {
-    for _ in 1..WRITE_TRIES {
-        match store.put(&key, vec![content.clone()]).await {
-            Err(StoreError::Failed(why)) => {
-                tracing::warn!(key, why, "cannot write to the archive; will retry")
-            }
-            written => return Ok(written?),
-        }
-        tokio::time::sleep(WRITE_PAUSE).await;
-    }
-    Ok(store.put(&key, vec![content]).await?)
-}
-
 impl Repository {
     pub(crate) fn open(stores: &Stores, place: &Place) -> Result<Repository> {
-        let unknown = |_| ArchiveError::NotFound(format!("there is no object store {}", place.store));
-        let (store, key) = (stores.get(&place.store).map_err(unknown)?, place.key()?);
-        let prefix = format!("snapshots/{:016x}", key.id());
-        Ok(Repository { store, prefix, cipher: Cipher::new(&key, "archive") })
+        if let Err(StoreError::Settings(_)) = stores.get(&place.store) {
+            return Err(ArchiveError::NotFound(format!("there is no object store {}", place.store)));
+        }
+        let key = place.key()?;
+        Ok(Repository {
+            stores: stores.clone(),
+            store: place.store.clone(),
+            id: key.id(),
+            cipher: Arc::new(Cipher::new(&key, "archive")),
+            retry_timeout: Duration::ZERO,
+            progress: Arc::default(),
+        })
+    }
+
+    pub(crate) fn open_writable(stores: &Stores, place: &Place) -> Result<Repository> {
+        let repository = Repository::open(stores, place)?;
+        repository.store()?.require_writable().map_err(|error| ArchiveError::Conflict(error.to_string()))?;
+        Ok(repository)
+    }
+
+    /// Makes it wait out an outage, and report the store's state to a job.
+    pub(crate) fn for_job(self, progress: &Arc<Progress>, retry_timeout: Duration) -> Repository {
+        Repository { progress: progress.clone(), retry_timeout, ..self }
+    }
+
+    /// Each request looks the store up, since a job can outlast temporary credentials.
+    fn store(&self) -> Result<Store, StoreError> {
+        self.stores.get(&self.store)
+    }
+
+    async fn retrying<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        send: impl Fn(Store) -> F,
+    ) -> Result<T> {
+        let (began, mut first_failure, mut is_reported) = (Instant::now(), None, false);
+        loop {
+            let error = match send(self.store()?).await {
+                Err(error @ StoreError::Failed(_)) => error,
+                result => {
+                    if is_reported {
+                        self.progress.note_store(Ok(()));
+                    }
+                    return Ok(result?);
+                }
+            };
+            if first_failure.get_or_insert_with(Instant::now).elapsed() >= self.retry_timeout {
+                return Err(error.into());
+            }
+            tracing::warn!(store = self.store, %error, "a request for an archive failed; will retry");
+            if began.elapsed() >= REPORT_AFTER {
+                is_reported = true;
+                self.progress.note_store(Err(error));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    #[env::boxed]
+    async fn put(&self, key: &str, content: Bytes) -> Result<()> {
+        let content = &content;
+        self.retrying(|store| async move { store.put(key, vec![content.clone()]).await }).await
     }
 
     fn key(&self, name: &str) -> String {
-        format!("{}/{name}", self.prefix)
+        format!("snapshots/{:016x}/{name}", self.id)
+    }
+
+    fn claims_directory(&self) -> String {
+        format!("claims/{:016x}", self.id)
+    }
+
+    pub(crate) async fn claims(&self) -> Result<BTreeSet<u64>> {
+        Ok(self.list_directory(&self.claims_directory()).await?.into_iter().map(|(claim, _)| claim).collect())
+    }
+
+    pub(crate) async fn write_claim(&self, claim: u64) -> Result<()> {
+        self.put(&of_upload(&self.claims_directory(), claim), Bytes::from_static(CLAIM)).await
+    }
+
+    pub(crate) async fn delete_claim(&self, claim: u64) -> Result<()> {
+        Ok(self.store()?.delete(&of_upload(&self.claims_directory(), claim)).await?)
     }
 
     /// A blob opens only in the object and at the offset that it was sealed for.
@@ -92,52 +163,67 @@ impl Repository {
             .seal(format!("{name}@{offset}").as_bytes(), &lz4_flex::block::compress_prepend_size(plain)))
     }
 
-    pub(crate) fn unseal<T: DeserializeOwned>(
-        &self,
-        (name, offset): (&str, u32),
-        read: Result<Bytes, StoreError>,
-    ) -> Result<T> {
-        let damaged = |how: &str| ArchiveError::Damaged(format!("the object {} {how}", self.key(name)));
-        let sealed = match read {
-            Err(StoreError::NotFound) => return Err(damaged("is missing")),
-            read => read?,
-        };
-        let packed = self.cipher.open(format!("{name}@{offset}").as_bytes(), &sealed);
-        let packed = packed.ok_or_else(|| damaged("has been changed"))?;
-        decode(&decompress(&packed).ok_or_else(|| damaged("does not decompress"))?)
+    fn damaged(&self, name: &str, how: &str) -> ArchiveError {
+        ArchiveError::Damaged(format!("the object {} {how}", self.key(name)))
     }
 
-    pub(crate) async fn read<T: DeserializeOwned>(&self, blob: Blob) -> Result<T> {
-        let (name, offset) = (of_pack(blob.pack), u64::from(blob.offset));
-        let (key, end) = (self.key(&name), offset + u64::from(blob.length));
-        let read = self.store.get_range(&key, offset..end).await;
-        // Stores report a range beyond the end as they report an outage.
-        if matches!(read, Err(StoreError::Failed(_))) && self.store.size(&key).await.is_ok_and(|it| it < end)
-        {
-            return Err(ArchiveError::Damaged(format!("the object {key} is too short")));
+    pub(crate) fn damaged_pack(&self, pack: PackId, how: &str) -> ArchiveError {
+        self.damaged(&of_pack(pack), how)
+    }
+
+    fn found(&self, name: &str, read: Result<Bytes, StoreError>) -> Result<Bytes> {
+        match read {
+            Err(StoreError::NotFound) => Err(self.damaged(name, "is missing")),
+            read => Ok(read?),
         }
-        self.unseal((&name, blob.offset), read)
+    }
+
+    pub(crate) fn unseal(&self, (name, offset): (&str, u32), sealed: &[u8]) -> Result<Vec<u8>> {
+        let packed = self.cipher.open(format!("{name}@{offset}").as_bytes(), sealed);
+        let packed = packed.ok_or_else(|| self.damaged(name, "has been changed"))?;
+        decompress(&packed).ok_or_else(|| self.damaged(name, "does not decompress"))
+    }
+
+    pub(crate) fn open_blob(&self, blob: Blob, sealed: &[u8]) -> Result<Vec<u8>> {
+        if sealed.len() < blob.length as usize {
+            return Err(self.damaged_pack(blob.pack, "is too short"));
+        }
+        self.unseal((&of_pack(blob.pack), blob.offset), sealed)
+    }
+
+    /// As much of `range` as the pack has.
+    pub(crate) async fn read_pack(&self, pack: PackId, range: Range<u64>) -> Result<Bytes> {
+        let name = of_pack(pack);
+        let read = self.store()?.get_up_to(&self.key(&name), range).await;
+        self.found(&name, read).inspect(|_| self.progress.note_store(Ok(())))
     }
 
     pub(crate) async fn table(&self, upload: u64) -> Result<Table> {
         let name = of_upload(TABLES, upload);
-        self.unseal((&name, 0), self.store.get(&self.key(&name), BLOB_BYTES_MAX as u64).await)
+        let read = self.store()?.get(&self.key(&name), BLOB_BYTES_MAX as u64).await;
+        decode(&self.unseal((&name, 0), &self.found(&name, read)?)?)
     }
 
     /// Returns the number of bytes written.
     async fn write(&self, name: &str, value: &(impl Serialize + Sync)) -> Result<u64> {
         let sealed = Bytes::from(self.seal(name, 0, &encode(value)?)?);
-        put(self.store.clone(), self.key(name), sealed.clone()).await.map(|()| sealed.len() as u64)
+        self.put(&self.key(name), sealed.clone()).await.map(|()| sealed.len() as u64)
     }
 
     /// The objects of a kind. Only packs have a second number.
     async fn list(&self, kind: &str) -> Result<BTreeSet<PackId>> {
+        self.list_directory(&self.key(kind)).await
+    }
+
+    #[env::boxed]
+    async fn list_directory(&self, directory: &str) -> Result<BTreeSet<PackId>> {
         let parse = |(key, _): (String, u64)| {
             let name = key.rsplit('/').next()?;
             let (upload, number) = name.split_once('-').unwrap_or((name, "0"));
             u64::from_str_radix(upload, 16).ok().zip(u32::from_str_radix(number, 16).ok())
         };
-        Ok(self.store.list(&self.key(kind), OBJECTS_MAX).await?.into_iter().filter_map(parse).collect())
+        let listed = self.retrying(|store| async move { store.list(directory, OBJECTS_MAX).await }).await?;
+        Ok(listed.into_iter().filter_map(parse).collect())
     }
 
     /// The uploads that have a summary in the store, in order.
@@ -150,24 +236,18 @@ impl Repository {
         Ok(self.uploads().await?.contains(&upload))
     }
 
-    pub(crate) async fn summary(&self, upload: u64) -> Result<Summary> {
-        let name = of_upload(SUMMARIES, upload);
-        self.unseal((&name, 0), self.store.get(&self.key(&name), SUMMARY_BYTES_MAX).await)
+    /// Like [`Self::uploads`], with a last upload that has only a table. It may have lost its summary.
+    pub(crate) async fn snapshots(&self) -> Result<Vec<u64>> {
+        let last = self.list(TABLES).await?.last().map(|(upload, _)| *upload);
+        let mut uploads = self.uploads().await?;
+        uploads.extend(last.filter(|last| Some(last) > uploads.last()));
+        Ok(uploads)
     }
 
-    /// The snapshots that the store has, in the order of their uploads. Damaged ones are left out, unless all are.
-    pub(crate) async fn summaries(&self) -> Result<Vec<Summary>> {
-        let (mut all, mut damage) = (Vec::new(), None);
-        for upload in self.uploads().await? {
-            match self.summary(upload).await {
-                Err(error @ ArchiveError::Damaged(_)) => {
-                    tracing::warn!(%error, "an archived snapshot cannot be restored");
-                    damage = Some(error);
-                }
-                summary => all.push(summary?),
-            }
-        }
-        damage.filter(|_| all.is_empty()).map_or(Ok(all), Err)
+    pub(crate) async fn summary(&self, upload: u64) -> Result<(Summary, Option<Rank>)> {
+        let name = of_upload(SUMMARIES, upload);
+        let read = self.store()?.get_up_to(&self.key(&name), 0..SUMMARY_BYTES_MAX).await;
+        decode_summary(&self.unseal((&name, 0), &self.found(&name, read)?)?)
     }
 
     /// The table of an upload, if the store still has all its packs.
@@ -177,19 +257,23 @@ impl Repository {
         missing.map_or(Ok(table), |key| Err(ArchiveError::Damaged(format!("the object {key} is missing"))))
     }
 
-    /// Deletes the objects that no snapshot of `archive` needs. It spares those of later uploads, which a new owner
-    /// of the cluster may have begun, and deletes no pack unless it could read all tables.
-    pub(crate) async fn prune(&self, archive: &Archive) -> Result<()> {
+    /// Deletes the objects that no snapshot of `archive` needs. It spares those of uploads outside `history`, which a
+    /// new owner or a copy of the cluster may have begun, and deletes no pack unless it could read all tables.
+    pub(crate) async fn prune(&self, archive: &Archive, history: History) -> Result<()> {
         let kept: BTreeSet<u64> = archive.snapshots.iter().map(|(summary, _)| summary.upload).collect();
+        // A snapshot whose summary the bucket retains stays complete.
+        let (mut retained, mut refusal) = (BTreeSet::new(), None);
         for kind in [SUMMARIES, TABLES] {
             for (upload, _) in self.list(kind).await? {
-                if upload <= archive.last_upload && !kept.contains(&upload) {
-                    self.store.delete(&self.key(&of_upload(kind, upload))).await?;
+                let is_unneeded =
+                    history.contains(upload) && !kept.contains(&upload) && !retained.contains(&upload);
+                if is_unneeded && !self.delete(&of_upload(kind, upload), &mut refusal).await? {
+                    retained.insert(upload);
                 }
             }
         }
         let mut unneeded = self.list(PACKS).await?;
-        unneeded.retain(|(upload, _)| *upload <= archive.last_upload);
+        unneeded.retain(|(upload, _)| history.contains(*upload));
         for (Summary { upload, name, .. }, _) in &archive.snapshots {
             let table = self.table(*upload).await.map_err(|error| match error {
                 ArchiveError::Damaged(why) => {
@@ -201,10 +285,29 @@ impl Repository {
                 unneeded.remove(&pack);
             }
         }
-        for pack in unneeded {
-            self.store.delete(&self.key(&of_pack(pack))).await?;
+        for upload in retained {
+            for pack in self.table(upload).await?.packs() {
+                unneeded.remove(&pack);
+            }
         }
-        Ok(())
+        for pack in unneeded {
+            // The later packs are younger, so they are retained too.
+            if !self.delete(&of_pack(pack), &mut refusal).await? {
+                break;
+            }
+        }
+        refusal.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Returns false, and sets `refusal`, if the bucket retains the object.
+    async fn delete(&self, name: &str, refusal: &mut Option<StoreError>) -> Result<bool> {
+        match self.store()?.delete(&self.key(name)).await {
+            Err(error) if error.is_retained() => {
+                *refusal = Some(error);
+                Ok(false)
+            }
+            deleted => Ok(deleted.map(|()| true)?),
+        }
     }
 }
 
@@ -253,7 +356,10 @@ impl<'a> PackWriter<'a> {
         if !bytes.is_empty() {
             self.bytes += bytes.len() as u64;
             let key = self.repository.key(&of_pack((self.upload, number)));
-            self.writing.spawn_boxed(put(self.repository.store.clone(), key, bytes.into()));
+            let repository = self.repository.clone();
+            self.writing.spawn_boxed(async move {
+                repository.put(&key, bytes.into()).await.map(|()| repository.progress.note_store(Ok(())))
+            });
         }
         Ok(())
     }
@@ -268,14 +374,14 @@ impl<'a> PackWriter<'a> {
     }
 
     /// Writes the last packs, then the table, and then the summary, which makes the snapshot visible.
-    pub(crate) async fn finish(mut self, table: &Table, summary: Summary) -> Result<Summary> {
+    pub(crate) async fn finish(mut self, table: &Table, summary: Summary, rank: Rank) -> Result<Summary> {
         self.send(Content::Data).await?;
         self.send(Content::Metadata).await?;
         self.wait(0).await?;
         let uploaded_bytes =
             self.bytes + self.repository.write(&of_upload(TABLES, self.upload), table).await?;
         let summary = Summary { uploaded_bytes, ..summary };
-        self.repository.write(&of_upload(SUMMARIES, self.upload), &summary).await?;
+        self.repository.write(&of_upload(SUMMARIES, self.upload), &(&summary, rank)).await?;
         Ok(summary)
     }
 }

@@ -7,8 +7,9 @@
 
 use crate::format::{
     Attribute, AttributeKind, BLOCK_BYTES, BLOCK_PAGE_BITS, Block, Entry, INODE_PAGE_BITS, Item, List, Node,
-    Run, Stamp, Table, page_at,
+    Stamp, Table, page_at,
 };
+use crate::packs::{Fetch, PackReader};
 use crate::repository::Repository;
 use crate::{ArchiveError, Progress, Result};
 use bytes::Bytes;
@@ -54,7 +55,7 @@ struct Restorer<'a> {
     files: &'a dyn Vfs,
     data: Data<'a>,
     ctx: Ctx,
-    repository: &'a Repository,
+    packs: PackReader,
     table: &'a Table,
     progress: &'a Progress,
     state: Mutex<State>,
@@ -111,7 +112,7 @@ pub(crate) async fn below_root(
     progress: &Progress,
 ) -> Result<()> {
     let (ctx, state) = (Ctx::new(Cred::root()), Mutex::default());
-    let this = Restorer { files, data, ctx, repository, table, progress, state };
+    let this = Restorer { files, data, ctx, packs: PackReader::new(repository), table, progress, state };
     this.tree(InodeId::ROOT.0, FileId::root(fs)).await?;
     if let Some(ino) = table.system {
         let dir = files.system(&this.ctx, vfs::System { fs }).await?.dir;
@@ -132,7 +133,7 @@ pub(crate) async fn root(
     progress: &Progress,
 ) -> Result<()> {
     let (ctx, state) = (Ctx::new(Cred::root()), Mutex::default());
-    let this = Restorer { files, data, ctx, repository, table, progress, state };
+    let this = Restorer { files, data, ctx, packs: PackReader::new(repository), table, progress, state };
     let attr = files.getattr(&this.ctx, vfs::GetAttr { file: FileId::root(fs) }).await?.attr;
     this.complete(&this.node(InodeId::ROOT.0).await?, &attr).await?;
     this.protect().await
@@ -146,7 +147,7 @@ impl Restorer<'_> {
             Some(nodes) => nodes,
             None => {
                 let page = page_at(&self.table.pages, key).ok_or_else(|| damaged("an inode is missing"))?;
-                let nodes = Arc::new(self.repository.read::<Vec<Node>>(page.blob).await?);
+                let nodes = Arc::new(self.packs.page::<Node>(page, Fetch::Window).await?);
                 let pages = &mut self.state.lock().pages;
                 if pages.len() >= PAGES_CACHED {
                     pages.clear();
@@ -161,7 +162,7 @@ impl Restorer<'_> {
     /// The items of a list's page, or of its `rest` after the last page.
     async fn items<T: Item + Clone>(&self, list: &List<T>, page: usize) -> Result<Vec<T>> {
         match list.pages.get(page) {
-            Some(page) => self.repository.read(page.blob).await,
+            Some(page) => self.packs.page(page, Fetch::Window).await,
             None => Ok(list.rest.clone()),
         }
     }
@@ -411,8 +412,7 @@ impl Restorer<'_> {
     async fn copy(&self, file: FileId, node: &Node) -> Result<()> {
         for page in 0..=node.blocks.pages.len() {
             for blocks in self.items(&node.blocks, page).await?.chunks(BLOCKS_AT_ONCE) {
-                let reads: Vec<_> =
-                    blocks.iter().map(|it| self.repository.read::<Vec<Run>>(it.blob)).collect();
+                let reads: Vec<_> = blocks.iter().map(|it| self.packs.block(*it, Fetch::Window)).collect();
                 for (Block { index, .. }, runs) in blocks.iter().zip(try_join_all(reads).await?) {
                     for (at, data) in runs {
                         let offset =

@@ -9,9 +9,13 @@ use crate::repository::Repository;
 use crate::restore::{self, Data};
 use crate::{ArchiveError, Progress, Result};
 use frontend::{ArrivalError, Frontend};
-use namespace::arrival::Stage;
+use namespace::arrival::{Archived, Position, Stage};
+use std::collections::VecDeque;
 use types::{FsError, FsId, InodeId};
 use vfs::Vfs;
+
+/// Archived extents that are sorted at a time; each takes 32 bytes.
+const BATCH_EXTENTS: usize = 1 << 20;
 
 /// Runs what is left of a restore, and removes it from the record. `files` reaches all owners.
 pub(crate) async fn run(
@@ -68,10 +72,12 @@ async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> 
         }
         // The last damaged file, their number, and what is wrong with the first.
         let mut damage: Option<(InodeId, u64, String)> = None;
-        for first in firsts {
-            let mut position = Some(first);
-            while let Some(from) = position {
-                let filled = frontend.archive_restore().fill_archived(fs, from).await?;
+        let mut positions = VecDeque::from(firsts);
+        while !positions.is_empty() {
+            let mut extents = next_batch(frontend, fs, &mut positions).await?;
+            while !extents.is_empty() {
+                let filled = frontend.archive_restore().fill_archived(fs, &mut extents).await?;
+                progress.note_store(Ok(()));
                 for (ino, why) in filled.damaged {
                     if damage.as_ref().is_none_or(|(last, ..)| *last != ino) {
                         tracing::warn!(fs = fs.0, inode = ino.0, why, "cannot restore a damaged file");
@@ -79,7 +85,7 @@ async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> 
                         (*last, *count) = (ino, *count + 1);
                     }
                 }
-                (missing, position) = (missing.saturating_sub(filled.bytes), filled.next);
+                missing = missing.saturating_sub(filled.bytes);
                 *progress.missing.lock() = Some(missing);
             }
         }
@@ -87,6 +93,26 @@ async fn fill(frontend: &Frontend, fs: FsId, progress: &Progress) -> Result<()> 
             return Err(restore::damaged_files(count, &first));
         }
     }
+}
+
+/// Takes extents from these positions in the slots, and sorts them as an upload has written their data.
+async fn next_batch(
+    frontend: &Frontend,
+    fs: FsId,
+    positions: &mut VecDeque<Position>,
+) -> Result<VecDeque<Archived>> {
+    let mut extents = Vec::new();
+    while extents.len() < BATCH_EXTENTS
+        && let Some(from) = positions.pop_front()
+    {
+        let (found, next) = frontend.archive_restore().archived_from(fs, from).await?;
+        extents.extend(found);
+        if let Some(next) = next {
+            positions.push_front(next);
+        }
+    }
+    extents.sort_unstable_by_key(|it| (it.origin, it.range.offset));
+    Ok(extents.into())
 }
 
 impl From<ArrivalError> for ArchiveError {

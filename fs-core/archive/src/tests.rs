@@ -1,12 +1,13 @@
-//! Frozen bytes of archives.
+//! Frozen bytes of archives, and the rules for their numbers and their order.
 
-use crate::ArchiveError;
+use crate::claim::{History, successor};
 use crate::format::{
-    Attribute, AttributeKind, Blob, Block, Entry, List, Node, Page, Run, Stamp, Summary, Table, decode,
-    encode,
+    Attribute, AttributeKind, Blob, Block, Entry, List, Node, Page, Rank, Run, Stamp, Summary, Table, decode,
+    decode_summary, encode,
 };
 use crate::record::{Archive, Place, Record, Restore, Retention};
 use crate::repository::{Repository, decompress, stated_length};
+use crate::{ArchiveError, Catalog};
 use objects::{Store, Stores};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -113,7 +114,7 @@ fn a_sealed_blob_opens_only_in_its_place() {
     let repository = Repository::open(&stores, &place).unwrap();
     let packed = lz4_flex::block::compress_prepend_size(&encode(&summary(1)).unwrap());
     let sealed = crypto::Cipher::new(&place.key().unwrap(), "archive").seal(b"packs/a@7", &packed);
-    let open = |place| repository.unseal::<Summary>(place, Ok(sealed.clone().into()));
+    let open = |place| repository.unseal(place, &sealed).and_then(|plain| decode::<Summary>(&plain));
     assert_eq!(open(("packs/a", 7)), Ok(summary(1)));
     for elsewhere in [("packs/a", 8), ("packs/b", 7)] {
         assert!(matches!(open(elsewhere), Err(ArchiveError::Damaged(_))));
@@ -135,4 +136,64 @@ fn only_the_oldest_snapshots_of_the_schedule_expire() {
     archive.expire();
     assert_eq!(archive.snapshots.iter().map(|(it, _)| it.upload).collect::<Vec<_>>(), [2, 4, 5]);
     assert!(archive.needs_pruning);
+}
+
+#[test]
+fn a_rank_follows_the_summary_and_may_be_absent() {
+    let ranked = (summary(1), Rank { number: 6, highest: 7 });
+    frozen(&ranked, &["01", "0101610403040501", "0607"]);
+    let plain = encode(&ranked).unwrap();
+    assert_eq!(decode_summary(&plain), Ok((summary(1), Some(ranked.1))));
+    assert_eq!(decode(&plain), Ok(summary(1)), "as earlier releases read it");
+    assert_eq!(decode_summary(&encode(&summary(1)).unwrap()), Ok((summary(1), None)));
+}
+
+#[test]
+fn claims_are_frozen() {
+    assert_eq!(successor(7, [0xab, 0xcd, 0xef]), Ok(0x1a_bcde_f000));
+    assert_eq!(successor(0x1a_bcde_f003, [0, 0, 1]), Ok(0x20_0000_1000));
+    assert!(successor(u64::MAX, [0; 3]).is_err());
+}
+
+#[test]
+fn a_history_has_only_the_numbers_that_its_record_can_have_made() {
+    let next = |number, random| successor(number, [random; 3]).unwrap();
+    let first = next(3, 5);
+    let second = next(first, 5);
+    // An owner with an earlier release has uploaded once since the second claim.
+    let history = History::new(second + 1, &[3, second].into());
+    for own in [1, 3, first, second, second + 1] {
+        assert!(history.contains(own), "{own:x}");
+    }
+    for foreign in [4, next(first, 4), next(first, 6), second + 2, next(second, 0)] {
+        assert!(!history.contains(foreign), "{foreign:x}");
+    }
+    let unclaimed = History::new(4, &[3].into());
+    assert!(unclaimed.contains(4) && !unclaimed.contains(5) && !unclaimed.contains(first));
+}
+
+#[test]
+fn the_newest_snapshot_is_found_without_a_clock_or_not_at_all() {
+    let rank = |number, highest| Some(Rank { number, highest });
+    // The uploads 2 and 4, each with its time and its rank.
+    let newest = |both: [(i64, Option<Rank>); 2], damaged: Option<u64>| {
+        let entry = |(upload, (created, rank))| (Summary { created, ..summary(upload) }, rank);
+        let catalog = Catalog {
+            readable: [2, 4].into_iter().zip(both).map(entry).collect(),
+            unreadable: damaged
+                .map(|upload| (upload, ArchiveError::Damaged(String::new())))
+                .into_iter()
+                .collect(),
+        };
+        catalog.newest().ok().flatten().map(|it| it.upload)
+    };
+    assert_eq!(newest([(9, rank(1, 1)), (1, rank(2, 2))], None), Some(4), "the clock went back");
+    assert_eq!(newest([(1, rank(2, 2)), (1, rank(1, 2))], None), Some(2), "an older one was uploaded later");
+    assert_eq!(newest([(1, rank(1, 1)), (2, rank(3, 3))], Some(3)), Some(4));
+    assert_eq!(newest([(1, rank(1, 1)), (2, rank(2, 3))], Some(3)), None);
+    assert_eq!(newest([(1, rank(1, 1)), (2, rank(2, 2))], Some(5)), None);
+    for (first, second) in [(None, None), (None, rank(2, 2)), (rank(1, 1), None)] {
+        assert_eq!(newest([(1, first), (2, second)], None), Some(4));
+        assert_eq!(newest([(2, first), (1, second)], None), None);
+    }
 }

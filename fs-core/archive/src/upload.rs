@@ -5,8 +5,9 @@
 
 use crate::format::{
     Attribute, AttributeKind, BLOCK_BYTES, BLOCK_PAGE_BITS, Block, Digest, Entry, INODE_PAGE_BITS, Item,
-    List, Node, Page, Run, Stamp, Summary, Table, digest_of, encode, page_at,
+    List, Node, Page, Rank, Run, Stamp, Summary, Table, digest_of, encode, page_at,
 };
+use crate::packs::{Fetch, PackReader};
 use crate::repository::{Content, PackWriter, Repository};
 use crate::{Progress, Result};
 use bytes::Bytes;
@@ -23,7 +24,7 @@ struct Upload<'a> {
     files: &'a Frontend,
     ctx: Ctx,
     snapshot: FsId,
-    repository: &'a Repository,
+    earlier: PackReader,
     packs: PackWriter<'a>,
     progress: &'a Progress,
 }
@@ -31,7 +32,7 @@ struct Upload<'a> {
 /// `base` is the table of an earlier snapshot of the same filesystem, or empty.
 pub(crate) async fn upload(
     files: &Frontend,
-    (snapshot, summary): (FsId, Summary),
+    (snapshot, summary, rank): (FsId, Summary, Rank),
     (repository, base): (&Repository, &Table),
     progress: &Progress,
 ) -> Result<Summary> {
@@ -40,7 +41,7 @@ pub(crate) async fn upload(
         Err(FsError::ReadOnly) => None,
         found => Some(found?.dir.ino.0),
     };
-    let mut upload = Upload { files, ctx, snapshot, repository, packs, progress };
+    let mut upload = Upload { files, ctx, snapshot, earlier: PackReader::new(repository), packs, progress };
     let (mut table, mut stamps) = (Table { system, pages: Vec::new() }, Vec::<Stamp>::new());
     for slot in files.snapshots().snapshot_slots().await? {
         let mut position = Some(InodeId::new(slot, 0));
@@ -58,10 +59,21 @@ pub(crate) async fn upload(
     }
     table.pages.extend(upload.inodes(stamps, base).await?);
     let (files, bytes) = progress.read();
-    upload.packs.finish(&table, Summary { files, bytes, ..summary }).await
+    upload.packs.finish(&table, Summary { files, bytes, ..summary }, rank).await
 }
 
 impl Upload<'_> {
+    /// The items of a page of the previous upload. If it is damaged or cold, what it lists is uploaded again.
+    async fn earlier_items<T: Item>(&self, page: &Page) -> Result<Vec<T>> {
+        match self.earlier.page(page, Fetch::Exact).await {
+            Err(error) if error.is_of_object() => {
+                tracing::warn!(%error, "a part of the previous upload is unreadable; uploading it again");
+                Ok(Vec::new())
+            }
+            items => items,
+        }
+    }
+
     /// The page of these inodes, which have the same key.
     async fn inodes(&mut self, stamps: Vec<Stamp>, base: &Table) -> Result<Option<Page>> {
         let Some(key) = stamps.first().map(|first| first.ino >> INODE_PAGE_BITS) else { return Ok(None) };
@@ -71,7 +83,7 @@ impl Upload<'_> {
                 stamps.iter().for_each(|stamp| self.progress.add(stamp.used));
                 return Ok(Some(page.clone()));
             }
-            Some(page) => self.repository.read(page.blob).await?,
+            Some(page) => self.earlier_items(page).await?,
             None => Vec::new(),
         };
         let mut nodes = Vec::with_capacity(stamps.len());
@@ -190,7 +202,7 @@ impl Upload<'_> {
                 self.append(&mut list, (key.unwrap_or(0), std::mem::take(&mut items), false), old).await?;
                 key = Some(page);
                 earlier = match old.and_then(|old| page_at(&old.pages, page)) {
-                    Some(page) => self.repository.read(page.blob).await?,
+                    Some(page) => self.earlier_items(page).await?,
                     None => old.map(|old| old.rest.clone()).unwrap_or_default(),
                 };
             }

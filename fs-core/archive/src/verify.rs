@@ -3,17 +3,13 @@
 //! Each blob is authenticated when it is opened. Beyond that, every name must lead to an inode, and every block must
 //! match its digest. What a snapshot shares with the last intact one before it is not read again.
 
-use crate::format::{
-    Attribute, Blob, Block, Entry, INODE_PAGE_BITS, Item, List, Node, Run, Summary, Table, digest_of, encode,
-    page_at,
-};
-use crate::reader::check_runs;
+use crate::format::{Attribute, Block, Entry, INODE_PAGE_BITS, Item, List, Node, Page, Table, page_at};
+use crate::packs::{Fetch, PackReader};
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
 use env::SpawnIn;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -73,7 +69,8 @@ impl Verifications {
         let [a, b, c, d, ..] = *crypto::Key::generate().as_bytes();
         let id = u32::from_le_bytes([a, b, c, d]);
         let report = Verification { id, locator, total: wanted.len(), ..Verification::default() };
-        let verifier = Verifier { repository, report: Arc::new(Mutex::new(report.clone())) };
+        let verifier =
+            Verifier { packs: PackReader::new(&repository), report: Arc::new(Mutex::new(report.clone())) };
         all.push_back(verifier.report.clone());
         tasks.spawn_boxed(async move {
             let result = verifier.run(wanted).await.map_err(|error| error.to_string());
@@ -88,7 +85,7 @@ impl Verifications {
 }
 
 struct Verifier {
-    repository: Repository,
+    packs: PackReader,
     report: Shared,
 }
 
@@ -125,15 +122,15 @@ impl Verifier {
         let mut intact = Table::default();
         for (upload, name) in wanted {
             let mut findings = Findings::default();
-            let summary: Option<Summary> = findings.note(self.repository.summary(upload).await)?;
-            if let Some(table) = findings.note(self.repository.table(upload).await)? {
+            let summary = findings.note(self.packs.repository.summary(upload).await)?;
+            if let Some(table) = findings.note(self.packs.repository.table(upload).await)? {
                 self.table(&table, &intact, &mut findings).await?;
                 if findings.damage.is_empty() {
                     intact = table;
                 }
             }
             // Pruning deletes the summary first.
-            if !findings.damage.is_empty() && summary.is_some() && !self.repository.has(upload).await? {
+            if !findings.damage.is_empty() && summary.is_some() && !self.packs.repository.has(upload).await? {
                 findings.damage = vec!["it was deleted during the verification".to_owned()];
             }
             self.report.lock().checked.push((name, findings.damage));
@@ -141,9 +138,9 @@ impl Verifier {
         Ok(())
     }
 
-    async fn read<T: DeserializeOwned>(&self, blob: Blob) -> Result<Vec<T>> {
-        let items = self.repository.read(blob).await?;
-        self.report.lock().bytes += u64::from(blob.length);
+    async fn read<T: Item>(&self, page: &Page) -> Result<Vec<T>> {
+        let items = self.packs.page(page, Fetch::Window).await?;
+        self.report.lock().bytes += u64::from(page.blob.length);
         Ok(items)
     }
 
@@ -153,14 +150,14 @@ impl Verifier {
         }
         for page in &table.pages {
             let old = page_at(&intact.pages, page.key);
-            if old.is_some_and(|old| old.blob == page.blob) {
+            if old.is_some_and(|old| old == page) {
                 // Its names were checked with the earlier snapshot, and its inodes count as present.
                 findings.inodes.entry(page.key).or_default().0 = u64::MAX;
                 continue;
             }
-            let Some(nodes) = findings.note(self.read::<Node>(page.blob).await)? else { continue };
+            let Some(nodes) = findings.note(self.read::<Node>(page).await)? else { continue };
             let earlier: Vec<Node> = match old {
-                Some(old) => findings.note(self.read(old.blob).await)?.unwrap_or_default(),
+                Some(old) => findings.note(self.read(old).await)?.unwrap_or_default(),
                 None => Vec::new(),
             };
             let mut blocks = Vec::new();
@@ -187,19 +184,19 @@ impl Verifier {
         small: &mut Vec<Block>,
         findings: &mut Findings,
     ) -> Result<()> {
-        for (blob, _) in changed(&node.attributes, old.map(|old| &old.attributes)) {
-            findings.note(self.read::<Attribute>(blob).await)?;
+        for (page, _) in changed(&node.attributes, old.map(|old| &old.attributes)) {
+            findings.note(self.read::<Attribute>(page).await)?;
         }
         node.streams.iter().chain(&node.entries.rest).for_each(|entry| findings.mark(entry.ino, false));
-        for (blob, _) in changed(&node.entries, old.map(|old| &old.entries)) {
-            for entry in findings.note(self.read::<Entry>(blob).await)?.unwrap_or_default() {
+        for (page, _) in changed(&node.entries, old.map(|old| &old.entries)) {
+            for entry in findings.note(self.read::<Entry>(page).await)?.unwrap_or_default() {
                 findings.mark(entry.ino, false);
             }
         }
         let is_new = |block: &&Block| old.is_none_or(|old| !old.blocks.rest.contains(block));
         small.extend(node.blocks.rest.iter().filter(is_new));
-        for (blob, earlier) in changed(&node.blocks, old.map(|old| &old.blocks)) {
-            let mut blocks: Vec<Block> = findings.note(self.read(blob).await)?.unwrap_or_default();
+        for (page, earlier) in changed(&node.blocks, old.map(|old| &old.blocks)) {
+            let mut blocks: Vec<Block> = findings.note(self.read(page).await)?.unwrap_or_default();
             if let Some(earlier) = earlier {
                 let earlier: Vec<Block> = findings.note(self.read(earlier).await)?.unwrap_or_default();
                 blocks.retain(|block| !earlier.contains(block));
@@ -219,17 +216,14 @@ impl Verifier {
     }
 
     async fn block(&self, block: Block) -> Result<()> {
-        let runs: Vec<Run> = self.read(block.blob).await?;
-        if digest_of(&encode(&runs)?) != block.digest {
-            return Err(ArchiveError::Damaged("a block does not match its digest".to_owned()));
-        }
-        check_runs(&runs)
+        self.packs.block(block, Fetch::Window).await?;
+        self.report.lock().bytes += u64::from(block.blob.length);
+        Ok(())
     }
 }
 
 /// The pages of a list that `old` lacks, each with the page that `old` has in its place.
-fn changed<T: Item>(list: &List<T>, old: Option<&List<T>>) -> Vec<(Blob, Option<Blob>)> {
-    let earlier = |key| old.and_then(|old| page_at(&old.pages, key)).map(|page| page.blob);
-    let both = list.pages.iter().map(|page| (page.blob, earlier(page.key)));
-    both.filter(|(blob, earlier)| Some(*blob) != *earlier).collect()
+fn changed<'a, T>(list: &'a List<T>, old: Option<&'a List<T>>) -> Vec<(&'a Page, Option<&'a Page>)> {
+    let both = list.pages.iter().map(|page| (page, old.and_then(|old| page_at(&old.pages, page.key))));
+    both.filter(|(page, earlier)| Some(*page) != *earlier).collect()
 }

@@ -15,11 +15,11 @@ use namespace::arrival::{self, Archived, ArrivalAction, Position, RANGES_MAX, St
 use namespace::{Action, Failure, Move, Seen};
 use objects::Stores;
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use types::{ByteRange, Cred, FileId, FsError, FsId, InodeId};
+use types::{ByteRange, Cred, FileId, FsError, FsId, InodeId, Slot};
 use vfs::Ctx;
 
 crate::core::service! {
@@ -29,9 +29,9 @@ crate::core::service! {
 
 /// Extents are fetched in aligned parts of this size, which is that of an archive's blocks.
 const PART_BYTES: u64 = 256 << 10;
-/// Limits of one step of a fill, and the parts that it fetches at a time.
+/// Limits of one step of a fill, and the parts that a reflink fetches at a time.
 const STEP_BYTES: u64 = 32 << 20;
-const STEP_PARTS: usize = 512;
+const STEP_PARTS: usize = 4096;
 const PARTS_AT_ONCE: usize = 32;
 /// Moves in one command. Clients' commands wait for it.
 const MOVES_MAX: usize = 32;
@@ -65,6 +65,13 @@ pub trait ArchiveReader: Send + Sync {
         origin: u64,
         range: ByteRange,
     ) -> BoxFuture<'a, Result<ArchivedRuns, ArrivalError>>;
+
+    /// The data of many parts, each within one block, with few requests. Damage fails only the parts that it affects.
+    fn read_parts<'a>(
+        &'a self,
+        stores: &'a Stores,
+        parts: &'a [Archived],
+    ) -> BoxFuture<'a, Result<Vec<Result<ArchivedRuns, ArrivalError>>, ArrivalError>>;
 }
 
 /// Makes the reader for the restore in a filesystem's archive record; `None` if the record has no restore.
@@ -77,8 +84,6 @@ pub struct Filled {
     pub bytes: u64,
     /// The files of the parts that are damaged in the archive, and how.
     pub damaged: Vec<(InodeId, String)>,
-    /// Where to go on in the slot.
-    pub next: Option<Position>,
 }
 
 /// The readers in use.
@@ -187,16 +192,14 @@ impl ArchiveRestore<'_> {
         Ok(reader)
     }
 
-    /// Waits out an outage of the store for `wait`. Without it, the store's own timeouts apply.
+    /// Waits out an outage of the store for `tier.wait`.
     async fn fetch_archived(
         self,
         reader: &dyn ArchiveReader,
         (origin, range): (u64, ByteRange),
-        wait: Option<Duration>,
     ) -> Result<ArchivedRuns, ArrivalError> {
         let read = || reader.read(self.core.tier().object_stores(), origin, range);
-        let Some(wait) = wait else { return read().await };
-        let deadline = self.core.clock.monotonic() + wait;
+        let deadline = self.core.clock.monotonic() + self.core.options.tier_wait;
         loop {
             let left = deadline.saturating_sub(self.core.clock.monotonic()).max(RETRY_PAUSE);
             let late = |_| Err(ArrivalError::Unavailable("the object store does not answer".to_owned()));
@@ -219,7 +222,7 @@ impl ArchiveRestore<'_> {
         self.core.encodings().require_unlocked(fs).await.map_err(|_| StripeError::Locked)?;
         let fetched = async {
             let reader = self.archive_reader(fs).await?;
-            self.fetch_archived(&*reader, (origin, range), Some(self.core.options.tier_wait)).await
+            self.fetch_archived(&*reader, (origin, range)).await
         };
         let runs = fetched.await.map_err(|error| match error {
             // The client retries.
@@ -234,8 +237,13 @@ impl ArchiveRestore<'_> {
         Ok(data.freeze())
     }
 
-    async fn archived_from(
-        self,
+    /// Some archived extents of one slot from a position on, and the position to go on with.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn archived_from(
+        &self,
         fs: FsId,
         from: Position,
     ) -> Result<(Vec<Archived>, Option<Position>), FsError> {
@@ -267,16 +275,20 @@ impl ArchiveRestore<'_> {
         Ok((bytes, firsts))
     }
 
-    /// Moves some archived data of one slot to the drives, from a position on. A part that is damaged, or that a
-    /// client changes meanwhile, stays archived.
+    /// Takes one step's data from the front of `extents`, and moves them to the drives. A part that is damaged, or
+    /// that a client has changed since the extents were read, stays archived.
     ///
     /// # Errors
     /// Those of the object store, the drives and the shard.
     #[env::boxed]
-    pub async fn fill_archived(&self, fs: FsId, from: Position) -> Result<Filled, ArrivalError> {
-        let (extents, after) = self.archived_from(fs, from).await?;
-        let filled = self.fill_extents(fs, &extents, None).await?;
-        Ok(Filled { next: filled.next.or(after), ..filled })
+    pub async fn fill_archived(
+        &self,
+        fs: FsId,
+        extents: &mut VecDeque<Archived>,
+    ) -> Result<Filled, ArrivalError> {
+        let ((parts, beginnings), reader) = (take_parts(extents), self.archive_reader(fs).await?);
+        let fetched = reader.read_parts(self.core.tier().object_stores(), &parts).await?;
+        self.store_parts(fs, (&parts, &beginnings), fetched).await
     }
 
     /// Moves the archived data in a range of a file to the drives, for a client.
@@ -286,44 +298,54 @@ impl ArchiveRestore<'_> {
             let (mut extents, after) = self.archived_from(file.fs, from).await?;
             extents.iter_mut().for_each(|it| it.range = within(it.range, range));
             extents.retain(|it| it.ino == file.ino && !it.range.is_empty());
-            let failure = match self.fill_extents(file.fs, &extents, Some(self.core.options.tier_wait)).await
-            {
-                Ok(Filled { mut damaged, next, .. }) => {
-                    position = next.or(after);
-                    damaged.pop().map(|(_, why)| why)
-                }
+            let mut extents = VecDeque::from(extents);
+            match self.fill_for_client(file.fs, &mut extents).await {
+                Ok(_) => position = extents.front().map(|next| (next.ino, next.range.offset)).or(after),
                 Err(ArrivalError::Fs(error)) => return Err(error),
                 // The restore may have ended meanwhile.
                 Err(_) if self.restore_stage(file.fs).await?.is_none() => return Ok(()),
-                Err(error) => Some(error.to_string()),
-            };
-            if let Some(why) = failure {
-                tracing::error!(%file, why, "cannot fetch data from the archive");
-                return Err(FsError::Io);
+                Err(error) => {
+                    tracing::error!(%file, %error, "cannot fetch data from the archive");
+                    return Err(FsError::Io);
+                }
             }
         }
         Ok(())
     }
 
-    /// Fills as much of these extents of one slot as one step takes. `next` is the first position beyond that.
-    async fn fill_extents(
+    /// Like [`Self::fill_archived`], but reads as a client does: part by part, each within `tier.wait`.
+    async fn fill_for_client(
         self,
         fs: FsId,
-        extents: &[Archived],
-        wait: Option<Duration>,
+        extents: &mut VecDeque<Archived>,
     ) -> Result<Filled, ArrivalError> {
-        let (parts, next) = first_parts(extents);
-        let mut filled = Filled { next, ..Filled::default() };
+        let (parts, beginnings) = take_parts(extents);
         if parts.is_empty() {
-            return Ok(filled);
+            return Ok(Filled::default());
         }
         let reader = self.archive_reader(fs).await?;
         let fetches: Vec<_> =
-            parts.iter().map(|part| self.fetch_archived(&*reader, (part.origin, part.range), wait)).collect();
-        let mut fetches = futures_util::stream::iter(fetches).buffered(PARTS_AT_ONCE);
-        let (mut pieces, mut holes) = (VecDeque::new(), Vec::new());
-        for &Archived { ino, range, .. } in &parts {
-            let runs = match fetches.next().await.ok_or(FsError::Io)? {
+            parts.iter().map(|part| self.fetch_archived(&*reader, (part.origin, part.range))).collect();
+        let (mut fetches, mut fetched) =
+            (futures_util::stream::iter(fetches).buffered(PARTS_AT_ONCE), Vec::new());
+        while let Some(runs) = fetches.next().await {
+            fetched.push(Ok(runs?));
+        }
+        self.store_parts(fs, (&parts, &beginnings), fetched).await
+    }
+
+    async fn store_parts(
+        self,
+        fs: FsId,
+        (parts, beginnings): (&[Archived], &BTreeSet<Position>),
+        fetched: Vec<Result<ArchivedRuns, ArrivalError>>,
+    ) -> Result<Filled, ArrivalError> {
+        assert_eq!(parts.len(), fetched.len());
+        // A stripe belongs to one slot.
+        let mut slots: BTreeMap<Slot, VecDeque<Piece>> = BTreeMap::new();
+        let (mut filled, mut holes) = (Filled::default(), Vec::new());
+        for (&Archived { ino, range, .. }, runs) in parts.iter().zip(fetched) {
+            let runs = match runs {
                 Err(ArrivalError::Damaged(why)) => {
                     filled.damaged.push((ino, why));
                     continue;
@@ -334,8 +356,8 @@ impl ArchiveRestore<'_> {
             for (offset, data) in runs {
                 add_hole(&mut holes, ino, ByteRange { offset: at, end: offset });
                 at = offset + data.len() as u64;
-                let begins_extent = extents.iter().any(|it| (it.ino, it.range.offset) == (ino, offset));
-                pieces.push_back(Piece { ino, offset, data, begins_extent });
+                let begins_extent = beginnings.contains(&(ino, offset));
+                slots.entry(ino.slot()).or_default().push_back(Piece { ino, offset, data, begins_extent });
             }
             add_hole(&mut holes, ino, ByteRange { offset: at, end: range.end });
             filled.bytes += range.len();
@@ -345,7 +367,9 @@ impl ArchiveRestore<'_> {
                 .propose_as(Cred::root(), fs, Action::Arrival(ArrivalAction::Holes { ino, ranges }))
                 .await?;
         }
-        self.store_pieces(fs, pieces).await?;
+        for pieces in slots.into_values() {
+            self.store_pieces(fs, pieces).await?;
+        }
         Ok(filled)
     }
 
@@ -385,21 +409,23 @@ fn within(range: ByteRange, bounds: ByteRange) -> ByteRange {
     ByteRange { offset: range.offset.max(bounds.offset), end: range.end.min(bounds.end) }
 }
 
-/// The parts for one step, and the position of the first that is left.
-fn first_parts(extents: &[Archived]) -> (Vec<Archived>, Option<Position>) {
-    let (mut parts, mut bytes) = (Vec::new(), 0);
-    for extent in extents {
-        let mut offset = extent.range.offset;
-        while offset < extent.range.end {
+/// Takes the parts for one step from the front of `extents`. Also returns where each of their extents begins.
+fn take_parts(extents: &mut VecDeque<Archived>) -> (Vec<Archived>, BTreeSet<Position>) {
+    let (mut parts, mut beginnings, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+    while let Some(extent) = extents.front_mut() {
+        beginnings.insert((extent.ino, extent.range.offset));
+        while !extent.range.is_empty() {
             if bytes >= STEP_BYTES || parts.len() == STEP_PARTS {
-                return (parts, Some((extent.ino, offset)));
+                return (parts, beginnings);
             }
+            let offset = extent.range.offset;
             let end = (offset / PART_BYTES + 1).saturating_mul(PART_BYTES).min(extent.range.end);
             parts.push(Archived { range: ByteRange { offset, end }, ..*extent });
-            (bytes, offset) = (bytes + end - offset, end);
+            (bytes, extent.range.offset) = (bytes + end - offset, end);
         }
+        extents.pop_front();
     }
-    (parts, None)
+    (parts, beginnings)
 }
 
 /// Adds a hole to the lists for commands, each of one file.

@@ -143,6 +143,7 @@ export function Archive({ name, snapshots, schedules }: { name: string; snapshot
   );
   return (
     <Card title="Archive" about={archive?.locator} actions={actions}>
+      {archive?.schedule_error && <Notice tone="warning">{archive.schedule_error}</Notice>}
       {archive?.error && <Notice tone="warning">{archive.error}</Notice>}
       {archive && <Restoring archive={archive} />}
       {archive?.locator && <LastVerification locator={archive.locator} />}

@@ -34,6 +34,12 @@ impl Snapshots<'_> {
         self.core.propose_as(Cred::root(), fs, action).await.map(drop)
     }
 
+    /// Whether a filesystem waits for its key, so that its data can be neither archived nor restored.
+    #[env::boxed]
+    pub async fn waits_for_key(&self, fs: FsId) -> bool {
+        self.core.encodings().is_locked(fs).await
+    }
+
     /// Keeps schedules from deleting a snapshot of `fs`. A filesystem has one such hold at a time.
     #[must_use]
     pub fn hold_snapshot(self, fs: FsId, snapshot: FsId) -> SnapshotHold {

@@ -177,3 +177,52 @@ async fn a_damaged_file_does_not_stop_the_restore_of_the_others() {
     finish(&node, restored.fs).await;
     assert!(content("large").await == noise);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_knows_it_is_a_copy_neither_deletes_nor_renews_the_claim() {
+    let (mut rig, (faults, store, stores)) = (Rig::new(8192), store());
+    let (node, top) = start(&mut rig, &stores).await;
+    node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
+    for name in ["one", "two"] {
+        node.real.snapshots().create_snapshot(top.fs, name, None, None).await.unwrap();
+        node.archiver.upload(top.fs, name).await.unwrap();
+        finish(&node, top.fs).await;
+    }
+    let before = store.list("", 100).await.unwrap();
+    faults.is_away.store(true, Ordering::Relaxed);
+    node.archiver.delete(top.fs, "one").await.unwrap();
+    drop(node);
+    stores.set_copy(true);
+    let (node, _) = start(&mut rig, &stores).await;
+    faults.is_away.store(false, Ordering::Relaxed);
+    assert!(node.archiver.delete(top.fs, "two").await.is_err());
+    sleep(Duration::from_secs(100)).await;
+    assert_eq!(store.list("", 100).await.unwrap(), before);
+
+    stores.set_copy(false);
+    sleep(Duration::from_secs(100)).await;
+    assert!(store.list("", 100).await.unwrap().len() < before.len());
+    let claims = store.list("claims", 100).await.unwrap();
+    sleep(Duration::from_secs(900)).await;
+    let renewed = store.list("claims", 100).await.unwrap();
+    assert!(renewed.len() == 2 && renewed > claims, "{renewed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_waits_for_the_stores_to_be_loaded() {
+    let (mut rig, (faults, store, stores)) = (Rig::new(8192), store());
+    let (node, top) = start(&mut rig, &stores).await;
+    faults.is_away.store(true, Ordering::Relaxed);
+    node.archiver.set(top.fs, Some("s".to_owned()), None).await.unwrap();
+    node.real.snapshots().create_snapshot(top.fs, "one", None, None).await.unwrap();
+    node.archiver.upload(top.fs, "one").await.unwrap();
+    drop(node);
+    let loading = Stores::default();
+    let (node, _) = start(&mut rig, &loading).await;
+    faults.is_away.store(false, Ordering::Relaxed);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(node.archiver.status(top.fs).await.unwrap().unwrap().error, None);
+    loading.replace([("s".to_owned(), store)].into());
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(node.archiver.status(top.fs).await.unwrap().unwrap().snapshots.len(), 1);
+}

@@ -7,6 +7,7 @@ use ::archive::{Archiver, Status};
 use env::{Random, SeededRandom};
 use frontend::{ArchiveReader, ArchivedRuns, ArrivalError};
 use futures_util::future::BoxFuture;
+use namespace::arrival::Archived;
 use objects::{Faults, Store, Stores};
 use sim::weather::{Mishap, Weather};
 use std::collections::BTreeSet;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 use types::{ByteRange, FileId, FsError, FsId};
 use vfs::*;
 
-/// Delays the reads of other tasks than the test's, so that the test's changes meet those of the restore.
+/// Delays the reads of the restore, so that the test's changes meet its own.
 struct Slow(Arc<dyn ArchiveReader>);
 
 impl ArchiveReader for Slow {
@@ -27,11 +28,17 @@ impl ArchiveReader for Slow {
         origin: u64,
         range: ByteRange,
     ) -> BoxFuture<'a, Result<ArchivedRuns, ArrivalError>> {
+        self.0.read(stores, origin, range)
+    }
+
+    fn read_parts<'a>(
+        &'a self,
+        stores: &'a Stores,
+        parts: &'a [Archived],
+    ) -> BoxFuture<'a, Result<Vec<Result<ArchivedRuns, ArrivalError>>, ArrivalError>> {
         Box::pin(async move {
-            if tokio::task::try_id().is_some() {
-                sleep(Duration::from_secs(3)).await;
-            }
-            self.0.read(stores, origin, range).await
+            sleep(Duration::from_secs(6)).await;
+            self.0.read_parts(stores, parts).await
         })
     }
 }
@@ -275,6 +282,7 @@ async fn a_verification_finds_each_damaged_object_in_the_snapshots_that_need_it(
     let (vfs, top) = (&run.tenure.vfs, run.tenure.top);
     write(vfs, file(vfs, top, "old").await, 0, &noise(1, 600_000)).await.unwrap();
     run.upload("one").await;
+    let of_first = site.store.list("snapshots", 100).await.unwrap();
     write(vfs, file(vfs, top, "new").await, 0, &noise(2, 50_000)).await.unwrap();
     run.upload("two").await;
     assert_eq!(run.verify().await, [[""; 0]; 2]);
@@ -282,7 +290,7 @@ async fn a_verification_finds_each_damaged_object_in_the_snapshots_that_need_it(
     for (key, length) in site.store.list("snapshots", 100).await.unwrap() {
         let content = site.store.get(&key, length).await.unwrap();
         site.damage(&key, &content).await;
-        let (changed, upload) = (run.verify().await, usize::from(key.contains("/0000000000000002")));
+        let (changed, upload) = (run.verify().await, usize::from(!of_first.contains(&(key.clone(), length))));
         assert_eq!(changed[upload], [format!("the object {key} has been changed")]);
         assert_eq!(changed[1 - upload].is_empty(), length < 600_000, "{key}");
         site.store.put(&key, vec![content.slice(..content.len() - 1)]).await.unwrap();

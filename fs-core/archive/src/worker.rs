@@ -1,0 +1,176 @@
+//! One job of a filesystem: a restore, an upload, a pruning, or the renewal of its claim.
+
+use crate::claim::{Writer, require_original};
+use crate::format::{Rank, Summary, Table};
+use crate::jobs::{Job, RENEWAL_PERIOD};
+use crate::record::{self, Archive, Record, Restore, SNAPSHOTS_MAX};
+use crate::repository::{REPORT_AFTER, Repository};
+use crate::restore::{self, Data};
+use crate::{ArchiveError, Progress, Result, staged, upload};
+use frontend::{Frontend, SnapshotInfo};
+use objects::Stores;
+use server::{Coherent, Routed};
+use std::sync::Arc;
+use std::time::Duration;
+use types::{FsError, FsId};
+
+/// An upload is abandoned when a request has failed for this long.
+const UPLOAD_RETRY_TIMEOUT: Duration = Duration::from_secs(150);
+
+pub(crate) struct Worker {
+    pub(crate) files: Arc<Frontend>,
+    pub(crate) shared: Arc<Coherent>,
+    pub(crate) stores: Stores,
+    pub(crate) fs: FsId,
+    pub(crate) progress: Arc<Progress>,
+}
+
+impl Worker {
+    pub(crate) async fn run(&self, job: &Job) -> Result<()> {
+        let (archive, retry_timeout) = match job {
+            Job::Restore(restore) => return self.restore(restore).await,
+            Job::Upload(archive, ..) => (archive, UPLOAD_RETRY_TIMEOUT),
+            Job::Prune(archive) | Job::Renew(archive) => (archive, REPORT_AFTER),
+        };
+        let repository =
+            &Repository::open_writable(&self.stores, &archive.place)?.for_job(&self.progress, retry_timeout);
+        let writer = &Writer { files: &self.files, fs: self.fs, place: &archive.place, repository };
+        match job {
+            Job::Upload(..) if self.files.snapshots().waits_for_key(self.fs).await => {
+                Err(FsError::Delay.into())
+            }
+            Job::Upload(_, info, is_scheduled) => {
+                let _held = self.files.snapshots().hold_snapshot(self.fs, info.id);
+                // Uploads that follow each other without a pause must not fill the store. An error here comes
+                // back, with its alert, when there is nothing to upload.
+                if archive.needs_pruning
+                    && let Err(error) = self.prune(writer, archive).await
+                {
+                    tracing::warn!(fs = self.fs.0, %error, "cannot delete unneeded objects of an archive");
+                }
+                self.upload(writer, info, *is_scheduled).await
+            }
+            Job::Prune(_) => self.prune(writer, archive).await,
+            // A copy that only runs must not shut its original out.
+            _ if self.stores.is_copy() => writer.check().await,
+            _ => writer.claim(|_| {}).await.map(drop),
+        }
+    }
+
+    async fn restore(&self, restore: &Restore) -> Result<()> {
+        let (fs, progress, files) = (self.fs, &*self.progress, Routed::new(self.shared.clone()));
+        let repository =
+            Repository::open(&self.stores, &restore.place)?.for_job(&self.progress, Duration::ZERO);
+        if self.files.archive_restore().serves_archives()
+            || self.files.archive_restore().restore_stage(fs).await?.is_some()
+        {
+            staged::run((&self.files, &files), fs, (restore, &repository), progress).await?;
+        } else {
+            let table = repository.table(restore.summary.upload).await?;
+            let target = (&files as &dyn vfs::Vfs, Data::Copied);
+            restore::below_root(target, fs, (&repository, &table), progress).await?;
+            restore::root(target, fs, (&repository, &table), progress).await?;
+            let done = |record: &mut Record| {
+                record.restore = None;
+                Ok(())
+            };
+            record::update(&self.files, fs, done).await?;
+        }
+        tracing::info!(fs = fs.0, snapshot = restore.summary.name, "snapshot restored from its archive");
+        Ok(())
+    }
+
+    /// Whether a filesystem of this cluster is being restored from an upload that `archive` has dropped.
+    async fn has_dependent_restore(&self, archive: &Archive) -> Result<bool> {
+        for (_, fs) in self.files.filesystems().await? {
+            if let Some(Restore { place, summary }) = record::read(&self.files, fs).await?.0.restore
+                && place.key == archive.place.key
+                && !archive.snapshots.iter().any(|(kept, _)| kept.upload == summary.upload)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn prune(&self, writer: &Writer<'_>, archive: &Archive) -> Result<()> {
+        require_original(&self.stores)?;
+        // The first check only saves claims while the pruning waits.
+        if self.has_dependent_restore(archive).await? {
+            return Err(FsError::Delay.into());
+        }
+        let (fenced, history) = writer.claim(|_| {}).await?;
+        if self.has_dependent_restore(&fenced).await? {
+            return Err(FsError::Delay.into());
+        }
+        writer.repository.prune(&fenced, history).await?;
+        let done = |now: &mut Archive| {
+            now.needs_pruning = now.snapshots != fenced.snapshots;
+            Ok(())
+        };
+        writer.update(done).await
+    }
+
+    /// The table that an upload builds on, and the highest snapshot number so far.
+    async fn base(&self, repository: &Repository, archive: &Archive) -> Result<(Table, u32)> {
+        let Some((base, _)) = archive.snapshots.last() else { return Ok(Default::default()) };
+        let highest = match repository.summary(base.upload).await {
+            Err(error) if error.is_of_object() => 0,
+            summary => summary?.1.map_or(0, |rank| rank.highest),
+        };
+        match repository.complete_table(base.upload).await {
+            Err(error) if error.is_of_object() => {
+                tracing::warn!(fs = self.fs.0, %error, "the previous upload is unreadable; uploading everything");
+                Ok((Table::default(), highest))
+            }
+            table => Ok((table?, highest)),
+        }
+    }
+
+    async fn upload(&self, writer: &Writer<'_>, info: &SnapshotInfo, is_scheduled: bool) -> Result<()> {
+        let (archive, _) = writer.claim(|now| now.needs_pruning = true).await?;
+        if archive.snapshots.len() >= SNAPSHOTS_MAX {
+            return Err(ArchiveError::Conflict("the archive has too many snapshots: delete some".to_owned()));
+        }
+        let (upload, name, created) = (archive.last_upload, info.name.clone(), info.created.seconds);
+        let is_encrypted = self.files.encodings().is_encrypted(self.fs).await?;
+        let summary = Summary { upload, name, created, files: 0, bytes: 0, uploaded_bytes: 0, is_encrypted };
+        let (base, highest) = self.base(writer.repository, &archive).await?;
+        let number = info.id.snapshot_number().unwrap_or_default();
+        let snapshot = (info.id, summary, Rank { number, highest: highest.max(number) });
+        let summary = tokio::select! {
+            biased;
+            done = upload::upload(&self.files, snapshot, (writer.repository, &base), &self.progress) => done?,
+            conflict = keep_claiming(writer) => return Err(conflict),
+        };
+        // A copy that was made meanwhile takes this upload for an abandoned one. Either it has claimed the archive,
+        // and may have deleted packs, or this claim shuts it out.
+        writer.claim(|_| {}).await?;
+        let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
+        let commit = |now: &mut Archive| {
+            now.snapshots.push((summary.clone(), is_scheduled));
+            now.requested.retain(|other| *other != number && local.contains(&FsId::snapshot(*other)));
+            now.last_scheduled = if is_scheduled { number } else { now.last_scheduled };
+            now.expire();
+            Ok(())
+        };
+        writer.update(commit).await?;
+        tracing::info!(
+            fs = self.fs.0,
+            snapshot = summary.name,
+            bytes = summary.uploaded_bytes,
+            "snapshot archived"
+        );
+        Ok(())
+    }
+}
+
+/// Renews the claim during a long upload, until the archive has another writer.
+async fn keep_claiming(writer: &Writer<'_>) -> ArchiveError {
+    loop {
+        tokio::time::sleep(RENEWAL_PERIOD).await;
+        if let Err(conflict @ ArchiveError::Conflict(_)) = writer.claim(|_| {}).await {
+            return conflict;
+        }
+    }
+}
