@@ -118,10 +118,37 @@ for _ in $(seq 600); do
 done
 "#;
 
+/// Starts nodes 2 and 3 beside the first daemon. In the first round they form a cluster with it.
+const OTHER_NODES: &str = r#"
+on() { PLEXUS_DATA=/mnt/data${1#1} /host/plexus "${@:2}"; }
+eventually() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.5; done; "$@"; }
+is_healthy() { on $1 status --json | grep '"health": *"healthy"'; }
+for node in 2 3; do
+  { printf "%s.listen = '127.0.0.$node:%s'\n" nfs 12049 smb 1445 s3 9000 admin 9440; cat /tmp/plexus.toml; } >/tmp/$node.toml
+  /host/plexusd --data /mnt/data$node --config /tmp/$node.toml $flags >/dev/null 2>>/job/daemon.log &
+done
+if [ "$ROUND" = 0 ]; then
+  for node in 1 2 3; do eventually is_healthy $node; done
+  on 1 cluster create --address 127.0.0.1:7440
+  for node in 2 3; do on $node cluster join "$(on 1 cluster token)" --address 127.0.0.$node:7440; done
+fi
+eventually is_healthy 1
+"#;
+
 impl PowerCut {
     /// The daemon inside the guest on ext4, with a worker at each door.
     #[must_use]
     pub fn plexus(flags: &str, doors: &[Door], rounds: u32, seed: u64) -> PowerCut {
+        PowerCut::with_nodes("", flags, doors, rounds, seed)
+    }
+
+    /// The same with a cluster of three nodes, which all lose their power at once.
+    #[must_use]
+    pub fn cluster(flags: &str, protocols: &[Door], rounds: u32, seed: u64) -> PowerCut {
+        PowerCut::with_nodes(OTHER_NODES, flags, protocols, rounds, seed)
+    }
+
+    fn with_nodes(other_nodes: &str, flags: &str, doors: &[Door], rounds: u32, seed: u64) -> PowerCut {
         let configuration = std::env::var(CONFIGURATION).unwrap_or_default();
         let options = extra_options();
         let mut setup = format!(
@@ -134,8 +161,9 @@ printf 'nfs.lease = 2\nnfs.grace = 2\nfold.age = 0\ndirectory.split = 4\nscrub.p
 cat >>/tmp/plexus.toml <<'END'
 {configuration}
 END
-/host/plexusd --data /mnt/data --config /tmp/plexus.toml {flags} >/job/ready 2>/job/daemon.log &
-daemon=$!
+/host/plexusd --data /mnt/data --config /tmp/plexus.toml {flags} >/job/ready 2>>/job/daemon.log &
+daemon=$! flags='{flags}'
+{other_nodes}
 for _ in $(seq 600); do
   grep -q "plexus is ready" /job/ready && break
   kill -0 $daemon || {{ cat /job/daemon.log; exit 3; }}

@@ -18,6 +18,9 @@ pub(crate) struct Arguments {
     /// Decides the work and the moments
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Run a cluster of three nodes
+    #[arg(long)]
+    cluster: bool,
     /// Flags of plexusd
     #[arg(long, default_value = "--drive-size 1G", allow_hyphen_values = true)]
     flags: String,
@@ -30,8 +33,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn main(arguments: Arguments) -> ExitCode {
-    let Arguments { rounds, minutes, seed, flags, doors, check } = arguments;
-    let mut cuts = PowerCut::plexus(&flags, &doors, rounds, seed);
+    let Arguments { rounds, minutes, seed, cluster, flags, doors, check } = arguments;
+    let prepare = if cluster { PowerCut::cluster } else { PowerCut::plexus };
+    let mut cuts = prepare(&flags, &doors, rounds, seed);
     if let Some(minutes) = minutes {
         cuts.within = Duration::from_secs(60 * minutes);
     }
