@@ -75,8 +75,10 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if config.fabric_rdma {
         fabric::enable_rdma();
     }
+    let platform = Arc::new(node::platform::SystemPlatform);
     let node =
-        ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
+        ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone(), platform)
+            .await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {

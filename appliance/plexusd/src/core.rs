@@ -43,6 +43,7 @@ impl Core {
             bytes: config.drive_size.0,
             cache_bytes: config.memory_cache.0 / u64::from(layout.bays().max(1)),
             random: random.clone(),
+            platform: Arc::new(node::platform::SystemPlatform),
         };
         let mut current = DriveSet::open(layout, &settings, data_dir.state.complete).await?;
         let writer = Writer { id: 1, epoch: data_dir.state.starts };

@@ -26,7 +26,7 @@ fn content(id: u64, length: usize) -> Bytes {
 
 async fn make(root: &Path, id: u32) -> (DriveDirectory, Arc<ChunkStore>) {
     let path = root.join(format!("drive{id}"));
-    let made = DriveDirectory::create(&path, &CLUSTER, DriveId(id), 64 << 20, Engine::Auto, &SystemRandom);
+    let made = DriveDirectory::create(&path, &CLUSTER, DriveId(id), 64 << 20, &Engine::Auto, &SystemRandom);
     let (directory, store) = made.await.unwrap();
     (directory, Arc::new(store))
 }
@@ -82,7 +82,7 @@ async fn two_of_six_drives_are_deleted_and_replaced() {
     }
     for id in (0..6).filter(|id| ![1, 4].contains(id)) {
         let path = root.join(format!("drive{id}"));
-        let opened = DriveDirectory::open(&path, &CLUSTER, DriveId(id), Engine::Auto, &SystemRandom);
+        let opened = DriveDirectory::open(&path, &CLUSTER, DriveId(id), &Engine::Auto, &SystemRandom);
         let (directory, store) = opened.await.unwrap();
         drives.insert(DriveId(id), (directory, Arc::new(store)));
     }

@@ -74,7 +74,7 @@ async fn main() {
         return;
     };
     let path = Path::new(&folder).join("measured-drive");
-    let made = DriveDirectory::create(&path, &[0; 16], DriveId(0), SIZE, Engine::Auto, &SystemRandom).await;
+    let made = DriveDirectory::create(&path, &[0; 16], DriveId(0), SIZE, &Engine::Auto, &SystemRandom).await;
     let (directory, store) = match made {
         Ok(made) => made,
         Err(error) => return println!("{error}"),
@@ -90,7 +90,7 @@ async fn main() {
     drop(store);
     let start = Instant::now();
     drop(directory);
-    match DriveDirectory::open(&path, &[0; 16], DriveId(0), Engine::Auto, &SystemRandom).await {
+    match DriveDirectory::open(&path, &[0; 16], DriveId(0), &Engine::Auto, &SystemRandom).await {
         Ok((_directory, store)) => {
             let chunks = store.stat().chunks;
             println!("opened with {chunks} chunks in {:.0} ms", start.elapsed().as_secs_f64() * 1e3);

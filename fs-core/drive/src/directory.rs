@@ -6,8 +6,9 @@ use crate::headroom::Headroom;
 use crate::log::{DriveLog, LogError, LogOptions};
 use crate::map::{DriveMap, MapOpenError, MapOptions};
 use crate::store::ChunkStore;
+use env::block::SharedBlockFile;
 use env::durable::{self, FileLock};
-use env::{Engine, OpenBlockFile, Random};
+use env::{BlockError, Engine, OpenBlockFile, Random};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -126,6 +127,21 @@ pub enum IdentityError {
     },
 }
 
+/// Opens the files that hold chunks.
+pub trait Devices: Sync {
+    /// Opens the file at `path`, after creating it with `create` bytes if that is given.
+    ///
+    /// # Errors
+    /// Those of [`OpenBlockFile::open`].
+    fn open(&self, path: PathBuf, create: Option<u64>) -> Result<SharedBlockFile, BlockError>;
+}
+
+impl Devices for Engine {
+    fn open(&self, path: PathBuf, create: Option<u64>) -> Result<SharedBlockFile, BlockError> {
+        OpenBlockFile { path, create, engine: *self }.open()
+    }
+}
+
 /// A drive's directory, locked; `log/` and `map/` beside the chunks belong to the shards.
 #[derive(Debug)]
 pub struct DriveDirectory {
@@ -163,7 +179,7 @@ impl DriveDirectory {
         cluster: &[u8; 16],
         drive: DriveId,
         size: u64,
-        engine: Engine,
+        devices: &dyn Devices,
         random: &dyn Random,
     ) -> Result<(DriveDirectory, ChunkStore), IdentityError> {
         let io = |error| IdentityError::Io { path: path.into(), error };
@@ -188,9 +204,7 @@ impl DriveDirectory {
             size: size / BLOCK_BYTES as u64 * BLOCK_BYTES as u64,
         };
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
-        let file = OpenBlockFile { path: chunks, create: Some(identity.size), engine }
-            .open()
-            .map_err(|e| failed(e.into()))?;
+        let file = devices.open(chunks, Some(identity.size)).map_err(|e| failed(e.into()))?;
         ChunkStore::format(&file, drive, Incarnation(incarnation), random).await.map_err(failed)?;
         let store = ChunkStore::open(file, random).await.map_err(failed)?;
         for part in ["log", "map"] {
@@ -214,7 +228,7 @@ impl DriveDirectory {
         path: &Path,
         cluster: &[u8; 16],
         drive: DriveId,
-        engine: Engine,
+        devices: &dyn Devices,
         random: &dyn Random,
     ) -> Result<(DriveDirectory, ChunkStore), IdentityError> {
         let identity = DriveIdentity::read(path)?;
@@ -228,9 +242,7 @@ impl DriveDirectory {
         }
         let lock = take_lock(path)?;
         let failed = |error| IdentityError::Chunks { path: path.into(), error };
-        let file = OpenBlockFile { path: path.join("chunks"), create: None, engine }
-            .open()
-            .map_err(|e| failed(e.into()))?;
+        let file = devices.open(path.join("chunks"), None).map_err(|e| failed(e.into()))?;
         let store = ChunkStore::open(file, random).await.map_err(failed)?;
         if store.drive() != drive || hex(&store.incarnation().0) != identity.incarnation {
             return Err(IdentityError::Mixed { path: path.into() });

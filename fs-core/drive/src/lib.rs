@@ -21,6 +21,6 @@ mod store;
 mod superblock;
 
 pub use chunk::{ChunkInfo, ChunkKey, Incarnation, Shape};
-pub use directory::{DriveDirectory, DriveIdentity, IdentityError};
+pub use directory::{Devices, DriveDirectory, DriveIdentity, IdentityError};
 pub use service::{ChunkData, DriveError, DriveReply, DriveRequest, DriveStat, Purpose, WriteChunk, Writer};
 pub use store::ChunkStore;

@@ -42,7 +42,7 @@ fn runtime() -> tokio::runtime::Runtime {
 fn child() {
     let Some(path) = std::env::var_os(CHILD) else { return };
     runtime().block_on(async {
-        let open = DriveDirectory::open(Path::new(&path), &CLUSTER, DRIVE, Engine::Auto, &SystemRandom);
+        let open = DriveDirectory::open(Path::new(&path), &CLUSTER, DRIVE, &Engine::Auto, &SystemRandom);
         let (_directory, store) = open.await.unwrap();
         let store: Arc<ChunkStore> = Arc::new(store);
         let start = store
@@ -80,7 +80,7 @@ fn what_was_acknowledged_survives_a_kill() {
     let path: PathBuf = temp.path().join("drive");
     let runtime = runtime();
     runtime.block_on(async {
-        let made = DriveDirectory::create(&path, &CLUSTER, DRIVE, 64 << 20, Engine::Auto, &SystemRandom);
+        let made = DriveDirectory::create(&path, &CLUSTER, DRIVE, 64 << 20, &Engine::Auto, &SystemRandom);
         let (_directory, store) = made.await.unwrap();
         store.close().await;
     });
@@ -119,7 +119,7 @@ fn what_was_acknowledged_survives_a_kill() {
         there.extend(wrote.into_iter().filter(|stripe| !frees.contains(stripe)));
         gone.extend(freed);
         runtime.block_on(async {
-            let open = DriveDirectory::open(&path, &CLUSTER, DRIVE, Engine::Auto, &SystemRandom);
+            let open = DriveDirectory::open(&path, &CLUSTER, DRIVE, &Engine::Auto, &SystemRandom);
             let (_directory, store) = open.await.unwrap();
             for &stripe in &there {
                 let want = content(stripe);

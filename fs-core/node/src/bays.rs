@@ -8,13 +8,14 @@ mod stores;
 
 pub use adding::grow_drives;
 
+use crate::platform::Platform;
 use control::topology::{GENERATION_STEP, drive_number};
 use data::ChunkPeer;
 use drive::headroom::{self, Headroom};
 use drive::log::DriveLog;
 use drive::map::{DriveMap, StoreDamage};
 use drive::{ChunkStore, DriveDirectory, DriveIdentity, IdentityError};
-use env::{Engine, Random, durable};
+use env::{Random, durable};
 use metadata::{Home, MapSeat};
 use parking_lot::Mutex;
 use std::io;
@@ -181,6 +182,8 @@ pub struct DriveSettings {
     pub cache_bytes: u64,
     /// The source of randomness.
     pub random: Arc<dyn Random>,
+    /// The machine.
+    pub platform: Arc<dyn Platform>,
 }
 
 /// Why a drive cannot be opened or created.
@@ -258,11 +261,11 @@ impl DriveSettings {
         let path = self.path(number);
         // The directory may have been created or mounted since the start.
         control::permissions::tighten_drive(&path);
-        let (engine, random) = (Engine::Auto, &*self.random);
+        let (devices, random) = (self.platform.devices(), &*self.random);
         let opened = if fresh {
-            DriveDirectory::create(&path, &self.cluster, drive, self.bytes, engine, random).await
+            DriveDirectory::create(&path, &self.cluster, drive, self.bytes, devices, random).await
         } else {
-            DriveDirectory::open(&path, &self.cluster, drive, engine, random).await
+            DriveDirectory::open(&path, &self.cluster, drive, devices, random).await
         };
         let (directory, chunks) = match opened {
             Ok(opened) => opened,
@@ -275,8 +278,9 @@ impl DriveSettings {
         };
         let (size, cache_bytes) = (directory.identity().size, self.cache_bytes);
         let has_chunks = chunks.stat().chunks > 0;
-        let stores =
-            tokio::task::spawn_blocking(move || Stores::open(directory, path, cache_bytes, has_chunks)).await;
+        let platform = self.platform.clone();
+        let open = move || Stores::open(platform, directory, path, cache_bytes, has_chunks);
+        let stores = self.platform.workers().blocking(open).await;
         let parts = stores.map(|stores| (stores, chunks)).map_err(|error| error.to_string());
         Ok(Inspected { drive, number, size, parts })
     }
@@ -304,7 +308,7 @@ impl DriveSettings {
     }
 
     async fn serve(&self, stores: Stores, chunks: ChunkStore) -> Result<OpenDrive, String> {
-        let opened = tokio::task::spawn_blocking(move || stores.repaired()).await;
+        let opened = self.platform.workers().blocking(move || stores.repaired()).await;
         let (log, map) = opened.unwrap_or_else(|error| Err(error.to_string()))?;
         let chunks = Arc::new(chunks);
         Ok(OpenDrive {
@@ -398,7 +402,8 @@ mod tests {
     fn settings(data_dir: &Path, cluster: u8) -> DriveSettings {
         let (data_dir, random) = (data_dir.to_owned(), Arc::new(SeededRandom::new(u64::from(cluster))));
         let cluster = [cluster; 16];
-        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random }
+        let platform = Arc::new(crate::platform::SystemPlatform);
+        DriveSettings { data_dir, cluster, bytes: 8 << 20, cache_bytes: 1 << 20, random, platform }
     }
 
     #[test]

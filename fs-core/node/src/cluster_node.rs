@@ -30,6 +30,7 @@ pub use workers::RemoteWorkers;
 
 use crate::bays::{BayError, DriveSettings};
 use crate::headrooms::{self, Headrooms};
+use crate::platform::{Listener, Platform};
 use control::data_directory::DataDirectoryError;
 use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
@@ -45,10 +46,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// Why a node cannot start, or cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -138,13 +138,14 @@ impl ClusterNode {
         drive_bytes: Option<u64>,
         roles: StorageRoles,
         random: Arc<dyn Random>,
+        platform: Arc<dyn Platform>,
     ) -> Result<Arc<Self>, NodeError> {
         let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
         let topology = topology_of(&state.snapshot).map_err(NodeError::Failed)?;
         let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         roles.check(&topology, state.node)?;
-        let listener = bind(record.address).await?;
+        let listener = bind(&*platform, record.address).await?;
         if let Some(bytes) = drive_bytes {
             let is_upgraded = state.snapshot.cluster_version() >= namespace::VERSION_2;
             crate::bays::grow_drives(path, &state.cluster, bytes, is_upgraded, &*random).await;
@@ -163,6 +164,7 @@ impl ClusterNode {
                 bytes: record.drive_bytes,
                 cache_bytes,
                 random,
+                platform,
             },
             roles,
             directory: Arc::new(directory),
@@ -200,7 +202,7 @@ impl ClusterNode {
             let mut tasks = node.tasks.lock();
             tasks.spawn_boxed(async move {
                 let _services = services;
-                port.serve(listener, std::future::pending()).await;
+                listener(port).await;
             });
             tasks.spawn_boxed(peers::run(node.clone()));
             tasks.spawn_boxed(local::run(node.clone()));
@@ -250,7 +252,7 @@ impl ClusterNode {
     /// How to reach the cluster port of `node`.
     pub fn address_of(&self, node: u32) -> Option<Address> {
         let address = self.topology().node(node)?.address;
-        Some(Address::Node { address, node, identity: self.identity.clone() })
+        Some(self.settings.platform.route(Address::Node { address, node, identity: self.identity.clone() }))
     }
 
     /// The addresses of the nodes that can be the owner.
@@ -284,6 +286,12 @@ impl ClusterNode {
         closed
     }
 
+    /// Runs work that blocks on a disk. It goes on if the caller's tenure ends.
+    fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+        let _entered = self.runtime.enter();
+        self.settings.platform.workers().blocking(work)
+    }
+
     /// Changes the node's state and makes it durable, together with the newest documents.
     async fn save(&self, change: impl FnOnce(&mut NodeState)) -> Result<(), NodeError> {
         let mut state = self.state.lock().await;
@@ -294,11 +302,11 @@ impl ClusterNode {
         }
         change(&mut next);
         let directory = self.directory.clone();
-        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next).map(|()| next));
+        let saving = self.blocking(move || directory.save(&mut next).map(|()| next));
         *state = saving.await.map_err(NodeError::failed)??;
         // The state holds the cluster's secrets.
         if !self.awaits_cluster_key() {
-            self.local.copy_to_drives(&state).await;
+            self.local.copy_to_drives(&self.settings.platform.workers(), &state).await;
         }
         Ok(())
     }
@@ -309,8 +317,8 @@ fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
     Topology::decode(&document.content)
 }
 
-async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address).await.map_err(|error| {
+async fn bind(platform: &dyn Platform, address: SocketAddr) -> Result<Listener, NodeError> {
+    platform.listen(address).await.map_err(|error| {
         NodeError::Refused(format!(
             "cannot open the cluster port {address}: {error}; the address must be this machine's, and the port free"
         ))

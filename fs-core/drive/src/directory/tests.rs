@@ -7,7 +7,7 @@ const CLUSTER: [u8; 16] = [1; 16];
 const SIZE: u64 = 16 << 20;
 
 async fn make(path: &Path, drive: u32) -> (DriveDirectory, ChunkStore) {
-    DriveDirectory::create(path, &CLUSTER, DriveId(drive), SIZE, Engine::Auto, &SystemRandom).await.unwrap()
+    DriveDirectory::create(path, &CLUSTER, DriveId(drive), SIZE, &Engine::Auto, &SystemRandom).await.unwrap()
 }
 
 async fn reopen(
@@ -15,7 +15,7 @@ async fn reopen(
     cluster: [u8; 16],
     drive: u32,
 ) -> Result<(DriveDirectory, ChunkStore), IdentityError> {
-    DriveDirectory::open(path, &cluster, DriveId(drive), Engine::Auto, &SystemRandom).await
+    DriveDirectory::open(path, &cluster, DriveId(drive), &Engine::Auto, &SystemRandom).await
 }
 
 #[tokio::test]
@@ -30,7 +30,7 @@ async fn a_drive_is_made_closed_and_opened_again() {
     drop((made, store));
     let (opened, _store) = reopen(&path, CLUSTER, 3).await.unwrap();
     assert_eq!(*opened.identity(), identity);
-    let again = DriveDirectory::create(&path, &CLUSTER, DriveId(3), SIZE, Engine::Auto, &SystemRandom).await;
+    let again = DriveDirectory::create(&path, &CLUSTER, DriveId(3), SIZE, &Engine::Auto, &SystemRandom).await;
     assert!(matches!(again, Err(IdentityError::InUse { .. })));
 }
 
@@ -49,7 +49,7 @@ async fn missing_foreign_wrong_mixed_and_doubled_drives_are_told_apart() {
         Err(IdentityError::WrongDrive { found: 1, wanted: 2, .. })
     ));
     let exists =
-        DriveDirectory::create(&at("a"), &CLUSTER, DriveId(1), SIZE, Engine::Auto, &SystemRandom).await;
+        DriveDirectory::create(&at("a"), &CLUSTER, DriveId(1), SIZE, &Engine::Auto, &SystemRandom).await;
     assert!(matches!(exists, Err(IdentityError::Exists { .. })));
 
     let mut found = vec![
@@ -71,7 +71,7 @@ async fn a_try_that_was_cut_off_is_repeated_and_a_small_drive_is_refused() {
     make_and_close(dir.path(), 0).await;
     let small = dir.path().join("small");
     let made =
-        DriveDirectory::create(&small, &CLUSTER, DriveId(0), 1 << 20, Engine::Auto, &SystemRandom).await;
+        DriveDirectory::create(&small, &CLUSTER, DriveId(0), 1 << 20, &Engine::Auto, &SystemRandom).await;
     assert!(matches!(made.err(), Some(IdentityError::Chunks { error: DriveError::Invalid(_), .. })));
 }
 
@@ -118,7 +118,7 @@ async fn a_grown_drive_keeps_its_chunks_and_its_fence() {
         let shape = Shape { data: 1, parity: 0, cells: 1, stripe_length: 1 << 20 };
         WriteChunk::new(key(n), shape, Writer { id: 1, epoch }, vec![n as u8; 1 << 20].into())
     };
-    let created = DriveDirectory::create(path, &cluster, id, 8 << 20, Engine::Auto, &random).await.unwrap();
+    let created = DriveDirectory::create(path, &cluster, id, 8 << 20, &Engine::Auto, &random).await.unwrap();
     created.1.close().await;
     drop(created);
     let mut count = 0;
@@ -128,7 +128,7 @@ async fn a_grown_drive_keeps_its_chunks_and_its_fence() {
         DriveDirectory::grow(path, mebibytes << 20, Engine::Auto, &random).await.unwrap();
         assert!(DriveDirectory::grow(path, (mebibytes << 20) + 4096, Engine::Auto, &random).await.is_err());
         let (directory, store) =
-            DriveDirectory::open(path, &cluster, id, Engine::Auto, &random).await.unwrap();
+            DriveDirectory::open(path, &cluster, id, &Engine::Auto, &random).await.unwrap();
         assert_eq!(directory.identity().size, mebibytes << 20);
         assert!(count == 0 || matches!(store.write(chunk(99, 1)).await, Err(DriveError::Fenced { .. })));
         while store.write(chunk(count, 2)).await.is_ok() {

@@ -4,6 +4,7 @@
 //! does not count until the shards have refilled it.
 
 use super::applied_bytes;
+use crate::platform::Platform;
 use drive::DriveDirectory;
 use drive::headroom::Headroom;
 use drive::log::{DriveLog, LogError, LogOptions};
@@ -11,6 +12,7 @@ use drive::map::{COPIES, DriveMap, MapOpenError, MapOptions};
 use env::durable;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Bytes of a drive's log beyond which files are freed: at least, and at most. Live entries of old files are
 /// rewritten, and writers wait meanwhile. All shards together need up to the newest 64 MiB.
@@ -23,12 +25,14 @@ pub(super) struct Stores {
     options: (LogOptions, MapOptions),
     path: PathBuf,
     directory: DriveDirectory,
+    platform: Arc<dyn Platform>,
 }
 
 impl Stores {
     /// Opens both in the drive directory `path`. `has_chunks` shows that the drive has been in service. Blocks on
     /// the disk.
     pub(super) fn open(
+        platform: Arc<dyn Platform>,
         directory: DriveDirectory,
         path: PathBuf,
         cache_bytes: u64,
@@ -48,14 +52,14 @@ impl Stores {
         let log = if is_missing(&log_dir) || has_served && has_log_file == Some(false) {
             Err(LogError::Damaged(format!("{}: its files are missing", log_dir.display())))
         } else {
-            directory.open_log(options.0)
+            platform.open_log(&directory, options.0)
         };
         let map = if is_missing(&map_dir) {
             Err(MapOpenError::Damaged { path: map_dir, reason: "the directory is missing".to_owned() })
         } else {
-            directory.open_map(&options.1)
+            platform.open_store(&directory, &options.1)
         };
-        Stores { log, map, options, path, directory }
+        Stores { log, map, options, path, directory, platform }
     }
 
     /// The log, if it is undamaged.
@@ -86,14 +90,14 @@ impl Stores {
         let log = match self.log {
             Err(LogError::Damaged(_)) => {
                 quarantine(&self.path.join("log"))?;
-                self.directory.open_log(self.options.0)
+                self.platform.open_log(&self.directory, self.options.0)
             }
             log => log,
         };
         let map = match self.map {
             Err(MapOpenError::Damaged { .. }) => {
                 quarantine(&self.path.join("map"))?;
-                self.directory.open_map(&self.options.1)
+                self.platform.open_store(&self.directory, &self.options.1)
             }
             map => map,
         };

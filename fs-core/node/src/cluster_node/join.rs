@@ -1,6 +1,7 @@
 //! Creating a cluster, admitting nodes with one-time tokens, and renewing their certificates.
 
 use super::{ClusterNode, NodeError, bind};
+use crate::platform::SystemPlatform;
 use bytes::Bytes;
 use cluster::Scheme;
 use control::authority::{self, Authority};
@@ -111,7 +112,7 @@ pub async fn adopt(
 async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enrolment, NodeError> {
     let first = topology.nodes.first().ok_or_else(|| NodeError::failed("a cluster without nodes"))?;
     let (cluster, node) = (topology.cluster, first.id);
-    bind(first.address).await?;
+    bind(&SystemPlatform, first.address).await?;
     let now = SystemClock::new().now().seconds;
     let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
     let own = [
@@ -131,7 +132,7 @@ async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enr
 /// Redeems `token` at the first of its nodes that answers.
 #[env::boxed]
 pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, NodeError> {
-    bind(applicant.address).await?;
+    bind(&SystemPlatform, applicant.address).await?;
     let mut failures = Vec::new();
     for &address in &token.addresses {
         let pinned = Address::Pinned { address, fingerprint: token.fingerprint };

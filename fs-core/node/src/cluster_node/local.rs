@@ -16,11 +16,11 @@ use control::topology::{Layout, Topology, Voter, drive_number};
 use crypto::cluster_key;
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
-use env::SpawnOn;
+use env::{SpawnOn, Workers};
 use fabric::Registration;
 use futures_util::future::join_all;
 use map::Machine;
-use metadata::{MetadataError, PersistBudget, ReplicaSet, ReplicaSetConfig, ShardConfig};
+use metadata::{MetadataError, PersistBudget, ReplicaSetConfig, ShardConfig};
 use namespace::Namespace;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,19 +61,19 @@ impl Local {
     }
 
     /// Writes the node's state to every working drive. A drive that fails or hangs is only logged.
-    pub(super) async fn copy_to_drives(&self, state: &NodeState) {
+    pub(super) async fn copy_to_drives(&self, workers: &Workers, state: &NodeState) {
         let drives: Vec<PathBuf> =
             self.bays.read().values().filter(|bay| bay.serves()).map(|bay| bay.path.clone()).collect();
-        join_all(drives.into_iter().map(|drive| self.copy_to_drive(drive, state.clone()))).await;
+        join_all(drives.into_iter().map(|drive| self.copy_to_drive(workers, drive, state.clone()))).await;
     }
 
-    async fn copy_to_drive(&self, drive: PathBuf, state: NodeState) {
+    async fn copy_to_drive(&self, workers: &Workers, drive: PathBuf, state: NodeState) {
         if !self.copying.lock().insert(drive.clone()) {
             return;
         }
         let (copying, path, (done, copied)) = (self.copying.clone(), drive.clone(), oneshot::channel());
         // A thread of its own: the runtime would wait for a hung one at its end.
-        let started = env::threads::spawn("node-copy", move || {
+        let started = workers.start("node-copy", async move {
             let result = NodeDirectory::copy_to_drive(&path, &state);
             copying.lock().remove(&path);
             drop(done.send(result));
@@ -204,7 +204,9 @@ impl ClusterNode {
         let drive = self.topology().voter_of(self.id).map(|voter| voter.drive);
         let bays = self.local.bays.read();
         let of_voter = bays.values().filter(|bay| Some(bay.drive) == drive && bay.is_healthy());
-        of_voter.map(|bay| (bay.drive, bay.headroom())).collect()
+        of_voter
+            .filter_map(|bay| Some((bay.drive, self.settings.platform.headroom(bay.headroom())?)))
+            .collect()
     }
 
     pub(super) async fn close_local(&self) -> Result<(), MetadataError> {
@@ -311,7 +313,10 @@ impl ClusterNode {
         let opened = match self.shard_configs(voter, &layout.slots) {
             Some(shards) => {
                 let (founders, transport) = (layout.founders.clone(), links.clone());
-                ReplicaSet::open(ReplicaSetConfig { shards, fresh, founders, transport }).await
+                self.settings
+                    .platform
+                    .open_voter(ReplicaSetConfig { shards, fresh, founders, transport })
+                    .await
             }
             None => {
                 Err(MetadataError::Stopped(format!("drive {} is not in service", drive_number(voter.drive))))
@@ -355,7 +360,7 @@ impl ClusterNode {
                 maps: vec![drive.store_replica(store_since)?],
                 options: OPTIONS,
                 together: together.clone(),
-                workers: env::Workers::default(),
+                workers: self.settings.platform.workers(),
             })
         };
         let slots = Arc::new(slots.clone());

@@ -228,7 +228,7 @@ impl ClusterNode {
         let (mut report, deadline) = (self.report(), Instant::now() + SILENCE / 3);
         for drive in report.drives.iter_mut().filter(|drive| drive.stat.is_ok()) {
             let path = std::path::PathBuf::from(&drive.path);
-            let measuring = self.runtime.spawn_blocking(move || drive::footprint::metadata_bytes(&path));
+            let measuring = self.blocking(move || drive::footprint::metadata_bytes(&path));
             if let Ok(Ok(Ok(bytes))) = tokio::time::timeout_at(deadline, measuring).await {
                 drive.metadata_bytes = bytes;
             }
