@@ -2,13 +2,13 @@
 //! repeat each request with its identity until an owner answers: it must take effect exactly once.
 #[allow(dead_code, reason = "shared with the tests of the metadata crate")]
 #[path = "../../../../fs-core/metadata/tests/replicas/network.rs"]
-mod network;
+pub(crate) mod network;
 #[allow(dead_code, reason = "shared with the tests of the metadata crate")]
 #[path = "../../../../fs-core/metadata/tests/replicas/cluster.rs"]
 mod nodes;
 mod owner;
 mod script;
-mod sessions;
+pub(crate) mod sessions;
 
 use env::{Random, SeededRandom};
 use network::Faults;

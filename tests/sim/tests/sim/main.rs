@@ -5,5 +5,7 @@
 mod failover;
 mod frontend;
 mod heads;
+mod nodes;
+mod replay;
 mod shards;
 mod whole;

@@ -137,6 +137,7 @@ impl Simulation {
         let due: Vec<_> = self.repairs.extract_if(.., |(at, _)| *at <= now).collect();
         due.into_iter().for_each(|(_, repair)| self.repair(repair));
         self.note_outages();
+        crate::replay::advance(self.cluster.step);
         self.cluster.tick();
         let step = self.cluster.step * self.cluster.rates.get(&MOUNT).copied().unwrap_or(100) / 100;
         if self.paused.contains(&MOUNT) {

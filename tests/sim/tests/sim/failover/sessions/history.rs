@@ -27,7 +27,6 @@ pub(crate) enum Violation {
     Unfenced,
     Stuck,
     Fsck,
-    Panic,
 }
 
 /// A file's index and a block in it.
@@ -75,18 +74,12 @@ pub(crate) struct History {
     pub(crate) written: u64,
     pub(crate) reads: u64,
     pub(crate) drops: u64,
-    pub(crate) log: Vec<String>,
     pub(crate) violations: Vec<(Violation, String)>,
 }
 
 impl History {
     pub(crate) fn note(&mut self, event: impl Display) {
-        let line = format!("{:.2?} #{}: {event}", self.now, self.events);
-        // The subscriber's output is the test's, so this shows among the lines of the code under test.
-        if std::env::var_os("RUST_LOG").is_some() {
-            println!("{line}");
-        }
-        self.log.push(line);
+        crate::replay::note(format_args!("#{}: {event}", self.events));
     }
 
     pub(crate) fn report(&mut self, violation: Violation, details: String) {

@@ -37,6 +37,7 @@ impl Pipe {
     /// Sends what was written and delivers what is due. Returns whether the connection is to be reset.
     fn step(&mut self, network: &Network, link: (u64, u64)) -> bool {
         if !self.written.is_empty() {
+            crate::replay::trace(link);
             // As for the voters, a segment's fate does not depend on the order of sends.
             let mut hasher = DefaultHasher::new();
             (network.seed, network.now, link).hash(&mut hasher);

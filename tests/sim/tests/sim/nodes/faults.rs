@@ -1,0 +1,175 @@
+//! One simulation: a cluster and its faults from a seed, then the return of the nodes and the final checks.
+
+use super::site::{CLIENT, DRIVE_BYTES, Shape, Site};
+use super::workload::User;
+use crate::replay::note;
+use cluster::Scheme;
+use control::owners::OwnerCount;
+use drive::DriveIdentity;
+use env::{Random, SeededRandom};
+use futures_util::FutureExt;
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use types::DriveId;
+
+const REPLACE_AFTER: Duration = Duration::from_secs(6);
+const FAULTS: usize = 5;
+/// The longest that the cluster may take for anything, once the nodes are back.
+const LIMIT: Duration = Duration::from_secs(180);
+
+/// A planted bug.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// A node that was given up erases its drive when it starts.
+    EraseOnReturn,
+}
+
+struct Simulation {
+    site: Site,
+    shape: Shape,
+    random: SeededRandom,
+    bug: Option<Bug>,
+    /// The nodes that never return. There are at most P.
+    destroyed: BTreeSet<u32>,
+}
+
+fn pick<T: Copy>(random: &SeededRandom, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
+
+pub(crate) fn run(seed: u64, bug: Option<Bug>) {
+    let random = SeededRandom::new(seed);
+    let (nodes, data, parity) =
+        pick(&random, &[(3, 2, 1), (4, 2, 1), (4, 2, 1), (4, 2, 1), (5, 2, 1), (6, 3, 2)]);
+    let owners = OwnerCount::Limited(pick(&random, &[1, 1, 1, 2]));
+    let shape = Shape { nodes, scheme: Scheme::new(data, parity).unwrap(), owners };
+    let percent_full = pick(&random, &[3, 3, 3, 3, 45, 100]);
+    let bytes =
+        u64::from(nodes) * DRIVE_BYTES * u64::from(data) / u64::from(data + parity) * percent_full / 100;
+    // A slow rebuild gives the next fault time to meet it.
+    let rate = NonZeroU64::new(pick(&random, &[0, bytes / 10, bytes / 30]));
+    note(format_args!("{shape:?}, {percent_full} % full, rebuilding at {rate:?}"));
+    let site = Site::new(shape, repair::Settings { rate, replace_after: REPLACE_AFTER }, &random);
+    let mut simulation = Simulation { site, shape, random, bug, destroyed: BTreeSet::new() };
+    simulation.run(bytes, percent_full < 10);
+}
+
+impl Simulation {
+    fn run(&mut self, bytes: u64, has_space: bool) {
+        assert!(self.site.until(LIMIT, is_protected), "the cluster does not start");
+        let filling = self.site.client.spawn(User::fill(self.site.address(), self.random.next(), bytes));
+        let (user, is_finishing) = (self.finish(filling), Arc::new(AtomicBool::new(false)));
+        let working = self.site.client.spawn(user.work(is_finishing.clone()));
+        self.site.network.faults.delay_max_ms = pick(&self.random, &[0, 0, 30]);
+        self.site.network.faults.loss_percent = pick(&self.random, &[0, 0, 1]);
+        for _ in 0..FAULTS {
+            self.inject();
+            let pause_ms = self.random.below(pick(&self.random, &[500, 3000, 8000]));
+            self.site.until(Duration::from_millis(pause_ms), |_| false);
+        }
+        note("the faults end");
+        self.site.network.faults = Default::default();
+        (1..=self.shape.nodes).for_each(|node| self.bring_back(node));
+        is_finishing.store(true, Ordering::Relaxed);
+        let user = self.finish(working);
+        let user = self.finish(self.site.client.spawn(user.check()));
+
+        let left = self.shape.nodes as usize - self.destroyed.len();
+        if self.destroyed.is_empty() || has_space && left >= self.shape.scheme.domains_needed() {
+            assert!(self.site.until(LIMIT, is_protected), "the protection is not restored");
+            note("the protection is restored, so any P more nodes may fail");
+            for _ in 0..self.shape.scheme.parity() {
+                self.site.cut_power(pick(&self.random, &Vec::from_iter(self.site.daemons.keys().copied())));
+            }
+            self.finish(self.site.client.spawn(user.check()));
+        }
+    }
+
+    #[track_caller]
+    fn finish(&mut self, task: JoinHandle<User>) -> User {
+        assert!(self.site.until(LIMIT, |_| task.is_finished()), "the client is stuck");
+        task.now_or_never().unwrap().unwrap()
+    }
+
+    fn inject(&mut self) {
+        let (all, parity) = (1..=self.shape.nodes, self.shape.scheme.parity());
+        let is_away = |node: &u32| {
+            !self.site.daemons.contains_key(node)
+                || self.site.network.cut.contains(&((*node).into(), CLIENT.into()))
+        };
+        let away: Vec<u32> =
+            all.clone().filter(|node| !self.destroyed.contains(node)).filter(is_away).collect();
+        let node = 1 + self.random.below(self.shape.nodes.into()) as u32;
+        match self.random.below(12) {
+            0..4 if !away.is_empty() => self.bring_back(pick(&self.random, &away)),
+            4..7 if !away.is_empty() && self.destroyed.len() < parity => {
+                self.site.cut_power(node);
+                self.destroyed.insert(node);
+                note(format_args!("node {node} is destroyed"));
+            }
+            0..9 => self.begin_outage(node),
+            9 => {
+                let running = Vec::from_iter(self.site.daemons.keys().copied());
+                all.for_each(|node| self.site.cut_power(node));
+                running.into_iter().for_each(|node| self.bring_back(node));
+            }
+            _ => {
+                note("all connections are reset, with the replies in flight");
+                self.site.streams.lock().reset();
+            }
+        }
+    }
+
+    /// Most outages last until the node is given up, so that the next fault meets the rebuild.
+    fn begin_outage(&mut self, node: u32) {
+        if self.random.below(3) > 0 {
+            self.site.cut_power(node);
+        } else {
+            note(format_args!("node {node} is cut off"));
+            for other in (1..=self.shape.nodes).chain([CLIENT]).filter(|other| *other != node) {
+                self.site.network.cut.extend([(node.into(), other.into()), (other.into(), node.into())]);
+            }
+        }
+        if self.random.below(4) > 0 && self.site.until(2 * REPLACE_AFTER, |site| is_given_up(site, node)) {
+            note(format_args!("node {node} is given up"));
+        }
+    }
+
+    fn bring_back(&mut self, node: u32) {
+        if self.destroyed.contains(&node) {
+            return;
+        }
+        let (is_off, links) = (!self.site.daemons.contains_key(&node), self.site.network.cut.len());
+        self.site.network.cut.retain(|(from, to)| ![from, to].contains(&&node.into()));
+        if is_off || self.site.network.cut.len() < links {
+            note(format_args!("node {node} is back"));
+        }
+        if is_off && self.bug == Some(Bug::EraseOnReturn) && is_given_up(&self.site, node) {
+            std::fs::remove_dir_all(self.site.machines[&node].drive()).unwrap();
+        }
+        self.site.start(node);
+    }
+}
+
+/// Whether the drive that is in the machine is out of service.
+fn is_given_up(site: &Site, node: u32) -> bool {
+    let found = DriveIdentity::read(&site.machines[&node].drive());
+    found.is_ok_and(|found| site.topologies().any(|topology| topology.has_failed(DriveId(found.drive))))
+}
+
+/// Whether the owner would report that any P nodes may fail.
+fn is_protected(site: &Site) -> bool {
+    site.owner().is_some_and(|(ownership, runtime)| {
+        let _entered = runtime.enter();
+        let (observed, topology) =
+            (ownership.observe(&ownership.node().reports()), ownership.node().topology());
+        let layout = topology.layout.as_ref().unwrap();
+        observed.worst_damage(&layout.map) == 0
+            && layout.retiring.is_empty()
+            && observed.voters_to_spare(&layout.voters) >= Some(layout.map.scheme.parity())
+    })
+}

@@ -1,0 +1,143 @@
+//! The machines of a simulation and their network, advanced together in small steps.
+
+use super::daemon::{Daemon, catch_up, runtime};
+use super::machine::Machine;
+use crate::failover::network::Network;
+use crate::failover::sessions::streams::{Interface, Streams};
+use crate::replay::{self, START_SECONDS, note};
+use cluster::{Scheme, SlotTable};
+use control::authority::Authority;
+use control::node_directory::{NodeDirectory, NodeState};
+use control::owners::{COUNT_DOCUMENT, OwnerCount};
+use control::snapshot::{self, Snapshot};
+use control::topology::{self, Applicant, Topology};
+use env::Random;
+use node::cluster_node::Ownership;
+use node::cluster_node::join::AUTHORITY_DOCUMENT;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+const STEP: Duration = Duration::from_millis(20);
+const SHARDS: u16 = 2;
+pub(crate) const DRIVE_BYTES: u64 = 16 << 20;
+/// The number of the client's machine.
+pub(crate) const CLIENT: u32 = 100;
+
+/// What a cluster is made of. Each node has one drive.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) nodes: u32,
+    pub(crate) scheme: Scheme,
+    pub(crate) owners: OwnerCount,
+}
+
+pub(crate) struct Site {
+    pub(crate) machines: BTreeMap<u32, Arc<Machine>>,
+    pub(crate) daemons: BTreeMap<u32, Daemon>,
+    pub(crate) client: Runtime,
+    pub(crate) network: Network,
+    pub(crate) streams: Arc<Mutex<Streams>>,
+    settings: repair::Settings,
+}
+
+impl Site {
+    /// A cluster that has just formed, with all its nodes starting.
+    pub(crate) fn new(shape: Shape, settings: repair::Settings, random: &dyn Random) -> Site {
+        let (machines, daemons, streams) = Default::default();
+        let network = Network { seed: random.next(), ..Network::default() };
+        let mut site = Site { machines, daemons, client: runtime(), network, streams, settings };
+        for state in first_states(shape) {
+            let machine = Machine::new(state.node, random.next(), site.streams.clone());
+            NodeDirectory::enrol(&machine.path, &state).unwrap();
+            site.machines.insert(state.node, Arc::new(machine));
+            site.start(state.node);
+        }
+        site
+    }
+
+    /// How the client reaches the cluster.
+    pub(crate) fn address(&self) -> client::Address {
+        let network = Arc::new(Interface { machine: CLIENT.into(), streams: self.streams.clone() });
+        let address = |&node| fabric::Address::Simulated { node, network: network.clone() };
+        let nodes: Vec<_> = self.machines.keys().map(address).collect();
+        client::Address::Cluster(Arc::new(move || nodes.clone()))
+    }
+
+    pub(crate) fn start(&mut self, node: u32) {
+        self.daemons
+            .entry(node)
+            .or_insert_with(|| Daemon::start(self.machines[&node].clone(), self.settings));
+    }
+
+    pub(crate) fn cut_power(&mut self, node: u32) {
+        if let Some(daemon) = self.daemons.remove(&node) {
+            note(format_args!("node {node} loses power"));
+            self.machines[&node].cut_power();
+            drop(daemon);
+        }
+    }
+
+    /// The first owner with the highest epoch, and its runtime.
+    pub(crate) fn owner(&self) -> Option<(Arc<Ownership>, &Runtime)> {
+        self.daemons.values().filter_map(Daemon::ownership).max_by_key(|(it, _)| it.writer().epoch)
+    }
+
+    /// The topology as each running node knows it.
+    pub(crate) fn topologies(&self) -> impl Iterator<Item = Arc<Topology>> {
+        self.daemons.values().filter_map(|daemon| Some(daemon.node()?.topology()))
+    }
+
+    /// Lets time pass until `is_done`, for at most `limit`. Returns whether it is.
+    pub(crate) fn until(&mut self, limit: Duration, is_done: impl Fn(&Site) -> bool) -> bool {
+        let end = replay::now() + limit;
+        while !is_done(self) {
+            if replay::now() >= end {
+                return false;
+            }
+            (0..5).for_each(|_| self.step());
+        }
+        true
+    }
+
+    fn step(&mut self) {
+        replay::advance(STEP);
+        self.network.now = replay::now();
+        self.daemons.values_mut().for_each(Daemon::step);
+        catch_up(&self.client);
+        self.streams.lock().step(&self.network);
+    }
+}
+
+fn first_states(shape: Shape) -> Vec<NodeState> {
+    let cluster = [1; 16];
+    let mut topology = Topology::new(cluster, shape.nodes as u16, Some(shape.scheme)).unwrap();
+    for node in 1..=shape.nodes {
+        let address = ([127, 0, 0, node as u8], 7440).into();
+        topology.admit(&Applicant { address, label: None, bays: 1, drive_bytes: DRIVE_BYTES }).unwrap();
+    }
+    topology.layout.as_mut().unwrap().slots = SlotTable::even(SHARDS).unwrap();
+    let (authority, mut snapshot) =
+        (Authority::create(&cluster, START_SECONDS).unwrap(), Snapshot::default());
+    for (name, content) in [
+        (topology::DOCUMENT, topology.encode()),
+        (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
+        (COUNT_DOCUMENT, snapshot::encode(&shape.owners)),
+        (snapshot::VERSION_DOCUMENT, snapshot::encode(&namespace::NEWEST_VERSION)),
+    ] {
+        snapshot.put(name, 0, content).unwrap();
+    }
+    let state = |node| NodeState {
+        sequence: 0,
+        cluster,
+        node,
+        credentials: authority.issue(node, START_SECONDS).unwrap(),
+        former_cluster: [0; 16],
+        formatted: BTreeMap::new(),
+        voter: None,
+        snapshot: snapshot.clone(),
+    };
+    (1..=shape.nodes).map(state).collect()
+}

@@ -1,0 +1,118 @@
+//! A client that writes, reads and removes files, and knows which of them were acknowledged as durable.
+
+use crate::replay::{note, trace};
+use bytes::Bytes;
+use client::{Address, ClientOptions, VfsClient};
+use env::{Random, SeededRandom};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::sleep;
+use types::{Cred, FileId, FsError, Mode, Name, SetAttr};
+use vfs::*;
+
+/// Begins the message for a file that is lost.
+pub(crate) const UNREADABLE: &str = "an acknowledged file is unreadable";
+
+#[derive(Clone, Copy, Debug)]
+struct StoredFile {
+    number: u64,
+    id: FileId,
+    bytes: usize,
+}
+
+impl StoredFile {
+    /// Its period is a prime, so that no two blocks or chunks are alike.
+    fn content(&self) -> Bytes {
+        let mut period = [0; 1021];
+        SeededRandom::new(self.number).fill(&mut period);
+        Bytes::from(period.repeat(self.bytes.div_ceil(period.len()))).slice(..self.bytes)
+    }
+}
+
+fn name(number: u64) -> Name {
+    Name::new(format!("file{number}").into_bytes()).unwrap()
+}
+
+pub(crate) struct User {
+    vfs: VfsClient,
+    ctx: Ctx,
+    top: FileId,
+    random: SeededRandom,
+    files: Vec<StoredFile>,
+    created: u64,
+}
+
+impl User {
+    /// Writes files until they have `bytes`, or the cluster is full.
+    pub(crate) async fn fill(address: Address, seed: u64, bytes: u64) -> User {
+        let vfs = VfsClient::for_heads(address, ClientOptions::new(1));
+        let ctx = Ctx { client: ClientId(1 << 16), ..Ctx::new(Cred::root()) };
+        let top = vfs.filesystem(&ctx, Filesystem { name: "default".to_owned() }).await.unwrap().root;
+        let mut user = User { vfs, ctx, top, random: SeededRandom::new(seed), files: Vec::new(), created: 0 };
+        while user.stored_bytes() < bytes {
+            match user.create((bytes / 8).min(2 << 20)).await {
+                Err(FsError::NoSpace) => break,
+                created => created.unwrap(),
+            }
+        }
+        note(format_args!("{} files have {} bytes", user.files.len(), user.stored_bytes()));
+        assert!(!user.files.is_empty());
+        user
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes as u64).sum()
+    }
+
+    /// Works during the faults. Requests may fail then, but never return other bytes.
+    pub(crate) async fn work(mut self, is_finishing: Arc<AtomicBool>) -> User {
+        while !is_finishing.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(self.random.below(2000))).await;
+            let index = self.random.below(self.files.len() as u64) as usize;
+            let result = match self.random.below(5) {
+                0 if self.files.len() > 4 => {
+                    let name = name(self.files.swap_remove(index).number);
+                    self.vfs.unlink(&self.ctx, Unlink { dir: self.top, name }).await.map(drop)
+                }
+                0..3 => self.create(100 << 10).await,
+                _ => self.read(self.files[index]).await,
+            };
+            trace(format!("{result:?}"));
+            assert!(!matches!(result, Err(FsError::NotFound | FsError::Exists)), "{result:?}");
+        }
+        self
+    }
+
+    /// Reads every file. The nodes that have just returned get a minute to serve.
+    pub(crate) async fn check(self) -> User {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        for file in &self.files {
+            while let Err(error) = self.read(*file).await {
+                assert!(tokio::time::Instant::now() < deadline, "{UNREADABLE}: {file:?}: {error}");
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+        self
+    }
+
+    async fn create(&mut self, bytes_max: u64) -> FsResult<()> {
+        self.created += 1;
+        let (number, mode, set) = (self.created, Mode(0o644), SetAttr::default());
+        let request = Mknod { dir: self.top, name: name(number), kind: NodeKind::File, mode, set };
+        let id = self.vfs.mknod(&self.ctx, request).await?.attr.file;
+        let file = StoredFile { number, id, bytes: (1 + self.random.below(bytes_max)).min(1 << 20) as usize };
+        let (offset, data, durability) = (WriteOffset::At(0), file.content(), Durability::File);
+        self.vfs.write(&self.ctx, Write { file: id, open: None, offset, data, durability }).await?;
+        self.files.push(file);
+        Ok(())
+    }
+
+    async fn read(&self, file: StoredFile) -> FsResult<()> {
+        let found = self.vfs.lookup(&self.ctx, Lookup { dir: self.top, name: name(file.number) }).await?;
+        assert_eq!(found.attr.file, file.id);
+        let request = Read { file: file.id, open: None, offset: 0, length: 1 << 20 };
+        assert!(self.vfs.read(&self.ctx, request).await?.data == file.content(), "{file:?} has other bytes");
+        Ok(())
+    }
+}
