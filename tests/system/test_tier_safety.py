@@ -112,10 +112,6 @@ class Slow(SafetyCase):
         site = self.site_behind(lambda verb, path: verb == "PUT" and "/tier/" in path and time.sleep(12), "tier.wait = 4")
         self.release(site, "file")
         self.assert_same(site.get("file"), DATA)
-        site.put("other", DATA)
-        self.store.outage = "hang"
-        self.addCleanup(setattr, self.store, "outage", None)
-        self.assertIn("no answer within 4 s", site.daemon.plexus("tier", "release", "default", status=1))
 
     def test_a_copy_of_a_cluster_deletes_no_object_until_it_is_adopted(self):
         cluster = Owners(self.scratch / "node", "", "128M")

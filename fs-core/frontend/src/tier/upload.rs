@@ -20,10 +20,7 @@ pub(super) const OBJECT_BYTES: u64 = 32 << 20;
 const OBJECT_BYTES_MIN: u64 = 1 << 20;
 /// Objects are made small enough for an upload to take about this long.
 const UPLOAD_TIME: Duration = Duration::from_secs(60);
-/// An upload may take [`crate::Options::tier_wait`], and a second more for each so many bytes. After that it goes on
-/// only while the store answers other requests.
-const UPLOAD_BYTES_PER_SECOND: u64 = 256 << 10;
-/// Well below the time for which the record of an abandoned upload stays.
+/// Well below the time for which the record of an abandoned upload stays. The store itself gives up an upload that hangs.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long chunks stay for reads that have looked them up. A later read looks again.
 const READER_GRACE: Duration = Duration::from_secs(1);
@@ -54,16 +51,6 @@ fn next_object_bytes(current: u64, bytes: u64, took: Duration, is_stored: bool) 
         (false, false) => current,
     };
     next.clamp(OBJECT_BYTES_MIN, OBJECT_BYTES)
-}
-
-/// Returns when the store leaves a request unanswered for `wait`. The first is sent after `delay`.
-async fn until_silent(store: &objects::Store, delay: Duration, wait: Duration) -> StoreError {
-    tokio::time::sleep(delay).await;
-    // Any reply will do, and no object has this key.
-    while tokio::time::timeout(wait, store.size("probe")).await.is_ok() {
-        tokio::time::sleep(wait).await;
-    }
-    StoreError::Failed(format!("no answer within {} s", wait.as_secs()))
 }
 
 /// Splits stripes into objects. Ids grow as a file is written, so in their order a file's data stay together.
@@ -241,23 +228,13 @@ impl Tier<'_> {
             tokio::task::yield_now().await;
         }
         let (key, bytes) = (layout::key(&object), layout::length(&object));
-        let (wait, begun) = (self.core.options.tier_wait, self.core.clock.monotonic());
+        let begun = self.core.clock.monotonic();
         let put = |store: objects::Store| async move {
-            let stored = async {
-                store.put(&key, parts).await?;
-                // The drives' copy is about to go, so a store that has dropped the object must be noticed now.
-                match store.size(&key).await? {
-                    size if size == bytes => Ok(()),
-                    size => {
-                        Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}")))
-                    }
-                }
-            };
-            let expected = Duration::from_secs(1 + bytes / UPLOAD_BYTES_PER_SECOND);
-            tokio::select! {
-                biased;
-                result = stored => result,
-                error = until_silent(&store, expected, wait) => Err(error),
+            store.put(&key, parts).await?;
+            // The drives' copy is about to go, so a store that has dropped the object must be noticed now.
+            match store.size(&key).await? {
+                size if size == bytes => Ok(()),
+                size => Err(StoreError::Failed(format!("object {key} has {size} bytes instead of {bytes}"))),
             }
         };
         let uploaded = self.request(store, (UPLOAD_TIMEOUT, true), put).await;
