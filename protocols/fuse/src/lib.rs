@@ -63,7 +63,7 @@ mod wire {
 
     pub(crate) use device::Device;
     pub(crate) use init::{Features, negotiate};
-    pub(crate) use reply::{CACHE_DIR, Dirents, KEEP_CACHE, Reply, Stat};
+    pub(crate) use reply::{CACHE_DIR, DIRECT_IO, Dirents, KEEP_CACHE, Reply, Stat};
     pub(crate) use request::{Args, Handler, NodeId, Request};
     pub(crate) use threads::Threads;
 }

@@ -4,12 +4,13 @@
 //! last change is another one. Who writes through another door and sets the time back moves neither: only the change
 //! attribute tells, which the kernel does not know.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 use types::{Attr, FileId, FileKind, Time};
+use vfs::OpenId;
 
 /// Files whose pages wait to be let go.
 const WAITING_MAX: usize = 256;
@@ -18,6 +19,8 @@ const WAITING_MAX: usize = 256;
 #[derive(Default)]
 struct Known {
     opens: u64,
+    /// Those of them that bypass the page cache.
+    uncached: HashSet<OpenId>,
     /// Nothing before a folder is listed.
     heard: Option<Heard>,
 }
@@ -64,6 +67,25 @@ impl Pages {
         let known = open.entry(attr.file).or_default();
         known.opens += 1;
         known.heard = Some(Heard::of(attr));
+    }
+
+    /// Records whether an open bypasses the page cache.
+    pub(crate) fn set_uncached(&self, file: FileId, open: OpenId, is_uncached: bool) {
+        if let Some(known) = self.open().get_mut(&file) {
+            match is_uncached {
+                true => known.uncached.insert(open),
+                false => known.uncached.remove(&open),
+            };
+        }
+    }
+
+    /// Call after a write(2). If it bypassed the page cache, drops the pages that other opens may have mapped.
+    pub(crate) async fn written(&self, file: FileId, open: OpenId) {
+        let is_outdated =
+            |known: &Known| known.uncached.contains(&open) && known.opens > known.uncached.len() as u64;
+        if self.open().get(&file).is_some_and(is_outdated) {
+            Box::pin(self.invalidate(file)).await;
+        }
     }
 
     /// A folder is open, of which nothing has been asked yet.

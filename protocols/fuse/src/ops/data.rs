@@ -80,10 +80,19 @@ pub(crate) fn write(
         Durability::Unstable
     };
     let wanted = Write { file, open: Some(open), offset, data, durability };
+    let pages = head.pages.clone();
     head.serve(
         request.pid,
         reply,
-        |vfs| Ok(async move { vfs.write(&ctx, wanted).await }),
-        move |reply, _| reply.size(length),
+        |vfs| {
+            Ok(async move {
+                vfs.write(&ctx, wanted).await?;
+                if how & WRITE_CACHE == 0 {
+                    pages.written(file, open).await;
+                }
+                Ok(())
+            })
+        },
+        move |reply, ()| reply.size(length),
     );
 }

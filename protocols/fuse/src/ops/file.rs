@@ -5,7 +5,7 @@ use crate::prefetch::Kind;
 use crate::rights::Rights;
 use crate::translate::name;
 use crate::wire::request::opcode;
-use crate::wire::{KEEP_CACHE, NodeId, Reply, Request};
+use crate::wire::{DIRECT_IO, KEEP_CACHE, NodeId, Reply, Request};
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use vfs::{
 
 /// Set in the flags of an open by execve(2) (`__FMODE_EXEC` of the Linux kernel).
 const FOR_EXECUTION: u32 = 0x20;
+const SET_ID_BITS: u16 = 0o6000;
 
 fn access(flags: OFlags) -> OpenAccess {
     // Both bits together allow neither read(2) nor write(2).
@@ -36,9 +37,24 @@ fn request_of(target: OpenTarget, flags: OFlags, create: Option<Create>) -> Open
     }
 }
 
-/// Pages survive the open only while the kernel may trust attributes for a time.
-fn caching(head: &Head) -> u32 {
-    if head.options.attr_timeout.is_zero() { 0 } else { KEEP_CACHE }
+/// Returns the function that records an open, and gives the flags of its reply.
+///
+/// The page cache splits a write at a page boundary, and another mount could append between the parts. So an open
+/// for appending bypasses it, unless that would forbid a shared mapping, or leave set-id bits in the kernel's cache
+/// that a write has cleared.
+fn caching(head: &Head, flags: OFlags) -> impl FnOnce(&OpenReply) -> u32 + use<> {
+    // Pages survive the open only while the kernel may trust attributes for a time.
+    let keep = if head.options.attr_timeout.is_zero() { 0 } else { KEEP_CACHE };
+    let (OpenAccess { read, write }, pages) = (access(flags), head.pages.clone());
+    let appends = write && flags.contains(OFlags::APPEND) && (!read || head.features.maps_uncached);
+    move |opened| {
+        pages.opened(&opened.attr);
+        if !appends || opened.attr.mode.0 & SET_ID_BITS != 0 {
+            return keep;
+        }
+        pages.set_uncached(opened.attr.file, opened.open, true);
+        keep | DIRECT_IO
+    }
 }
 
 impl Head {
@@ -95,8 +111,7 @@ pub(crate) fn open(
     (flags, kill_setid): (OFlags, bool),
     reply: Reply,
 ) {
-    let (rights, file, caching) = (head.rights(request), head.numbers.file(ino), caching(head));
-    let pages = head.pages.clone();
+    let (rights, file, caching) = (head.rights(request), head.numbers.file(ino), caching(head, flags));
     let wanted = request_of(OpenTarget::File(file), flags, None);
     let only_reads = !wanted.access.write && !wanted.truncate && !flags.contains(OFlags::DIRECT);
     let prefetch = only_reads.then(|| head.prefetch.clone());
@@ -112,9 +127,8 @@ pub(crate) fn open(
             Ok(opened)
         }),
         move |reply, opened| {
-            pages.opened(&opened.attr);
             access_times.inspect(|times| times.opened(opened.open, &opened.attr));
-            reply.opened(opened.open, caching);
+            reply.opened(opened.open, caching(&opened));
         },
     );
 }
@@ -127,9 +141,9 @@ pub(crate) fn create(
     (flags, kill_setid): (OFlags, bool),
     reply: Reply,
 ) {
-    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head));
+    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head, flags));
     let (numbers, timeout) = (head.numbers, head.options.entry_timeout.min(head.options.attr_timeout));
-    let (pages, trusts, named) = (head.pages.clone(), head.trusts(dir), text.to_owned());
+    let (trusts, named) = (head.trusts(dir), text.to_owned());
     let work = name(text).map(|name| {
         let how = if flags.contains(OFlags::EXCL) { CreateHow::Guarded } else { CreateHow::Unchecked };
         let (mode, set) = super::acl::creation_mode(bits, umask);
@@ -137,10 +151,9 @@ pub(crate) fn create(
         async move { checked_open(&rights, request, flags, kill_setid).await }
     });
     head.serve_open((request, flags), reply, work, move |reply, opened| {
-        pages.opened(&opened.attr);
         let trust = timeout.max(trusts.made(&named, &opened.attr, opened.trust));
         let attr = numbers.attr(&opened.attr);
-        reply.created(&attr, trust, opened.open, caching);
+        reply.created(&attr, trust, opened.open, caching(&opened));
     });
 }
 
@@ -153,8 +166,8 @@ pub(crate) fn tmpfile(
     flags: OFlags,
     reply: Reply,
 ) {
-    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head));
-    let (numbers, pages) = (head.numbers, head.pages.clone());
+    let (rights, dir, caching) = (head.rights(request), head.numbers.file(parent), caching(head, flags));
+    let numbers = head.numbers;
     let (mode, set) = super::acl::creation_mode(bits, umask);
     let wanted = Tmpfile { dir, mode, mode_before_umask: set.mode_before_umask.unwrap_or(mode), uid: None };
     head.serve_open(
@@ -162,9 +175,8 @@ pub(crate) fn tmpfile(
         reply,
         Ok(async move { rights.tmpfile(wanted).await }),
         move |reply, opened| {
-            pages.opened(&opened.attr);
             let attr = numbers.attr(&opened.attr);
-            reply.created(&attr, Duration::ZERO, opened.open, caching);
+            reply.created(&attr, Duration::ZERO, opened.open, caching(&opened));
         },
     );
 }
@@ -201,6 +213,7 @@ pub(crate) fn release(
     reply: Reply,
 ) {
     let (ctx, file) = (head.ctx(request), head.numbers.file(ino));
+    head.pages.set_uncached(file, open, false);
     head.pages.closed(file);
     head.owners.count_writer(file, -i32::from(access(flags).write));
     if let Some(times) = &head.access_times {

@@ -30,6 +30,7 @@ const MAX_PAGES: u64 = 1 << 22;
 const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
 const INIT_EXT: u64 = 1 << 30;
 const HAS_EXPIRE_ONLY: u64 = 1 << 35;
+const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
 const ALLOW_IDMAP: u64 = 1 << 40;
 const OVER_IO_URING: u64 = 1 << 41;
 
@@ -50,7 +51,8 @@ const WANTED: u64 = ASYNC_READ
     | MAX_PAGES
     | HANDLE_KILLPRIV_V2
     | INIT_EXT
-    | HAS_EXPIRE_ONLY;
+    | HAS_EXPIRE_ONLY
+    | DIRECT_IO_ALLOW_MMAP;
 
 const BACKGROUND_MAX: u16 = 64;
 const CONGESTION_THRESHOLD: u16 = 48;
@@ -68,6 +70,8 @@ pub(crate) struct Features {
     pub(crate) names_expire: bool,
     /// The kernel marks the writes that must clear setuid and setgid bits.
     pub(crate) marks_setid_kills: bool,
+    /// An open that bypasses the page cache can still be mapped shared (Linux 6.6).
+    pub(crate) maps_uncached: bool,
 }
 
 /// Answers the first request. With `io_uring`, the kernel then holds all others until every queue is registered.
@@ -103,5 +107,6 @@ pub(crate) fn negotiate(device: &Device, options: &MountOptions) -> io::Result<F
     Ok(Features {
         names_expire: flags & HAS_EXPIRE_ONLY != 0,
         marks_setid_kills: flags & HANDLE_KILLPRIV_V2 != 0,
+        maps_uncached: flags & DIRECT_IO_ALLOW_MMAP != 0,
     })
 }

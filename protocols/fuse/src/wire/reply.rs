@@ -9,7 +9,8 @@ use std::time::Duration;
 use types::Time;
 use vfs::OpenId;
 
-/// `FOPEN_KEEP_CACHE` and `FOPEN_CACHE_DIR`.
+/// `FOPEN_DIRECT_IO`, `FOPEN_KEEP_CACHE` and `FOPEN_CACHE_DIR`.
+pub(crate) const DIRECT_IO: u32 = 1 << 0;
 pub(crate) const KEEP_CACHE: u32 = 1 << 1;
 pub(crate) const CACHE_DIR: u32 = 1 << 3;
 
