@@ -16,6 +16,7 @@ mod watch;
 mod write_order;
 
 use crate::channels::Channels;
+use crate::resend::skip_applied;
 use crate::retained::Noted;
 use crate::session::{Backoff, RecoveryGuard, Shared, exchange};
 use fabric::FabricError;
@@ -174,6 +175,8 @@ impl Shared {
         let own_id = channel.as_ref().map(|channel| channel.id());
         let id = own_id.map(|id| CallId { slot: CallSlot::Channel(id.channel), sequence: id.sequence });
         ctx.request = ctx.request.or(own_id);
+        // Before any other overwrite, the owner has the session discard the writes that it replaces.
+        let _overwrite = matches!(request, Request::Write(_)).then(|| self.overwrites.note(&ctx, request));
         let relies_on_state = id.is_some() && !releases(request);
         let has_lost = head.clients.lock().get(&ctx.client).map(|state| state.has_lost.clone());
         // Once an attempt may have taken effect: the number of expiries before it.
@@ -201,9 +204,17 @@ impl Shared {
             let mut sent = request.clone();
             self.opens.translate(&mut sent)?;
             head.before(&ctx, request);
+            let is_repeated = in_doubt_since.is_some() || deferred_since.is_some();
+            let known = if is_repeated { skip_applied(&client, &ctx, &mut sent).await } else { Ok(None) };
             let (sent, data) = wire::split_request(sent);
             let remark = noted.map(|noted| RequestNote::Noted(self.retained.turn_of(noted)));
-            match exchange(&client, Call::Head { id, ctx: ctx.clone(), request: sent, remark }, data).await {
+            let answer = match known.transpose() {
+                Some(known) => known.map(|outcome| (outcome, None)),
+                None => {
+                    exchange(&client, Call::Head { id, ctx: ctx.clone(), request: sent, remark }, data).await
+                }
+            };
+            match answer {
                 Ok((Err(error @ (FsError::Delay | FsError::Grace | FsError::Uncertain)), _)) => {
                     if error == FsError::Uncertain && id.is_some() {
                         in_doubt_since.get_or_insert(expiries);

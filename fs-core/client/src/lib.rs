@@ -37,6 +37,7 @@ mod owner;
 mod pending_changes;
 mod post_op_attrs;
 mod recover;
+mod resend;
 mod retained;
 mod session;
 mod token_access;

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
-use types::{ByteRange, Cred, FsError, SetAttr, SetTime};
-use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf};
+use types::{ByteRange, Cred, FileId, FsError, SetAttr, SetTime};
+use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf, Write};
 
 /// Keeps a connection to the daemon open for as long as the client exists.
 pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Connection>) {
@@ -276,9 +276,23 @@ async fn unanswered(shared: &Shared, client: &Bundle) -> Result<(), FabricError>
     Ok(())
 }
 
+/// Discards the retained writes that a request in flight has already replaced durably.
+async fn discard_replaced(shared: &Shared, client: &Bundle, file: FileId) -> Result<(), FabricError> {
+    for (id, range) in shared.overwrites.of(file) {
+        let again = Ctx { request: Some(id), again: true, ..restoring(shared.options.client()) };
+        if let Ok(Reply::Write(progress)) =
+            ask_for_all(client, again, Write::progress_query(file).into()).await?.0
+        {
+            shared.retained.cut(file, ByteRange { end: progress.offset.min(range.end), ..range });
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn data(shared: &Shared, client: &Bundle) -> Result<(), FabricError> {
     shared.retained.new_life();
     for file in shared.retained.files() {
+        discard_replaced(shared, client, file).await?;
         let root = shared.options.client();
         let mtime = if shared.retained.is_mtime_pinned(file) {
             match ask(client, root, GetAttr { file }.into()).await? {

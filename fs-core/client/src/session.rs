@@ -15,6 +15,7 @@ use crate::opens::{OpenFile, Opens};
 use crate::pending_changes::PendingChanges;
 use crate::post_op_attrs::PostOpAttrCache;
 use crate::recover;
+use crate::resend::{PendingOverwrites, skip_applied};
 use crate::retained::{Noted, Retained, RetainedWrite, WriteOrder};
 use crate::trees::{self, Trees};
 use crate::write_behind::{Kept as KeptBehind, WriteBehind};
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) opens: Opens,
     pub(crate) retained: Retained,
     pub(crate) unanswered: PendingChanges,
+    pub(crate) overwrites: PendingOverwrites,
     pub(crate) beside: PostOpAttrCache,
     pub(crate) known: AttrCache,
     pub(crate) behind: WriteBehind,
@@ -160,6 +162,7 @@ impl VfsClient {
             opens,
             retained,
             unanswered: PendingChanges::default(),
+            overwrites: PendingOverwrites::default(),
             beside,
             known: AttrCache::default(),
             behind,
@@ -293,7 +296,12 @@ impl Shared {
                 Some(Saying::Noted(noted)) => Some(RequestNote::Noted(self.retained.turn_of(noted))),
                 None => None,
             };
-            match once(&client, ctx.clone(), request, remark).await {
+            let known = if is_repeated { skip_applied(&client, ctx, &mut request).await } else { Ok(None) };
+            let answer = match known.transpose() {
+                Some(known) => known.map(|outcome| (outcome, None)),
+                None => once(&client, ctx.clone(), request, remark).await,
+            };
+            match answer {
                 Ok((Err(FsError::Delay | FsError::Grace | FsError::Uncertain), _))
                     if put_off.get_or_insert_with(Instant::now).elapsed() < self.options.patience =>
                 {
@@ -389,6 +397,7 @@ impl Shared {
         let channel = self.channels.take().await?;
         let ctx = Ctx { request: Some(channel.id()), ..ctx.clone() };
         let _asked = self.unanswered.note(channel.id(), &ctx.cred, &request);
+        let _overwrite = self.overwrites.note(&ctx, &request);
         self.send(&ctx, &request, None).await
     }
 
@@ -440,8 +449,8 @@ impl Shared {
         let _together = gate.read().await;
         let (data, _on_its_way) = (request.data.clone(), self.retained.write(file));
         let answered = if late {
-            // This write is idempotent, so it needs no request ID. Requests that wait for it may hold all the
-            // channels.
+            // The delegation keeps other writers out, so this write needs no request ID. Requests that wait for it
+            // may hold all the channels.
             self.send(ctx, &request.into(), Some(Saying::Late(file, None))).await?
         } else {
             self.change(ctx, request.into()).await?

@@ -25,6 +25,7 @@ mod note_read;
 mod open;
 mod open_handle;
 pub(crate) mod owners;
+mod progress;
 mod put;
 mod read;
 mod read_layout;

@@ -27,7 +27,8 @@ pub struct Command {
     pub fs: FsId,
     /// The change.
     pub action: Action,
-    /// Appends whose bytes it writes back, at most [`APPENDS_PER_COMMAND`]. Only with [`Action::Commit`].
+    /// The progress that it makes for clients' requests, at most [`APPENDS_PER_COMMAND`]. Only with [`Action::Commit`],
+    /// [`Action::Space`] and [`Action::CloneRange`].
     #[serde(skip)]
     pub appends: Vec<Append>,
     /// Where the proposer has seen that the [names](Action::names) belong.
@@ -58,7 +59,7 @@ impl Command {
 /// Most appends that one command can note.
 pub const APPENDS_PER_COMMAND: usize = 32;
 
-/// A client's append to a file, of whose answer the client may not have heard: if it asks again, it is known by this.
+/// The record of an append or another change of a file's bytes, for a client that has lost the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Append {
     /// Which change of which client.
@@ -67,7 +68,7 @@ pub struct Append {
     pub done: Appended,
 }
 
-/// How far an append has come.
+/// How much of such a change is in the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Appended {
     /// Where in the file its bytes go.

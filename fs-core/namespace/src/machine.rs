@@ -161,7 +161,8 @@ impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
         stored::decode_command(command).map(|command| {
             let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
-            command.action.required_version().max(least)
+            let is_recorded = !command.appends.is_empty() && changes_range(&command.action);
+            command.action.required_version().max(if is_recorded { crate::VERSION_6 } else { least })
         })
     }
 
@@ -200,7 +201,7 @@ impl Machine for Namespace {
         let home = command.home();
         let Command { now, cred, fs, action, appends, places, keeps_parents, .. } = command;
         if appends.len() > APPENDS_PER_COMMAND
-            || !(appends.is_empty() || matches!(action, Action::Commit { .. }))
+            || !(appends.is_empty() || matches!(action, Action::Commit { .. }) || changes_range(&action))
         {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
@@ -246,6 +247,10 @@ impl Machine for Namespace {
         }
         Ok(with_accounts(&reply, &accounts, &notes))
     }
+}
+
+fn changes_range(action: &Action) -> bool {
+    matches!(action, Action::Space { .. } | Action::CloneRange { .. })
 }
 
 /// What is remembered of a client's channel.
@@ -299,7 +304,26 @@ pub(crate) fn first_answer_in(
     slot: Slot,
 ) -> Result<Option<Outcome>, MapError> {
     let Some(request) = &command.request else { return Ok(None) };
-    let Some(last) = last(map, &keys::replay(command.fs, slot, request))? else { return Ok(None) };
+    stored_outcome(map, &keys::replay(command.fs, slot, request), request)
+}
+
+/// How much of a write, allocation or reflink is in `file`. The request is matched as by [`first_answer`].
+///
+/// # Errors
+/// Those of the map.
+pub fn progress(map: &dyn OrderedMap, file: FileId, request: &RequestId) -> Answer<Option<Appended>> {
+    match stored_outcome(map, &keys::replay(file.fs, file.ino.slot(), request), request)? {
+        Some(Ok(Reply::Appended(done))) => Ok(Some(done)),
+        _ => Ok(None),
+    }
+}
+
+fn stored_outcome(
+    map: &dyn OrderedMap,
+    key: &[u8],
+    request: &RequestId,
+) -> Result<Option<Outcome>, MapError> {
+    let Some(last) = last(map, key)? else { return Ok(None) };
     if last.sequence as u32 != request.sequence as u32 {
         return Ok(None);
     }

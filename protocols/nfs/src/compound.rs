@@ -201,7 +201,11 @@ fn is_remembered(args: &Args) -> bool {
         | Args::Rename(_)
         | Args::Setattr(_)
         | Args::Setxattr(_)
-        | Args::Removexattr(_) => true,
+        | Args::Removexattr(_)
+        | Args::Write(_)
+        | Args::Allocate(_)
+        | Args::Deallocate(_)
+        | Args::Clone(_) => true,
         _ => false,
     }
 }

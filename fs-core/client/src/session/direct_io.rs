@@ -238,8 +238,9 @@ impl Shared {
         }
         let gate = self.retained.gate(file);
         let _together = gate.read().await;
-        // A grant is used once, so the commit needs no request ID.
-        let (Reply::WriteDirect(reply), _noting) = self.send(&asking, &commit, saying).await? else {
+        let answer =
+            if late { self.send(&asking, &commit, saying).await } else { self.change(ctx, commit).await };
+        let (Reply::WriteDirect(reply), _noting) = answer? else {
             return Err(FsError::Io);
         };
         // A replay of older writes must not overwrite durable bytes.

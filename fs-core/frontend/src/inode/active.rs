@@ -65,7 +65,7 @@ impl State {
         self.dirty.end.max(self.in_flight.as_ref().map_or(0, |dirty| dirty.end))
     }
 
-    /// The offset of an append that is still buffered.
+    /// The offset of a write that is still buffered.
     ///
     /// # Errors
     /// [`FsError::StaleRequest`] if its channel has sent a newer request since.

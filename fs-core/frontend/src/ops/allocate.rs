@@ -1,6 +1,7 @@
 //! Reserving, freeing and zeroing.
 
 use super::may_use::may_use;
+use super::progress;
 use super::use_handle::check_locks;
 use crate::Frontend;
 use crate::propose::{TRIES, unexpected};
@@ -16,6 +17,9 @@ const EXTENTS: usize = 1024;
 
 pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Result<(), FsError> {
     let Allocate { file, open, range, how } = request;
+    if ctx.again {
+        return progress::completed(fe, ctx, file).await.map(drop);
+    }
     crate::snapshots::writable(file.fs)?;
     may_use(fe, ctx, file, open, OpenAccess { read: false, write: true }).await?;
     if range.is_empty() {
@@ -32,6 +36,9 @@ pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Res
         AllocateHow::Zero => (Space::Zero, true),
         AllocateHow::ZeroKeepSize => (Space::Zero, false),
     };
+    if let Some(id) = &ctx.request {
+        fe.reclaim().settled(id).await?;
+    }
     let active = fe.inodes.get(file);
     let _still = active.gate.write().await;
     let _one = active.flushing.lock().await;
@@ -85,14 +92,15 @@ async fn reserve(
     file: FileId,
     (range, space, extend): (ByteRange, Space, bool),
 ) -> Result<(), FsError> {
-    // Idempotent, so it needs no request ID.
-    let ctx = Ctx { request: None, ..ctx.clone() };
+    // With the request's ID, every further command would get the reply of the first.
+    let of_steps = Ctx { request: None, ..ctx.clone() };
     let mut left = range;
     for _ in 0..TRIES * 1024 {
         let mut step = left;
         loop {
             let action = Action::Space { ino: file.ino, range: step, space, extend };
-            match fe.outcome(&ctx, file.fs, action).await? {
+            let record = progress::record(fe, ctx, range, step.end);
+            match fe.outcome_with(&of_steps, file.fs, action, record).await? {
                 Ok(Reply::Attr { attr, .. }) => {
                     fe.note_change(file, attr.change);
                     break;

@@ -1,6 +1,7 @@
 //! Sharing data between files.
 
 use super::may_use::may_use;
+use super::progress;
 use super::use_handle::check_locks;
 use crate::Frontend;
 use crate::owners::holds::files::FileCall;
@@ -12,6 +13,9 @@ use vfs::{CloneRange, Ctx, OpenAccess};
 
 pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -> Result<(), FsError> {
     let CloneRange { from, from_open, from_offset, to, to_open, to_offset, length } = request;
+    if ctx.again {
+        return progress::completed(fe, ctx, to).await.map(drop);
+    }
     crate::snapshots::check_clone(from.fs, to.fs)?;
     if from.fs != to.fs {
         return Err(FsError::CrossFilesystem);
@@ -22,6 +26,9 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
         None => may_use(fe, ctx, from, from_open, OpenAccess { read: true, write: false }).await?,
     }
     may_use(fe, ctx, to, to_open, OpenAccess { read: false, write: true }).await?;
+    if let Some(id) = &ctx.request {
+        fe.reclaim().settled(id).await?;
+    }
     let target = fe.inodes.get(to);
     let _still = target.gate.write().await;
     if from != to
@@ -50,9 +57,10 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
         Some((owner, open)) => fe.holds.ask::<()>(owner, FileCall::CheckLocks(from, open, read)).await?,
         None => check_locks(fe, from, from_open, read, false)?,
     }
-    check_locks(fe, to, to_open, ByteRange::new(to_offset, length), true)?;
-    // Idempotent, so it needs no request ID.
-    let ctx = Ctx { request: None, ..ctx.clone() };
+    let range = ByteRange::new(to_offset, length);
+    check_locks(fe, to, to_open, range, true)?;
+    // With the request's ID, every further command would get the reply of the first.
+    let of_steps = Ctx { request: None, ..ctx.clone() };
     let mut pace = Pace { bytes: length, kept: 0 };
     let (mut done, mut in_vain) = (0, 0);
     while in_vain < TRIES {
@@ -60,7 +68,8 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
             (from_offset + done, to_offset + done, pace.bytes.min(length - done));
         let action = Action::CloneRange { from: from.ino, from_offset, to: to.ino, to_offset, length };
         in_vain += 1;
-        match fe.outcome(&ctx, to.fs, action).await? {
+        let record = progress::record(fe, ctx, range, to_offset + length);
+        match fe.outcome_with(&of_steps, to.fs, action, record).await? {
             Ok(Reply::Attr { attr, .. }) => {
                 fe.note_change(to, attr.change);
                 done += length;

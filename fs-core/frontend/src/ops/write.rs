@@ -21,6 +21,9 @@ use types::{ByteRange, FileId, FsError, RequestId};
 use vfs::{Ctx, Durability, OpenAccess, Write, WriteOffset, WriteReply};
 
 pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<WriteReply, FsError> {
+    if ctx.again {
+        return super::progress::of_write(fe, ctx, &request).await;
+    }
     let file = request.file;
     crate::snapshots::writable(file.fs)?;
     if request.data.len() > IO_BYTES_MAX {
@@ -190,8 +193,8 @@ async fn take(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Resul
 
 async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> Result<Taken, Stop> {
     let append = append_of(ctx, request);
-    if let Some(append) = &append {
-        fe.reclaim().settled(append).await?;
+    if let Some(id) = &ctx.request {
+        fe.reclaim().settled(id).await?;
     }
     let look = |map: &dyn OrderedMap, state: &State| {
         let inode = inode::inode(map, request.file)?;
@@ -203,7 +206,7 @@ async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> R
         } else {
             None
         };
-        Ok(Seen { inode, has_privileges, append, appended, growth })
+        Ok(Seen { inode, has_privileges, appended, growth })
     };
     let take = |seen, state: &mut State| take_seen(fe, ctx, request, seen, state);
     // Concurrent writes do no harm, and the gate excludes truncation.
@@ -214,8 +217,7 @@ async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> R
 struct Seen {
     inode: Inode,
     has_privileges: bool,
-    /// The request ID, if this is an append that may be retried, and how far an earlier attempt got.
-    append: Option<RequestId>,
+    /// How far an earlier attempt of an append got.
     appended: Option<Appended>,
     /// What the write adds to the usage, if any quota applies.
     growth: Option<Growth>,
@@ -238,7 +240,7 @@ fn take_seen(
     seen: Seen,
     state: &mut State,
 ) -> Result<Taken, Stop> {
-    let Seen { inode, has_privileges, append, appended, growth } = seen;
+    let Seen { inode, has_privileges, appended, growth } = seen;
     if let Some(Appended { offset, whole: true, .. }) = appended {
         return Ok(Taken::Before(offset));
     }
@@ -264,8 +266,8 @@ fn take_seen(
     {
         return Ok(Taken::OverQuota(refusal));
     }
-    if let Some(append) = append {
-        state.dirty.note_append(append, ByteRange::new(offset, request.data.len() as u64));
+    if let Some(id) = ctx.request {
+        state.dirty.note_request(id, ByteRange::new(offset, request.data.len() as u64));
     }
     let before = state.dirty.cost();
     state.dirty.insert(offset, request.data.clone());

@@ -105,8 +105,10 @@ async fn commit(
         return Err(REFUSED);
     }
     let change_seen = active.state.lock().change_seen;
-    let change =
-        fe.write_back().commit_granted(file, range.offset, grant.take().ok_or(REFUSED)?, change_seen).await?;
+    let change = fe
+        .write_back()
+        .commit_granted(file, ctx.request, range, grant.take().ok_or(REFUSED)?, change_seen)
+        .await?;
     active.state.lock().note_change(change);
     Ok(())
 }

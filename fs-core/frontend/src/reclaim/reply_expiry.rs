@@ -209,6 +209,7 @@ impl Reclaim<'_> {
 
     /// Deletes the replies of these channels in this owner's slots.
     pub(crate) async fn delete_replies(self, wanted: &[Channels]) -> Result<(), FsError> {
+        self.core.write_back().expire_requests(wanted).await;
         let mut next = Some(Slot(0));
         while let Some(from) = next {
             let (found, after) = self.replays_in_slots(from, wanted).await?;

@@ -21,9 +21,9 @@ pub(crate) struct Dirty {
     /// When an attribute was last set to its existing value, unless the file has changed in the metadata
     /// store since.
     pub(crate) touched: Option<Time>,
-    /// The buffered appends, by client and channel. A channel that has moved on never retries an older
+    /// The buffered writes, by client and channel. A channel that has moved on never retries an older
     /// request.
-    appends: BTreeMap<Channel, (RequestId, ByteRange)>,
+    requests: BTreeMap<Channel, (RequestId, ByteRange)>,
 }
 
 /// A client, and one of its channels.
@@ -36,7 +36,7 @@ fn channel(request: &RequestId) -> Channel {
 impl Dirty {
     pub(crate) fn is_empty(&self) -> bool {
         let has_times = self.written.is_some() || self.touched.is_some();
-        self.runs.is_empty() && !has_times && self.appends.is_empty()
+        self.runs.is_empty() && !has_times && self.requests.is_empty()
     }
 
     /// The number of dirty bytes.
@@ -54,26 +54,33 @@ impl Dirty {
         self.bytes + RUN_BYTES * self.runs.len() as u64
     }
 
-    /// The offset at which the append `request` was written, if it is buffered here.
+    /// The offset at which `request` was written, if it is buffered here.
     ///
     /// # Errors
     /// [`FsError::StaleRequest`] if its channel has since sent a later request.
     pub(crate) fn offset_of(&self, request: &RequestId) -> Result<Option<u64>, FsError> {
-        match self.appends.get(&channel(request)) {
+        match self.requests.get(&channel(request)) {
             Some((held, _)) if held.sequence > request.sequence => Err(FsError::StaleRequest),
             Some((held, range)) if held == request => Ok(Some(range.offset)),
             _ => Ok(None),
         }
     }
 
-    /// Records that the data at `range` is the append `request`.
-    pub(crate) fn note_append(&mut self, request: RequestId, range: ByteRange) {
-        self.appends.insert(channel(&request), (request, range));
+    /// Records that the data at `range` was written by `request`.
+    pub(crate) fn note_request(&mut self, request: RequestId, range: ByteRange) {
+        if self.offset_of(&request).is_ok() {
+            self.requests.insert(channel(&request), (request, range));
+        }
     }
 
-    /// The buffered appends and their ranges.
-    pub(crate) fn appends(&self) -> impl Iterator<Item = (RequestId, ByteRange)> {
-        self.appends.values().copied()
+    /// Drops the records of the requests that `is_expired` selects, but not their data.
+    pub(crate) fn expire_requests(&mut self, is_expired: impl Fn(&RequestId) -> bool) {
+        self.requests.retain(|_, (request, _)| !is_expired(request));
+    }
+
+    /// The buffered requests and their ranges.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (RequestId, ByteRange)> {
+        self.requests.values().copied()
     }
 
     /// Applies a truncation or extension to `size` that has just happened.
@@ -127,7 +134,7 @@ impl Dirty {
         self.end = self.end.max(later.end);
         self.written = later.written.or(self.written);
         self.touched = later.touched.or(self.touched);
-        self.appends.extend(later.appends);
+        self.requests.extend(later.requests);
     }
 
     /// The runs that overlap `range`, clipped to it.

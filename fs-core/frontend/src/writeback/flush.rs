@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use env::SpawnIn;
 use env::aligned::joined;
 use namespace::records::{Body, Inode};
-use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Extent, Failure, Reply};
+use namespace::{APPENDS_PER_COMMAND, Action, Append, Appended, Changed, Channels, Extent, Failure, Reply};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,12 +29,12 @@ const BYTES_AT_ONCE: usize = 64 << 20;
 /// Limit on concurrent stripes, which matters when free space is fragmented.
 const STRIPES_AT_ONCE_MAX: usize = 64;
 
-/// The appends of a write-back that no command has yet recorded as complete.
+/// The requests of a write-back that no command has yet recorded as complete.
 struct Unnoted(Vec<(RequestId, ByteRange)>);
 
 impl Unnoted {
     fn of(dirty: &Dirty) -> Unnoted {
-        Unnoted(dirty.appends().collect())
+        Unnoted(dirty.requests().collect())
     }
 
     /// The append records for the command that commits `batch`. After the last batch, all data is in the
@@ -230,6 +230,27 @@ impl WriteBack<'_> {
         state.doubted.clear();
     }
 
+    /// Keeps write-back from storing records for these channels, whose stored records are about to be deleted.
+    pub(crate) async fn expire_requests(self, channels: &[Channels]) {
+        let is_expired = |id: &RequestId| {
+            channels.iter().any(|it| it.client == id.client && (it.first..=it.last).contains(&id.channel))
+        };
+        let has_expired = |state: &State| {
+            state
+                .in_flight
+                .iter()
+                .chain([&state.dirty])
+                .flat_map(Dirty::requests)
+                .any(|(id, _)| is_expired(&id))
+        };
+        for active in self.core.inodes.chosen(has_expired) {
+            let _one = active.flushing.lock().await;
+            let mut state = active.state.lock();
+            self.restore_dirty(&mut state);
+            state.dirty.expire_requests(is_expired);
+        }
+    }
+
     /// Applies a committed truncation or extension to the dirty data. No write-back may be in progress.
     pub(crate) fn resize_dirty(self, state: &mut State, size: u64) {
         self.restore_dirty(state);
@@ -355,7 +376,7 @@ impl WriteBack<'_> {
         mut batches: VecDeque<Batch>,
         mut appends: Unnoted,
     ) -> Result<u64, FsError> {
-        batches = in_commands(batches);
+        batches = in_commands(batches, &appends.0.iter().map(|(_, range)| *range).collect::<Vec<_>>());
         let (mut times, mut change, mut write_time) = (0, 0, true);
         while let Some(batch) = batches.pop_front() {
             let mut action = first.clone();

@@ -37,7 +37,7 @@ operation! {
     it: Allocate -> (),
     read_only: false,
     cancellation: Ignored,
-    retry: NotRecorded,
+    retry: Answered,
     route: Route::File(it.file),
     effects: {
         let reserves = matches!(it.how, AllocateHow::Reserve | AllocateHow::ReserveKeepSize);

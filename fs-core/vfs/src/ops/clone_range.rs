@@ -38,7 +38,7 @@ operation! {
     it: CloneRange -> (),
     read_only: false,
     cancellation: Ignored,
-    retry: NotRecorded,
+    retry: Answered,
     route: Route::File(it.to),
     effects: Effects::on_content(it.to, it.to_open, match it.length {
         0 => Overwrite::from_offset(it.to_offset),

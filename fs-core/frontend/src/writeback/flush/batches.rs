@@ -5,6 +5,7 @@ use bytes::Bytes;
 use namespace::{Changed, Extent, NewStripe, STRIPES_PER_COMMAND};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use types::ByteRange;
 
 /// Extents per command; the state machine accepts somewhat more.
 pub(super) const EXTENTS_PER_COMMAND: usize = 128;
@@ -93,12 +94,21 @@ pub(super) fn pack(stretches: Vec<(u64, Vec<Bytes>)>, max: usize) -> Vec<Packed>
     stripes
 }
 
-/// Sorts batches by file offset and merges them into as few commands as the limits allow.
-pub(super) fn in_commands(mut batches: VecDeque<Batch>) -> VecDeque<Batch> {
+/// Sorts batches by file offset and merges them into as few commands as the limits allow. Each of `writes` that
+/// fits one command is in one, so that a crash leaves all of it or nothing.
+pub(super) fn in_commands(mut batches: VecDeque<Batch>, writes: &[ByteRange]) -> VecDeque<Batch> {
     // Stripe writes finish in any order, but a crash must leave only a prefix of each append.
     batches.make_contiguous().sort_by_key(|batch| batch.extents.first().map(|extent| extent.offset));
     let mut joined: VecDeque<Batch> = VecDeque::new();
     for batch in batches {
+        if let Some(full) = joined.pop_back_if(|last| !last.takes(&batch)) {
+            let end = full.extents.last().map_or(0, |extent| extent.offset + extent.length());
+            let unfinished = writes.iter().filter(|write| write.end > end).map(|write| write.offset).min();
+            match full.split(unfinished.unwrap_or(end)) {
+                Ok((before, after)) => joined.extend([before, after]),
+                Err(full) => joined.push_back(full),
+            }
+        }
         match joined.back_mut() {
             Some(last) if last.takes(&batch) => last.append(batch),
             _ => joined.push_back(batch),
@@ -227,7 +237,7 @@ mod tests {
             let mut batches: VecDeque<Batch> = extents.iter().enumerate().map(batch).collect();
             let most = batches.len();
             batches.rotate_left(turn % most);
-            let commands = in_commands(batches);
+            let commands = in_commands(batches, &[]);
             let offsets = commands.iter().flat_map(|batch| &batch.extents).map(|extent| extent.offset);
             prop_assert!(offsets.eq(0..end));
             let stripes = commands.iter().map(|batch| batch.stripes.len());

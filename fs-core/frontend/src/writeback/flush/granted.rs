@@ -8,19 +8,20 @@ use crate::writeback::grants::WriteGrant;
 use namespace::Action;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use types::{FileId, FsError};
+use types::{ByteRange, FileId, FsError, RequestId};
 
 impl WriteBack<'_> {
-    /// Makes the stripes of `grant` the file's bytes from `offset` on, or frees them if that is refused. Returns
+    /// Makes the stripes of `grant` the file's bytes in `range`, or frees them if that is refused. Returns
     /// the file's new change attribute.
     pub(crate) async fn commit_granted(
         self,
         file: FileId,
-        mut offset: u64,
+        request: Option<RequestId>,
+        range: ByteRange,
         grant: WriteGrant,
         change_at_least: u64,
     ) -> Result<u64, FsError> {
-        let mut batches = VecDeque::new();
+        let (mut batches, mut offset) = (VecDeque::new(), range.offset);
         for (stripe, laid) in grant.stripes.iter().zip(grant.laid) {
             let new = placed(stripe.place).as_new();
             batches.extend(batches_of(&new, Arc::new(laid), &[(offset, 0, new.length)]));
@@ -36,6 +37,7 @@ impl WriteBack<'_> {
             written: Some(self.core.clock.now()),
             drop_privileges: false,
         };
-        self.commit_batches(file, command, batches, Unnoted(Vec::new())).await
+        self.commit_batches(file, command, batches, Unnoted(Vec::from_iter(request.map(|id| (id, range)))))
+            .await
     }
 }

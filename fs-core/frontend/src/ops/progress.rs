@@ -1,0 +1,48 @@
+//! The records of how far a write, allocation or reflink has got, for a client that has lost the reply.
+//!
+//! They answer only requests with [`Ctx::again`]. A plain resend is executed again: a mount of an earlier release
+//! has replayed its older writes over the first attempt by then.
+
+use crate::Frontend;
+use namespace::{Append, Appended};
+use types::{ByteRange, FileId, FsError};
+use vfs::{Ctx, Durability, Write, WriteReply};
+
+/// The record for the command that takes an allocation or reflink of `range` up to the offset `reached`.
+pub(super) fn record(fe: &Frontend, ctx: &Ctx, range: ByteRange, reached: u64) -> Vec<Append> {
+    let done = Appended { offset: range.offset, bytes: reached - range.offset, whole: reached == range.end };
+    let request = ctx.request.filter(|_| fe.cluster_version() >= namespace::VERSION_6);
+    Vec::from_iter(request.map(|request| Append { request, done }))
+}
+
+/// What earlier attempts have applied, all of it durable. [`FsError::NotDone`] if that is nothing.
+async fn recorded(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<Appended, FsError> {
+    let request = ctx.request.filter(|_| file.fs.is_live()).ok_or(FsError::NotDone)?;
+    fe.reclaim().settled(&request).await?;
+    let active = fe.inodes.get(file);
+    // Waits for an attempt that has outlived its connection.
+    let _pass = active.gate.read().await;
+    if matches!(active.state.lock().offset_of(&request), Ok(Some(_))) {
+        fe.write_back().flush(&active).await?;
+    }
+    fe.unlocked(|| fe.query(|map| namespace::progress(map, file, &request))).await?.ok_or(FsError::NotDone)
+}
+
+/// The offset of a change that earlier attempts have completed.
+#[env::boxed]
+pub(super) async fn completed(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<u64, FsError> {
+    let done = recorded(fe, ctx, file).await?;
+    done.whole.then_some(done.offset).ok_or(FsError::NotDone)
+}
+
+/// Answers a repeated write, or a [`Write::progress_query`].
+#[env::boxed]
+pub(super) async fn of_write(fe: &Frontend, ctx: &Ctx, request: &Write) -> Result<WriteReply, FsError> {
+    let offset = if *request == Write::progress_query(request.file) {
+        let done = recorded(fe, ctx, request.file).await?;
+        if done.whole { u64::MAX } else { done.offset + done.bytes }
+    } else {
+        completed(fe, ctx, request.file).await?
+    };
+    Ok(WriteReply { offset, durability: Durability::File, verifier: fe.verifier })
+}
