@@ -12,9 +12,14 @@ use rpc::wire::{Call, Piggyback};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::time::Instant;
-use types::{ByteRange, Cred, FileId, FsError, SetAttr, SetTime};
+use types::{Attr, ByteRange, Cred, FileId, FsError, SetAttr, SetTime};
 use vfs::{Ctx, Durability, FsResult, GetAttr, Open, OpenTarget, Reply, Request, SetAttrOf, Write};
+
+/// For how long a replay also restores the modification times that callers have seen. Each costs a durable command,
+/// and the data must arrive before the daemon gives the session up.
+const MTIME_BUDGET: Duration = Duration::from_secs(3);
 
 /// Keeps a connection to the daemon open for as long as the client exists.
 pub(crate) async fn keep_connected(shared: Arc<Shared>, mut current: Option<Connection>) {
@@ -289,19 +294,22 @@ async fn discard_replaced(shared: &Shared, client: &Bundle, file: FileId) -> Res
     Ok(())
 }
 
+async fn attr_of(client: &Bundle, owner: vfs::ClientId, file: FileId) -> Result<Option<Attr>, FabricError> {
+    let reply = ask(client, owner, GetAttr { file }.into()).await?;
+    Ok(if let Ok(Reply::GetAttr(reply)) = reply { Some(reply.attr) } else { None })
+}
+
+/// Replays the retained writes.
 pub(crate) async fn data(shared: &Shared, client: &Bundle) -> Result<(), FabricError> {
     shared.retained.new_life();
+    let begun = Instant::now();
     for file in shared.retained.files() {
         discard_replaced(shared, client, file).await?;
         let root = shared.options.client();
-        let mtime = if shared.retained.is_mtime_pinned(file) {
-            match ask(client, root, GetAttr { file }.into()).await? {
-                Ok(Reply::GetAttr(reply)) => Some(SetTime::At(reply.attr.mtime)),
-                _ => None,
-            }
-        } else {
-            None
-        };
+        let is_pinned = shared.retained.is_mtime_pinned(file);
+        let seen = shared.retained.mtime_seen(file).filter(|_| !is_pinned && begun.elapsed() < MTIME_BUDGET);
+        let stored = if is_pinned || seen.is_some() { attr_of(client, root, file).await? } else { None };
+        shared.retained.flatten(file);
         for (place, kept) in shared.retained.of(file) {
             match ask_for_all(client, restoring(root), again(file, &kept)).await? {
                 (Ok(Reply::Write(reply)), Some(Piggyback::Written(turn)))
@@ -322,7 +330,10 @@ pub(crate) async fn data(shared: &Shared, client: &Bundle) -> Result<(), FabricE
                 }
             }
         }
-        if mtime.is_some() {
+        let Some(stored) = stored else { continue };
+        // If the replay has modified the file, it gets back the time that was set or seen.
+        if attr_of(client, root, file).await?.is_none_or(|now| now.mtime != stored.mtime) {
+            let mtime = seen.max(Some(stored.mtime)).map(SetTime::At);
             let set = SetAttr { mtime, ..SetAttr::default() };
             let request = SetAttrOf { file, open: None, set, if_ctime: None };
             if let Err(error) = ask(client, root, request.into()).await? {

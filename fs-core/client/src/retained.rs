@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
-use types::{ByteRange, FileId};
+use types::{Attr, ByteRange, FileId, Time};
 use vfs::Verifier;
 
 /// How many overwrites by other clients are remembered, to apply to writes whose replies are in flight.
@@ -47,6 +47,10 @@ struct OfFile {
     since: Option<Instant>,
     /// The modification time was set explicitly after the last write.
     mtime_pinned: bool,
+    /// The value of [`Table::next`] when the last write was recorded.
+    last_write: u64,
+    /// The modification time that the daemon has reported since.
+    mtime_seen: Option<Time>,
 }
 
 #[derive(Default)]
@@ -113,7 +117,7 @@ impl Table {
         let of_file = self.files.entry(file).or_default();
         of_file.writes.insert((self.next, kept.offset), kept);
         of_file.bytes += bytes;
-        of_file.mtime_pinned = false;
+        (of_file.mtime_pinned, of_file.mtime_seen, of_file.last_write) = (false, None, self.next);
         of_file.since.get_or_insert_with(Instant::now);
         self.bytes += bytes;
     }
@@ -240,6 +244,52 @@ impl Retained {
         }
     }
 
+    /// A mark for [`Self::saw`], to take before attributes are requested.
+    pub(crate) fn mark(&self) -> u64 {
+        self.table.lock().next
+    }
+
+    /// Records the modification time that a caller is shown, unless the file has been written since `mark`.
+    pub(crate) fn saw(&self, mark: u64, attr: &Attr) {
+        if let Some(of_file) = self.table.lock().files.get_mut(&attr.file).filter(|it| it.last_write <= mark)
+        {
+            of_file.mtime_seen = Some(attr.mtime);
+        }
+    }
+
+    /// The modification time that a caller was shown after the last write.
+    pub(crate) fn mtime_seen(&self, file: FileId) -> Option<Time> {
+        self.table.lock().files.get(&file)?.mtime_seen
+    }
+
+    /// Discards the bytes that later writes have replaced. Replaying them would modify a file that has lost nothing.
+    pub(crate) fn flatten(&self, file: FileId) {
+        self.table.lock().edit(file, |writes| {
+            // The ends of the disjoint ranges that later writes cover, by offset.
+            let mut covered = BTreeMap::<u64, u64>::new();
+            for ((number, _), kept) in std::mem::take(writes).into_iter().rev() {
+                let mut leave = |offset: u64, end: u64| {
+                    if offset < end {
+                        let data =
+                            kept.data.slice((offset - kept.offset) as usize..(end - kept.offset) as usize);
+                        writes.insert((number, offset), RetainedWrite { offset, data, ..kept });
+                    }
+                };
+                let (mut rest, mut merged) = (kept.range(), kept.range());
+                while let Some((&offset, &end)) = covered.range(..rest.end).next_back()
+                    && end > rest.offset
+                {
+                    leave(end, rest.end);
+                    covered.remove(&offset);
+                    merged = ByteRange { offset: merged.offset.min(offset), end: merged.end.max(end) };
+                    rest.end = offset;
+                }
+                leave(rest.offset, rest.end);
+                covered.insert(merged.offset, merged.end);
+            }
+        });
+    }
+
     /// Whether a replay must preserve the modification time.
     pub(crate) fn is_mtime_pinned(&self, file: FileId) -> bool {
         self.table.lock().files.get(&file).is_some_and(|of_file| of_file.mtime_pinned)
@@ -340,6 +390,27 @@ mod tests {
         retained.drop_all(file, &places);
         assert_eq!(retained.in_the_way(1, 0), None);
         assert!(retained.files().is_empty());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn flattening_leaves_the_last_write_of_each_byte(
+            writes in proptest::collection::vec((0..40usize, 1..20usize), 1..20),
+        ) {
+            let (retained, file) = (Retained::default(), FileId::root(FsId(1)));
+            let (mut expected, mut found) = (BTreeMap::new(), BTreeMap::new());
+            for (number, (offset, length)) in writes.into_iter().enumerate() {
+                let data: Bytes = (0..length).map(|at| (number * 13 + at) as u8).collect();
+                expected.extend((offset as u64..).zip(data.clone()));
+                let verifier = Verifier([0; 8]);
+                retained.keep(file, RetainedWrite { offset: offset as u64, data, verifier, turn: 1 });
+            }
+            retained.flatten(file);
+            for (at, byte) in retained.of(file).into_iter().flat_map(|(_, kept)| (kept.offset..).zip(kept.data)) {
+                assert_eq!(found.insert(at, byte), None);
+            }
+            assert_eq!(found, expected);
+        }
     }
 
     #[test]

@@ -369,7 +369,16 @@ impl Shared {
     /// Sends a request that changes nothing.
     pub(crate) async fn ask(&self, ctx: &Ctx, request: Request) -> FsResult<(Reply, RecoveryGuard)> {
         let ctx = Ctx { request: ctx.request.filter(|_| self.head.is_some()), ..ctx.clone() };
-        self.send(&ctx, &request, None).await
+        let mark = self.retained.mark();
+        let answer = self.send(&ctx, &request, None).await?;
+        let saw = |attr| self.retained.saw(mark, attr);
+        match &answer.0 {
+            Reply::GetAttr(found) => saw(&found.attr),
+            Reply::Lookup(found) | Reply::Find(FindReply::Entry(found)) => saw(&found.attr),
+            Reply::ReadDir(list) => list.entries.iter().filter_map(|entry| entry.attr.as_ref()).for_each(saw),
+            _ => {}
+        }
+        Ok(answer)
     }
 
     /// Like [`Self::ask`], for a reply that describes files that are not known in advance. Flushes buffered

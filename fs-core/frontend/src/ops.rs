@@ -34,6 +34,7 @@ mod readlink;
 mod refusal;
 mod remove;
 mod rename;
+mod replay;
 mod retain;
 mod seek;
 mod setattr;

@@ -32,6 +32,8 @@ pub struct WriteBackState {
     pub(crate) ended_count: AtomicU64,
     /// Signalled when a write-back has ended and the data it wrote no longer counts as dirty.
     pub(crate) ended: Notify,
+    /// The time spent on comparing replayed writes with their files.
+    pub(crate) replays_compared_us: AtomicU64,
     pub(crate) in_flight: in_flight::InFlightStripes,
     pub(crate) grants: grants::WriteGrants,
     stripe_ids: stripe_ids::StripeIds,

@@ -28,6 +28,13 @@ pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<Read
     may_use(fe, ctx, file, request.open, OpenAccess { read: true, write: false }).await?;
     let range = ByteRange::new(request.offset, u64::from(request.length).min(IO_BYTES_MAX as u64));
     check_locks(fe, file, request.open, range, false)?;
+    let reply = read_range(fe, file, range).await?;
+    fe.write_back().count_relayed(&direct::metrics::OWNER_READ, reply.data.len());
+    Ok(reply)
+}
+
+/// Reads without regard to permissions and locks.
+pub(super) async fn read_range(fe: &Frontend, file: FileId, range: ByteRange) -> Result<ReadReply, FsError> {
     let (mut parts, mut at, mut size) = (Vec::new(), range.offset, 0);
     // An empty range still tells whether it is at the end.
     loop {
@@ -42,7 +49,6 @@ pub(crate) async fn read(fe: &Frontend, ctx: &Ctx, request: Read) -> Result<Read
     }
     parts.retain(|part| !part.is_empty());
     let data = joined(parts);
-    fe.write_back().count_relayed(&direct::metrics::OWNER_READ, data.len());
     Ok(ReadReply { data, end: at >= size })
 }
 

@@ -31,6 +31,11 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
         return Err(FsError::Invalid);
     }
     fe.encodings().require_unlocked(file.fs).await?;
+    if ctx.restores
+        && let Some(reply) = super::replay::skip_if_present(fe, ctx, &request).await
+    {
+        return Ok(reply);
+    }
     let active = fe.inodes.get(file);
     let room = match make_room(fe, &active, &request).await {
         Ok(room) => room,
