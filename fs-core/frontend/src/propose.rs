@@ -124,6 +124,9 @@ impl Frontend {
             tracing::error!(%error, "cannot decode shard reply");
             FsError::Io
         })?;
+        if matches!(outcome, Err(Failure::Fs(FsError::Io))) {
+            report_inconsistency(command);
+        }
         self.peers().note_changed_slots(&accounts);
         if notes.is_empty() || Box::pin(self.quotas().enter_notes(command.fs, &notes)).await.is_ok() {
             awaited.settle();
@@ -225,6 +228,19 @@ impl Frontend {
             }
         }
     }
+}
+
+/// Logs a command that its shard has refused because the records that it read contradict each other.
+fn report_inconsistency(command: &Command) {
+    let files = match command.action {
+        Action::Remove { seen: ino, .. } | Action::Drain { ino } | Action::DropOrphan { ino } => {
+            vec![FileId { fs: command.fs, ino }]
+        }
+        _ => drained_by(&command.action, command.fs),
+    };
+    let inodes: Vec<u64> = files.iter().map(|file| file.ino.0).collect();
+    let (fs, slot) = (command.fs.0, command.home().0);
+    tracing::error!(fs, slot, ?inodes, "change refused: the metadata are inconsistent; run `plexus fsck`");
 }
 
 fn course(command: &Command) -> Course {

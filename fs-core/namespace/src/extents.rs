@@ -2,7 +2,7 @@
 
 use crate::clones::is_inherited;
 use crate::command::{APPENDS_PER_COMMAND, Changed, NewStripe};
-use crate::inodes::{Reader, Step, Work};
+use crate::inodes::{Reader, Step, Stop, Work};
 use crate::keys;
 use crate::outcome::Failure;
 use crate::records::{Extent, Inode, Piece, Record, Reserved, Source, Stripe, Unfolded};
@@ -241,7 +241,7 @@ impl Work<'_> {
         let piece = self.read().record(&key)?;
         piece
             .map(|piece| (key, piece))
-            .ok_or_else(|| MapError::Broken(format!("stripe {stripe:?} has no piece at {at}")).into())
+            .ok_or_else(|| Stop::Inconsistent(format!("stripe {stripe:?} has no piece at {at}")))
     }
 
     /// One more extent refers to the source.
@@ -273,7 +273,7 @@ impl Work<'_> {
         let mut owner: Stripe = self
             .read()
             .record(&stripe_key)?
-            .ok_or_else(|| MapError::Broken(format!("piece of {stripe:?}, which has no record")))?;
+            .ok_or_else(|| Stop::Inconsistent(format!("piece of {stripe:?}, which has no record")))?;
         let slot = InodeId(stripe.0).slot();
         if owner.pieces > 1 {
             owner.pieces -= 1;
@@ -368,13 +368,13 @@ impl Work<'_> {
 }
 
 /// What is left of a count on the drives. One that would fall below nothing is damaged: fail, and free nothing.
-pub(crate) fn less<T: Copy + TryFrom<u64>>(count: T, by: T) -> Result<T, MapError>
+pub(crate) fn less<T: Copy + TryFrom<u64>>(count: T, by: T) -> Step<T>
 where
     u64: From<T>,
 {
     let left = u64::from(count).checked_sub(u64::from(by));
     left.and_then(|left| T::try_from(left).ok())
-        .ok_or_else(|| MapError::Broken("a count would become negative".into()))
+        .ok_or_else(|| Stop::Inconsistent("a count would become negative".into()))
 }
 
 /// Content cut to `length` bytes.

@@ -22,6 +22,8 @@ pub(crate) enum Stop {
     Fail(Failure),
     /// Because the map is broken.
     Map(MapError),
+    /// Records that were read intact contradict each other. Every replica finds the same, so the command is refused.
+    Inconsistent(String),
 }
 
 impl From<MapError> for Stop {

@@ -227,6 +227,7 @@ impl Machine for Namespace {
         let outcome = match preserver.finish(&mut work, result) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),
+            Err(Stop::Inconsistent(_)) => return Ok(encode_outcome(&Err(FsError::Io.into()))),
             Err(Stop::Map(error)) => return Err(error),
         };
         let accounts = work.keep_accounts()?;

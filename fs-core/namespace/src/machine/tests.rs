@@ -12,6 +12,7 @@ use types::{
 };
 
 mod batch;
+mod inconsistent;
 mod permissions;
 mod removal;
 mod split;

@@ -71,7 +71,7 @@ impl Preserver {
             return Err(failure);
         }
         // A delayed command may meet a tree that is partly trimmed. That is no damage.
-        if matches!(result, Err(Stop::Map(MapError::Broken(_))))
+        if matches!(result, Err(Stop::Map(MapError::Broken(_)) | Stop::Inconsistent(_)))
             && self.mode.get() != Mode::Reclaiming
             && self.state(work.map).is_ok_and(|state| state.retired)
         {
@@ -131,7 +131,7 @@ impl Preserver {
             Some(value) => Piece::decode(&value)?,
             // The removal of a filesystem may empty the piece's slot before that of the extent.
             None if self.mode.get() == Mode::Reclaiming => return Ok(0),
-            None => return Err(MapError::Broken(format!("stripe {stripe:?} has no piece at {piece}")).into()),
+            None => return Err(Stop::Inconsistent(format!("stripe {stripe:?} has no piece at {piece}"))),
         };
         record.references = record.references.checked_add(1).ok_or(FsError::TooManyLinks)?;
         map.put(&piece_key, record.encode());

@@ -8,7 +8,7 @@ use super::queries::{changed_keys, first_copy};
 use super::records::{Restore, State};
 use super::sweep::{BYTES, COPIES, sweep_one};
 use crate::extents::Run;
-use crate::inodes::{Step, Work};
+use crate::inodes::{Step, Stop, Work};
 use crate::keys::{self, kind};
 use crate::outcome::Reply;
 use crate::records::{Extent, Inode, Record};
@@ -49,7 +49,7 @@ pub(crate) fn trim(work: &mut Work<'_>, slot: Slot, number: u32, from: &[u8]) ->
     let mut bytes = 0;
     for (done, changed) in found.iter().enumerate() {
         let copy = first_copy(work.map, &changed.key, number..u32::MAX)?;
-        let old = copy.ok_or_else(|| MapError::Broken("an indexed copy is missing".into()))?.1.value;
+        let old = copy.ok_or_else(|| Stop::Inconsistent("an indexed copy is missing".into()))?.1.value;
         restore_key(work, slot, &changed.key, old.clone())?;
         if let Some(old) = old {
             bytes += old.len();

@@ -3,10 +3,9 @@
 use super::keys;
 use super::queries::{ChangedKey, changed_keys, first_copy};
 use super::records::{Changed, Preserved};
-use crate::inodes::{Step, Work};
+use crate::inodes::{Step, Stop, Work};
 use crate::outcome::Reply;
 use crate::records::{Extent, Record};
-use map::MapError;
 use types::{FsError, Slot};
 
 /// Copies in one step. Each changes at most a piece, its stripe, a garbage record and that slot's usage counters,
@@ -45,7 +44,8 @@ pub(super) fn sweep(work: &mut Work<'_>, slot: Slot, number: u32, older: u32, fr
 pub(super) fn sweep_one(work: &mut Work<'_>, slot: Slot, changed: &ChangedKey, older: u32) -> Step<usize> {
     let (key, number) = (&changed.key, changed.number);
     let copy = keys::copy(key, number);
-    let value = work.map.get(&copy)?.ok_or_else(|| MapError::Broken("an indexed copy is missing".into()))?;
+    let value =
+        work.map.get(&copy)?.ok_or_else(|| Stop::Inconsistent("an indexed copy is missing".into()))?;
     work.map.delete(&copy);
     work.map.delete(&keys::changed(key, number));
     if older > 0 && first_copy(work.map, key, older..number)?.is_none() {
