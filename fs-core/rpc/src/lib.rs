@@ -8,6 +8,7 @@ mod cluster_endpoint;
 pub mod example;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+pub mod head_session;
 pub mod route;
 pub mod token_mount;
 pub mod tree;

@@ -37,8 +37,10 @@ const CLUSTER_FIRST_LINE: &str = "plexus-sessions 1";
 /// How long mounts that may still be alive are waited for, from when this run starts to serve.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new owner waits for absent head sessions after the latest one has connected. So it waits longer
-/// when all are slow, though never beyond [`RECONNECT_TIMEOUT`].
+/// when all are slow, though beyond [`RECONNECT_TIMEOUT`] only for those that are known to run.
 pub(crate) const HEAD_RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a head session is waited for while its node answers heartbeats.
+const RUNNING_HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a failed save of a cluster's registry is retried.
 const SAVE_RETRY: Duration = Duration::from_millis(250);
 /// Interval between checks that their processes are alive.
@@ -113,6 +115,7 @@ pub struct MountRegistry {
     store: Store,
     owners: Owners,
     heads: Mutex<HeadSessions>,
+    is_running: Box<dyn Fn(ClientId) -> bool + Send + Sync>,
     /// Mounts that are connected or may reconnect. Locked while the file is written.
     known: Arc<AsyncMutex<Mounts>>,
     missing: Mutex<Mounts>,
@@ -168,6 +171,7 @@ impl MountRegistry {
             store,
             owners: Owners::default(),
             heads: Mutex::new(HeadSessions { absent: heads.clone(), all: heads, latest_arrival: None }),
+            is_running: Box::new(|_| false),
             known,
             missing,
             passed: Mutex::default(),
@@ -176,6 +180,17 @@ impl MountRegistry {
             back: Notify::new(),
             begun: OnceLock::new(),
         }
+    }
+
+    /// Waits longer for the head sessions that `is_running` knows to be alive, so that a slow node loses nothing.
+    #[must_use]
+    pub fn with_liveness(self, is_running: impl Fn(ClientId) -> bool + Send + Sync + 'static) -> Self {
+        MountRegistry { is_running: Box::new(is_running), ..self }
+    }
+
+    /// Whether a head session that has been missing since `since` is only slow, and still to be waited for.
+    pub(crate) fn is_slow(&self, session: ClientId, since: Instant) -> bool {
+        awake::now() < since + RUNNING_HEAD_TIMEOUT && (self.is_running)(session)
     }
 
     /// Starts the time in which the previous run's sessions must reconnect.
@@ -370,7 +385,9 @@ impl MountRegistry {
             let is_quiet = heads.latest_arrival.is_some_and(|at| now >= at + HEAD_RECONNECT_TIMEOUT);
             if is_quiet { heads.absent.clone() } else { BTreeSet::new() }
         };
-        let too_late = |client: &ClientId| now >= *begun + RECONNECT_TIMEOUT || overdue.contains(client);
+        let too_late = |client: &ClientId| {
+            (now >= *begun + RECONNECT_TIMEOUT || overdue.contains(client)) && !self.is_slow(*client, *begun)
+        };
         let gone: Vec<(ClientId, bool)> = {
             let missing = self.missing.lock();
             let known = missing.iter().map(|(client, process)| (*client, process.is_none_or(Process::lives)));
@@ -550,6 +567,19 @@ mod tests {
         assert_eq!(waited_for_after(600).await, [true, true, false, true]);
         assert!(!registry.head_connected(ClientId(3)));
         assert_eq!(waited_for_after(3500).await, [false; 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_running_head_is_bounded() {
+        let stored = "plexus-sessions 1\n1 head\n2 head\n";
+        let registry = MountRegistry::replicated(Some(stored), Arc::new(|_| Box::pin(async { Ok(()) })));
+        let registry = registry.unwrap().with_liveness(|session| session == ClientId(1));
+        registry.start();
+        for (seconds, awaited) in [(59, vec![ClientId(1)]), (2, vec![])] {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            registry.look().await;
+            assert_eq!(registry.missing_heads(), awaited);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use vfs::{ClientId, EndClient, FsResult, Head, KeptClients, Vfs};
 
-/// How long a disconnected session's own clients keep their opens and locks.
+/// How long a disconnected session's own clients keep their opens and locks, unless its node is known to run.
 const SESSION_LEASE: Duration = Duration::from_secs(10);
 
 impl Table {
@@ -98,7 +98,14 @@ impl Heads {
             self.vfs.head_sessions().fence(session).await;
         }
 
-        let Some(transition) = absent_after(SESSION_LEASE.min(client_lease)).await else { return };
+        let mut lease = SESSION_LEASE.min(client_lease);
+        let transition = loop {
+            let Some(transition) = absent_after(lease).await else { return };
+            if !self.vfs.registry().is_some_and(|registry| registry.is_slow(session, left)) {
+                break transition;
+            }
+            lease += POLL_INTERVAL;
+        };
         tracing::warn!(
             session = format!("{:032x}", session.0),
             "a node's heads are gone: ending their clients"

@@ -35,6 +35,8 @@ pub(crate) struct Cluster {
     pub(crate) grace: Duration,
     /// The number of owners in the next tenure.
     pub(crate) owners: u16,
+    /// The session whose node answers heartbeats in the next tenure.
+    pub(crate) running: Option<u128>,
     shard_count: u16,
     /// The current generation of every floating address.
     generation: Arc<AtomicU64>,
@@ -119,6 +121,7 @@ impl Cluster {
             client_lease: Duration::from_secs(90),
             grace: Options::default().grace,
             owners,
+            running: None,
             shard_count,
             generation: Arc::default(),
             tokens,
@@ -206,6 +209,7 @@ impl Cluster {
         let serve = ServeOptions { instance, client_lease: self.client_lease };
         let port = self.ports[self.node_of(own.into())].clone();
         let (generation, tokens) = (self.generation.clone(), self.tokens.clone());
+        let running = self.running;
         // Unstable writes stay in memory until they are committed.
         let options =
             Options { dirty_age: Duration::from_secs(3600), grace: self.grace, owners, ..Options::default() };
@@ -216,6 +220,7 @@ impl Cluster {
             let shards = shards.open_as(&life, executor, &|_| false, clock.clone(), &random).await.unwrap();
             let files = Arc::new(Frontend::start(shards, stripes, options, clock, &random).await.unwrap());
             let registry = MountRegistry::among(files.owners(), stored.as_deref(), save).await.unwrap();
+            let registry = registry.with_liveness(move |session| Some(session.0) == running);
             let vfs = Coherent::for_cluster(files.clone(), registry).among_owners();
             vfs.answer_recalls();
             let outliving = vfs.clone();

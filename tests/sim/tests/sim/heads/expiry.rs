@@ -78,3 +78,22 @@ async fn a_node_that_stops_cleanly_is_not_waited_for() {
     cluster.fail_over().await;
     assert_eq!(file.read(&*node.vfs).await.unwrap(), "data");
 }
+
+#[tokio::test]
+async fn a_slow_node_that_answers_heartbeats_loses_nothing() {
+    let mut cluster = Cluster::of_three_owners().await;
+    let (slow, node, root) = (cluster.node(100).await, cluster.node(200).await, cluster.root);
+    let smb = open(&*slow.vfs, 1, root, "file", NONE).await.unwrap();
+    let other = open(&*node.vfs, 2, root, "file", NONE).await.unwrap();
+    smb.lock(&*slow.vfs).await.unwrap();
+    smb.write(&*slow.vfs, At(0), "acknowledged").await.unwrap();
+    slow.set(Link::Down);
+    cluster.running = Some(100);
+    cluster.fail_over().await;
+    // Longer than any timeout for a node that is down.
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    slow.set(Link::Up);
+    assert_eq!(other.read(&*node.vfs).await.unwrap(), "acknowledged");
+    assert_eq!(other.lock(&*node.vfs).await, Err(FsError::LockConflict));
+    smb.write(&*slow.vfs, At(0), "more").await.unwrap();
+}
