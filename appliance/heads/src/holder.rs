@@ -4,14 +4,13 @@
 //! generation on. Whenever the node is unsure that the address is still its own, it gives the address up, and
 //! claims a new generation if the table allows. The NFS clients then reclaim their state as after a move.
 
+use crate::Heads;
 use crate::floating::AddressServers;
 use crate::tenants::TenantHeads;
-use crate::{Heads, random_id};
 use addresses::table::{AddressTable, Entry, Problem};
 use addresses::{AddressError, AddressStore, HeldAddress, LIFETIME, REFRESH_INTERVAL};
 use client::{Address, ClientOptions, VfsClient};
 use control::documents::Documents;
-use env::Random;
 use node::cluster_node::ClusterNode;
 use rpc::wire::Holding;
 use serve::Shutdown;
@@ -44,8 +43,6 @@ pub struct Context {
     pub addresses: Arc<AddressStore>,
     /// The tenants, each of which has its own addresses.
     pub tenants: Arc<Tenants>,
-    /// For the ids of sessions.
-    pub random: Arc<dyn Random>,
 }
 
 struct Holder {
@@ -161,14 +158,15 @@ impl Holder {
 
     /// Claims a generation of the address, and serves it until that ends.
     async fn hold(self: Arc<Self>, server_id: u32, mut stopped: Shutdown) -> Result<(), Problem> {
-        let Context { node, addresses, random, .. } = &self.context;
+        let Context { node, addresses, .. } = &self.context;
         let claimed = tokio::select! {
             () = stopped.fired() => return Ok(()),
             claimed = addresses.update(|table| table.claim(server_id, node.id())) => claimed,
         };
         let Ok(Some(entry)) = claimed else { return Ok(()) };
         let holding = Holding { server_id, generation: entry.generation };
-        let options = ClientOptions { holding: Some(holding), ..ClientOptions::new(random_id(&**random)) };
+        let id = rpc::head_session::id(node.run_id(), Some(holding));
+        let options = ClientOptions { holding: Some(holding), ..ClientOptions::new(id) };
         let (session, of_client) = (options.client(), node.clone());
         let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
         let files = Arc::new(VfsClient::for_heads(owners, options));

@@ -11,7 +11,7 @@ use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
 use env::{Random, SpawnIn, SystemRandom};
-use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
+use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::ClusterNode;
 use operations::{ClusterMember, MountTokenStore, NodeParts};
 use settings::tenants::Tenants;
@@ -127,7 +127,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     // The service manager must not wait for other nodes.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
-    let session = ClientOptions::new(random_id(&*context.random));
+    let session = ClientOptions::new(rpc::head_session::id(node.run_id(), None));
     let of_client = node.clone();
     let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
@@ -154,7 +154,6 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
             node: node.clone(),
             addresses: context.addresses.clone(),
             tenants: context.tenants.clone(),
-            random: context.random.clone(),
         };
         let holder = env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
         crate::console::announce_ready(&heads, &context.config);

@@ -217,6 +217,11 @@ impl ClusterNode {
         self.id
     }
 
+    /// The number that its heartbeats report for this run of the daemon.
+    pub fn run_id(&self) -> u64 {
+        self.run
+    }
+
     /// The cluster's identity.
     pub fn cluster(&self) -> [u8; 16] {
         self.settings.cluster

@@ -110,7 +110,12 @@ async fn serve(
     let _answering = owners.answering();
     let files =
         start_frontend((shards, owners.clone()), plane, config, Arc::new(node.clock()), &**random).await?;
-    let shared = Coherent::for_cluster(files.clone(), mount_registry(&ownership).await?).among_owners();
+    let (peers, addresses) = (node.clone(), context.addresses.clone());
+    let registry = mount_registry(&ownership).await?.with_liveness(move |session| {
+        let (run, holding) = rpc::head_session::parse(session.0);
+        holding.is_none_or(|it| addresses.is_current(it)) && peers.reports().values().any(|it| it.run == run)
+    });
+    let shared = Coherent::for_cluster(files.clone(), registry).among_owners();
     operations::follow(&files, &shared, context.object_stores.clone());
     operations::answer_checks(&ownership);
     repair::integrity::answer(ownership.store(), owners);
