@@ -100,9 +100,13 @@ impl Head {
     }
 
     pub(crate) fn forget(&self, node: NodeId, lookups: u64) {
-        self.owners.forget(self.numbers.file(node), lookups);
+        let file = self.numbers.file(node);
+        if file.fs != self.numbers.root.fs {
+            crate::snapshot_nodes::forget(node, lookups);
+        }
+        self.owners.forget(file, lookups);
         // Inode numbers are the file system's own; the kernel forgets one with all its look-ups.
-        self.gone.forget(self.numbers.file(node));
+        self.gone.forget(file);
     }
 
     /// For a request whose permissions the server checks.

@@ -90,8 +90,10 @@ impl Mount {
         {
             let _entered = runtime.enter();
             let (attributes, names) = (device.clone(), device.clone());
-            let of_attributes = Arc::new(move |file| attributes.invalidate_attributes(numbers.ino(file)));
-            let of_name = Arc::new(move |dir, name: &OsStr| names.expire(numbers.ino(dir), name));
+            let of_attributes =
+                Arc::new(move |file| numbers.each_node(file, |node| attributes.invalidate_attributes(node)));
+            let of_name =
+                Arc::new(move |dir, name: &OsStr| numbers.each_node(dir, |node| names.expire(node, name)));
             vfs.subscribe(
                 Subscription::CacheLeases,
                 Box::new(move |callback| {
@@ -110,9 +112,9 @@ impl Mount {
                 }),
             );
         }
-        thread::Builder::new()
-            .name("fuse-pages".to_owned())
-            .spawn(move || orders.carry_out(|file| device.invalidate_pages(numbers.ino(file))))?;
+        thread::Builder::new().name("fuse-pages".to_owned()).spawn(move || {
+            orders.carry_out(|file| numbers.each_node(file, |node| device.invalidate_pages(node)))
+        })?;
         let numbers = device_at(path);
         if let Some(numbers) = &numbers
             && options.readahead_kib > 0

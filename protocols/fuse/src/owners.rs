@@ -98,9 +98,6 @@ impl Owners {
 
     /// Records a reply that raises the kernel's lookup count.
     pub(crate) fn looked_up(&self, attr: &Attr) {
-        if attr.file.fs != self.root.fs {
-            crate::snapshot_nodes::looked_up(attr.file);
-        }
         let mut inodes = self.inodes();
         let cached = inodes.entry(attr.file).or_insert_with(|| Cached::of(attr));
         cached.update(attr);
@@ -127,9 +124,6 @@ impl Owners {
     }
 
     pub(crate) fn forget(&self, file: FileId, lookups: u64) {
-        if file.fs != self.root.fs {
-            crate::snapshot_nodes::forget(file, lookups);
-        }
         let mut inodes = self.inodes();
         let Some(cached) = inodes.get_mut(&file) else { return };
         cached.lookups = cached.lookups.saturating_sub(lookups);

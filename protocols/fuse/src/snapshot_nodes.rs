@@ -1,49 +1,74 @@
 //! Node IDs for files in snapshots. A node ID has 64 bits, and such a file's ID has 96.
 //!
-//! The node ID is [`FileId::number`], a hash, and this table maps it back for as long as the kernel knows the
-//! node. File IDs mean the same in all mounts of a process, so these share the table.
+//! The node ID is a hash, and this table maps it back for as long as the kernel knows the node. File IDs mean the
+//! same in all mounts of a process, so these share the table.
+//!
+//! `a/.snapshots/NAME/b` and `a/b/.snapshots/NAME` are one directory. The kernel keeps a directory in one place, and
+//! would move it away under a program that walks the other path. So a directory has a node for each parent node.
 
-use std::collections::BTreeMap;
+use crate::wire::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock};
 use types::FileId;
 
-/// The file and the kernel's lookup count, by node ID.
-type Nodes = BTreeMap<u64, (FileId, u64)>;
+/// A file and, for a directory, the node of its parent.
+pub(crate) type Place = (FileId, Option<NodeId>);
 
-static NODES: RwLock<Nodes> = RwLock::new(BTreeMap::new());
+struct Nodes {
+    /// The place and the kernel's lookup count, by node ID.
+    places: BTreeMap<u64, (Place, u64)>,
+    by_file: BTreeSet<(FileId, u64)>,
+}
 
-/// The file's hash or, after a collision, the next free number.
-fn probe(nodes: &Nodes, file: FileId) -> u64 {
-    let mut node = file.number();
-    while nodes.get(&node).is_some_and(|(other, _)| *other != file) {
-        node = node.wrapping_add(1 << 48);
+static NODES: RwLock<Nodes> = RwLock::new(Nodes { places: BTreeMap::new(), by_file: BTreeSet::new() });
+
+impl Nodes {
+    /// The hash or, after a collision, the next free number. Bit 47 stays set, as in [`FileId::number`].
+    fn probe(&self, place: Place) -> u64 {
+        let of_parent = place.1.map_or(0, |parent| parent.0.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut node = place.0.number() ^ (of_parent & !(1 << 47));
+        while self.places.get(&node).is_some_and(|(other, _)| *other != place) {
+            node = node.wrapping_add(1 << 48);
+        }
+        node
     }
-    node
 }
 
-pub(crate) fn node(file: FileId) -> u64 {
-    probe(&NODES.read().unwrap_or_else(PoisonError::into_inner), file)
+pub(crate) fn node(place: Place) -> NodeId {
+    NodeId(NODES.read().unwrap_or_else(PoisonError::into_inner).probe(place))
 }
 
-/// `None` for the node of a live file.
-pub(crate) fn file(node: u64) -> Option<FileId> {
-    NODES.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|(file, _)| *file)
+/// All nodes under which the kernel knows `file`.
+pub(crate) fn nodes(file: FileId) -> Vec<NodeId> {
+    let nodes = NODES.read().unwrap_or_else(PoisonError::into_inner);
+    nodes.by_file.range((file, 0)..=(file, u64::MAX)).map(|(_, node)| NodeId(*node)).collect()
+}
+
+/// `None` for a node of the mounted filesystem itself.
+pub(crate) fn place(node: NodeId) -> Option<Place> {
+    NODES.read().unwrap_or_else(PoisonError::into_inner).places.get(&node.0).map(|(place, _)| *place)
+}
+
+/// The node in which a directory of a snapshot was found.
+pub(crate) fn parent(node: NodeId) -> Option<NodeId> {
+    place(node)?.1
 }
 
 /// Records a reply that raises the kernel's lookup count.
-pub(crate) fn looked_up(file: FileId) {
+pub(crate) fn looked_up(place: Place) {
     let mut nodes = NODES.write().unwrap_or_else(PoisonError::into_inner);
-    let node = probe(&nodes, file);
-    nodes.entry(node).or_insert((file, 0)).1 += 1;
+    let node = nodes.probe(place);
+    nodes.places.entry(node).or_insert((place, 0)).1 += 1;
+    nodes.by_file.insert((place.0, node));
 }
 
-pub(crate) fn forget(file: FileId, lookups: u64) {
-    let mut nodes = NODES.write().unwrap_or_else(PoisonError::into_inner);
-    let node = probe(&nodes, file);
-    if let Some((_, count)) = nodes.get_mut(&node) {
+pub(crate) fn forget(node: NodeId, lookups: u64) {
+    let Nodes { places, by_file } = &mut *NODES.write().unwrap_or_else(PoisonError::into_inner);
+    if let Some(((file, _), count)) = places.get_mut(&node.0) {
         *count = count.saturating_sub(lookups);
         if *count == 0 {
-            nodes.remove(&node);
+            by_file.remove(&(*file, node.0));
+            places.remove(&node.0);
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Kernel numbers to contract values and back.
 
+use crate::snapshot_nodes::{self, Place};
 use crate::wire::{NodeId, Stat};
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use types::{Attr, Device, FileId, FileKind, FsError, InodeId, Mode, Name, NameError, XattrName};
 use vfs::NodeKind;
@@ -17,14 +19,43 @@ pub(crate) struct Numbers {
 impl Numbers {
     pub(crate) fn file(self, ino: NodeId) -> FileId {
         let ino = if ino == NodeId::ROOT { self.root.ino } else { InodeId(ino.0) };
-        crate::snapshot_nodes::file(ino.0).unwrap_or(FileId { fs: self.root.fs, ino })
+        snapshot_nodes::place(NodeId(ino.0)).map_or(FileId { fs: self.root.fs, ino }, |(file, _)| file)
     }
 
+    /// The number that programs see. It is also the node ID, except below `.snapshots`.
     pub(crate) fn ino(self, file: FileId) -> NodeId {
         if file.fs != self.root.fs {
-            return NodeId(crate::snapshot_nodes::node(file));
+            return NodeId(file.number());
         }
         if file.ino == self.root.ino { NodeId::ROOT } else { NodeId(file.ino.0) }
+    }
+
+    /// Calls `notify` with each node of `file`, and returns the last error.
+    pub(crate) fn each_node(self, file: FileId, notify: impl Fn(NodeId) -> io::Result<()>) -> io::Result<()> {
+        if file.fs == self.root.fs {
+            return notify(self.ino(file));
+        }
+        let mut result = Ok(());
+        for node in snapshot_nodes::nodes(file) {
+            result = notify(node).and(result);
+        }
+        result
+    }
+
+    fn place(self, attr: &Attr, parent: Option<NodeId>) -> Option<Place> {
+        (attr.file.fs != self.root.fs)
+            .then(|| (attr.file, parent.filter(|_| attr.kind == FileKind::Directory)))
+    }
+
+    /// Records a reply that raises the kernel's lookup count of an entry of `parent`.
+    pub(crate) fn looked_up(self, attr: &Attr, parent: Option<NodeId>) {
+        self.place(attr, parent).into_iter().for_each(snapshot_nodes::looked_up);
+    }
+
+    /// The attributes and the node of an entry of `parent`.
+    pub(crate) fn entry(self, attr: &Attr, parent: Option<NodeId>) -> Stat {
+        let stat = self.attr(attr);
+        Stat { node: self.place(attr, parent).map_or(stat.node, snapshot_nodes::node), ..stat }
     }
 
     pub(crate) fn attr(self, attr: &Attr) -> Stat {
@@ -34,6 +65,7 @@ impl Numbers {
         let (node, mode) = (self.ino(attr.file), type_bits(attr.kind) | u32::from(bits));
         Stat {
             node,
+            ino: node.0,
             size,
             blocks: attr.used.div_ceil(512),
             atime,

@@ -24,6 +24,7 @@ const DOT_DOT: u64 = 2;
 /// The reply to one request, while it is filled.
 struct Page {
     dirents: Dirents,
+    dir: NodeId,
     numbers: Numbers,
     pages: Arc<Pages>,
     timeout: Duration,
@@ -52,7 +53,7 @@ impl Page {
             self.pages.told(attr);
             self.looked_up.push(attr.clone());
             let trust = self.trusts.entry(OsStr::from_bytes(name), attr, trust);
-            (self.numbers.attr(attr), self.timeout.max(trust))
+            (self.numbers.entry(attr, Some(self.dir)), self.timeout.max(trust))
         });
         let attributes = attributes.as_ref().map(|(stat, ttl)| (stat, *ttl));
         self.dirents.add(
@@ -64,7 +65,10 @@ impl Page {
     }
 
     fn send(self, owners: &Owners, reply: Reply) {
-        self.looked_up.iter().for_each(|attr| owners.looked_up(attr));
+        for attr in &self.looked_up {
+            self.numbers.looked_up(attr, Some(self.dir));
+            owners.looked_up(attr);
+        }
         reply.dirents(&self.dirents);
     }
 }
@@ -200,7 +204,7 @@ pub(crate) fn readdir(
     let folder = Folder { rights: head.rights(request), dir, open, trusted, prefetch, remainders };
     let timeout = head.options.entry_timeout.min(head.options.attr_timeout);
     let (numbers, pages, trusts) = (head.numbers, head.pages.clone(), head.trusts(dir));
-    let mut page = Page { dirents, numbers, pages, timeout, trusts, looked_up: Vec::new() };
+    let mut page = Page { dirents, dir: ino, numbers, pages, timeout, trusts, looked_up: Vec::new() };
     let work = async move { folder.fill(offset, &mut page).await.map(|()| page) };
     head.desk.answer(request.pid, reply, work, move |reply, page| page.send(&owners, reply));
 }

@@ -3,6 +3,7 @@
 use super::acl::creation_mode;
 use crate::entries::Entry;
 use crate::head::{Head, NONSENSE};
+use crate::snapshot_nodes;
 use crate::translate::{name, node_kind};
 use crate::wire::{NodeId, Reply, Request};
 use bytes::Bytes;
@@ -21,17 +22,17 @@ use vfs::{
 impl Head {
     /// Tells the kernel of an entry.
     fn entry(&self) -> impl FnOnce(Reply, Attr) + Send + 'static {
-        let entry = self.timed_entry();
+        let entry = self.timed_entry(None);
         move |reply, found| entry(reply, found, Duration::ZERO, Duration::ZERO)
     }
 
     /// What was found of `name` in `dir`, and how long that may be trusted.
     fn trusted_entry(
         &self,
-        dir: FileId,
+        (parent, dir): (NodeId, FileId),
         name: &OsStr,
     ) -> impl FnOnce(Reply, (Name, FindReply)) + Send + 'static {
-        let (entry, trusts, text) = (self.timed_entry(), self.trusts(dir), name.to_owned());
+        let (entry, trusts, text) = (self.timed_entry(Some(parent)), self.trusts(dir), name.to_owned());
         move |reply, (name, found)| match found {
             FindReply::Entry(LookupReply { attr, trust, name_trust }) => {
                 let (trust, name_trust) =
@@ -45,14 +46,18 @@ impl Head {
         }
     }
 
-    fn timed_entry(&self) -> impl FnOnce(Reply, Attr, Duration, Duration) + Send + 'static {
+    fn timed_entry(
+        &self,
+        parent: Option<NodeId>,
+    ) -> impl FnOnce(Reply, Attr, Duration, Duration) + Send + 'static {
         let (numbers, pages, owners) = (self.numbers, self.pages.clone(), self.owners.clone());
         let (entry, timeout) = (self.options.entry_timeout, self.options.attr_timeout);
         move |reply, attr, attributes, name| {
             pages.told(&attr);
+            numbers.looked_up(&attr, parent);
             owners.looked_up(&attr);
             let (attributes, name) = (timeout.max(attributes), entry.max(name));
-            reply.entry(&numbers.attr(&attr), name, attributes);
+            reply.entry(&numbers.entry(&attr, parent), name, attributes);
         }
     }
 }
@@ -60,10 +65,15 @@ impl Head {
 pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsStr, reply: Reply) {
     let (rights, dir) = (head.rights(request), head.numbers.file(parent));
     match text.as_bytes() {
-        b"." => return by_number(head, request, dir, reply),
+        b"." => return by_number(head, request, parent, reply),
         // The root of a mounted subdirectory is its own parent.
-        b".." if dir == head.numbers.root => return by_number(head, request, dir, reply),
-        b".." => return parent_of(head, request, dir, reply),
+        b".." if dir == head.numbers.root => return by_number(head, request, parent, reply),
+        b".." => {
+            return match snapshot_nodes::parent(parent) {
+                Some(above) => by_number(head, request, above, reply),
+                None => parent_of(head, request, dir, reply),
+            };
+        }
         _ => {}
     }
     let (server_decides, prefetch) = (head.owners.server_decides(dir), head.prefetch.clone());
@@ -86,16 +96,18 @@ pub(crate) fn lookup(head: &Head, request: &Request, parent: NodeId, text: &OsSt
                 Ok((name, found))
             })
         },
-        head.trusted_entry(dir, text),
+        head.trusted_entry((parent, dir), text),
     );
 }
 
 /// The kernel has forgotten what somebody has a handle of (open_by_handle_at(2), which knfsd is built on).
-fn by_number(head: &Head, request: &Request, file: FileId, reply: Reply) {
-    let ctx = head.ctx(request);
+fn by_number(head: &Head, request: &Request, node: NodeId, reply: Reply) {
+    let (ctx, file) = (head.ctx(request), head.numbers.file(node));
     let work = |vfs: Arc<dyn Vfs>| Ok(async move { vfs.getattr(&ctx, GetAttr { file }).await });
-    let entry = head.entry();
-    head.serve(request.pid, reply, work, |reply, found| entry(reply, found.attr));
+    let entry = head.timed_entry(snapshot_nodes::parent(node));
+    head.serve(request.pid, reply, work, |reply, found| {
+        entry(reply, found.attr, Duration::ZERO, Duration::ZERO)
+    });
 }
 
 /// As [`by_number`], on the way from a folder up to the root.

@@ -24,6 +24,7 @@ const DIRENT_BYTES: usize = 24;
 #[derive(Clone, Copy)]
 pub(crate) struct Stat {
     pub(crate) node: NodeId,
+    pub(crate) ino: u64,
     pub(crate) size: u64,
     /// In units of 512 bytes.
     pub(crate) blocks: u64,
@@ -68,7 +69,7 @@ impl Message {
     fn attr(&mut self, stat: &Stat) -> &mut Message {
         let times = [stat.atime, stat.mtime, stat.ctime];
         let device = crate::translate::encode_device(stat.device);
-        self.u64s([stat.node.0, stat.size, stat.blocks])
+        self.u64s([stat.ino, stat.size, stat.blocks])
             .u64s(times.map(|time| time.seconds.cast_unsigned()))
             .u32s(times.map(|time| time.nanoseconds))
             .u32s([stat.mode, stat.links, stat.uid, stat.gid, device, BLOCK_SIZE, 0])
@@ -118,7 +119,7 @@ impl Dirents {
         debug_assert!(self.has_room(name));
         if self.is_plus {
             match attributes {
-                Some((stat, ttl)) => self.message.entry_header(node, ttl, ttl).attr(stat),
+                Some((stat, ttl)) => self.message.entry_header(stat.node, ttl, ttl).attr(stat),
                 None => self.message.bytes(&[0; ENTRY_BYTES]),
             };
         }
@@ -205,7 +206,7 @@ impl Reply {
         let mut message = Message::new();
         message.u64s([ttl.as_secs()]).u32s([ttl.subsec_nanos(), 0]).u64s([0; 2]);
         message.u32s([STATX_MASK, BLOCK_SIZE]).u64s([0]).u32s([stat.links, stat.uid, stat.gid]);
-        message.u16s([stat.mode as u16, 0]).u64s([stat.node.0, stat.size, stat.blocks, 0]);
+        message.u16s([stat.mode as u16, 0]).u64s([stat.ino, stat.size, stat.blocks, 0]);
         for time in [stat.atime, stat.btime, stat.ctime, stat.mtime] {
             message.u64s([time.seconds.cast_unsigned()]).u32s([time.nanoseconds, 0]);
         }
