@@ -1,6 +1,7 @@
 //! The `.snapshots` directories, and the refusal of changes below them.
 //!
 //! For a directory `(fs, ino)`, `.snapshots` is `(fs.listing(), ino)`, and its entries are `(snapshot, ino)`.
+//! In a snapshot that is older than the directory, the entry is the directory that had its path.
 //! Only the steps between these three are special; everything else is an ordinary query on the snapshot.
 
 use super::Snapshots;
@@ -10,6 +11,9 @@ use std::time::Duration;
 use types::limits::READDIR_ENTRIES_MAX;
 use types::{AccessMask, Attr, Cookie, FileId, FileKind, FsError, FsId, InodeId, Name, SNAPSHOTS_NAME};
 use vfs::{Access, Ctx, DirEntry, HandleTarget, Open, OpenHandle, OpenTarget, ReadDir, ReadDirReply};
+
+/// No path of 4,096 bytes is deeper.
+const DEPTH_MAX: usize = 2048;
 
 /// Refuses a change in a snapshot or a `.snapshots` directory.
 pub(crate) fn writable(fs: FsId) -> Result<(), FsError> {
@@ -63,7 +67,7 @@ impl Snapshots<'_> {
             let catalog = self.state.catalog(live);
             let found = catalog.existing().find(|(_, snapshot)| matches(&snapshot.name));
             let (number, snapshot) = found.ok_or(FsError::NotFound)?;
-            let attr = Box::pin(self.in_snapshot(number, dir.ino)).await?.ok_or(FsError::NotFound)?;
+            let attr = Box::pin(self.version_of(ctx, number, dir)).await?.ok_or(FsError::NotFound)?;
             return Ok(Some((name_of(&snapshot.name)?, attr)));
         }
         if !matches(SNAPSHOTS_NAME) || self.state.catalog(dir.fs).existing().next().is_none() {
@@ -112,7 +116,7 @@ impl Snapshots<'_> {
             if entries.len() == (limit as usize).clamp(1, READDIR_ENTRIES_MAX) {
                 return Ok(ReadDirReply { entries, end: false });
             }
-            if let Some(attr) = self.in_snapshot(number, dir.ino).await? {
+            if let Some(attr) = Box::pin(self.version_of(ctx, number, dir)).await? {
                 let (name, file, kind, trust) = (name_of(name)?, attr.file, attr.kind, Duration::ZERO);
                 entries.push(DirEntry { cookie, name, file, kind, attr: attrs.then_some(attr), trust });
             }
@@ -135,6 +139,38 @@ impl Snapshots<'_> {
     async fn may_use_directory(self, ctx: &Ctx, dir: FileId, mask: AccessMask) -> Result<(), FsError> {
         let granted = crate::ops::access(self.core, ctx, Access { file: dir, mask }).await?.granted;
         if granted.contains(mask) { Ok(()) } else { Err(FsError::AccessDenied) }
+    }
+
+    /// The entry of `listing` for a snapshot. If the directory did not exist then, follows its path down from the
+    /// nearest ancestor that did, with the caller's permissions.
+    async fn version_of(self, ctx: &Ctx, number: u32, listing: FileId) -> Result<Option<Attr>, FsError> {
+        let (mut dir, mut names) = (FileId { fs: self.state.live_of(listing.fs)?, ..listing }, Vec::new());
+        let mut found = loop {
+            if let Some(found) = self.in_snapshot(number, dir.ino).await? {
+                break found;
+            }
+            let parent = self.core.inode(dir).await?.parent();
+            let Some(ino) = parent.filter(|ino| *ino != dir.ino && names.len() < DEPTH_MAX) else {
+                return Ok(None);
+            };
+            let Some(name) = self.core.watches().name_in(FileId { ino, ..dir }, dir).await? else {
+                return Ok(None);
+            };
+            names.push(name);
+            dir.ino = ino;
+        };
+        while let Some(name) = names.pop() {
+            let dir = found.file;
+            let lookup = || self.core.query_across(|map| directory::lookup(map, &ctx.cred, dir, &name));
+            found = match self.core.unlocked(lookup).await {
+                Ok((ino, child)) if child.kind == FileKind::Directory => {
+                    inode::attr_of(FileId { ino, ..dir }, &child)
+                }
+                Ok(_) | Err(FsError::NotFound | FsError::AccessDenied | FsError::Stale) => return Ok(None),
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(Some(found))
     }
 
     /// The attributes of a directory in a snapshot, if it existed then.

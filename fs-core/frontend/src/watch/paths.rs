@@ -148,6 +148,27 @@ impl Watches<'_> {
         Ok(())
     }
 
+    /// The name of `file` in `dir`, however large that is.
+    pub(crate) async fn name_in(self, dir: FileId, file: FileId) -> Result<Option<Name>, FsError> {
+        if let Some((_, name)) = self.checked_hint(file).await?.filter(|(hinted, _)| *hinted == dir) {
+            return Ok(Some(name));
+        }
+        let (root, mut after) = (Cred::root(), Cookie::START);
+        loop {
+            let list = || {
+                self.core.query(|map| directory::list(map, &root, dir, after, SCAN_ENTRIES_MAX, |_, _| false))
+            };
+            let (entries, is_all) = self.core.unlocked(list).await?;
+            if let Some(entry) = entries.iter().find(|entry| entry.file == file) {
+                self.state.hint(file, dir, &entry.name);
+                return Ok(Some(entry.name.clone()));
+            }
+            let Some(last) = entries.last().filter(|_| !is_all) else { return Ok(None) };
+            after = last.cookie;
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// The hint for an inode, if that entry still leads to it.
     async fn checked_hint(self, file: FileId) -> Result<Option<(FileId, Name)>, FsError> {
         let hint = self.state.table.lock().hints.get(&file).cloned();
