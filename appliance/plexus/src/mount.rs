@@ -57,7 +57,7 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
         None => filesystem.clone(),
     };
     if let Some(allowed) = admission.as_ref().map(|admission| &admission.filesystem)
-        && stored.split('/').next() != Some(allowed.as_str())
+        && !stored.strip_prefix(allowed).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '@']))
     {
         return Err(Failure::Mount(format!("the token is for filesystem {allowed}, not for {filesystem}")));
     }
@@ -79,6 +79,7 @@ pub(crate) async fn mount(request: &Request) -> Result<(), Failure> {
         source: format!("plexus:{filesystem}"),
         client,
         read_only: request.options.read_only
+            || !root.fs.is_live()
             || admission.as_ref().is_some_and(|admission| admission.read_only),
         ..as_the_kernel_has(&request.options)
     };

@@ -42,7 +42,7 @@ pub use operation::{
 };
 pub use ops::*;
 pub use owners::{OwnerId, OwnerMap};
-pub use path::find_directory;
+pub use path::{find_directory, inode_number};
 
 use async_trait::async_trait;
 use types::{DelegationId, FileId, FsError};

@@ -183,14 +183,14 @@ pub(crate) fn of_file(
     lease: Duration,
 ) -> Attributes {
     let is_root = file.root.dir == attr.file;
-    let mounted_on = if is_root { file.export.mounted_on() } else { attr.file.number() };
+    let mounted_on = if is_root { file.export.mounted_on() } else { file.fileid(attr.file) };
     Attributes {
         file_type: Some(file_type(attr.kind)),
         change: Some(attr.change),
         size: Some(attr.size),
         fsid: Some(fsid(file)),
         filehandle: Some(Opaque(file.sibling(attr.file).handle().encode())),
-        fileid: Some(attr.file.number()),
+        fileid: Some(file.fileid(attr.file)),
         mode: Some(u32::from(attr.mode.0)),
         numlinks: Some(attr.links),
         owner: Some(decimal(attr.uid)),

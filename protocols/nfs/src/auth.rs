@@ -132,7 +132,7 @@ impl Shared {
         match handle {
             Handle::Pseudo(id) if self.exports().exists(id) => Ok(Place::Pseudo(id)),
             Handle::Pseudo(_) => Err(Status::Stale),
-            Handle::File { export, file, signature } => {
+            Handle::File { export, file, path_tag, signature } => {
                 let export = self.exports().by_id(export).cloned().ok_or(Status::Stale)?;
                 let root = match export.root() {
                     Some(root) if root.sign(file) == signature => root,
@@ -149,7 +149,7 @@ impl Shared {
                 }
                 let admitted = self.admit(caller, export, root, file).await?;
                 self.check_inside(root, file).await?;
-                Ok(Place::File(admitted))
+                Ok(Place::File(FileRef { path_tag, ..admitted }))
             }
         }
     }
@@ -198,6 +198,7 @@ impl Shared {
             export: Arc::clone(export),
             root,
             file: root.dir,
+            path_tag: 0,
             cred,
             origin: caller.origin(),
             tenant: self.vfs.tenant(),
@@ -237,6 +238,14 @@ impl Shared {
             Sender::Kerberos(Authenticated { user: Err(_), .. }) => return Err(Status::Delay),
             Sender::Kerberos(_) | Sender::Nobody => export.anonymous(),
         };
-        Ok(FileRef { export, root, file, cred, origin: caller.origin(), tenant: self.vfs.tenant() })
+        Ok(FileRef {
+            export,
+            root,
+            file,
+            path_tag: 0,
+            cred,
+            origin: caller.origin(),
+            tenant: self.vfs.tenant(),
+        })
     }
 }

@@ -34,6 +34,8 @@ pub struct NfsConfig {
     pub records_peers: bool,
     /// Whether NFSv3, MOUNT, NLM and NSM are served. [`crate::Server::serve_version3`] has to run then.
     pub version3: bool,
+    /// Whether all servers accept handles with a path tag, as they do from cluster version 6.
+    pub tags_paths: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -68,6 +70,7 @@ impl NfsConfig {
             server_id: None,
             records_peers: false,
             version3: false,
+            tags_paths: Arc::new(|| true),
             connections: 16_384,
             requests: 512,
             clients: 16_384,

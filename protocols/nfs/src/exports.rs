@@ -42,6 +42,8 @@ pub(crate) struct ExportRoot {
     pub(crate) dir: FileId,
     /// Present unless the directory is the root of its filesystem.
     pub(crate) key: Option<HandleKey>,
+    /// See [`crate::NfsConfig::tags_paths`].
+    pub(crate) tags_paths: bool,
 }
 
 impl ExportRoot {

@@ -108,7 +108,7 @@ async fn find(shared: &Shared, caller: &Caller, path: &[u8]) -> Result<FileRef, 
             return Err(Status::NotDir);
         }
         shared.check_inside(dir.root, attr.file).await?;
-        dir = dir.sibling(attr.file);
+        dir = dir.entry(attr.file, attr.kind);
     }
     Ok(dir)
 }

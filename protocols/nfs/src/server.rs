@@ -390,10 +390,17 @@ impl Shared {
     pub(crate) async fn export_root(&self, export: &crate::exports::Exported) -> Result<ExportRoot, Status> {
         let dir = vfs::find_directory(&*self.vfs, &export.rules.filesystem).await.map_err(status::status)?;
         let key = match export.rules.is_of_subdirectory() {
+            true if !dir.fs.is_live() => {
+                let live = vfs::find_directory(&*self.vfs, export.rules.filesystem_name())
+                    .await
+                    .map_err(status::status)?;
+                Some(HandleKey::of(&*self.vfs, live).await.map_err(status::status)?.for_snapshot(dir))
+            }
             true => Some(HandleKey::of(&*self.vfs, dir).await.map_err(status::status)?),
             false => None,
         };
-        export.set_root(ExportRoot { dir, key });
-        Ok(ExportRoot { dir, key })
+        let root = ExportRoot { dir, key, tags_paths: (self.config.tags_paths)() };
+        export.set_root(root);
+        Ok(root)
     }
 }

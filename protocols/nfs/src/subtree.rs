@@ -57,6 +57,12 @@ impl HandleKey {
         Err(FsError::Delay)
     }
 
+    /// From the key of a filesystem's root, that of a directory in a snapshot, where none can be stored.
+    pub(crate) fn for_snapshot(self, dir: FileId) -> HandleKey {
+        let message = [&dir.fs.0.to_be_bytes()[..], &dir.ino.0.to_be_bytes()].concat();
+        HandleKey(siphasher::sip128::SipHasher24::new_with_key(&self.0).hash(&message).as_bytes())
+    }
+
     pub(crate) fn sign(self, file: FileId) -> u64 {
         let mut message = [0; 12];
         message[..4].copy_from_slice(&file.fs.0.to_be_bytes());

@@ -18,8 +18,8 @@ pub(crate) async fn getattr(call: &Call<'_>, file: FileId) -> SmbResult<Attr> {
     Ok(call.vfs.getattr(call.ctx, GetAttr { file }).await.map_err(status)?.attr)
 }
 
-/// Special files appear as empty files.
-pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
+/// Special files appear as empty files. `root` is that of the share.
+pub(crate) fn file_info(attr: &Attr, root: FileId, name: Option<&Name>) -> FileInfo {
     let is_directory = attr.kind == FileKind::Directory;
     let attributes = crate::dos::attributes(attr, name);
     let size = if attr.kind == FileKind::File { attr.size } else { 0 };
@@ -35,7 +35,7 @@ pub(crate) fn file_info(attr: &Attr, name: Option<&Name>) -> FileInfo {
         end_of_file: size,
         attributes,
         links: if is_directory { 1 } else { attr.links },
-        id: attr.file.number(),
+        id: vfs::inode_number(attr.file, root),
     }
 }
 

@@ -42,9 +42,10 @@ impl Open {
 
     /// As [`Open::current_info`], if `own` has just been read.
     pub(crate) async fn info_with(&self, call: &Call<'_>, own: &Attr) -> SmbResult<FileInfo> {
-        let own = self.info(own);
+        let root = call.tree.disk()?.root;
+        let own = self.info(own, root);
         let Some(base) = &self.extra.base else { return Ok(own) };
-        let file = base.info(&getattr(call, base.file).await?);
+        let file = base.info(&getattr(call, base.file).await?, root);
         let attributes = file.attributes & !(attribute::DIRECTORY | attribute::SPARSE)
             | own.attributes & attribute::SPARSE;
         let attributes = if attributes == 0 { attribute::NORMAL } else { attributes };

@@ -86,8 +86,8 @@ impl Open {
         self.state.lock().entry.clone()
     }
 
-    pub(crate) fn info(&self, attr: &Attr) -> FileInfo {
-        file_info(attr, self.entry().as_ref().map(|entry| &entry.name))
+    pub(crate) fn info(&self, attr: &Attr, root: FileId) -> FileInfo {
+        file_info(attr, root, self.entry().as_ref().map(|entry| &entry.name))
     }
 
     /// Makes the file's data durable; fails if writes through this open were lost.

@@ -28,6 +28,8 @@ pub(crate) struct FileRef {
     pub(crate) export: Arc<Exported>,
     pub(crate) root: ExportRoot,
     pub(crate) file: FileId,
+    /// See [`FileRef::entry`].
+    pub(crate) path_tag: u16,
     pub(crate) cred: Cred,
     pub(crate) origin: Origin,
     pub(crate) tenant: &'static str,
@@ -169,11 +171,39 @@ impl FileRef {
 
     /// Another inode of the same filesystem.
     pub(crate) fn sibling(&self, file: FileId) -> FileRef {
-        FileRef { file, ..self.clone() }
+        FileRef { file, path_tag: if file == self.file { self.path_tag } else { 0 }, ..self.clone() }
+    }
+
+    /// An entry of this directory, or its parent.
+    ///
+    /// `a/.snapshots/NAME/b` and `a/b/.snapshots/NAME` are one directory. With one handle, Linux would move it from
+    /// path to path under a program that walks it. So the handle tells by which `.snapshots` it was reached.
+    pub(crate) fn entry(&self, file: FileId, kind: types::FileKind) -> FileRef {
+        let path_tag = if kind != types::FileKind::Directory || file.fs.snapshot_number().is_none() {
+            0
+        } else if self.root.tags_paths
+            && self.file.fs.listed().is_some()
+            && self.file.ino != self.root.dir.ino
+        {
+            (self.file.number() as u16).max(1)
+        } else {
+            self.path_tag
+        };
+        FileRef { file, path_tag, ..self.clone() }
+    }
+
+    /// The inode number of `file` in this export.
+    pub(crate) fn fileid(&self, file: FileId) -> u64 {
+        vfs::inode_number(file, self.root.dir)
     }
 
     pub(crate) fn handle(&self) -> Handle {
-        Handle::File { export: self.export.id, file: self.file, signature: self.root.sign(self.file) }
+        Handle::File {
+            export: self.export.id,
+            file: self.file,
+            path_tag: self.path_tag,
+            signature: self.root.sign(self.file),
+        }
     }
 }
 

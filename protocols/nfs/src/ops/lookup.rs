@@ -39,7 +39,7 @@ pub(super) async fn find(c: &Compound<'_>, component: &Component) -> Result<(Pla
                 // In a snapshot, the directory may have been outside the export.
                 c.shared.check_inside(dir.root, attr.file).await?;
             }
-            Ok((Place::File(dir.sibling(attr.file)), Some(attr)))
+            Ok((Place::File(dir.entry(attr.file, attr.kind)), Some(attr)))
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) async fn lookupp(c: &mut Compound<'_>) -> Result<(), Status> {
                 reply => reply.or_status()?,
             };
             c.shared.check_inside(dir.root, reply.attr.file).await?;
-            Place::File(dir.sibling(reply.attr.file))
+            Place::File(dir.entry(reply.attr.file, reply.attr.kind))
         }
     };
     c.set_current(parent);

@@ -83,7 +83,7 @@ async fn list(
         let Some(last) = reply.entries.last() else { return Ok(reply.end) };
         after = last.cookie;
         for entry in reply.entries {
-            let file = dir.sibling(entry.file);
+            let file = dir.entry(entry.file, entry.kind);
             let attributes = match &entry.attr {
                 Some(attr) => {
                     let mut attributes = attrs::of_file(&file, attr, statfs.as_ref(), c.minor, lease);
@@ -94,7 +94,7 @@ async fn list(
                 }
                 None => nfs_wire::Attributes {
                     file_type: Some(attrs::file_type(entry.kind)),
-                    fileid: Some(entry.file.number()),
+                    fileid: Some(dir.fileid(entry.file)),
                     rdattr_error: Some(Status::Ok),
                     filehandle: Some(Opaque(file.handle().encode())),
                     ..nfs_wire::Attributes::default()

@@ -26,7 +26,7 @@ pub(super) fn fattr(via: &FileRef, attr: &types::Attr) -> Fattr {
         rdev: SpecData { major: attr.device.major, minor: attr.device.minor },
         // Each export is a file system of its own, as in NFSv4.
         fsid: (u64::from(via.root.dir.fs.0) + 1) << 32 | u64::from(via.export.id),
-        fileid: attr.file.number(),
+        fileid: via.fileid(attr.file),
         atime: wire_time(attr.atime),
         mtime: wire_time(attr.mtime),
         ctime: wire_time(attr.ctime),

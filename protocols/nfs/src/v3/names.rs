@@ -73,7 +73,7 @@ impl Procedure<'_> {
             // In a snapshot, the directory may have been outside the export.
             self.shared.check_inside(dir.root, attr.file).await?;
         }
-        let object = dir.sibling(attr.file).handle().encode().into();
+        let object = dir.entry(attr.file, attr.kind).handle().encode().into();
         Ok(LookupOk { object, attrs: Some(fattr(&dir, &attr)), dir: self.post_op(&dir).await })
     }
 

@@ -32,12 +32,13 @@ impl Page<'_> {
     fn push(&mut self, name: &[u8], cookie: u64, file: FileId, attr: Option<&Attr>) -> bool {
         let mut entry = Encoder::new();
         entry.bool(true);
-        entry.u64(file.number());
+        entry.u64(self.dir.fileid(file));
         entry.opaque(name);
         entry.u64(cookie);
         if self.is_plus {
             attr.map(|attr| fattr(self.dir, attr)).encode(&mut entry);
-            attr.map(|_| Handle::from(self.dir.sibling(file).handle().encode())).encode(&mut entry);
+            attr.map(|attr| Handle::from(self.dir.entry(file, attr.kind).handle().encode()))
+                .encode(&mut entry);
         }
         let fits = self.reply.len() + entry.len() + TAIL_BYTES <= self.bytes_max;
         if fits {

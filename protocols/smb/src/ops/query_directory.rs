@@ -69,7 +69,11 @@ impl Page {
                 Ok((_, attributes)) => extension = attributes,
             }
         }
-        Ok(self.listing.push_with(spelled, &file_info(attr, name), extension.as_ref()))
+        Ok(self.listing.push_with(
+            spelled,
+            &file_info(attr, call.tree.disk()?.root, name),
+            extension.as_ref(),
+        ))
     }
 }
 

@@ -89,7 +89,8 @@ async fn set_basic(call: &Call<'_>, open: &Open, basic: Basic) -> SmbResult<()> 
     }
     let attr = getattr(call, open.file).await?;
     let time = |change| if let TimeChange::Set(time) = change { Some(Time::from(time)) } else { None };
-    let keeps = basic.attributes == 0 || basic.attributes == open.info(&attr).attributes;
+    let keeps =
+        basic.attributes == 0 || basic.attributes == open.info(&attr, call.tree.disk()?.root).attributes;
     let set = SetAttr {
         btime: time(basic.creation),
         atime: time(basic.last_access).map(SetTime::At),

@@ -224,7 +224,7 @@ pub(super) async fn information(call: &Call<'_>, file: &Open) -> SmbResult<Chain
         chain.push_stream("", own.end_of_file, own.allocation);
     }
     for NamedStream { name, attr } in list(call, file.shown(), None).await? {
-        let info = file.info(&attr);
+        let info = file.info(&attr, call.tree.disk()?.root);
         chain.push_stream(&String::from_utf8_lossy(name.as_bytes()), info.end_of_file, info.allocation);
     }
     Ok(chain)
