@@ -16,8 +16,12 @@ pub fn is_filesystem_name(name: &str) -> bool {
 }
 
 /// `NAME` or `NAME/DIR/...` without doubled and trailing slashes; `None` if it cannot name a directory.
+/// `NAME@SNAPSHOT` becomes `NAME/.snapshots/SNAPSHOT`, which earlier releases can read.
 pub(crate) fn filesystem_path(text: &str) -> Option<String> {
-    let path = serve::Export::normal_path(text);
+    let mut path = serve::Export::normal_path(text);
+    if path.split('/').next()?.split_once('@').is_some_and(|(_, snapshot)| !snapshot.is_empty()) {
+        path = path.replacen('@', "/.snapshots/", 1);
+    }
     let mut parts = path.split('/');
     let is_name =
         |part: &str| part.len() <= 255 && part != "." && part != ".." && !part.contains(char::is_control);

@@ -72,6 +72,8 @@ pub struct ServerIdentity {
     pub clients: Arc<ClientDirectory>,
     /// The clock of the node or of its cluster.
     pub clock: Arc<dyn Clock>,
+    /// See [`NfsConfig::tags_paths`].
+    pub tags_nfs_paths: Arc<dyn Fn() -> bool + Send + Sync>,
     /// For ids and secrets.
     pub random: Arc<dyn Random>,
 }
@@ -372,6 +374,7 @@ fn nfs_config(config: &Config, exports: nfs::ExportTable, identity: &ServerIdent
     nfs.groups = (config.nfs_groups == GroupSource::Server).then_some(identity::host_user_by_uid);
     nfs.scope = format!("plexus-{}", hex::encode(identity.cluster));
     nfs.version3 = config.nfs_version3;
+    nfs.tags_paths = identity.tags_nfs_paths.clone();
     nfs.server_id = identity.node;
     nfs
 }

@@ -49,7 +49,9 @@ struct Context {
 impl Context {
     /// The identity of the servers at this node's own address.
     fn identity(&self) -> ServerIdentity {
+        let node = self.node.clone();
         ServerIdentity {
+            tags_nfs_paths: Arc::new(move || node.cluster_version() >= namespace::VERSION_6),
             tenancy: self.tenants.default_tenancy(),
             tenants: self.tenants.clone(),
             cluster: self.node.cluster(),

@@ -71,8 +71,17 @@ pub(crate) async fn run(mut config: Config, options: Options) -> Result<(), Box<
     let management = management::Management::open(&config, None).await?;
     let tenants = management.tenants();
     let (tenancy, node, addresses) = (tenants.default_tenancy(), None, None);
-    let identity =
-        ServerIdentity { tenancy, tenants, cluster, clients, node, addresses, clock, random: random.clone() };
+    let identity = ServerIdentity {
+        tenancy,
+        tenants,
+        cluster,
+        clients,
+        node,
+        addresses,
+        clock,
+        random: random.clone(),
+        tags_nfs_paths: Arc::new(|| true),
+    };
     data_dir.mark_complete()?;
     let (heads, mut head_tasks) = listeners.serve(&config, settings, shared.clone(), &identity).await?;
     let (stop, stopped) = serve::shutdown();
