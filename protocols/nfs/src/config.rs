@@ -9,7 +9,7 @@ pub(crate) const FIRST_SERVER: u32 = 1;
 
 /// Everything that can be chosen. Times and identities come in from outside, so that a simulation can
 /// choose them too.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NfsConfig {
     /// What is served to whom; [`crate::Server::set_exports`] replaces it at run time.
     pub exports: ExportTable,

@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, RwLock};
-use types::{FileId, FsError, FsId, RequestId, Time};
+use types::{FileId, FsError, FsId, RequestId, SetAttr, Time};
 
 const TABLES: usize = 64;
 
@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub(crate) left: u64,
     /// Requests for a new size or time whose outcome is unknown, at most one per channel. Data that was dirty
     /// at the time may be written back over their effect.
-    pub(crate) doubted: Vec<RequestId>,
+    pub(crate) doubted: Vec<(RequestId, SetAttr)>,
     /// Opens that hold the inode.
     pub(crate) opens: u32,
     /// The inode has lost its last link, and is deleted on its last close.
@@ -118,10 +118,14 @@ impl State {
         }
     }
 
-    /// Notes whether a request is [`Self::doubted`].
-    pub(crate) fn doubt(&mut self, request: RequestId, is_doubted: bool) {
-        self.doubted.retain(|other| (other.client, other.channel) != (request.client, request.channel));
-        self.doubted.extend(is_doubted.then_some(request));
+    /// Notes whether a request is [`Self::doubted`], and if so, what it sets.
+    pub(crate) fn doubt(&mut self, request: RequestId, set: Option<SetAttr>) {
+        self.doubted.retain(|(other, _)| (other.client, other.channel) != (request.client, request.channel));
+        self.doubted.extend(set.map(|set| (request, set)));
+    }
+
+    pub(crate) fn is_doubted(&self, request: &RequestId) -> bool {
+        self.doubted.iter().any(|(other, _)| other == request)
     }
 
     fn idle(&self) -> bool {

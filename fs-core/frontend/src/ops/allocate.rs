@@ -40,6 +40,7 @@ pub(crate) async fn allocate(fe: &Frontend, ctx: &Ctx, request: Allocate) -> Res
         fe.reclaim().settled(id).await?;
     }
     let active = fe.inodes.get(file);
+    super::setattr::settle_doubts(fe, &active).await?;
     let _still = active.gate.write().await;
     let _one = active.flushing.lock().await;
     fe.write_back().flush_held(&active).await?;

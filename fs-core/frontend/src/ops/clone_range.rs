@@ -30,6 +30,7 @@ pub(crate) async fn clone_range(fe: &Frontend, ctx: &Ctx, request: CloneRange) -
         fe.reclaim().settled(id).await?;
     }
     let target = fe.inodes.get(to);
+    super::setattr::settle_doubts(fe, &target).await?;
     let _still = target.gate.write().await;
     if from != to
         && let Some(source) = fe.inodes.find(from)

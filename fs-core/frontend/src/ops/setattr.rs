@@ -8,7 +8,7 @@ use crate::maintenance::Work;
 use crate::propose::unexpected;
 use namespace::queries::inode::changes_nothing;
 use namespace::{Action, Reply};
-use types::{Attr, FileId, Flags, FsError, RequestId, SetAttr, Time};
+use types::{Attr, Cred, FileId, Flags, FsError, RequestId, SetAttr, Time};
 use vfs::{Ctx, GetAttrReply, OpenAccess, SetAttrOf};
 
 pub(crate) async fn setattr(fe: &Frontend, ctx: &Ctx, request: SetAttrOf) -> Result<GetAttrReply, FsError> {
@@ -45,6 +45,22 @@ pub(crate) async fn resize(fe: &Frontend, ctx: &Ctx, active: &Held, size: u64) -
     change(fe, &ctx, active, set, true, None).await.map(drop)
 }
 
+/// Completes the truncations that took effect although their shard did not reply. Call before changing the file's
+/// bytes, which the retry of such a truncation would otherwise remove.
+pub(super) async fn settle_doubts(fe: &Frontend, active: &Held) -> Result<(), FsError> {
+    let doubted = active.state.lock().doubted.clone();
+    for (request, set) in doubted {
+        // The shard has checked the caller's permission.
+        let ctx = Ctx { request: Some(request), ..Ctx::new(Cred::root()) };
+        match Box::pin(first_answer(fe, &ctx, active.file, set.clone())).await {
+            Ok(_) => drop(Box::pin(change(fe, &ctx, active, set, true, None)).await?),
+            Err(FsError::NotDone) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 async fn change(
     fe: &Frontend,
     ctx: &Ctx,
@@ -73,25 +89,26 @@ async fn change(
     let mut ctx = ctx.clone();
     let meets_writes = |request: &RequestId| {
         let state = active.state.lock();
-        !state.dirty.is_empty() || state.doubted.contains(request)
+        !state.dirty.is_empty() || state.is_doubted(request)
     };
     let over_writes = ctx.request.filter(|request| orders_writes && meets_writes(request));
     if let Some(request) = over_writes {
         match first_answer(fe, &ctx, active.file, set.clone()).await {
             Err(FsError::NotDone) => {}
             // Data that was dirty at the first attempt is still dirty or has been flushed: apply again.
-            Ok(_) if active.state.lock().doubted.contains(&request) => ctx.request = None,
+            Ok(_) if active.state.lock().is_doubted(&request) => ctx.request = None,
             // The dirty data was written after the first attempt.
             first => return first.map(|first| fe.with_dirty_data(first.attr)),
         }
     }
+    let of_writes = SetAttr { size, mtime: set.mtime, ..SetAttr::default() };
     let changes = set != SetAttr::default();
     let action = Action::SetAttr { ino: active.file.ino, set, may_write, if_ctime };
     let outcome = fe.propose(&ctx, active.file.fs, || Ok(action.clone())).await;
     if let Some(request) = over_writes
         && matches!(outcome, Ok(_) | Err(FsError::Uncertain))
     {
-        active.state.lock().doubt(request, outcome.is_err());
+        active.state.lock().doubt(request, outcome.is_err().then_some(of_writes));
     }
     match outcome? {
         Reply::Attr { mut attr, drain, .. } => {

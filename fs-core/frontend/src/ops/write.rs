@@ -37,6 +37,7 @@ pub(crate) async fn write(fe: &Frontend, ctx: &Ctx, request: Write) -> Result<Wr
         return Ok(reply);
     }
     let active = fe.inodes.get(file);
+    super::setattr::settle_doubts(fe, &active).await?;
     let room = match make_room(fe, &active, &request).await {
         Ok(room) => room,
         // A retried append that completed before space ran out still succeeds.

@@ -97,6 +97,7 @@ async fn commit(
 ) -> Result<(), FsError> {
     let &WriteDirect { file, open, range, .. } = request;
     let active = fe.inodes.get(file);
+    super::setattr::settle_doubts(fe, &active).await?;
     let _turn = fe.write_back().direct_turn(&active).await?;
     let _quota = fe.unlocked(|| admit(fe, ctx, &active, open, range, 0)).await?;
     let stripes = &grant.as_ref().ok_or(REFUSED)?.stripes;

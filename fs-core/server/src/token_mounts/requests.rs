@@ -83,7 +83,7 @@ impl Gate {
                 return Err(FsError::AccessDenied);
             }
             // A snapshot has the space of its filesystem.
-            Request::StatFs(wanted) if !wanted.fs.is_live() => (wanted.fs, wanted.at) = (grant.root.fs, None),
+            Request::StatFs(wanted) if !wanted.fs.is_live() => wanted.fs = grant.root.fs,
             Request::StatFs(wanted) if wanted.fs != grant.root.fs => return Err(FsError::Stale),
             // FUSE has no share modes, and they would lock other clients out of files.
             Request::Open(open) if open.deny.read || open.deny.write => return Err(FsError::NotSupported),

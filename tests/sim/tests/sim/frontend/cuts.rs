@@ -99,3 +99,20 @@ async fn an_open_that_has_made_room_has_a_first_answer() {
     cut.clone().run(&real, &numbered()).await.unwrap();
     cut.run(&real, &again).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_truncate_with_an_unknown_outcome_keeps_later_writes() {
+    let weather = Weather::default();
+    let mut rig = Rig::in_weather(4096, &weather);
+    let (real, top) = rig.start().await;
+    let f = file(&real, top, "f").await;
+    write(&real, f, 0, b"old data").await.unwrap();
+    let cut = cuts(top, f)[0].clone();
+    weather.set(Mishap::Reply, 100);
+    assert_eq!(cut.clone().run(&real, &numbered()).await.err(), Some(FsError::Uncertain));
+    weather.set(Mishap::Reply, 0);
+    write(&real, f, 0, b"new").await.unwrap();
+    commit(&real, f).await.unwrap();
+    cut.run(&real, &numbered()).await.unwrap();
+    assert_eq!(read(&real, f, 0, 99).await, "new");
+}
