@@ -416,6 +416,15 @@ impl Vfs for Model {
     }
 
     async fn write(&self, ctx: &Ctx, request: Write) -> FsResult<WriteReply> {
+        if let Some(id) = ctx.request.filter(|_| ctx.again && request == Write::progress_query(request.file))
+        {
+            // Every change is made in one step.
+            let mut state = self.state();
+            state.replay.first::<WriteReply>(id).map(drop).or_else(|_| state.replay.first::<()>(id))?;
+            let all = Commit { file: request.file, range: types::ByteRange::new(0, u64::MAX) };
+            let verifier = state.commit(&all)?.verifier;
+            return Ok(WriteReply { offset: u64::MAX, durability: Durability::File, verifier });
+        }
         let volatile = request.durability == Durability::Unstable;
         self.change_or(ctx, volatile, |state| state.write(ctx, &request), |_, reply| Ok(reply))
     }

@@ -545,3 +545,16 @@ fn stream_actions_are_frozen() {
     frozen(Action::RemoveStream { ino, name: name.clone(), seen, keep: true }, "510201610301");
     frozen(Action::RenameStream { ino, from: name, to, seen }, "52020161016203");
 }
+
+#[test]
+fn the_progress_of_a_punch_is_frozen_and_needs_cluster_version_6() {
+    use map::Machine;
+    let action =
+        Action::Space { ino: InodeId(2), range: ByteRange::new(0, 9), space: Space::Punch, extend: false };
+    let plain = Command::new(Time::default(), Cred::root(), FsId(1), action);
+    let request = RequestId { client: 1, channel: 2, sequence: 3, step: 4 };
+    let appends = vec![Append { request, done: Appended { offset: 0, bytes: 9, whole: true } }];
+    let recorded = encode_command(&Command { appends, ..plain.clone() });
+    assert_eq!(recorded, [encode_command(&plain), vec![1, 1, 2, 3, 4, 0, 9, 1]].concat());
+    assert_eq!(crate::Namespace.required_version(&recorded.into()), Ok(crate::VERSION_6));
+}

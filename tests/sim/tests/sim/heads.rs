@@ -9,6 +9,7 @@ mod owners;
 mod proxy;
 mod reconnect;
 mod requests;
+mod resend;
 mod token_limits;
 mod token_mounts;
 mod token_snapshots;

@@ -246,6 +246,33 @@ async fn try_exports(fixture: &Fixture) {
 }
 
 #[test]
+fn an_exported_snapshot_has_the_live_inode_numbers() {
+    let fixture = Fixture::start("");
+    let (_mount, at) = mounted(&fixture);
+    fs::create_dir_all(at.join("a/b")).unwrap();
+    plexus(&fixture, "snapshot create default one");
+    plexus(&fixture, "export set /whole --filesystem default@one");
+    plexus(&fixture, "export set /part --filesystem default@one/a");
+    assert!(refusal(&fixture, "export set /none --filesystem default@two").contains("there is no"));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut client = Client::new(fixture.daemon.nfs(), "a").await;
+        let mut fileid = async |path| {
+            let found = handle(&mut client, path).await.unwrap();
+            client.on(&found, getattr(&[attr::FILEID])).await.unwrap()
+        };
+        let live = fileid("default/a/b").await;
+        assert_ne!(fileid("default/a/.snapshots/one/b").await, live);
+        // The exports follow the name to the next snapshot.
+        for _ in 0..2 {
+            assert_eq!(fileid("whole/a/b").await, live);
+            assert_eq!(fileid("part/b").await, live);
+            plexus(&fixture, "snapshot delete default one");
+            plexus(&fixture, "snapshot create default one");
+        }
+    });
+}
+
+#[test]
 fn a_cluster_keeps_its_snapshots_when_the_owner_dies() {
     let scratch = tempfile::TempDir::new().unwrap();
     let mut cluster = Cluster::start(scratch.path(), &ClusterOptions::default()).unwrap();

@@ -43,6 +43,8 @@ check() {
   [ "$(find . -name .snapshots)" = ./own/.snapshots ]
   [ "$(stat -c %d:%i a/large $old/a/large .snapshots/two/a/large | sort -u | wc -l)" = 3 ]
   [ $old/b/first -ef $old/b/second ]
+  # Entering a directory by another path does not move it.
+  (cd $old/a/deep && ls "$1/tree/a/$old/deep" >/dev/null && [[ $(readlink /proc/self/cwd) == */tree/$old/a/deep ]])
   refusal cmp a/large $old/a/large | grep -q differ
   refusal touch $old/new | grep -q 'Read-only'
   refusal rm $old/a/large | grep -q 'Read-only'

@@ -236,3 +236,39 @@ async fn a_request_that_its_channel_has_left_behind_appends_nothing() {
     assert_eq!(append(&real, &numbered(1, 6), log, b"six").await, Ok(4));
     assert_eq!(&read(&real, log, 0, 99).await[..], b"fivesix");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_crash_leaves_no_fragment_of_an_append_that_fits_one_command() {
+    let mut sizes = std::collections::BTreeSet::new();
+    for seed in 0..20 {
+        let weather = Weather::delaying(seed, 3);
+        let mut rig = Rig::in_weather(STRIPE, &weather);
+        let (real, top) = rig.start().await;
+        be_granted_stripes(&real, top).await;
+        let log = file(&real, top, "log").await;
+        for channel in 0..10 {
+            append(&real, &numbered(channel, 1), log, &[7; 5000]).await.unwrap();
+        }
+        weather.set(Mishap::Command, 30);
+        let _ = commit(&real, log).await;
+        weather.set(Mishap::Command, 0);
+        drop(real);
+        let (real, _) = rig.start().await;
+        let left = read(&real, log, 0, 99_999).await;
+        assert!(left.iter().all(|byte| *byte == 7));
+        sizes.insert(left.len());
+        rig.audit().await;
+    }
+    assert!(sizes.len() > 2 && sizes.iter().all(|size| size % 5000 == 0), "{sizes:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_back_stores_no_record_for_a_client_that_has_ended() {
+    let (real, top) = Rig::new(4096).start().await;
+    let log = file(&real, top, "log").await;
+    append(&real, &numbered(1, 9), log, b"dirty").await.unwrap();
+    real.end_client(&root(), EndClient { client: ClientId(77) }).await.unwrap();
+    assert_eq!(append(&real, &numbered(2, 1), log, b"+").await, Ok(5));
+    commit(&real, log).await.unwrap();
+    assert_eq!(append(&real, &numbered(1, 1), log, b"new").await, Ok(6));
+}

@@ -1,6 +1,7 @@
 //! The fixture: nodes that take turns as the owners of shards and stripes in memory.
 
 use crate::heads::proxy::{self, Link};
+use crate::heads::requests::eventually;
 use crate::heads::tokens::Tokens;
 use client::{Address, ClientOptions, VfsClient};
 use cluster::SlotTable;
@@ -242,7 +243,20 @@ impl Cluster {
         self.session(session, Some(Holding { server_id: 1 << 16, generation })).await
     }
 
-    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
+    /// Starts a mount, and waits until the next owner would wait for it.
+    pub(crate) async fn mount(&self, session: u128) -> Node {
+        let (address, links) = self.network().await;
+        let options =
+            ClientOptions { commit_after: Duration::from_secs(3600), ..ClientOptions::new(session) };
+        let vfs = VfsClient::connect(address, options).await.unwrap();
+        vfs.listen(|_| async {});
+        let line = format!("{session:032x} mount");
+        eventually("the mount is registered", async || self.sessions().contains(&line)).await;
+        Node { vfs: Arc::new(vfs), links }
+    }
+
+    /// The nodes, each behind a link of its own.
+    async fn network(&self) -> (Address, Vec<watch::Sender<Link>>) {
         let links: Vec<_> = self.nodes.iter().map(|_| watch::Sender::new(Link::Up)).collect();
         let identity = Identity::new(&self.credentials).unwrap();
         let mut addresses = Vec::new();
@@ -250,9 +264,14 @@ impl Cluster {
             let address = proxy::relay(address, link.subscribe()).await;
             addresses.push(fabric::Address::Node { address, node, identity: identity.clone() });
         }
+        (Address::Cluster(Arc::new(move || addresses.clone())), links)
+    }
+
+    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
+        let (address, links) = self.network().await;
         let options =
             ClientOptions { commit_after: Duration::from_secs(3600), holding, ..ClientOptions::new(session) };
-        let vfs = VfsClient::for_heads(Address::Cluster(Arc::new(move || addresses.clone())), options);
+        let vfs = VfsClient::for_heads(address, options);
         Node { vfs: Arc::new(vfs), links }
     }
 }
