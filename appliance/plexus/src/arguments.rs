@@ -219,7 +219,7 @@ pub(crate) enum Command {
     MountToken(crate::mount_token::MountTokenCommand),
     /// Mount a filesystem here through FUSE; stays in the foreground until unmounted
     Mount {
-        /// The filesystem, or FS/PATH for one directory of it
+        /// The filesystem, FS@SNAPSHOT for a snapshot, or either with /PATH for one directory of it
         #[arg(value_name = "FS")]
         filesystem: String,
         /// The mount point, an existing directory
