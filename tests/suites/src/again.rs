@@ -68,16 +68,15 @@ pub async fn run(vfs: &dyn Vfs, root: FileId) {
     must("cut again", vfs.setattr(&retry(6), cut(5)).await);
     assert_eq!(desk.attr(file).await.size, 10, "it was done before the others went on");
 
-    let (offset, durability) = (vfs::WriteOffset::At(0), vfs::Durability::File);
-    let write = vfs::Write { file, open: None, offset, data: "ab".into(), durability };
-    let punch =
-        vfs::Allocate { file, open: None, range: types::ByteRange::new(2, 2), how: vfs::AllocateHow::Punch };
-    for (step, change) in [(8, vfs::Request::from(write)), (9, punch.into())] {
+    let (offset, durability) = (WriteOffset::At(0), Durability::File);
+    let write = Write { file, open: None, offset, data: "ab".into(), durability };
+    let punch = Allocate { file, open: None, range: types::ByteRange::new(2, 2), how: AllocateHow::Punch };
+    for (step, change) in [(8, Request::from(write)), (9, punch.into())] {
         refused("not made yet", change.clone().run(vfs, &retry(step)).await, FsError::NotDone);
         must("change", change.clone().run(vfs, &one(step)).await);
         must("others go on", desk.write(file, 0, b"0123").await);
         must("change again", change.run(vfs, &retry(step)).await);
-        let read = vfs::Read { file, open: None, offset: 0, length: 4 };
+        let read = Read { file, open: None, offset: 0, length: 4 };
         assert_eq!(must("read", vfs.read(&desk.ctx, read).await).data, "0123");
     }
 
