@@ -206,6 +206,8 @@ fn is_remembered(args: &Args) -> bool {
         | Args::Allocate(_)
         | Args::Deallocate(_)
         | Args::Clone(_) => true,
+        // Without a count, the reply would depend on the present size of the source.
+        Args::Copy(copy) => copy.count != 0,
         _ => false,
     }
 }

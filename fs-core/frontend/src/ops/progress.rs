@@ -32,7 +32,13 @@ async fn recorded(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<Appended, Fs
 #[env::boxed]
 pub(super) async fn completed(fe: &Frontend, ctx: &Ctx, file: FileId) -> Result<u64, FsError> {
     let done = recorded(fe, ctx, file).await?;
-    done.whole.then_some(done.offset).ok_or(FsError::NotDone)
+    if !done.whole {
+        return Err(FsError::NotDone);
+    }
+    // The session now drops what it retains of that range, which may be a later write of another of its clients.
+    let active = fe.inodes.get(file);
+    fe.write_back().flush(&active).await?;
+    Ok(done.offset)
 }
 
 /// Answers a repeated write, or a [`Write::progress_query`].

@@ -51,6 +51,15 @@ impl Unnoted {
         self.0.iter().filter(meets).map(append).take(APPENDS_PER_COMMAND).collect()
     }
 
+    /// The offset of the first request in `batch` whose record does not fit into its command.
+    fn overflow(&self, batch: &Batch) -> Option<u64> {
+        let begin = batch.extents.first().filter(|_| self.0.len() > APPENDS_PER_COMMAND)?.offset;
+        let mut offsets: Vec<u64> =
+            self.0.iter().filter(|(_, range)| range.end > begin).map(|(_, range)| range.offset).collect();
+        offsets.sort_unstable();
+        offsets.get(APPENDS_PER_COMMAND).copied()
+    }
+
     fn noted(&mut self, noted: &[Append]) {
         let is_whole = |request: &RequestId| noted.iter().any(|a| a.request == *request && a.done.whole);
         self.0.retain(|(request, _)| !is_whole(request));
@@ -379,6 +388,15 @@ impl WriteBack<'_> {
         batches = in_commands(batches, &appends.0.iter().map(|(_, range)| *range).collect::<Vec<_>>());
         let (mut times, mut change, mut write_time) = (0, 0, true);
         while let Some(batch) = batches.pop_front() {
+            // Bytes that are committed without their record would be applied again after a crash.
+            let at = appends.overflow(&batch).unwrap_or(0);
+            let batch = match batch.split(at) {
+                Ok((before, after)) => {
+                    batches.push_front(after);
+                    before
+                }
+                Err(whole) => whole,
+            };
             let mut action = first.clone();
             if let Action::Commit { stripes, extents, inline, written, .. } = &mut action {
                 stripes.clone_from(&batch.stripes);

@@ -84,7 +84,10 @@ async fn clone_instead(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u6
 }
 
 async fn copy_bytes(c: &Compound<'_>, ends: &Ends, args: &CopyArgs, count: u64) -> Result<CopyOk, Status> {
-    // Writing the same bytes twice does no harm, so the pieces need no identity of their own.
+    // The pieces have no identity of their own, so there is no first reply.
+    if c.gives_first_answers() {
+        return Err(Status::DeadSession);
+    }
     let ctx = c.ctx(&ends.to)?;
     let mut done: u64 = 0;
     let mut verifier: Option<Verifier> = None;
