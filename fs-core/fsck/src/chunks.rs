@@ -249,16 +249,17 @@ impl Doubts {
     }
 
     /// What could not be explained is damage.
-    pub(crate) fn finish(self, findings: &mut Findings) {
+    pub(crate) fn finish(mut self, findings: &mut Findings) {
+        // Losses first, since the list is bounded.
+        self.lacking.sort_by_key(|it| it.missing.len() + it.away <= usize::from(it.record.parity_chunks));
         for Lacking { fs, stripe, record, missing, away } in self.lacking {
             let gone = missing.len() + away;
             let lost = gone > usize::from(record.parity_chunks);
-            let kind = if lost { Kind::Lost } else { Kind::Degraded };
             let named: Vec<String> = missing
                 .iter()
                 .map(|(drive, key)| format!("chunk {} on drive {}", key.chunk.index, drive.0))
                 .collect();
-            findings.add(kind, None, || {
+            let what = || {
                 format!(
                     "stripe {} of filesystem {} lacks {gone} of its {}+{} chunks{}{}",
                     InodeId(stripe.0),
@@ -268,7 +269,8 @@ impl Doubts {
                     if named.is_empty() { "" } else { ": " },
                     named.join(", ")
                 )
-            });
+            };
+            if lost { findings.add_lost(stripe, what) } else { findings.add(Kind::Degraded, None, what) }
         }
         for (drive, chunks) in self.away {
             findings.add(Kind::Drive, None, || {

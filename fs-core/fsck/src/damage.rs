@@ -1,7 +1,8 @@
 //! What can be wrong, and the bounded list of what is.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use types::FileId;
+use types::{FileId, StripeId};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $name:ident = $word:literal,)*) => {
@@ -117,6 +118,8 @@ pub const DAMAGE_MAX: usize = 10_000;
 pub(crate) struct Findings {
     pub(crate) found: Vec<(Kind, Option<FileId>, String)>,
     pub(crate) omitted: u64,
+    /// The position in `found` of each lost stripe.
+    pub(crate) lost: BTreeMap<StripeId, usize>,
 }
 
 impl Findings {
@@ -125,6 +128,14 @@ impl Findings {
             self.found.push((kind, file, what()));
         } else {
             self.omitted += 1;
+        }
+    }
+
+    /// Adds a lost stripe, unless it is listed already.
+    pub(crate) fn add_lost(&mut self, stripe: StripeId, what: impl FnOnce() -> String) {
+        if !self.lost.contains_key(&stripe) {
+            self.lost.extend((self.found.len() < DAMAGE_MAX).then_some((stripe, self.found.len())));
+            self.add(Kind::Lost, None, what);
         }
     }
 

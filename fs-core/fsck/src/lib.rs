@@ -21,6 +21,7 @@ mod damage;
 mod encoding;
 mod inodes;
 mod keys;
+mod losses;
 mod part;
 mod paths;
 mod quotas;
@@ -45,7 +46,7 @@ use damage::Findings;
 use drive::ChunkKey;
 use map::{MapError, OrderedMap};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{DriveId, FsId};
+use types::{DriveId, FsId, InodeId, StripeId};
 
 /// What was looked at, and all that is wrong.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,15 +107,42 @@ impl Checked {
         self.doubts.look(&view()?, &filesystems, &self.map)
     }
 
+    /// Reports those of `stripes` that are live in `view` as lost. Listings do not show damage inside of chunks, which
+    /// reads and scrubbing find.
+    ///
+    /// # Errors
+    /// When the map cannot be read.
+    pub fn add_lost(&mut self, view: &dyn OrderedMap, stripes: &BTreeSet<StripeId>) -> Result<(), MapError> {
+        for &stripe in stripes {
+            for fs in self.filesystems.keys() {
+                if view.get(&keys::stripe(*fs, stripe))?.is_some() {
+                    self.findings.add_lost(stripe, || {
+                        format!(
+                            "stripe {} of filesystem {} is damaged beyond repair",
+                            InodeId(stripe.0),
+                            fs.0
+                        )
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// What is in doubt now is damage. The paths of damaged inodes are those in `view`.
     ///
     /// # Errors
     /// When the map cannot be read.
     pub fn finish(mut self, view: &dyn OrderedMap) -> Result<Report, MapError> {
         std::mem::take(&mut self.doubts).finish(&mut self.findings);
-        let Findings { found, omitted } = std::mem::take(&mut self.findings);
+        let Findings { mut found, omitted, lost } = std::mem::take(&mut self.findings);
         let files = found.iter().filter_map(|(_, file, _)| *file);
+        let users = losses::users(view, &lost.keys().copied().collect())?;
+        let files = files.chain(users.values().flatten().map(|(file, _)| *file));
         let paths = paths::paths(view, files, &self.filesystems)?;
+        for (stripe, users) in &users {
+            found[lost[stripe]].2 += &losses::describe(users, &paths);
+        }
         let named = |(kind, file, what): (Kind, Option<_>, String)| {
             let path = file.and_then(|file| paths.get(&file));
             Damage { kind, what: path.map_or(what.clone(), |path| format!("{path}: {what}")) }

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{FileId, FsId, InodeId};
 
 /// Inodes whose path is looked for.
-const PATHS_MAX: usize = 1000;
+const PATHS_MAX: usize = 10_000;
 /// Levels of a path; a loop has no end.
 const DEPTH_MAX: usize = 256;
 
 /// A directory and the name in it.
 type Place = (FileId, String);
 
-/// The paths of up to 1000 of `files`; those that no name leads to have none.
+/// The paths of up to [`PATHS_MAX`] of `files`; those that no name leads to have none.
 pub(crate) fn paths(
     view: &dyn OrderedMap,
     files: impl Iterator<Item = FileId>,
