@@ -202,6 +202,27 @@ impl ClusterMap {
         left
     }
 
+    /// Has a filling cell rebuilt on another drive, if that takes cells and its domain is free in the row. Returns
+    /// whether it did. The chunks on the former drive stay, as strays. It needs cluster version 2.
+    pub fn redirect(&mut self, row: usize, index: usize, to: DriveId) -> bool {
+        let Some((table, group)) = self.rows().nth(row) else { return false };
+        let domain = |id: DriveId| self.drive(id).map(|drive| table.domain_of(drive));
+        let allows = |(at, cell): (usize, &Cell)| match at == index {
+            true => cell.state == CellState::Filling && cell.drive != to,
+            false => cell.state == CellState::Lost || domain(cell.drive) != domain(to),
+        };
+        if !self.is(to, DriveState::Up)
+            || index >= group.cells.len()
+            || !group.cells.iter().enumerate().all(allows)
+        {
+            return false;
+        }
+        self.list_tables();
+        self.epoch += 1;
+        self.groups[row].cells[index] = Cell { drive: to, state: CellState::Filling, epoch: self.epoch };
+        true
+    }
+
     /// A filling cell has all its chunks now. Whether there was such a cell under that epoch.
     pub fn filled(&mut self, row: usize, index: usize, epoch: u64) -> bool {
         let cell = self.groups.get_mut(row).and_then(|g| g.cells.get_mut(index));

@@ -142,6 +142,13 @@ impl ClusterMap {
         self.rows().map(margin).min().unwrap_or(0)
     }
 
+    /// Whether every cell has all its chunks, on a drive that `serves`.
+    #[must_use]
+    pub fn is_complete(&self, serves: impl Fn(DriveId) -> bool) -> bool {
+        let mut cells = self.groups.iter().flat_map(|row| &row.cells);
+        cells.all(|cell| cell.state == CellState::Serving && serves(cell.drive))
+    }
+
     /// Whether it mirrors just two domains, so that nothing can take the place of one that is away.
     #[must_use]
     pub fn is_two_way_mirror(&self) -> bool {

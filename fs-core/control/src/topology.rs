@@ -3,6 +3,7 @@
 //! Everything here is pure. [`repair`] decides how the topology changes when nodes and drives fail.
 //! Format: docs/formats/cluster.md.
 
+pub mod outage;
 pub mod repair;
 mod resize;
 #[cfg(test)]

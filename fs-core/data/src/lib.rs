@@ -17,8 +17,8 @@ pub use error::DataError;
 pub use peer::{ChunkPeer, PeerFuture, RemoteDrive, register_drive};
 pub use place::StripePlace;
 pub use store::{
-    Capacity, CellCopies, Counters, ListedStripe, PlannedStripe, RepairReport, StripeCursor, StripeListing,
-    StripeStore, StripeStoreConfig,
+    Capacity, CellCopies, Counters, DriveContents, ListedStripe, PlannedStripe, RepairReport, Strays,
+    StripeCursor, StripeListing, StripeStore, StripeStoreConfig,
 };
 pub use store::{
     Dispatcher, NodeWork, Outcome, SiblingCall, SiblingFuture, Siblings, Task, WorkerDrive, WorkerFuture,

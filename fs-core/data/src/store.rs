@@ -5,6 +5,7 @@ mod direct;
 mod dispatch;
 mod gather;
 mod list;
+mod loss;
 mod moves;
 mod read;
 mod repair;
@@ -41,6 +42,7 @@ pub use list::{ListedStripe, StripeCursor, StripeListing};
 pub use moves::CellCopies;
 pub use repair::RepairReport;
 pub use siblings::{SiblingCall, SiblingFuture, Siblings};
+pub use sweep::{DriveContents, Strays};
 pub use tasks::{Outcome, Task, WorkerDrive};
 
 /// A drive that does not answer within this has failed.
@@ -54,7 +56,8 @@ const REPAIRS: usize = 4;
 pub struct StripeStoreConfig {
     /// The map.
     pub map: ClusterMap,
-    /// How to reach its drives; a drive without a peer counts as out of reach.
+    /// How to reach its drives; a drive without a peer counts as out of reach. A peer whose drive is not in
+    /// service is only read, and only for chunks that cannot be had otherwise.
     pub peers: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
     /// Who writes, in which of its lives.
     pub writer: Writer,
@@ -100,6 +103,8 @@ fn count(counter: &AtomicU64) {
 struct View {
     map: ClusterMap,
     drives: BTreeMap<DriveId, Arc<Drive>>,
+    /// Drives that are not in service, and may still have chunks.
+    sources: BTreeMap<DriveId, Arc<dyn ChunkPeer>>,
     /// See [`ClusterMap::shares`].
     shares: BTreeMap<DriveId, u64>,
 }
@@ -133,6 +138,10 @@ struct Inner {
     moves: AtomicU64,
     following: Mutex<siblings::Following>,
     slow: Mutex<speed::SlowDrives>,
+    /// See [`StripeStore::take_unreadable`].
+    unreadable: Mutex<BTreeMap<StripeId, StripePlace>>,
+    /// See [`StripeStore::narrow_stripes`].
+    narrow_stripes: AtomicU64,
 }
 
 impl StripeStore {
@@ -160,6 +169,8 @@ impl StripeStore {
             moves: AtomicU64::new(0),
             following: Mutex::default(),
             slow: Mutex::default(),
+            unreadable: Mutex::default(),
+            narrow_stripes: AtomicU64::new(0),
         };
         Ok(StripeStore { inner: Arc::new(inner) })
     }
@@ -239,6 +250,18 @@ impl StripeStore {
     #[must_use]
     pub fn can_write(&self) -> bool {
         write::can_write(&self.inner.view())
+    }
+
+    /// How many stripes this store has placed with fewer data chunks because drives were away.
+    #[must_use]
+    pub fn narrow_stripes(&self) -> u64 {
+        self.inner.narrow_stripes.load(Ordering::Relaxed)
+    }
+
+    /// Whether every row is complete and takes stripes of full width, as far as is known.
+    #[must_use]
+    pub fn has_full_width(&self) -> bool {
+        write::has_full_width(&self.inner.view())
     }
 
     /// Writes a stripe of 1 byte to D MiB; all chunks are durable on return. An id is for one call:
@@ -370,6 +393,8 @@ impl View {
     ) -> Result<View, DataError> {
         map.validate().map_err(|error| DataError::Invalid(error.to_string()))?;
         let known = |id: &DriveId| before.and_then(|view| view.drives.get(id));
+        let is_in_service = |id: DriveId| map.drive(id).is_some_and(|drive| drive.state.is_in_service());
+        let (peers, sources): (BTreeMap<_, _>, _) = peers.into_iter().partition(|(id, _)| is_in_service(*id));
         let mut drives = BTreeMap::new();
         for (id, peer) in peers {
             let drive = match known(&id) {
@@ -378,7 +403,7 @@ impl View {
             };
             drives.insert(id, drive);
         }
-        Ok(View { shares: map.shares(), map, drives })
+        Ok(View { shares: map.shares(), map, drives, sources })
     }
 
     /// The drive of a cell, unless the cell is lost or the drive has no peer.

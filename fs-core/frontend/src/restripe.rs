@@ -2,6 +2,7 @@
 
 use crate::{Frontend, PlacedStripe};
 use namespace::Action;
+use namespace::queries::accounts;
 use std::time::Duration;
 use types::{Cred, FsError, FsId, GroupId};
 
@@ -41,8 +42,25 @@ impl Frontend {
     /// Any error from reading the metadata.
     #[env::boxed]
     pub async fn live_group(&self, stripe: types::StripeId) -> Result<Option<GroupId>, FsError> {
-        let known = self.query_stale(|map| namespace::queries::accounts::find_stripe(map, stripe)).await?;
+        let known = self.query_stale(|map| accounts::find_stripe(map, stripe)).await?;
         Ok(known.filter(|known| known.live).map(|known| known.record.group))
+    }
+
+    /// The place of a live stripe on the drives; `None` also if its filesystem is being removed.
+    ///
+    /// # Errors
+    /// Any error from reading the metadata.
+    #[env::boxed]
+    pub async fn live_stripe(&self, stripe: types::StripeId) -> Result<Option<PlacedStripe>, FsError> {
+        let slot = types::InodeId(stripe.0).slot();
+        for fs in self.query_stale(|map| accounts::filesystems_in(map, slot)).await? {
+            if self.removals().of(fs).is_some() && self.knows_stripe(fs, stripe).await? {
+                return Ok(None);
+            }
+        }
+        let known = self.query_stale(|map| accounts::find_stripe(map, stripe)).await?;
+        let on_drives = known.filter(|known| known.live && !known.record.is_tiered());
+        Ok(on_drives.map(|known| PlacedStripe::of(stripe, &known.record)))
     }
 
     /// Records that a stripe of group `from` is at `new` now. Does not return while that is in doubt.

@@ -4,9 +4,11 @@
 //! generation times `GENERATION_STEP`. A bay is a failure domain.
 
 mod adding;
+mod failed;
 mod stores;
 
 pub use adding::grow_drives;
+pub(crate) use failed::FailedDrive;
 
 use control::topology::{GENERATION_STEP, drive_number};
 use data::ChunkPeer;
@@ -49,6 +51,8 @@ pub struct Bay {
     pub open: Result<Arc<OpenDrive>, String>,
     /// Damage that was found in its log or metadata store at this start.
     pub damage: Vec<String>,
+    /// Set if the cluster map has its drive as failed.
+    pub(crate) failed: Option<FailedDrive>,
 }
 
 /// A bay whose drive has been verified, and is not yet repaired or in service.
@@ -91,6 +95,21 @@ impl Bay {
     /// Damaged replicas that were set aside on this drive.
     pub fn quarantined(&self) -> impl Iterator<Item = PathBuf> {
         QUARANTINED.iter().map(|name| self.path.join(name)).filter(|path| path.exists())
+    }
+
+    /// The way to its chunks: all requests if the drive is open, and only reads if it has failed.
+    pub(crate) fn peer(&self) -> Option<Arc<dyn ChunkPeer>> {
+        match &self.open {
+            Ok(open) => Some(open.peer.clone()),
+            Err(_) => Some(Arc::new(self.failed.clone()?)),
+        }
+    }
+
+    /// Closes a failed drive that has been read.
+    pub(crate) async fn close_failed(&self) {
+        if let Some(failed) = &self.failed {
+            failed.close().await;
+        }
     }
 
     /// The space that the drive reserves for its log and metadata store.
@@ -300,7 +319,7 @@ impl DriveSettings {
                 return Err(BayError::Parts { path, why: error.clone() });
             }
         }
-        Ok(Bay { number, drive, path, size, open: open.map(Arc::new), damage })
+        Ok(Bay { number, drive, path, size, open: open.map(Arc::new), damage, failed: None })
     }
 
     async fn serve(&self, stores: Stores, chunks: ChunkStore) -> Result<OpenDrive, String> {

@@ -4,15 +4,18 @@
 //! shards move to their new replicas. After a crash, the next start resumes from the stored cluster map.
 
 mod damage;
+mod loss;
 mod metadata_moves;
 mod resize;
 
-use crate::bays::{Bay, BayError, DriveSettings, OpenDrive, applied_bytes, next_generation};
+use crate::bays::{Bay, BayError, DriveSettings, FailedDrive, OpenDrive, applied_bytes, next_generation};
+use crate::lost_stripes::LostStripes;
 use crate::shards::{self, Shards};
 use cluster::{CellState, DomainId, DriveInfo, DriveState, MapError};
 use control::cluster_map::{self, ClusterLayout, weight};
 use control::data_directory::DataDirectoryError;
 use control::topology::drive_number;
+use control::topology::outage::Erasure;
 use data::{ChunkPeer, DataError, StripeStore};
 use drive::headroom::Headroom;
 use drive::{DriveError, DriveRequest, Writer};
@@ -59,6 +62,7 @@ pub struct DriveManager {
     changed: Notify,
     /// The epoch with which a mirror's log replica was invalidated in this run.
     invalidated: AtomicU64,
+    lost_stripes: RwLock<LostStripes>,
 }
 
 /// A damaged replica found in this run, or the reason why a drive is not in use.
@@ -169,10 +173,9 @@ impl DriveSet {
         Ok(())
     }
 
-    /// A peer for every open drive.
+    /// A peer for every drive that is open or failed.
     pub fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
-        let open = |bay: &Bay| Some((bay.drive, bay.open.as_ref().ok()?.peer.clone()));
-        self.bays.iter().filter_map(open).collect()
+        self.bays.iter().filter_map(|bay| Some((bay.drive, bay.peer()?))).collect()
     }
 
     /// The drives in service that hold a metadata store replica, with their headrooms.
@@ -313,7 +316,8 @@ impl DriveSet {
 
 pub(crate) fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
     let open = Err("out of service".to_owned());
-    Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new() }
+    let failed = Some(FailedDrive::new(settings, number, drive, tokio::runtime::Handle::current()));
+    Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new(), failed }
 }
 
 impl DriveManager {
@@ -326,6 +330,7 @@ impl DriveManager {
         shards: Shards,
     ) -> DriveManager {
         DriveManager {
+            lost_stripes: RwLock::new(loss::load(&settings)),
             settings,
             writer,
             store,
@@ -372,13 +377,19 @@ impl DriveManager {
     /// them.
     #[env::boxed]
     pub async fn fail(&self, number: u32) -> Result<(), DriveChangeError> {
-        let _guard = self.changing.lock().await;
-        self.fail_one(number, true).await
+        self.fail_after_census(number, false).await
     }
 
-    /// Puts an empty drive into the bay of one that is failed or missing.
+    /// [`Self::fail`]. If every live stripe `is_readable` now, a missing drive is not needed, whatever its rows lack.
     #[env::boxed]
-    pub async fn replace(&self, number: u32) -> Result<(), DriveChangeError> {
+    pub async fn fail_after_census(&self, number: u32, is_readable: bool) -> Result<(), DriveChangeError> {
+        let _guard = self.changing.lock().await;
+        self.fail_one(number, true, is_readable).await
+    }
+
+    /// Puts an empty drive into the bay of one that is failed or missing. See [`Self::fail_after_census`].
+    #[env::boxed]
+    pub async fn replace(&self, number: u32, is_readable: bool) -> Result<(), DriveChangeError> {
         let _guard = self.changing.lock().await;
         let current = self.current();
         let bay = find(&current, number)?;
@@ -390,10 +401,12 @@ impl DriveManager {
             if bay.serves() {
                 return Err(DriveChangeError::InService(number));
             }
-            self.fail_one(number, false).await?;
+            self.fail_one(number, false, is_readable).await?;
         }
         let info = current.layout.map.drive(bay.drive).ok_or(DriveChangeError::NoSuchDrive(number))?;
         let id = next_generation(info.id).ok_or(DriveChangeError::IdsExhausted(number))?;
+        self.check_erasable(bay.drive, Erasure::Replace).await?;
+        find(&self.current(), number)?.close_failed().await;
         self.settings.clear(bay.number, failed).await?;
         let share = info.weight;
         let bytes =
@@ -415,7 +428,12 @@ impl DriveManager {
         self.install(next).await
     }
 
-    async fn fail_one(&self, number: u32, move_chunks: bool) -> Result<(), DriveChangeError> {
+    async fn fail_one(
+        &self,
+        number: u32,
+        move_chunks: bool,
+        is_readable: bool,
+    ) -> Result<(), DriveChangeError> {
         let current = self.current();
         let bay = find(&current, number)?;
         let mut next = DriveSet::clone(&current);
@@ -425,7 +443,7 @@ impl DriveManager {
         }
         map.fail_drive(bay.drive)?;
         set_bay(&mut next, out_of_service(&self.settings, bay.number, bay.drive));
-        self.check_removable(&next, bay)?;
+        self.check_removable(&next, bay, is_readable && !bay.serves())?;
         if move_chunks {
             let left = next.layout.map.replace_lost();
             tracing::info!(bay = number, cells_without_drive = left, "drive out of service");
@@ -443,14 +461,14 @@ impl DriveManager {
     }
 
     /// Refuses a change that would make a temporary loss permanent.
-    fn check_removable(&self, next: &DriveSet, bay: &Bay) -> Result<(), DriveChangeError> {
+    fn check_removable(&self, next: &DriveSet, bay: &Bay, is_unneeded: bool) -> Result<(), DriveChangeError> {
         let number = u32::from(bay.number);
         let lose = |why: String| Err(DriveChangeError::WouldLoseData(number, why));
         let parity = next.layout.map.scheme.parity();
         let damage = next.worst_damage();
-        if damage > parity {
+        if damage > parity && !is_unneeded {
             return lose(format!(
-                "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt"
+                "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt, or delete any files that `plexus fsck` lists as lost"
             ));
         }
         let mut placements = next.layout.log_replicas.iter().chain(&next.layout.store_replicas);
@@ -546,6 +564,7 @@ impl DriveManager {
         for open in self.current().bays.iter().filter_map(|bay| bay.open.as_ref().ok()) {
             open.close().await;
         }
+        join_all(self.current().bays.iter().map(Bay::close_failed)).await;
         closed
     }
 }

@@ -11,5 +11,6 @@ pub mod bays;
 pub mod cluster_node;
 pub mod drives;
 pub mod headrooms;
+pub mod lost_stripes;
 pub mod replica_monitor;
 pub mod shards;

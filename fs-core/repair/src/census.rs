@@ -1,18 +1,24 @@
 //! Counts how many bytes survive how many more failures, when `status` asks and some stripes lack chunks.
 
 use super::stripes::failures_left;
-use super::{StripeWalk, Worker};
+use super::{MapKeeper, StripeWalk, Worker};
+use crate::refill::Cursor;
+use cluster::ClusterMap;
+use frontend::Frontend;
+use std::collections::BTreeSet;
 use std::time::Instant;
-use types::FsError;
+use types::{DriveId, FsError};
 
 /// A census is followed by a pause this many times as long.
 const REST_FACTOR: u32 = 10;
 
 /// Bytes of data in live stripes.
 #[derive(Clone)]
-pub(super) struct Census {
-    pub(super) by_failures_left: Vec<u64>,
-    pub(super) unreadable: u64,
+pub struct Census {
+    /// Indexed by the further failures that they survive.
+    pub by_failures_left: Vec<u64>,
+    /// In stripes that lack too many chunks.
+    pub unreadable: u64,
 }
 
 impl Worker {
@@ -28,25 +34,53 @@ impl Worker {
     async fn census(&self) -> Result<Census, FsError> {
         let (map, serving) = (self.keeper.store().map(), self.keeper.serving());
         let cursor = self.progress.cursor.lock().clone();
-        let mut census = Census { by_failures_left: vec![0; map.scheme.parity() + 1], unreadable: 0 };
-        let mut walk = StripeWalk::new(&self.files).await?;
-        while let Some((fs, stripes)) = walk.next().await? {
-            for stripe in stripes {
-                let is_rebuilt =
-                    |cell| cursor.as_ref().is_some_and(|cursor| cursor.has_passed(fs, &stripe, cell));
-                let Some(left) = failures_left(&map, &stripe, &serving, is_rebuilt) else { continue };
-                // Its drives are all in one node.
-                let is_local = map.table_of(stripe.group).is_some_and(|table| table.per_drive);
-                match usize::try_from(if is_local { left.min(0) } else { left }) {
-                    Ok(left) => {
-                        let bytes = &mut census.by_failures_left;
-                        bytes.resize(bytes.len().max(left + 1), 0);
-                        bytes[left] += u64::from(stripe.length);
-                    }
-                    Err(_) => census.unreadable += u64::from(stripe.length),
+        count(&self.files, &map, &serving, cursor.as_deref()).await
+    }
+}
+
+/// The census as it would be if only the drives in `serving` answered.
+#[env::boxed]
+pub async fn census(
+    files: &Frontend,
+    map: &ClusterMap,
+    serving: &BTreeSet<DriveId>,
+) -> Result<Census, FsError> {
+    count(files, map, serving, None).await
+}
+
+/// Whether all live stripes are readable although some rows lack more cells than parity covers, as after the lost
+/// files have been deleted. The missing drives can be given up then.
+#[env::boxed]
+pub async fn is_readable_beyond_parity(files: &Frontend, keeper: &dyn MapKeeper) -> bool {
+    let (map, serving) = (keeper.store().map(), keeper.serving());
+    map.margin(|drive| serving.contains(&drive)) < 0
+        && count(files, &map, &serving, None).await.is_ok_and(|census| census.unreadable == 0)
+        && keeper.serving() == serving
+}
+
+async fn count(
+    files: &Frontend,
+    map: &ClusterMap,
+    serving: &BTreeSet<DriveId>,
+    cursor: Option<&Cursor>,
+) -> Result<Census, FsError> {
+    let mut census = Census { by_failures_left: vec![0; map.scheme.parity() + 1], unreadable: 0 };
+    let mut walk = StripeWalk::new(files).await?;
+    while let Some((fs, stripes)) = walk.next().await? {
+        for stripe in stripes {
+            let is_rebuilt = |cell| cursor.is_some_and(|cursor| cursor.has_passed(fs, &stripe, cell));
+            let Some(left) = failures_left(map, &stripe, serving, is_rebuilt) else { continue };
+            // Its drives are all in one node.
+            let is_local = map.table_of(stripe.group).is_some_and(|table| table.per_drive);
+            match usize::try_from(if is_local { left.min(0) } else { left }) {
+                Ok(left) => {
+                    let bytes = &mut census.by_failures_left;
+                    bytes.resize(bytes.len().max(left + 1), 0);
+                    bytes[left] += u64::from(stripe.length);
                 }
+                Err(_) => census.unreadable += u64::from(stripe.length),
             }
         }
-        Ok(census)
     }
+    Ok(census)
 }

@@ -3,8 +3,8 @@
 //! A node that was restored from a backup or a snapshot looks like one that was only switched off. Until its
 //! current run has passed this check, its drives do not count towards the redundancy.
 
-use crate::Failure;
 use crate::stripes::{StripeWalk, cells_of, repair};
+use crate::{Failure, LostStripes, losses};
 use cluster::CellState;
 use control::topology::node_of_drive;
 use data::ChunkPeer;
@@ -61,6 +61,7 @@ async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(),
         }
     }
     let (map, mut rewritten, mut lacking) = (store.map(), 0, 0);
+    let mut lost = LostStripes::new();
     let mut walk = StripeWalk::new(files).await?;
     while !present.is_empty()
         && let Some((fs, stripes)) = walk.next().await?
@@ -78,7 +79,11 @@ async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(),
             if let Some((_, index)) = cells_of(&stripe).zip(0u8..).find(is_missing) {
                 let repaired = repair(store, files, fs, stripe).await;
                 rewritten += repaired.written;
-                lacking += u64::from(repaired.away.contains(&index));
+                if repaired.is_lost && lost.len() < losses::LOST_MAX {
+                    lost.insert(stripe.stripe);
+                } else {
+                    lacking += u64::from(repaired.away.contains(&index));
+                }
             }
         }
     }
@@ -88,6 +93,9 @@ async fn check(ownership: &Ownership, files: &Frontend, node: u32) -> Result<(),
             rewritten,
             "rewrote chunks that the node had lost; was it restored from an older copy?"
         );
+    }
+    if !losses::record(ownership, &lost).await? {
+        return Err(losses::beyond_repair(lost.len()).into());
     }
     if lacking > 0 { Err(format!("{lacking} of them cannot be rebuilt now").into()) } else { Ok(()) }
 }

@@ -3,11 +3,12 @@
 use super::{Failure, Progress};
 use async_trait::async_trait;
 use cluster::{ClusterMap, DriveState, Scheme};
-use control::topology::drive_number;
+use control::topology::{drive_number, node_of_drive};
 use data::{StripeStore, Workers};
 use frontend::Frontend;
 use node::cluster_node::{Ownership, RemoteWorkers};
 use node::drives::DriveManager;
+use node::lost_stripes::{LostEdit, LostStripes};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +31,16 @@ pub trait MapKeeper: Send + Sync + 'static {
     fn is_checked(&self) -> bool;
     /// The other nodes, if there can be any.
     fn workers(&self) -> Option<Arc<dyn Workers>>;
-    /// The nodes that have not answered for at least `silence`.
+    /// The nodes that have not answered for at least `silence`, except those in maintenance.
     fn silent_nodes(&self, silence: Duration) -> Vec<u32>;
     /// Takes drives out of service for good, as `drive fail` does.
     async fn give_up(&self, drives: &[DriveId]) -> Result<(), Failure>;
     /// Changes the map. When this returns, with or without an error, the store has the map that is durable.
     async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure>;
+    /// The stripes that are recorded as damaged beyond repair.
+    fn lost_stripes(&self) -> LostStripes;
+    /// Changes that record atomically and durably.
+    async fn edit_lost(&self, edit: &LostEdit<'_>) -> Result<(), Failure>;
     /// Removes emptied drives, and begins a change of the protection that was waiting for nodes. Returns what such a
     /// change is still waiting for.
     async fn settle(
@@ -94,6 +99,14 @@ impl MapKeeper for DriveManager {
         Ok(self.edit_map(edit).await?)
     }
 
+    fn lost_stripes(&self) -> LostStripes {
+        DriveManager::lost_stripes(self)
+    }
+
+    async fn edit_lost(&self, edit: &LostEdit<'_>) -> Result<(), Failure> {
+        Ok(self.edit_lost_stripes(edit).await?)
+    }
+
     async fn settle(&self, _: &ClusterMap, _: &Frontend, _: &Progress) -> Result<Option<String>, Failure> {
         self.settle_replicas().await?;
         self.finish_drains().await?;
@@ -124,16 +137,28 @@ impl MapKeeper for Ownership {
     }
 
     fn silent_nodes(&self, silence: Duration) -> Vec<u32> {
-        let node = self.node();
-        let is_silent = |id: &u32| !node.is_up(*id) && node.silence_of(*id) >= silence;
+        let (node, maintenance) = (self.node(), self.maintenance());
+        let is_silent =
+            |id: &u32| !node.is_up(*id) && node.silence_of(*id) >= silence && !maintenance.0.contains_key(id);
         node.topology().members().map(|member| member.id).filter(is_silent).collect()
     }
 
     async fn give_up(&self, drives: &[DriveId]) -> Result<(), Failure> {
+        if drives.iter().any(|drive| self.maintenance().0.contains_key(&node_of_drive(*drive))) {
+            return Err("its node is in maintenance".into());
+        }
         let changed = self.change(|topology, observed| {
             drives.iter().try_for_each(|drive| topology.fail_drive(drive_number(*drive), observed))
         });
         Ok(changed.await?)
+    }
+
+    fn lost_stripes(&self) -> LostStripes {
+        Ownership::lost_stripes(self)
+    }
+
+    async fn edit_lost(&self, edit: &LostEdit<'_>) -> Result<(), Failure> {
+        Ok(self.edit_lost_stripes(edit).await?)
     }
 
     async fn edit(&self, edit: &MapEdit<'_>) -> Result<(), Failure> {
@@ -147,8 +172,11 @@ impl MapKeeper for Ownership {
         progress: &Progress,
     ) -> Result<Option<String>, Failure> {
         if map.drives.iter().any(|drive| drive.state == DriveState::Draining) {
-            let finished = self.change(|topology, _| {
-                topology.finish_drains();
+            let finished = self.change(|topology, observed| {
+                // A drive without cells may have returned with chunks that are needed.
+                if map.is_complete(|drive| observed.serving.contains(&drive)) {
+                    topology.finish_drains();
+                }
                 Ok(())
             });
             finished.await?;

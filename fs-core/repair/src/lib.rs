@@ -2,8 +2,8 @@
 //!
 //! The task [`run`] does one thing at a time, in this order: `refill` rebuilds lost chunks, `rebalance` moves
 //! cells to new drives and off draining ones, and `reencode` rewrites stripes after a change of the
-//! protection. They never overlap, so it is safe to delete stray copies. The cluster map is the only stored
-//! state, so a crash only costs repeated work.
+//! protection. They never overlap, so it is safe to delete stray copies. The only stored state is the cluster
+//! map and the record of `losses`, so a crash only costs repeated work.
 //!
 //! This task plans and records. The nodes that receive the chunks read and write them ([`Dispatcher`]). In a
 //! cluster, [`inventory`] also checks the chunks of each restarted node.
@@ -14,29 +14,36 @@ mod census;
 pub mod integrity;
 pub mod inventory;
 mod keeper;
+mod losses;
 mod progress;
 mod rebalance;
 mod reencode;
 mod refill;
+mod returns;
 mod siblings;
 mod stripes;
+mod targets;
 mod watchdog;
 
+pub use census::{Census, census, is_readable_beyond_parity};
 pub use keeper::{MapEdit, MapKeeper, bytes_needed};
+pub use node::lost_stripes::{LostEdit, LostStripes};
 pub use progress::{Progress, Status, Work, WorkKind};
 pub use siblings::join_stores;
 
 use cluster::{ClusterMap, DriveState, Rebalance};
 use control::topology::drive_number;
-use data::Dispatcher;
+use data::{Dispatcher, Strays};
 use frontend::Frontend;
+use returns::Returns;
 use std::error::Error;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use stripes::{StripeWalk, cells_of};
-use types::{DriveId, GroupId};
+use tokio::sync::Notify;
+use types::DriveId;
 
 /// The pause after a step that failed; it doubles up to the second.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -71,6 +78,8 @@ struct Worker {
     dispatcher: Dispatcher,
     /// An earlier run or owner was re-encoding.
     has_resumed: bool,
+    /// Notified when stripes leave the record of lost ones.
+    losses_resolved: Notify,
 }
 
 /// Works whenever there is something to do. It never ends, and may be dropped at any moment.
@@ -85,16 +94,23 @@ pub async fn run(
     join_stores(keeper.store(), files.owners());
     let dispatcher = Dispatcher::new(keeper.store().clone(), keeper.workers(), settings.rate);
     progress.dispatcher.get_or_init(|| dispatcher.clone());
-    let worker = Worker { keeper, files, progress, dispatcher, has_resumed };
-    tokio::join!(worker.work(), worker.take_censuses(), worker.watch(settings.replace_after));
+    let worker = Worker { keeper, files, progress, dispatcher, has_resumed, losses_resolved: Notify::new() };
+    tokio::join!(
+        worker.work(),
+        worker.take_censuses(),
+        worker.review_losses(),
+        worker.audit_after_returns(),
+        worker.watch(settings.replace_after)
+    );
 }
 
 impl Worker {
     async fn work(&self) {
         let (store, mut backoff, mut planned) = (self.keeper.store(), PAUSE, None);
+        let mut returns = Returns::new(&store.map());
         loop {
             let map = store.map();
-            let pause = match self.step(&map, &mut planned).await {
+            let pause = match self.step(&map, &mut planned, &mut returns).await {
                 Err(error) if store.epoch() == map.epoch => {
                     tracing::warn!(%error, "cannot move or rebuild all data now; will retry");
                     self.progress.failed.fetch_add(1, Ordering::Relaxed);
@@ -116,8 +132,12 @@ impl Worker {
                     if self.progress.has_copies.load(Ordering::Relaxed) { PAUSE_MAX } else { Duration::MAX }
                 }
             };
-            // After a change of the map, or when the pause is over.
-            let _ = tokio::time::timeout(pause, self.keeper.changed()).await;
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(pause, self.keeper.changed()) => {}
+                // Their strays were kept.
+                () = self.losses_resolved.notified() => self.progress.has_copies.store(true, Ordering::Relaxed),
+            }
         }
     }
 
@@ -126,8 +146,10 @@ impl Worker {
         &self,
         map: &ClusterMap,
         planned: &mut Option<(u64, Option<Rebalance>)>,
+        returns: &mut Returns,
     ) -> Result<Next, Failure> {
-        if let Some(next) = self.refill(map).await? {
+        let has_returns = self.note_returns(map, returns).await;
+        if let Some(next) = self.refill(map, has_returns).await? {
             return Ok(next);
         }
         if self.files.cluster_version() < namespace::VERSION_2 {
@@ -138,6 +160,13 @@ impl Worker {
         store.outlive_former_maps().await;
         store.await_siblings().await?;
         let pending = self.keeper.settle(map, &self.files, &self.progress).await?;
+        if store.epoch() == map.epoch
+            && self.obstacle(map).is_none()
+            && map.is_complete(|_| true)
+            && let Err(error) = self.sweep_returns(returns).await
+        {
+            tracing::warn!(%error, "a returned drive keeps some of its former chunks for now");
+        }
         if store.epoch() != map.epoch {
             return Ok(Next::Again);
         }
@@ -171,6 +200,7 @@ impl Worker {
             return self.reencode(map).await;
         }
         if self.progress.has_copies.load(Ordering::Relaxed)
+            && returns.is_swept()
             && (map.tables.is_empty() || self.delete_strays(map).await)
         {
             self.progress.has_copies.store(false, Ordering::Relaxed);
@@ -200,20 +230,20 @@ impl Worker {
         }
     }
 
-    async fn delete_strays_of(&self, drive: DriveId, group: Option<GroupId>) -> Result<(), data::DataError> {
+    async fn delete_strays_of(&self, drive: DriveId, which: Strays) -> Result<(), data::DataError> {
         let files = self.files.clone();
         let is_dead = move |key: drive::ChunkKey| {
             let files = files.clone();
             async move { files.live_group(key.chunk.stripe).await.is_ok_and(|live| live != Some(key.group)) }
         };
-        self.keeper.store().delete_strays(drive, group, is_dead).await
+        self.keeper.store().delete_strays(drive, which, is_dead).await
     }
 
     /// Deletes what interrupted moves have left on any drive. Returns whether all drives answered.
     async fn delete_strays(&self, map: &ClusterMap) -> bool {
         let mut is_complete = true;
         for drive in in_service(map).collect::<Vec<_>>() {
-            is_complete &= self.delete_strays_of(drive, None).await.is_ok();
+            is_complete &= self.delete_strays_of(drive, Strays::Surplus).await.is_ok();
         }
         is_complete
     }

@@ -27,6 +27,8 @@ pub struct Progress {
     moves: AsyncMutex<()>,
     /// Drives may have copies of chunks that no stripe names.
     pub(crate) has_copies: AtomicBool,
+    /// The usage audits that returned drives are waiting for.
+    pub(super) audits_wanted: watch::Sender<u64>,
     job: Mutex<Option<Job>>,
     /// The epoch of the last map that left nothing to do.
     finished: AtomicU64,
@@ -98,6 +100,7 @@ impl Default for Progress {
             moves: AsyncMutex::default(),
             // An earlier run may have left some.
             has_copies: AtomicBool::new(true),
+            audits_wanted: watch::Sender::new(0),
             job: Mutex::default(),
             finished: AtomicU64::new(0),
             cursor: Mutex::default(),
@@ -151,7 +154,7 @@ impl Progress {
 
     /// Whether drives may have copies of chunks that no stripe names.
     pub fn has_copies(&self) -> bool {
-        self.has_copies.load(Ordering::Relaxed)
+        self.has_copies.load(Ordering::Relaxed) || *self.audits_wanted.borrow() > 0
     }
 
     /// The bytes rebuilt since the start.

@@ -35,9 +35,9 @@ impl Worker {
                 copies.switch(self.keeper.edit(&apply)).await??;
             }
             let sources: BTreeSet<_> =
-                moves.iter().map(|step| (step.from, map.group_of_row(step.row))).collect();
+                moves.iter().filter_map(|step| Some((step.from, map.group_of_row(step.row)?))).collect();
             for (drive, group) in sources {
-                self.delete_strays_of(drive, group).await?;
+                self.delete_strays_of(drive, data::Strays::Moved(group)).await?;
             }
             let now = store.map();
             if now.epoch == epoch {

@@ -50,9 +50,11 @@ impl Worker {
     /// Goes on after a stripe that cannot be rewritten, and returns the first such error.
     async fn rewrite_all(&self, map: &ClusterMap, superseded: &mut Superseded) -> Result<(), Failure> {
         let (store, mut result) = (self.keeper.store(), Ok(()));
+        let (lost, mut skipped) = (self.keeper.lost_stripes(), 0);
         let mut walk = StripeWalk::new(&self.files).await?;
         while let Some((fs, mut stripes)) = walk.next().await? {
             stripes.retain(|stripe| !map.table().has(stripe.group));
+            skipped += stripes.extract_if(.., |stripe| lost.contains(&stripe.stripe)).count();
             if !stripes.is_empty() && (store.epoch() != map.epoch || self.obstacle(map).is_some()) {
                 break;
             }
@@ -71,7 +73,7 @@ impl Worker {
                 result = result.and(Err(error));
             }
         }
-        result
+        if skipped > 0 { result.and(Err(crate::losses::beyond_repair(skipped).into())) } else { result }
     }
 
     /// Returns the stripes that stay as they are. No rewrite is abandoned halfway.

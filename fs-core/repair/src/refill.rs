@@ -2,8 +2,11 @@
 
 use super::stripes::{Repaired, chunk_bytes, failures_left, repair_with};
 use super::{Failure, Next, POLL_INTERVAL, StripeWalk, Worker, cells_of, does_not_answer};
-use crate::WorkKind;
+use crate::targets::{self, Targets};
+use crate::{LostStripes, WorkKind, in_service, losses};
 use cluster::{CellState, ClusterMap};
+use control::topology::drive_number;
+use data::Strays;
 use env::SpawnIn;
 use frontend::PlacedStripe;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +20,7 @@ use types::{DriveId, FsId, StripeId};
 const QUEUED_PER_NODE: usize = 32;
 
 /// Row and position.
-type Cells = BTreeSet<(usize, usize)>;
+pub(super) type Cells = BTreeSet<(usize, usize)>;
 
 /// The state at the start of a pass, which fixes the order of its stripes.
 struct Pass {
@@ -68,6 +71,8 @@ struct Repairs {
     order: BTreeMap<Position, bool>,
     /// The cells that still lack a chunk.
     lacking: Cells,
+    /// The stripes that are damaged beyond repair.
+    lost: LostStripes,
 }
 
 impl Cursor {
@@ -78,7 +83,7 @@ impl Cursor {
     }
 }
 
-fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize), DriveId)> {
+pub(super) fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize), DriveId)> {
     map.groups.iter().enumerate().flat_map(|(row, group)| {
         let cells = group.cells.iter().enumerate().filter(|(_, cell)| cell.state == CellState::Filling);
         cells.map(move |(at, cell)| ((row, at), cell.drive))
@@ -86,13 +91,39 @@ fn filling(map: &ClusterMap) -> impl Iterator<Item = ((usize, usize), DriveId)> 
 }
 
 impl Worker {
-    /// One pass over all stripes; `None` if no cell is filling.
-    pub(super) async fn refill(&self, map: &ClusterMap) -> Result<Option<Next>, Failure> {
+    /// One pass over all stripes; `None` if no cell is filling. `has_returns`: a drive has just returned with chunks.
+    pub(super) async fn refill(&self, map: &ClusterMap, has_returns: bool) -> Result<Option<Next>, Failure> {
         let Some((_, first)) = filling(map).next() else { return Ok(None) };
-        let pass = Arc::new(Pass::new(map.clone(), self.keeper.serving()));
-        if pass.cells.is_empty() {
+        let mut pass = Pass::new(map.clone(), self.keeper.serving());
+        if pass.cells.is_empty() && !has_returns {
             return Ok(Some(Next::Wait(WorkKind::Rebuild, does_not_answer(first))));
         }
+        // Stripes that were begun under an older map may lack what is to be filled.
+        self.keeper.store().await_siblings().await?;
+        self.files.write_back().stripes_landed().await?;
+        let Targets { redirected, too_large } = self.targets(&pass).await?;
+        if !redirected.is_empty() {
+            self.progress.has_copies.store(true, Ordering::Relaxed);
+            tracing::info!(
+                cells = redirected.len(),
+                "rebuilding on drives that have the chunks or the space"
+            );
+            let redirect = |now: &mut ClusterMap| {
+                if now.epoch == map.epoch {
+                    redirected.iter().for_each(|&((row, at), to)| _ = now.redirect(row, at, to));
+                }
+            };
+            self.keeper.edit(&redirect).await?;
+            return Ok(Some(Next::Again));
+        }
+        pass.cells.retain(|cell| !too_large.contains(cell));
+        if pass.cells.is_empty() {
+            if too_large.is_empty() {
+                return Ok(Some(Next::Wait(WorkKind::Rebuild, does_not_answer(first))));
+            }
+            return self.make_space(map, &too_large).await.map(Some);
+        }
+        let pass = Arc::new(pass);
         let lacking = self.run_pass(&pass).await;
         *self.progress.cursor.lock() = None;
         let Some(lacking) = lacking? else { return Ok(Some(Next::Again)) };
@@ -107,14 +138,66 @@ impl Worker {
             }
         };
         self.keeper.edit(&record).await?;
-        if lacking.is_empty() { Ok(Some(Next::Again)) } else { Err("some chunks cannot be rebuilt".into()) }
+        let Some(&(row, at)) = lacking.first() else { return Ok(Some(Next::Again)) };
+        let (cells, serving) = (&map.groups[row].cells, self.keeper.serving());
+        let away = cells.iter().find(|cell| cell.state != CellState::Lost && !serving.contains(&cell.drive));
+        let why = match away {
+            Some(cell) => {
+                format!("{}, and some chunks cannot be rebuilt without it", does_not_answer(cell.drive))
+            }
+            None if self.keeper.lost_stripes().len() >= losses::LOST_MAX => {
+                losses::beyond_repair(losses::LOST_MAX)
+            }
+            None => format!(
+                "some chunks could not be written to drive {}; see the log",
+                drive_number(cells[at].drive)
+            ),
+        };
+        Err(why.into())
     }
 
-    /// Returns the cells that still lack a chunk; `None` if a further failure has changed what is most urgent.
+    /// Compares the sizes of the filling cells with the contents of the drives.
+    async fn targets(&self, pass: &Pass) -> Result<Targets, Failure> {
+        let mut sizes: BTreeMap<_, u64> = filling(&pass.map).map(|(cell, _)| (cell, 0)).collect();
+        let mut walk = StripeWalk::new(&self.files).await?;
+        while let Some((_, stripes)) = walk.next().await? {
+            for stripe in &stripes {
+                let Some(row) = pass.map.row_index(stripe.group, stripe.stripe) else { continue };
+                for at in cells_of(stripe) {
+                    sizes.entry((row, at)).and_modify(|size| *size += chunk_bytes(stripe));
+                }
+            }
+        }
+        let mut drives = BTreeMap::new();
+        for drive in in_service(&pass.map).filter(|drive| pass.serving.contains(drive)).collect::<Vec<_>>() {
+            drives.extend(self.keeper.store().contents(drive).await.ok().map(|contents| (drive, contents)));
+        }
+        Ok(targets::choose(&pass.map, &sizes, drives, self.files.cluster_version() >= namespace::VERSION_2))
+    }
+
+    /// Does what may free space for `cells`, which fit no drive.
+    async fn make_space(&self, map: &ClusterMap, cells: &Cells) -> Result<Next, Failure> {
+        let full: BTreeSet<DriveId> =
+            cells.iter().map(|&(row, at)| map.groups[row].cells[at].drive).collect();
+        for &drive in &full {
+            if let Err(error) = self.delete_strays_of(drive, Strays::Duplicate).await {
+                tracing::debug!(%error, "some duplicate chunks stay on a full drive");
+            }
+        }
+        if !map.former_tables().is_empty() && self.obstacle(map).is_none() {
+            self.progress.begin_copying().await;
+            if let Ok(next) = self.reencode(map).await {
+                return Ok(next);
+            }
+        }
+        let numbers: Vec<String> = full.iter().map(|drive| drive_number(*drive).to_string()).collect();
+        let why = format!("no space on drive {}; delete files or add drives", numbers.join(", "));
+        self.progress.stall(Some(WorkKind::Rebuild), why.clone());
+        Err(why.into())
+    }
+
+    /// Returns the cells that still lack a chunk; `None` if a further failure or a new drive calls for a new plan.
     async fn run_pass(&self, pass: &Arc<Pass>) -> Result<Option<Cells>, Failure> {
-        // Stripes that were begun under an older map may lack what is to be filled.
-        self.keeper.store().await_siblings().await?;
-        self.files.write_back().stripes_landed().await?;
         let (mut urgencies, mut left) = (BTreeSet::new(), 0);
         let mut walk = StripeWalk::new(&self.files).await?;
         while let Some((_, stripes)) = walk.next().await? {
@@ -136,7 +219,9 @@ impl Worker {
                     }
                     checked = Instant::now();
                     let serving = self.keeper.serving();
-                    if self.keeper.store().map().margin(|drive| serving.contains(&drive)) < margin {
+                    let now = self.keeper.store().map();
+                    let has_new_drive = in_service(&now).any(|drive| pass.map.drive(drive).is_none());
+                    if has_new_drive || now.margin(|drive| serving.contains(&drive)) < margin {
                         // The queued repairs are dropped. At worst that leaves an orphan, as a crash would.
                         return Ok(None);
                     }
@@ -144,6 +229,10 @@ impl Worker {
             }
             // Less urgent stripes must not take their budget.
             self.end_repairs(pass, &mut repairs, 0).await?;
+        }
+        // A cell counts as complete without a stripe only if the record has that.
+        if !losses::record(&*self.keeper, &repairs.lost).await? {
+            return Err(losses::beyond_repair(repairs.lost.len()).into());
         }
         Ok(Some(repairs.lacking))
     }
@@ -160,7 +249,7 @@ impl Worker {
 
     /// Waits until at most `left` repairs are running.
     async fn end_repairs(&self, pass: &Arc<Pass>, repairs: &mut Repairs, left: usize) -> Result<(), Failure> {
-        let Repairs { running, order, lacking } = repairs;
+        let Repairs { running, order, lacking, lost } = repairs;
         while running.len() > left
             && let Some(ended) = running.join_next().await
         {
@@ -169,7 +258,13 @@ impl Worker {
             let (cells, bytes) = (pass.cells_of(&stripe), chunk_bytes(&stripe));
             self.progress.written.fetch_add(written * bytes, Ordering::Relaxed);
             self.progress.advance(cells.len() as u64 * bytes);
-            lacking.extend(cells.into_iter().filter(|(_, index)| away.contains(index)).map(|(cell, _)| cell));
+            if is_lost && lost.len() < losses::LOST_MAX {
+                lost.insert(stripe.stripe);
+            } else {
+                lacking.extend(
+                    cells.into_iter().filter(|(_, index)| away.contains(index)).map(|(cell, _)| cell),
+                );
+            }
             order.insert(position, true);
             while let Some(first) = order.first_entry().filter(|first| *first.get()) {
                 let (last, _) = first.remove_entry();

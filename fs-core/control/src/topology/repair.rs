@@ -2,6 +2,9 @@
 //!
 //! No change makes a temporary loss permanent: a drive is given up only while every stripe group keeps enough
 //! reachable chunks without it, and a voter only while a majority of the others is current.
+//!
+//! The drives of a node that is replaced only leave the cluster map. They keep their ids, so they are never formatted
+//! again: if the node returns, they are spares that still have their chunks.
 
 use super::{
     GENERATION_STEP, Layout, Topology, TopologyError, Voter, drive_number, node_of_drive, node_of_voter,
@@ -9,6 +12,9 @@ use super::{
 use cluster::{CellState, ClusterMap, DriveState};
 use std::collections::{BTreeMap, BTreeSet};
 use types::DriveId;
+
+/// The part of a drive that the replacement of a node may fill.
+const FILL_PERCENT: u64 = 90;
 
 /// What the owner knows of the nodes at one moment.
 #[derive(Clone, Debug, Default)]
@@ -23,12 +29,16 @@ pub struct Observed {
     pub serving: BTreeSet<DriveId>,
     /// Their sizes in bytes.
     pub sizes: BTreeMap<DriveId, u64>,
+    /// The bytes of their chunks.
+    pub used: BTreeMap<DriveId, u64>,
     /// Those of them that can hold a voter.
     pub voter_drives: BTreeSet<DriveId>,
     /// Voters that their nodes cannot run.
     pub failed_voters: BTreeSet<u64>,
     /// Voters that are members of all shards, and have caught up.
     pub current_voters: BTreeSet<u64>,
+    /// A census has found every live stripe readable from the working drives, whatever their rows lack.
+    pub is_all_readable: bool,
 }
 
 impl Observed {
@@ -38,6 +48,29 @@ impl Observed {
         let margin = map
             .margin(|drive| self.serving.contains(&drive) && !self.unchecked.contains(&node_of_drive(drive)));
         map.scheme.parity().saturating_add_signed(-margin)
+    }
+
+    /// A drive that gains cells from `before` to `after`, and would be too full then.
+    fn overfilled(&self, before: &ClusterMap, after: &ClusterMap) -> Option<DriveId> {
+        let count = |map: &ClusterMap, counts: fn(CellState) -> bool| {
+            let mut cells = BTreeMap::<DriveId, u64>::new();
+            for cell in map.groups.iter().flat_map(|row| &row.cells).filter(|cell| counts(cell.state)) {
+                *cells.entry(cell.drive).or_default() += 1;
+            }
+            cells
+        };
+        // The median, since a drive may also hold strays, or a part of its filling cells.
+        let complete = count(before, |state| state == CellState::Serving);
+        let mut per_cell: Vec<u64> =
+            complete.iter().filter_map(|(drive, cells)| Some(self.used.get(drive)? / cells)).collect();
+        per_cell.sort_unstable();
+        let cell_bytes = *per_cell.get(per_cell.len() / 2)?;
+        let [had, has] = [before, after].map(|map| count(map, |state| state != CellState::Lost));
+        let is_overfilled = |(drive, cells): &(DriveId, u64)| {
+            let limit = self.sizes.get(drive).map_or(0, |size| size / 100 * FILL_PERCENT);
+            had.get(drive) < Some(cells) && cells.saturating_mul(cell_bytes) > limit
+        };
+        has.into_iter().find(is_overfilled).map(|(drive, _)| drive)
     }
 
     /// How many more voters may fail; `None` if too few are current.
@@ -51,22 +84,38 @@ impl Topology {
     /// Replaces overdue nodes where others can take all their chunks, gives lost cells to working drives, and
     /// moves voters that cannot run.
     pub fn repair(&mut self, observed: &Observed) {
-        let overdue = self.members().filter(|node| observed.overdue.contains(&node.id));
-        for (id, drives) in overdue.map(|node| (node.id, node.drives.clone())).collect::<Vec<_>>() {
-            let in_use: Vec<DriveId> = drives.into_iter().filter(|drive| self.is_in_use(*drive)).collect();
-            let mut trial = self.clone();
-            if in_use.is_empty() || trial.give_up(&in_use, observed, &format!("node {id}")).is_err() {
-                continue;
-            }
-            // If the node returns, it formats these drives again and they are spares.
-            let mut staying = in_use.iter().filter(|drive| !self.is(**drive, DriveState::Draining));
-            let renewed = staying.all(|drive| trial.renew(*drive).is_ok());
-            if renewed && trial.place_lost_cells(observed) == 0 {
-                *self = trial;
+        for &id in &observed.overdue {
+            if let Ok(replaced) = self.without_nodes(&[id], observed) {
+                *self = replaced;
             }
         }
         self.place_lost_cells(observed);
         self.move_voters(observed);
+    }
+
+    /// The topology in which other drives have all cells of `nodes`, or the reason why they cannot.
+    pub fn without_nodes(&self, nodes: &[u32], observed: &Observed) -> Result<Topology, TopologyError> {
+        let drives = self.members().filter(|node| nodes.contains(&node.id)).flat_map(|node| &node.drives);
+        let in_use: Vec<DriveId> = drives.copied().filter(|drive| self.is_in_use(*drive)).collect();
+        let mut next = self.clone();
+        if in_use.is_empty() {
+            return Ok(next);
+        }
+        next.give_up(&in_use, observed, "it")?;
+        if next.place_lost_cells(observed) > 0 {
+            return Err(TopologyError::Conflict("no other failure domain can take its chunks".to_owned()));
+        }
+        if let (Some(before), Some(after)) = (&self.layout, &mut next.layout) {
+            if let Some(drive) = observed.overfilled(&before.map, &after.map) {
+                return Err(TopologyError::Conflict(format!(
+                    "its chunks would fill drive {} to over {FILL_PERCENT} %; delete files or add drives",
+                    drive_number(drive)
+                )));
+            }
+            // A drive that was being drained stays failed.
+            after.map.drives.retain(|it| !in_use.contains(&it.id) || self.is(it.id, DriveState::Draining));
+        }
+        Ok(next)
     }
 
     /// Removes a node that is down or drained, for good.
@@ -140,9 +189,12 @@ impl Topology {
         let lose =
             |why: String| Err(TopologyError::Conflict(format!("without {what} data would be lost: {why}")));
         let (damage, parity) = (observed.worst_damage(map), map.scheme.parity());
-        if damage > parity {
+        let is_unneeded = observed.is_all_readable
+            && observed.unchecked.is_empty()
+            && !drives.iter().any(|drive| observed.serving.contains(drive));
+        if damage > parity && !is_unneeded {
             return lose(format!(
-                "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt"
+                "some stripes would lack {damage} chunks and parity covers {parity}; wait until the other drives are back or rebuilt, or delete any files that `plexus fsck` lists as lost"
             ));
         }
         let stays =

@@ -145,6 +145,10 @@ impl Topology {
         let sized = |id: &DriveId| Some((self.drive_info(*id), weight(*observed.sizes.get(id)?)));
         let sized: Vec<_> = drives.filter_map(sized).collect();
         let Some(Layout { map, .. }) = &mut self.layout else { return };
+        if self.nodes.iter().flat_map(|node| &node.drives).any(|drive| map.drive(*drive).is_none()) {
+            // A spare may have strays, which are deleted only under a map with tables.
+            map.list_tables();
+        }
         for (info, weight) in sized {
             if map.drive(info.id).is_some() || map.add_drive(info).is_ok() {
                 map.set_weight(info.id, weight);

@@ -5,6 +5,8 @@
 use super::repair::Observed;
 use super::*;
 use cluster::CellState;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 fn applicant(n: u8, label: Option<&str>) -> Applicant {
     let address = SocketAddr::from(([10, 0, 0, n], 7440));
@@ -26,6 +28,8 @@ fn observe(topology: &Topology, down: &[u32]) -> Observed {
         up: up().map(|node| node.id).collect(),
         overdue: down.iter().copied().collect(),
         sizes: serving.iter().map(|drive| (*drive, 1 << 30)).collect(),
+        used: BTreeMap::new(),
+        is_all_readable: false,
         voter_drives: serving.clone(),
         serving,
         unchecked: BTreeSet::new(),
@@ -90,7 +94,60 @@ fn an_overdue_node_is_replaced_only_if_another_can_take_over() {
     assert_eq!(nodes_with(&roomy, CellState::Serving), [1, 3].into());
     assert_eq!(voter_nodes(&roomy), [1, 4, 3]);
     assert_eq!(roomy.voter_of(2).unwrap().id, 2, "it retires");
-    assert_eq!(roomy.node(2).unwrap().drives, [DriveId(100_200), DriveId(100_201)]);
+    assert_eq!(roomy.node(2).unwrap().drives, [DriveId(200), DriveId(201)], "they are not formatted again");
+    assert!(layout(&roomy).map.drive(DriveId(200)).is_none());
+    roomy.resize(&observe(&roomy, &[]));
+    assert!(roomy.is(DriveId(200), DriveState::Up), "it returns as a spare");
+}
+
+#[test]
+fn an_overdue_node_is_replaced_only_if_its_bytes_fit() {
+    for (percent, is_replaced) in [(50, true), (80, false)] {
+        let mut topology = formed(4, 0);
+        let mut observed = observe(&topology, &[4]);
+        observed.used = observed.sizes.iter().map(|(drive, size)| (*drive, size / 100 * percent)).collect();
+        topology.repair(&observed);
+        assert_eq!(topology != formed(4, 0), is_replaced, "{percent} %");
+    }
+}
+
+#[test]
+fn dead_nodes_beyond_parity_are_removed_once_no_stripe_needs_them() {
+    let mut topology = formed(5, 0);
+    let observed = observe(&topology, &[4, 5]);
+    assert!(topology.clone().remove_node(4, &observed).is_err());
+    let counted = Observed { is_all_readable: true, ..observed };
+    assert!(topology.clone().fail_drive(301, &counted).is_err(), "the census has counted on it");
+    topology.remove_node(4, &counted).unwrap();
+}
+
+#[test]
+fn only_silence_within_the_tenure_and_outside_maintenance_counts() {
+    let is_overdue = |silence, tenure, is_in_maintenance| {
+        let [silence, tenure, limit] = [silence, tenure, 600].map(Duration::from_secs);
+        outage::Absence { silence, tenure, is_in_maintenance }.is_overdue(limit)
+    };
+    assert!(is_overdue(600, 9000, false));
+    assert!(!is_overdue(599, 9000, false) && !is_overdue(9000, 599, false) && !is_overdue(9000, 9000, true));
+}
+
+#[test]
+fn a_rack_can_be_spared_unless_another_is_down() {
+    let mut topology = Topology::new([1; 16], 4, None).unwrap();
+    for (n, rack) in (1..).zip(["a", "a", "b", "c"]) {
+        topology.admit(&applicant(n, Some(rack))).unwrap();
+    }
+    assert_eq!([topology.nodes_named("a"), topology.nodes_named("3")], [Ok(vec![1, 2]), Ok(vec![3])]);
+    assert!(topology.nodes_named("5").is_err());
+    let impact = |down: &[u32]| topology.impact(&observe(&topology, down).without(&[1, 2]));
+    assert!(impact(&[]).is_tolerable());
+    let nothing = outage::Impact { data_failures_left: None, metadata_failures_left: None, can_write: false };
+    assert_eq!(impact(&[3]), nothing);
+}
+
+#[test]
+fn the_maintenance_document_is_frozen() {
+    assert_eq!(crate::snapshot::encode(&outage::Maintenance([(3, 100)].into()))[..], [1, 1, 3, 200, 1]);
 }
 
 #[test]

@@ -3,6 +3,9 @@
 //! First only what is wanted is asked for. When a chunk fails, or its drive takes longer than it
 //! lately did, as many others as needed are asked for the same blocks and the chunk is computed. For a drive that has
 //! been overtaken like this several times in a row, the others are asked at once.
+//!
+//! If that yields too few, all other drives are searched for the missing chunks, also those that are out of service.
+//! A drive that was given up still has its chunks, and a chunk's key, shape and checksums identify it anywhere.
 
 use super::speed::median;
 use super::{DEADLINE, Drive, Inner, View, count};
@@ -17,6 +20,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use types::limits::BLOCK_BYTES;
+
+/// How long a search waits for a drive.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Blocks `first..end` of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,6 +83,8 @@ pub(super) struct Gather<'a> {
     asks: JoinSet<(usize, Window, Result<Bytes, Fault>)>,
     /// How long the wanted chunks were waited for, if that was in vain.
     waited: Option<Duration>,
+    /// Whether damage is counted, and a loss is noted.
+    reports: bool,
 }
 
 impl<'a> Gather<'a> {
@@ -91,7 +99,17 @@ impl<'a> Gather<'a> {
             chunks[index].wanted = Some(window);
         }
         let order = wanted.into_iter().map(|(index, _)| index).collect();
-        Gather { inner, view: inner.view(), place, cells, order, chunks, asks: JoinSet::new(), waited: None }
+        Gather {
+            inner,
+            view: inner.view(),
+            place,
+            cells,
+            order,
+            chunks,
+            asks: JoinSet::new(),
+            waited: None,
+            reports: true,
+        }
     }
 
     /// Does not ask for chunks that are known to be bad.
@@ -100,6 +118,11 @@ impl<'a> Gather<'a> {
             self.chunks[index].fault = Some(Fault::Bad);
         }
         self
+    }
+
+    /// Does not report damage, which is known already.
+    pub(super) fn quietly(self) -> Self {
+        Gather { reports: false, ..self }
     }
 
     pub(super) async fn run(mut self) -> Result<Gathered, DataError> {
@@ -144,7 +167,7 @@ impl<'a> Gather<'a> {
                     }
                     Some(Err(error)) => return Err(DataError::Unavailable(error.to_string())),
                     None if can_hedge => widened = true,
-                    None => return Err(self.verdict()),
+                    None => return Box::pin(self.search()).await,
                 },
                 () = tokio::time::sleep_until(hedge_at), if can_hedge => {
                     count(&self.inner.counters.hedged);
@@ -152,6 +175,36 @@ impl<'a> Gather<'a> {
                 }
             }
         }
+    }
+
+    /// Asks all other drives for the chunks that their own cells cannot supply.
+    async fn search(&mut self) -> Result<Gathered, DataError> {
+        let Some(needed) = self.needed() else { return Ok(self.finish(false)) };
+        let (place, mut asks) = (*self.place, JoinSet::new());
+        for (index, (chunk, cell)) in self.chunks.iter().zip(&self.cells).enumerate() {
+            if chunk.fault.is_none() && self.view.drive_of(cell).is_some() {
+                continue;
+            }
+            let window = chunk.wanted.map_or(needed, |wanted| wanted.join(&needed));
+            let others = self.view.drives.values().filter(|drive| drive.id != cell.drive);
+            for peer in others.map(|drive| &drive.peer).chain(self.view.sources.values()) {
+                let reply = tokio::time::timeout(SEARCH_TIMEOUT, peer.call(request(&place, index, window)));
+                asks.spawn_boxed(async move {
+                    Some((index, window, verified(reply.await.ok()?.ok()?, &place, index, window)?))
+                });
+            }
+        }
+        while let Some(ended) = asks.join_next().await {
+            let Ok(Some((index, window, bytes))) = ended else { continue };
+            self.chunks[index].have = Some((window, bytes));
+            if self.missing().is_empty() {
+                return Ok(self.finish(false));
+            }
+            if let Some(done) = self.reconstruct()? {
+                return Ok(done);
+            }
+        }
+        Err(self.verdict(needed))
     }
 
     /// Asks a chunk's drive for a window.
@@ -184,7 +237,7 @@ impl<'a> Gather<'a> {
             Err(fault) => {
                 // A cell that is being filled may lack the chunk for good reason.
                 let serving = self.cells[index].state == CellState::Serving;
-                if fault == Fault::Bad && chunk.fault != Some(Fault::Bad) && serving {
+                if fault == Fault::Bad && chunk.fault != Some(Fault::Bad) && serving && self.reports {
                     count(&self.inner.counters.found);
                 }
                 if chunk.fault != Some(Fault::Bad) {
@@ -282,10 +335,13 @@ impl<'a> Gather<'a> {
     }
 
     /// Nothing more will come.
-    fn verdict(&self) -> DataError {
+    fn verdict(&self, needed: Window) -> DataError {
         let (mut bad, mut away) = (Vec::new(), Vec::new());
         for (chunk, cell) in self.chunks.iter().zip(&self.cells) {
             match chunk.fault {
+                _ if chunk.have.as_ref().is_some_and(|(have, _)| have.covers(&needed)) => {}
+                // Its drive has failed for good, so waiting does not help.
+                _ if cell.state == CellState::Lost => bad.push(cell.drive.0),
                 Some(Fault::Bad) => bad.push(cell.drive.0),
                 Some(Fault::Away) => away.push(cell.drive.0),
                 None => {}
@@ -296,6 +352,9 @@ impl<'a> Gather<'a> {
             self.place.stripe.0, self.place.scheme
         );
         if bad.len() > self.place.scheme.parity() {
+            if self.reports {
+                self.inner.note_unreadable(self.place);
+            }
             DataError::Lost(what)
         } else {
             DataError::Unavailable(what)
@@ -303,18 +362,29 @@ impl<'a> Gather<'a> {
     }
 }
 
+fn request(place: &StripePlace, index: usize, window: Window) -> DriveRequest {
+    DriveRequest::Read { key: place.key(index), first: window.first, count: window.end - window.first }
+}
+
 async fn fetch(drive: &Drive, place: &StripePlace, index: usize, window: Window) -> Result<Bytes, Fault> {
-    let key = place.key(index);
-    let request = DriveRequest::Read { key, first: window.first, count: window.end - window.first };
-    let found = match drive.call(request, DEADLINE).await {
-        Ok(DriveReply::Data(found)) => found,
-        Ok(_) => return Err(Fault::Bad),
-        Err(DriveError::Failed(_) | DriveError::Closed | DriveError::Busy) => return Err(Fault::Away),
+    let stripe = place.stripe.0;
+    match drive.call(request(place, index, window), DEADLINE).await {
+        Ok(reply) => verified(reply, place, index, window).ok_or_else(|| {
+            tracing::warn!(stripe, index, drive = drive.id.0, "the drive returned unexpected data");
+            Fault::Bad
+        }),
+        Err(DriveError::Failed(_) | DriveError::Closed | DriveError::Busy) => Err(Fault::Away),
         Err(error) => {
-            tracing::warn!(stripe = place.stripe.0, index, drive = drive.id.0, %error, "chunk not read");
-            return Err(Fault::Bad);
+            tracing::warn!(stripe, index, drive = drive.id.0, %error, "chunk not read");
+            Err(Fault::Bad)
         }
-    };
+    }
+}
+
+/// The data of a reply, if they are the intact blocks that were requested.
+fn verified(reply: DriveReply, place: &StripePlace, index: usize, window: Window) -> Option<Bytes> {
+    let DriveReply::Data(found) = reply else { return None };
+    let key = place.key(index);
     let right = found.info.key == key
         && found.info.shape == place.shape()
         && u32::from(found.info.blocks) * BLOCK_BYTES as u32 == place.chunk_length()
@@ -322,15 +392,5 @@ async fn fetch(drive: &Drive, place: &StripePlace, index: usize, window: Window)
         && found.data.len() == found.crcs.len() * BLOCK_BYTES
         && (found.verified
             || drive::chunk::verify(key.chunk, u32::from(window.first), &found.data, &found.crcs));
-    if right {
-        Ok(found.data)
-    } else {
-        tracing::warn!(
-            stripe = place.stripe.0,
-            index,
-            drive = drive.id.0,
-            "the drive returned unexpected data"
-        );
-        Err(Fault::Bad)
-    }
+    right.then_some(found.data)
 }

@@ -110,7 +110,7 @@ impl Dispatcher {
     /// the map for which `moves` were planned. One task moves cells, one call at a time.
     ///
     /// # Errors
-    /// `NoSpace`, `Lost`, `Fenced`; `Unavailable` also if the map changes meanwhile.
+    /// `NoSpace`, `Fenced`; `Unavailable` also if the map changes meanwhile.
     #[env::boxed]
     pub async fn copy_cells(
         &self,
@@ -190,7 +190,8 @@ impl CellCopies {
         dispatcher: &Dispatcher,
         copied: &(dyn Fn(u64) + Sync),
     ) -> Result<(), DataError> {
-        // What an interrupted attempt has copied. Stripes never change, so it is still right, unless it was freed.
+        // What an interrupted attempt has copied, or a returned drive has kept. Stripes never change, so it is still
+        // right, unless it was freed or damaged.
         let mut earlier: BTreeMap<ChunkKey, (ChunkInfo, CellMove)> = BTreeMap::new();
         for mut listing in self.listings(|step| step.to)? {
             while let Some(page) = listing.next().await? {
@@ -208,7 +209,12 @@ impl CellCopies {
                 for chunk in page {
                     let step = self.move_of_chunk(&chunk).filter(|step| step.from == listing.drive.id);
                     match step.map(|step| (step, earlier.remove(&chunk.key))) {
-                        Some((step, Some(found))) if found == (chunk, step) => copied(stored_bytes(&chunk)),
+                        Some((step, Some(found)))
+                            if found == (chunk, step)
+                                && self.inner.drive(step.to)?.has_intact(&chunk).await =>
+                        {
+                            copied(stored_bytes(&chunk))
+                        }
                         Some((step, _)) => batch.push((step, chunk)),
                         None => {}
                     }
@@ -321,10 +327,7 @@ pub(super) async fn copy_chunk(
             }
         }
         Err(DriveError::NotFound) => return Ok(Outcome::Gone),
-        _ => WriteChunk {
-            replace: true,
-            ..WriteChunk::new(key, shape, inner.writer, reconstruct(inner, &chunk).await?)
-        },
+        _ => WriteChunk { replace: true, ..reconstruct(inner, &chunk).await? },
     };
     to.call(DriveRequest::Write(write), DEADLINE).await.map_err(|error| drive_error(&to, error))?;
     Ok(Outcome::Copied)
@@ -342,12 +345,16 @@ async fn delete_copy(inner: &Inner, step: CellMove, key: ChunkKey) -> Result<(),
     Ok(())
 }
 
-/// Computes a chunk that its drive cannot read from the others.
-async fn reconstruct(inner: &Arc<Inner>, chunk: &ChunkInfo) -> Result<bytes::Bytes, DataError> {
+/// Computes a chunk that its drive cannot read from the others, as far as that is possible.
+async fn reconstruct(inner: &Arc<Inner>, chunk: &ChunkInfo) -> Result<WriteChunk, DataError> {
     let place = place(chunk).ok_or_else(|| DataError::BadPlace(format!("{chunk:?}")))?;
     let (cells, index) = (place.cells(&inner.view().map)?, usize::from(chunk.key.chunk.index));
     let wanted = vec![(index, Window { first: 0, end: chunk.blocks })];
-    let gathered = Gather::new(inner, &place, cells, wanted).run().await?;
+    let gathered = match Gather::new(inner, &place, cells, wanted).run().await {
+        Err(DataError::Lost(_)) => return Box::pin(super::loss::salvage(inner, &place, index)).await,
+        gathered => gathered?,
+    };
     let data = gathered.chunks.into_iter().next().map(|(_, data)| data);
-    data.ok_or_else(|| DataError::Unavailable("nothing was gathered".into()))
+    let data = data.ok_or_else(|| DataError::Unavailable("nothing was gathered".into()))?;
+    Ok(WriteChunk::new(chunk.key, chunk.shape, inner.writer, data))
 }

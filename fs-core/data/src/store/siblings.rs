@@ -35,6 +35,8 @@ pub(super) enum Step {
     Close { id: u64 },
     /// Stops tracking, and opens the gate once the store has the map of `epoch`.
     End { id: u64, epoch: u64 },
+    /// Takes the stripes that were found unreadable. From cluster version 6.
+    Unreadable,
 }
 
 /// The replies of all siblings, joined.
@@ -141,6 +143,7 @@ impl StripeStore {
                 check(following.current == Some(id))?;
                 following.closed = Some(closed);
             }
+            Step::Unreadable => return Ok(self.take_unreadable()),
             Step::End { id, epoch } => {
                 inner.reach(epoch).await;
                 inner.end_moves(id);
@@ -158,7 +161,9 @@ impl StripeStore {
     pub async fn admit(&self, place: &StripePlace, epoch: u64) -> Result<(), DataError> {
         let mut change = self.inner.begin_change().await;
         change.touches(&[*place]);
-        let map = &self.inner.view().map;
+        let view = self.inner.view();
+        super::write::count_if_narrow(&self.inner, &view, place);
+        let map = &view.map;
         let is_unchanged = epoch <= map.epoch
             && map.table().has(place.group)
             && place.cells(map)?.iter().all(|cell| cell.epoch <= epoch && cell.state != CellState::Lost);

@@ -1,17 +1,39 @@
-//! Finds chunks by group, and deletes those that moves of cells have left on other drives.
+//! Finds chunks by group, and deletes those that are not on their cells' drives: the *strays* that moves of cells
+//! leave, and the chunks of a drive that was given up and has returned.
 
 use super::list::place;
 use super::{DEADLINE, Drive, Inner, StripeStore};
-use crate::DataError;
+use crate::{DataError, StripePlace};
 use cluster::{CellState, Table};
 use drive::service::{FREE_MAX, LIST_MAX};
 use drive::{ChunkInfo, ChunkKey, DriveError, DriveReply, DriveRequest};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use types::{DriveId, GroupId};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Which strays of live stripes are deleted. Their cell's drive must have the same chunk in any case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Strays {
+    /// Those whose stripes have all their chunks, intact and in their cells.
+    Surplus,
+    /// Those of a group whose cells have just been copied.
+    Moved(GroupId),
+    /// Those of which their cell's drive has an intact copy. This makes space for chunks that exist nowhere.
+    Duplicate,
+}
+
+/// What a drive holds, in bytes of chunks with their headers.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct DriveContents {
+    /// Its free space.
+    pub free: u64,
+    /// By row and position, whether or not the cell is the drive's own.
+    pub cells: BTreeMap<(usize, usize), u64>,
+}
 
 pub(super) fn drive_error(drive: &Drive, error: DriveError) -> DataError {
     match error {
@@ -22,6 +44,11 @@ pub(super) fn drive_error(drive: &Drive, error: DriveError) -> DataError {
 }
 
 impl Drive {
+    pub(super) async fn has_intact(&self, chunk: &ChunkInfo) -> bool {
+        let reply = self.call(DriveRequest::Verify { key: chunk.key }, DEADLINE).await;
+        matches!(reply, Ok(DriveReply::Whole(found)) if found == *chunk)
+    }
+
     pub(super) async fn list(&self, from: ChunkKey, limit: usize) -> Result<Vec<ChunkInfo>, DataError> {
         match self.call(DriveRequest::List { from, limit: limit as u32 }, DEADLINE).await {
             Ok(DriveReply::Chunks(chunks)) => Ok(chunks),
@@ -78,42 +105,111 @@ impl StripeStore {
         }
     }
 
-    /// Deletes a drive's chunks, of one group or of all, whose cells are complete on other drives. It must not run
-    /// while cells are being copied or rebuilt: it would delete the copies.
+    /// Lists a drive in service.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[env::boxed]
+    pub async fn contents(&self, id: DriveId) -> Result<DriveContents, DataError> {
+        let (view, drive) = (self.inner.view(), self.inner.drive(id)?);
+        let Ok(DriveReply::Stat(stat)) = drive.call(DriveRequest::Stat, DEADLINE).await else {
+            return Err(drive_error(&drive, DriveError::Closed));
+        };
+        let (mut cells, mut listing) = (BTreeMap::new(), Listing::new(drive, 0..1 << 16));
+        while let Some(page) = listing.next().await? {
+            for chunk in page {
+                let row = view.map.row_index(chunk.key.group, chunk.key.chunk.stripe);
+                let position = place(&chunk).and_then(|it| it.positions().nth(chunk.key.chunk.index.into()));
+                if let Some(cell) = row.zip(position) {
+                    *cells.entry(cell).or_default() += super::moves::stored_bytes(&chunk);
+                }
+            }
+        }
+        Ok(DriveContents { free: stat.free, cells })
+    }
+
+    /// Whether a drive that is out of service can still be read, and has any chunk.
+    #[env::boxed]
+    pub async fn is_source(&self, id: DriveId) -> bool {
+        let Some(peer) = self.inner.view().sources.get(&id).cloned() else { return false };
+        let reply = tokio::time::timeout(DEADLINE, peer.call(DriveRequest::Stat)).await;
+        matches!(reply, Ok(Ok(DriveReply::Stat(stat))) if stat.chunks > 0)
+    }
+
+    /// Deletes a drive's chunks whose cells are on other drives. It must not run while cells are being copied: it
+    /// would delete the copies.
     ///
     /// A chunk goes only if its cell's drive has it too, or if its stripe `is_dead` in that group. So a map that was
     /// restored from an old copy cannot make this delete the last one.
     ///
     /// # Errors
-    /// `Unavailable`, `Fenced`.
+    /// `Fenced`; `Unavailable` also if some strays had to stay because another drive does not answer.
     pub async fn delete_strays<F: Future<Output = bool>>(
         &self,
         id: DriveId,
-        group: Option<GroupId>,
+        which: Strays,
         is_dead: impl Fn(ChunkKey) -> F,
     ) -> Result<(), DataError> {
         self.outlive_former_maps().await;
         self.await_siblings().await?;
-        let groups = group.map_or(0..1 << 16, |group| u32::from(group.0)..u32::from(group.0) + 1);
+        let groups = match which {
+            Strays::Moved(group) => u32::from(group.0)..u32::from(group.0) + 1,
+            Strays::Surplus | Strays::Duplicate => 0..1 << 16,
+        };
+        let (mut result, epoch) = (Ok(()), self.epoch());
         let mut listing = Listing::new(self.inner.drive(id)?, groups);
         while let Some(page) = listing.next().await? {
             // After the listing, so that no listed chunk was written under a newer map.
             let (view, mut strays) = (self.inner.view(), Vec::new());
             for chunk in page {
-                let cells = place(&chunk).and_then(|place| place.cells(&view.map).ok());
-                let cell = cells.and_then(|cells| cells.get(usize::from(chunk.key.chunk.index)).copied());
-                let Some(cell) = cell.filter(|cell| cell.state == CellState::Serving && cell.drive != id)
-                else {
+                // A rebuild may need these chunks now, and must not wait for the sweep.
+                if which == Strays::Surplus && self.epoch() != epoch {
+                    return Err(DataError::Unavailable("the cluster map has changed".into()));
+                }
+                let Some(place) = place(&chunk) else { continue };
+                let cells = place.cells(&view.map).unwrap_or_default();
+                // There is none if its table was dropped while the drive was away.
+                let cell = cells.get(usize::from(chunk.key.chunk.index));
+                if cell.is_some_and(|cell| cell.drive == id) {
                     continue;
-                };
-                let twin = self.inner.drive(cell.drive)?.list(chunk.key, 1).await?;
-                if twin.first() == Some(&chunk) || is_dead(chunk.key).await {
+                }
+                if is_dead(chunk.key).await {
                     strays.push(chunk.key);
+                } else if let Some(cell) = cell.filter(|cell| cell.state == CellState::Serving) {
+                    match self.can_spare(&chunk, &place, cell.drive, which).await {
+                        Ok(can_spare) => strays.extend(can_spare.then_some(chunk.key)),
+                        Err(error) => result = Err(error),
+                    }
                 }
             }
             self.inner.delete(&listing.drive, &strays).await?;
         }
-        Ok(())
+        result
+    }
+
+    /// Whether a stray of a live stripe may be deleted. Its cell is on `drive`.
+    #[env::boxed]
+    async fn can_spare(
+        &self,
+        stray: &ChunkInfo,
+        place: &StripePlace,
+        drive: DriveId,
+        which: Strays,
+    ) -> Result<bool, DataError> {
+        let drive = self.inner.drive(drive)?;
+        if drive.list(stray.key, 1).await?.first() != Some(stray) {
+            return Ok(false);
+        }
+        match which {
+            Strays::Moved(_) => Ok(true),
+            Strays::Duplicate => Ok(drive.has_intact(stray).await),
+            Strays::Surplus => match self.repair(place).await {
+                Ok(report) if report.away.is_empty() => Ok(true),
+                Ok(_) => Err(DataError::Unavailable(format!("stripe {} is incomplete", place.stripe.0))),
+                Err(DataError::Lost(_)) => Ok(false),
+                Err(error) => Err(error),
+            },
+        }
     }
 
     /// Whether any drive has a chunk of a table's groups.

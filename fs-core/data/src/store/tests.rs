@@ -2,6 +2,7 @@
 
 mod crash;
 mod faults;
+mod loss;
 mod moves;
 mod sharing;
 mod slow;

@@ -80,6 +80,18 @@ pub(super) fn can_write(view: &View) -> bool {
     usable_counts(view).any(|cells| cells > view.map.scheme.parity())
 }
 
+pub(super) fn has_full_width(view: &View) -> bool {
+    let scheme = view.map.scheme;
+    usable_counts(view).all(|cells| cells == scheme.width()) && view.map.is_complete(|_| true)
+}
+
+/// Counts a stripe that has fewer data chunks than it would have with all drives.
+pub(super) fn count_if_narrow(inner: &Inner, view: &View, place: &StripePlace) {
+    if place.scheme.data() < data_chunks(place.length, view.map.scheme, view.map.scheme.width()) {
+        count(&inner.narrow_stripes);
+    }
+}
+
 /// The fewest cells of a row that can take a chunk now, of those rows that can take a stripe at all.
 pub(super) fn narrowest(view: &View) -> usize {
     let wanted = view.map.scheme;
@@ -105,7 +117,7 @@ pub(super) async fn reencode(
         return Err(DataError::Invalid(format!("stripe {} needs no re-encoding", old.stripe.0)));
     }
     let group = table.group_for(old.stripe);
-    // It can wait for a drive, and would stay narrow for good.
+    // It can wait for a drive.
     if (usable(&view, cells_of(&view, group, old.stripe)).count_ones() as usize) < table.scheme.width() {
         return Err(DataError::Unavailable(format!("too few for {}", table.scheme)));
     }
@@ -241,6 +253,7 @@ async fn attempt(
     let view = inner.view();
     let place = cut(&view, stripe, group, data.len() as u32, replace)?;
     change.touches(&[place]);
+    count_if_narrow(inner, &view, &place);
     let cells = place.cells(&view.map)?;
     let chunks = encode(&*inner.codec, &place, data)?;
     // Where there is no elsewhere, patience is all there is.

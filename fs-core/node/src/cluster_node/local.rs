@@ -7,7 +7,7 @@
 use super::raft_links::RaftLinks;
 use super::wire::DriveReport;
 use super::{ClusterNode, NodeError};
-use crate::bays::{Bay, DriveSettings, OpenDrive, applied_bytes};
+use crate::bays::{Bay, DriveSettings, FailedDrive, OpenDrive, applied_bytes};
 use crate::drives::{APPLIED_COMMANDS_MAX, OPTIONS, out_of_service};
 use cluster::SlotTable;
 use control::node_directory::{NodeDirectory, NodeState};
@@ -58,6 +58,11 @@ impl Local {
     /// The open drive with this id.
     pub(super) fn drive(&self, id: DriveId) -> Option<Arc<OpenDrive>> {
         self.bays.read().values().find(|bay| bay.drive == id)?.open.clone().ok()
+    }
+
+    /// The way to the chunks of the open or failed drive with this id.
+    pub(super) fn peer(&self, id: DriveId) -> Option<Arc<dyn data::ChunkPeer>> {
+        self.bays.read().values().find(|bay| bay.drive == id)?.peer()
     }
 
     /// Writes the node's state to every working drive. A drive that fails or hangs is only logged.
@@ -226,35 +231,41 @@ impl ClusterNode {
         drive: DriveId,
     ) -> Result<(), NodeError> {
         let is_new = self.state.lock().await.formatted.get(&number) != Some(&drive);
-        let is_known = self.local.bays.read().get(&number).is_some_and(|bay| bay.drive == drive);
-        if is_known && !is_new && !topology.has_failed(drive) {
+        let known = self.local.bays.read().get(&number).map(|bay| (bay.drive, bay.failed.is_some()));
+        let is_removed = topology.is(drive, cluster::DriveState::Removed);
+        if known == Some((drive, topology.has_failed(drive))) && !is_new && !is_removed {
             return Ok(());
         }
         self.close_bay(running, number).await;
-        if topology.is(drive, cluster::DriveState::Removed) {
+        if is_removed {
             self.settings.erase(number, drive).await;
             return Ok(());
         }
         let unused = out_of_service(&self.settings, number, drive);
         if topology.has_failed(drive) {
-            self.local.bays.write().insert(number, unused);
+            let failed = FailedDrive::new(&self.settings, number, drive, self.runtime.clone());
+            running
+                .services
+                .insert(number, data::register_drive(&self.port, drive, failed.clone(), &self.cluster()));
+            self.local.bays.write().insert(number, Bay { failed: Some(failed), ..unused });
             return Ok(());
         }
         let (bay, result) = match self.open_bay(number, drive, is_new, topology.bytes_of(drive)).await {
             Ok(bay) => (bay, Ok(())),
-            Err(error) => (Bay { open: Err(error.to_string()), ..unused }, Err(error)),
+            Err(error) => (Bay { open: Err(error.to_string()), failed: None, ..unused }, Err(error)),
         };
         self.put_in_service(running, bay);
         result
     }
 
     fn put_in_service(&self, running: &mut Running, bay: Bay) {
-        let (number, open) = (bay.number, bay.open.clone());
+        let (number, drive, open) = (bay.number, bay.drive, bay.open.clone());
         self.local.bays.write().insert(number, bay);
         if let Ok(open) = open {
-            running
-                .services
-                .insert(number, data::register_drive(&self.port, open.chunks.clone(), &self.cluster()));
+            running.services.insert(
+                number,
+                data::register_drive(&self.port, drive, open.chunks.clone(), &self.cluster()),
+            );
         }
     }
 
@@ -291,6 +302,9 @@ impl ClusterNode {
     async fn close_bay(&self, running: &mut Running, number: u16) {
         running.services.remove(&number);
         let bay = self.local.bays.write().remove(&number);
+        if let Some(bay) = &bay {
+            bay.close_failed().await;
+        }
         if let Some(Ok(open)) = bay.map(|bay| bay.open) {
             let closing = self.runtime.spawn_boxed(async move { open.close().await });
             if timeout(DRIVE_TIMEOUT, closing).await.is_err() {

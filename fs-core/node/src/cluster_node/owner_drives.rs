@@ -36,9 +36,9 @@ impl Inner {
         if let Some(remote) = &self.remote {
             return remote.call(request).await;
         }
-        let drive = self.node.local.drive(self.id).ok_or(DriveError::Closed)?;
+        let peer = self.node.local.peer(self.id).ok_or(DriveError::Closed)?;
         // The chunk store outlives the tenure, whose runtime may end in the middle of a request.
-        let call = self.node.runtime.spawn_boxed(async move { drive.peer.call(request).await });
+        let call = self.node.runtime.spawn_boxed(async move { peer.call(request).await });
         call.await.unwrap_or(Err(DriveError::Closed))
     }
 }

@@ -1,16 +1,19 @@
 //! One tenure of this node as an owner: the shards, the drives of all nodes, and the repair of the topology.
 
+mod outages;
+
 use super::documents::ControlStore;
 use super::owner_drives::OwnerDrive;
 use super::owner_links::{Links, Phase, Request, Service};
 use super::tenure_start::{self, Terms};
-use super::wire::NodeReport;
+use super::wire::{DriveReport, NodeReport};
 use super::{ClusterNode, NodeError, assignment};
 use crate::shards::Shards;
 use bytes::Bytes;
 use cluster::{ClusterMap, SlotTable};
 use control::documents::{DocumentError, Documents};
 use control::snapshot;
+use control::topology::outage::Absence;
 use control::topology::repair::Observed;
 use control::topology::{self, Layout, Topology, TopologyError};
 use data::{ChunkPeer, StripeStore, StripeStoreConfig};
@@ -51,6 +54,8 @@ pub struct Ownership {
     _services: Vec<Registration>,
     writer: Writer,
     replace_after: Duration,
+    /// On the clock that stops while the process is paused.
+    begun: tokio::time::Instant,
     shards: Shards,
     slots: SlotTable,
     store: StripeStore,
@@ -83,7 +88,10 @@ impl Ownership {
         let writer = Writer { id: WRITER, epoch: assignment.epoch.into() };
         let peers = peers_of(&node, &map, writer, &Peers::new());
         // Without waiting: a drive that misses this is fenced before its first change.
-        peers.values().for_each(|peer| drop(env::spawn(peer.call(DriveRequest::Fence { writer }))));
+        let in_service = map.drives.iter().filter(|drive| drive.state.is_in_service());
+        in_service
+            .filter_map(|drive| peers.get(&drive.id))
+            .for_each(|peer| drop(env::spawn(peer.call(DriveRequest::Fence { writer }))));
         let random = node.settings.random.clone();
         let store = StripeStore::open(StripeStoreConfig { map, peers: peers.clone(), writer, random });
         let store = store.map_err(NodeError::failed)?;
@@ -107,6 +115,7 @@ impl Ownership {
             peers: Mutex::new(peers),
             changing: AsyncMutex::default(),
             map_changed: Notify::new(),
+            begun: env::awake::now(),
             node,
             tenure,
             control,
@@ -177,7 +186,7 @@ impl Ownership {
         &self.store
     }
 
-    /// A peer for every drive in use.
+    /// A peer for every drive, also those that are not in service.
     pub fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
         self.peers.lock().clone()
     }
@@ -222,8 +231,16 @@ impl Ownership {
     /// The state of nodes, drives and voters according to `reports`.
     pub fn observe(&self, reports: &BTreeMap<u32, Arc<NodeReport>>) -> Observed {
         let drives = || reports.values().flat_map(|report| &report.drives);
-        let is_overdue =
-            |id: &u32| !reports.contains_key(id) && self.node.silence_of(*id) >= self.replace_after;
+        let (maintenance, tenure) =
+            (self.maintenance(), env::awake::now().saturating_duration_since(self.begun));
+        let is_overdue = |id: &u32| {
+            let (silence, is_in_maintenance) = (self.node.silence_of(*id), maintenance.0.contains_key(id));
+            !reports.contains_key(id)
+                && Absence { silence, tenure, is_in_maintenance }.is_overdue(self.replace_after)
+        };
+        let used = |drive: &DriveReport| {
+            drive.stat.as_ref().ok().map(|it| (drive.id, it.total.saturating_sub(it.free)))
+        };
         let is_up = |voter: &u64| reports.contains_key(&topology::node_of_voter(*voter));
         Observed {
             up: reports.keys().copied().collect(),
@@ -231,6 +248,8 @@ impl Ownership {
             overdue: self.node.topology().members().map(|node| node.id).filter(is_overdue).collect(),
             serving: drives().filter(|drive| drive.serves()).map(|drive| drive.id).collect(),
             sizes: drives().filter(|drive| drive.serves()).map(|drive| (drive.id, drive.size)).collect(),
+            is_all_readable: false,
+            used: drives().filter_map(used).collect(),
             voter_drives: drives().filter(|drive| drive.can_vote).map(|drive| drive.id).collect(),
             failed_voters: reports.values().filter_map(|report| report.failed_voter).collect(),
             current_voters: self.tenure.current_voters().into_iter().filter(is_up).collect(),
@@ -454,21 +473,17 @@ fn peers_of(node: &Arc<ClusterNode>, map: &ClusterMap, writer: Writer, known: &P
     let peer = |id: DriveId| -> Arc<dyn ChunkPeer> {
         known.get(&id).cloned().unwrap_or_else(|| Arc::new(OwnerDrive::new(node.clone(), id, writer)))
     };
-    map.drives
-        .iter()
-        .filter(|drive| drive.state.is_in_service())
-        .map(|drive| (drive.id, peer(drive.id)))
-        .collect()
+    let in_service = map.drives.iter().filter(|drive| drive.state.is_in_service()).map(|drive| drive.id);
+    // Failed drives and spares may have chunks that the others lack.
+    let topology = node.topology();
+    let in_bays = topology.members().flat_map(|node| topology.drives_of(node.id).unwrap_or_default());
+    in_service.chain(in_bays).map(|id| (id, peer(id))).collect()
 }
 
 fn log_changes(old: &Topology, new: &Topology) {
     let (Some(before), Some(after)) = (&old.layout, &new.layout) else { return };
-    for drive in after
-        .map
-        .drives
-        .iter()
-        .filter(|drive| drive.state == cluster::DriveState::Failed && !old.has_failed(drive.id))
-    {
+    let is_out = |id| after.map.drive(id).is_none_or(|drive| drive.state == cluster::DriveState::Failed);
+    for drive in before.map.drives.iter().filter(|drive| drive.state.is_in_service() && is_out(drive.id)) {
         tracing::warn!(
             drive = topology::drive_number(drive.id),
             "drive out of service; rebuilding its chunks"

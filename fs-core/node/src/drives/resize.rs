@@ -6,6 +6,7 @@
 use super::{DriveChangeError, DriveManager, DriveSet, find};
 use cluster::{ClusterMap, DomainId, DriveInfo, DriveState, Scheme};
 use control::cluster_map::{self, weight};
+use control::topology::outage::Erasure;
 use drive::{DriveRequest, Writer};
 use std::path::Path;
 use std::time::Duration;
@@ -83,6 +84,7 @@ impl DriveManager {
                 "drive {number} does not answer; bring it back, or run `plexus drive fail {number}` first"
             )));
         }
+        self.check_erasable(drive, Erasure::Remove).await?;
         next.layout.map.drain(&[drive], stored)?;
         self.install_without_removed(next).await
     }
@@ -117,6 +119,7 @@ impl DriveManager {
             next.bays.extract_if(.., |bay| map.is(bay.drive, DriveState::Removed)).collect();
         self.install(next).await?;
         for bay in removed {
+            bay.close_failed().await;
             if let Ok(open) = bay.open {
                 open.close().await;
             }

@@ -1,7 +1,7 @@
 //! Cells move, and stripes are re-encoded, while others are written and freed.
 
 use super::{Bench, content, peers};
-use crate::{Dispatcher, StripeCursor, StripePlace};
+use crate::{Dispatcher, Strays, StripeCursor, StripePlace};
 use cluster::{CellMove, ClusterMap, Scheme};
 use drive::Purpose;
 use std::future::ready;
@@ -43,7 +43,7 @@ pub(super) async fn holds_exactly(bench: &Bench, places: &[StripePlace]) {
     for drive in &bench.map.drives {
         let is_dead =
             |key: drive::ChunkKey| ready(places.iter().all(|place| place.stripe != key.chunk.stripe));
-        bench.stripes.delete_strays(drive.id, None, is_dead).await.unwrap();
+        bench.stripes.delete_strays(drive.id, Strays::Surplus, is_dead).await.unwrap();
     }
     let listed = bench.stripes.list_stripes(StripeCursor::START, 4096).await.unwrap();
     assert_eq!((listed.stripes.len(), listed.next), (places.len(), None));
@@ -87,7 +87,7 @@ async fn cells_move_under_writes_and_frees_and_after_an_abandoned_attempt() {
 
         // Under the map from before the move, the only copies look like strays.
         adopt(&bench, &ClusterMap { epoch: u64::MAX, ..map });
-        bench.stripes.delete_strays(bench.map.drives[3].id, None, |_| ready(false)).await.unwrap();
+        bench.stripes.delete_strays(bench.map.drives[3].id, Strays::Surplus, |_| ready(false)).await.unwrap();
         assert_eq!(bench.stores[3].stat().chunks, moved);
     }
 }

@@ -6,7 +6,7 @@ use data::{ChunkPeer, StripeStore, Workers};
 use drive::ChunkStore;
 use frontend::{Frontend, stripe_place};
 use parking_lot::Mutex;
-use repair::{Failure, MapEdit, MapKeeper, Progress, Settings};
+use repair::{Failure, LostEdit, LostStripes, MapEdit, MapKeeper, Progress, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -63,6 +63,14 @@ impl MapKeeper for Keeper {
             self.store.update(map.clone(), self.peers.clone()).unwrap();
         }
         Ok(())
+    }
+
+    fn lost_stripes(&self) -> LostStripes {
+        LostStripes::new()
+    }
+
+    async fn edit_lost(&self, _: &LostEdit<'_>) -> Result<(), Failure> {
+        panic!("a live stripe is damaged beyond repair");
     }
 
     /// The site removes drained drives between runs.

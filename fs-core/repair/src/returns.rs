@@ -1,0 +1,71 @@
+//! Drives that enter the cluster map with chunks, because their node was replaced and has returned.
+//!
+//! Such a drive is never erased as a whole. It takes back the cells that are not rebuilt yet (`targets`), and each
+//! of its other chunks is deleted when its stripe is dead, or is fully protected without it.
+
+use crate::{Failure, Worker, in_service};
+use cluster::ClusterMap;
+use data::Strays;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use types::DriveId;
+
+/// Which drives are new in the cluster map.
+pub(crate) struct Returns {
+    known: BTreeSet<DriveId>,
+    /// Those whose strays have yet to be deleted.
+    unswept: BTreeSet<DriveId>,
+}
+
+impl Returns {
+    pub(crate) fn new(map: &ClusterMap) -> Returns {
+        Returns { known: in_service(map).collect(), unswept: BTreeSet::new() }
+    }
+
+    pub(crate) fn is_swept(&self) -> bool {
+        self.unswept.is_empty()
+    }
+}
+
+impl Worker {
+    /// Returns whether a drive has returned since the last call.
+    pub(super) async fn note_returns(&self, map: &ClusterMap, returns: &mut Returns) -> bool {
+        let mut has_returns = false;
+        let now: BTreeSet<DriveId> = in_service(map).collect();
+        for drive in &now - &returns.known {
+            // A drive that cannot be listed may have chunks too.
+            if !self.keeper.store().contents(drive).await.is_ok_and(|it| it.cells.is_empty()) {
+                self.progress.has_copies.store(true, Ordering::Relaxed);
+                returns.unswept.insert(drive);
+                has_returns = true;
+            }
+        }
+        returns.unswept.retain(|drive| now.contains(drive));
+        returns.known = now;
+        has_returns
+    }
+
+    /// Frees the space of returned drives, before they take their share of the cells again.
+    pub(super) async fn sweep_returns(&self, returns: &mut Returns) -> Result<(), Failure> {
+        while let Some(&drive) = returns.unswept.first() {
+            self.files.write_back().stripes_landed().await?;
+            self.delete_strays_of(drive, Strays::Surplus).await?;
+            returns.unswept.remove(&drive);
+            self.progress.audits_wanted.send_modify(|count| *count += 1);
+        }
+        Ok(())
+    }
+
+    /// A cell that a drive has taken back holds chunks of the stripes that were freed while it was away. The usage
+    /// audit frees them. It runs concurrently, because it is slow.
+    pub(super) async fn audit_after_returns(&self) {
+        let mut wanted = self.progress.audits_wanted.subscribe();
+        loop {
+            let Ok(served) = wanted.wait_for(|count| *count > 0).await.map(|count| *count) else { return };
+            if let Err(error) = self.files.maintenance().audit_usage().await {
+                tracing::warn!(%error, "a returned drive's orphan chunks stay until the next usage audit");
+            }
+            self.progress.audits_wanted.send_modify(|count| *count -= served);
+        }
+    }
+}

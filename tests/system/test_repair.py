@@ -1,0 +1,179 @@
+"""Repair never makes things worse: drives and nodes that return, full drives, lost stripes, and maintenance."""
+
+import json
+import shutil
+import time
+
+from harness import long_run, wait_for
+from test_scaling import MIB, Nodes, content, drives, settled, shares, status
+
+SIZE = 256 << 10
+SLOW = 'rebuild.rate = "1M"'
+
+
+def until(daemon, what, holds):
+    return wait_for(what, lambda: (now := status(daemon)) and holds(now) and now)
+
+
+def waiting(now):
+    return (now["layout"]["work"] or {}).get("waiting") or ""
+
+
+def conditions(now, node):
+    return " ".join(it["message"] for it in now["cluster"]["node_conditions"] if it["node"] == node)
+
+
+def losses(daemon):
+    return [it["what"] for it in daemon.request("POST", "/v1/fsck").json()["damage"] if it["kind"] == "lost"]
+
+
+class Repair(Nodes):
+    def put(self, daemon, count, size=SIZE):
+        """Through S3, which needs no session that a restart would wait for."""
+        self.s3 = daemon.s3(daemon.s3_key())
+        self.s3.create_bucket(Bucket="bucket")
+        self.objects = {f"file-{number:03}": size for number in range(count)}
+        for key in self.objects:
+            self.s3.put_object(Bucket="bucket", Key=key, Body=content(key, size))
+
+    def delete(self, key):
+        self.s3.delete_object(Bucket="bucket", Key=key)
+        del self.objects[key]
+
+    def check(self):
+        for key, size in self.objects.items():
+            self.assertTrue(self.s3.get_object(Bucket="bucket", Key=key)["Body"].read() == content(key, size), key)
+
+    def restart(self, daemon, without=(), again=()):
+        daemon.kill()
+        for bay in without:
+            (daemon.data / f"drive-{bay}").rename(self.scratch / f"away-{bay}")
+        for bay in again:
+            (self.scratch / f"away-{bay}").rename(daemon.data / f"drive-{bay}")
+        daemon.start()
+        wait_for("the status", lambda: status(daemon))
+
+
+class OneNode(Repair):
+    def test_a_failed_drive_that_returns_is_read_and_not_erased(self):
+        daemon = self.node(1, 'drives = 5\nprotection = "4+1"', "64M")
+        self.put(daemon, 8)
+        daemon.plexus("drive", "fail", 4)
+        self.restart(daemon, without=[3, 4])
+        self.assertEqual(status(daemon)["health"], "lost")
+        (self.scratch / "away-4").rename(daemon.data / "drive-4")
+        self.assertIn("last copy", daemon.plexus("drive", "replace", 4, status=1))
+        self.check()
+        daemon.plexus("drive", "add", self.scratch / "new")
+        until(daemon, "the rebuild", lambda now: now["health"] == "degraded")
+        daemon.plexus("drive", "replace", 3)
+        settled(daemon)
+        daemon.plexus("drive", "remove", 4)
+        self.check()
+
+    def test_a_lost_stripe_is_recorded_and_named_and_holds_up_nothing(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"\nscrub.period = 0', "64M")
+        self.put(daemon, 6)
+        places = daemon.get("/v1/placement?path=default/buckets/bucket/file-000")["chunks"]
+        with open(places[0]["file"], "r+b") as file:
+            file.seek(places[0]["offset"])
+            file.write(bytes(16))
+        daemon.plexus("drive", "fail", places[2]["drive"])
+        daemon.plexus("drive", "replace", places[2]["drive"])
+        wait_for("the rebuild", lambda: set(drives(daemon).values()) == {"serving"})
+        self.restart(daemon)
+        self.assertIn("1 stripe is damaged beyond repair", daemon.plexus("status"))
+        daemon.plexus("drive", "add", self.scratch / "new")
+        daemon.plexus("drive", "remove", places[0]["drive"])
+        wait_for("the drain", lambda: places[0]["drive"] not in drives(daemon))
+        rest = self.s3.get_object(Bucket="bucket", Key="file-000", Range="bytes=65536-")["Body"].read()
+        self.assertTrue(rest == content("file-000", SIZE)[65536:], "the intact blocks have moved")
+        self.assertRegex("".join(losses(daemon)), "it has data of default/buckets/bucket/file-000$")
+        self.delete("file-000")
+        settled(daemon)
+        self.check()
+
+    def test_narrow_stripes_are_widened(self):
+        daemon = self.node(1, 'drives = 3\nprotection = "2+1"', "64M")
+        self.restart(daemon, without=[2])
+        self.put(daemon, 4, MIB)
+        daemon.plexus("snapshot", "create", "default", "narrow")
+        self.assertGreater(status(daemon)["capacity"]["live"], 8 * MIB)
+        self.restart(daemon, again=[2])
+        settled(daemon, lambda now: now["capacity"]["live"] < 6.2 * MIB)
+        self.check()
+
+
+class ReturningNode(Repair):
+    def test_it_brings_back_the_last_chunks(self):
+        nodes = self.form(4, f"cluster.replace_after = 3\n{SLOW}", size="64M")
+        first = nodes[0]
+        self.put(first, 24, 2 * MIB)
+        nodes[3].kill()
+        wait_for("the rebuild", lambda: "filling" in drives(first).values())
+        nodes[2].kill()
+        until(first, "two nodes to be down", lambda now: now["cluster"]["nodes_up"] == 2)
+        identity = (nodes[3].data / "drive-0/identity").read_bytes()
+        nodes[3].start()
+        until(first, "node 4", lambda now: now["cluster"]["nodes_up"] == 3 and now["health"] != "lost")
+        self.check()
+        self.assertEqual((nodes[3].data / "drive-0/identity").read_bytes(), identity)
+
+
+@long_run("scaling")
+class Stuck(Repair):
+    def test_a_new_drive_ends_a_rebuild_that_lacks_space(self):
+        daemon = self.node(1, 'drives = 4\nprotection = "2+1"', "64M")
+        self.put(daemon, 64, 2 * MIB)
+        daemon.plexus("drive", "fail", 3)
+        until(daemon, "the rebuild to stop", lambda now: "no space on drive" in waiting(now))
+        self.assertIn("last copy", daemon.plexus("drive", "remove", 3, status=1))
+        daemon.plexus("drive", "add", self.scratch / "new")
+        settled(daemon)
+        self.check()
+
+    def test_dead_drives_are_replaced_once_the_lost_files_are_deleted(self):
+        daemon = self.node(1, 'drives = 5\nprotection = "2+1"', "64M")
+        self.put(daemon, 60)
+        self.restart(daemon, without=[3, 4])
+        self.assertIn("data would be lost", daemon.plexus("drive", "replace", 3, status=1))
+        named = "".join(losses(daemon))
+        for key in [key for key in self.objects if key in named]:
+            self.delete(key)
+        for bay in [3, 4]:
+            wait_for("the drive", lambda bay=bay: daemon.request("POST", f"/v1/drives/{bay}/replace").status == 200)
+        settled(daemon)
+        self.check()
+
+
+@long_run("scaling")
+class Outages(Repair):
+    def test_a_node_is_replaced_only_outside_maintenance_and_if_its_bytes_fit(self):
+        nodes = self.form(4, "cluster.replace_after = 5", size="64M")
+        first = nodes[0]
+        self.put(first, 62, 2 * MIB)
+        impact = json.loads(first.plexus("explain", "failure", 4, "--json"))
+        self.assertEqual((impact["can_be_spared"], impact["unreadable_bytes"]), (True, 0))
+        self.assertIn("would fill drive", impact["rebuild_obstacle"])
+        self.assertIn("no node or failure domain", first.plexus("explain", "failure", "attic", status=1))
+        nodes[3].kill()
+        until(first, "the refusal", lambda now: "is not replaced: its chunks would fill" in conditions(now, 4))
+        self.assertRegex(first.plexus("explain", "failure", 3), "(?s)^node 3 cannot be spared.* unreadable")
+
+        self.assertIn("there is no node 9", first.plexus("node", "maintenance", 9, "--for", "4h", status=1))
+        self.assertIn("cannot be spared", first.plexus("node", "maintenance", 3, "--for", "4h", status=1))
+        self.assertRegex(nodes[1].plexus("node", "maintenance", 4, "--for", "4h"), "^node 4 can be spared")
+        for key in list(self.objects)[12:]:
+            self.delete(key)
+        wait_for("space", lambda: "possible on the other" in first.plexus("explain", "failure", 4))
+        time.sleep(3)
+        self.assertRegex(conditions(status(first), 4), r"is in maintenance.* does not answer node \d$")
+        first.plexus("node", "maintenance", 4, "--end")
+        settled(first, lambda now: "taken its place" in conditions(now, 4))
+
+        nodes[3].start()
+        settled(first, lambda now: 0 < shares(now, "stored").get(4, 0) < 20 * MIB)
+        first.plexus("fsck")
+        nodes[2].kill()
+        shutil.rmtree(nodes[2].data)
+        self.check()
