@@ -255,6 +255,10 @@ impl Stripes for DataPlane {
         group != namespace::tier::records::TIERED_GROUP && !self.store.is_current(group)
     }
 
+    fn narrow_stripes(&self) -> Option<u64> {
+        self.store.has_full_width().then(|| self.store.narrow_stripes())
+    }
+
     fn of_cluster(&self) -> Option<&DataPlane> {
         self.host.is_some().then_some(self)
     }

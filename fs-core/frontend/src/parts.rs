@@ -328,6 +328,12 @@ pub trait Stripes: Send + Sync + 'static {
         false
     }
 
+    /// How many stripes this run has written with fewer data chunks because drives were away. `None` while drives
+    /// are away or being rebuilt.
+    fn narrow_stripes(&self) -> Option<u64> {
+        None
+    }
+
     /// The data plane, if its drives are those of a cluster, which clients can reach.
     fn of_cluster(&self) -> Option<&crate::DataPlane> {
         None

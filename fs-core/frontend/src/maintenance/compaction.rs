@@ -4,6 +4,8 @@
 //! A stripe is freed as a whole, so it is skipped if any of its data would have to stay. As with destaging,
 //! no operation waits for compaction: an extent that changed after it was read is not moved.
 
+mod widening;
+
 use super::Maintenance;
 use super::destage::moves_of_one;
 use super::pace::{Activity, Pace};
@@ -44,6 +46,7 @@ const WAIT: Duration = Duration::from_millis(500);
 const BACK_OFF_MAX: u32 = 6;
 
 pub(super) async fn run(weak: Weak<Core>, users: Arc<Activity>, period: Duration) {
+    env::spawn(widening::run(weak.clone(), period));
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut looked, mut pace) = (HashMap::new(), Pace::beside(users, made));
@@ -89,6 +92,15 @@ impl Counted {
         self.extents += 1;
         self.longest = self.longest.max(part.length);
     }
+}
+
+/// Which stripes are rewritten.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    /// Those that are less than half live.
+    Sparse,
+    /// Those that were written with fewer data chunks while drives were away.
+    Narrow,
 }
 
 /// The data to move in a slot, by source stripe.
@@ -186,7 +198,7 @@ impl<'a> Maintenance<'a> {
             loop {
                 let (stripes, next) = self.live_after(fs, slot, after).await?;
                 if !stripes.is_empty() {
-                    gained += self.compact_stripes(fs, slot, stripes, pace).await?;
+                    gained += self.compact_stripes(fs, slot, stripes, Selection::Sparse, pace).await?;
                 }
                 after = next;
                 if after.is_none() {
@@ -229,6 +241,7 @@ impl<'a> Maintenance<'a> {
         fs: FsId,
         slot: Slot,
         mut stripes: Leaving,
+        selection: Selection,
         pace: &mut Pace,
     ) -> Result<u64, FsError> {
         let mut from = None;
@@ -247,7 +260,7 @@ impl<'a> Maintenance<'a> {
             self.yield_to_clients(self.core.clock.monotonic().saturating_sub(start)).await;
         }
         let most = self.core.stripes.stripe_bytes_max();
-        let mut leaving = self.compactable(fs, stripes, most).await?;
+        let mut leaving = self.compactable(fs, stripes, selection, most).await?;
         // The live bytes are expected to compress as they did before.
         let stored =
             |it: &Counted| it.needed * u64::from(it.record.stored_length()) / u64::from(it.record.length);
@@ -269,6 +282,9 @@ impl<'a> Maintenance<'a> {
                     continue;
                 }
                 if bytes + length > most {
+                    if selection == Selection::Narrow && self.core.stripes.narrow_stripes().is_none() {
+                        return Err(FsError::Delay);
+                    }
                     self.compact_parts(fs, &mut leaving, std::mem::take(&mut taken), pace).await?;
                     bytes = 0;
                 }
@@ -286,10 +302,20 @@ impl<'a> Maintenance<'a> {
 
     /// Selects the stripes that are worth compacting and can be emptied completely: no file in another slot
     /// refers to them, and all their extents can be moved now.
-    async fn compactable(self, fs: FsId, stripes: Leaving, most: usize) -> Result<Leaving, FsError> {
+    async fn compactable(
+        self,
+        fs: FsId,
+        stripes: Leaving,
+        selection: Selection,
+        most: usize,
+    ) -> Result<Leaving, FsError> {
         let mut leaving = Leaving::new();
         // A stripe with no live bytes here is garbage by now, or is used only by files in other slots.
-        let worth = |it: &Counted| it.needed > 0 && it.needed * 2 < u64::from(it.record.length);
+        let worth = |it: &Counted| {
+            it.needed > 0
+                && (it.needed * 2 < u64::from(it.record.length)
+                    || (selection == Selection::Narrow && it.needed <= u64::from(it.record.length)))
+        };
         let chosen = stripes.into_iter().filter(|(_, it)| worth(it) && it.longest as usize <= most);
         for (n, (stripe, counted)) in chosen.enumerate() {
             if self.core.query_stale(|map| references(map, fs, stripe)).await? == counted.extents {
