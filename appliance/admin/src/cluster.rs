@@ -137,4 +137,7 @@ pub struct ClusterStatus {
     pub owners: Vec<OwnerReport>,
     /// `D+P`.
     pub protection: String,
+    /// The nodes that need attention, by id.
+    #[serde(default)]
+    pub node_conditions: Vec<crate::NodeCondition>,
 }

@@ -43,6 +43,13 @@ crate::declare::operations! {
             DELETE "/v1/filesystems/{name}", Admin, shared(&["/request/name"], &["/name"]);
         /// Permanently removes a node that is down or drained.
         node_remove(path id: u32) -> (), DELETE "/v1/nodes/{id}", Admin, CLUSTER;
+        /// Keeps a node from being replaced for a time. It is refused if the node cannot be spared.
+        node_maintenance(path id: u32, body request: BeginMaintenance) -> MaintenanceReport,
+            PUT "/v1/nodes/{id}/maintenance", Admin, CLUSTER;
+        /// Ends a node's maintenance.
+        node_maintenance_end(path id: u32) -> (), DELETE "/v1/nodes/{id}/maintenance", Admin, CLUSTER;
+        /// What would be at risk if a node, given by its id, or a failure domain, given by its label, failed now.
+        explain_failure(query target: String) -> FailureImpact, GET "/v1/failure-impact", ReadOnly, CLUSTER;
         /// The errors and latency of each drive that is open.
         drive_health() -> DrivesHealth, GET "/v1/drive-health", ReadOnly, CLUSTER;
     }

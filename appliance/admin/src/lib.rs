@@ -34,6 +34,7 @@ mod mount_tokens;
 mod network;
 mod openapi;
 mod operation;
+mod outage;
 mod permissions;
 mod quotas;
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub use mount_tokens::*;
 pub use network::*;
 pub use openapi::openapi;
 pub use operation::{Download, Operation};
+pub use outage::*;
 pub use permissions::{AccessReport, CreateGroup, GroupReport, Groups, RightReport};
 pub use quotas::*;
 pub use report::*;

@@ -44,8 +44,13 @@ impl StorageRules {
     fn space(&mut self, status: &Status) -> Option<Alert> {
         let capacity = status.capacity;
         if capacity.metadata_left == Some(0) {
-            let message =
-                "metadata space is exhausted and writes are refused; free space on the drives' file systems";
+            let conditions = status.cluster.iter().flat_map(|cluster| &cluster.node_conditions);
+            let full =
+                conditions.filter(|it| it.kind == "metadata_full").map(|it| format!(" of node {}", it.node));
+            let message = format!(
+                "metadata space is exhausted and writes are refused; free space on the drives' file systems{}",
+                full.collect::<Vec<_>>().join(" and")
+            );
             return Some(alert("nearly_full", "storage", true, message));
         }
         let (usable, available) = capacity.usable.zip(capacity.available)?;
@@ -122,12 +127,15 @@ pub(super) fn drives(drives: &[Drive], health: &[DriveHealth], is_up: impl Fn(u3
 }
 
 pub(super) fn node(id: u32, silence: Duration) -> Option<Alert> {
-    let message = format!("node {id} does not answer; start it, or see `plexus node remove`");
+    let message = format!(
+        "node {id} does not answer the cluster; start it, check the network to it if it runs, or see `plexus node remove`"
+    );
     (silence >= OUTAGE_MIN).then(|| alert("node_down", &format!("node {id}"), false, message))
 }
 
 pub(super) fn owner(absence: Duration) -> Option<Alert> {
-    let message = "the cluster has no owner and serves no files; a majority of its voters must be up";
+    let message =
+        "this node reaches no owner and serves no files; a majority of the voters must be up and connected";
     (absence >= OUTAGE_MIN).then(|| alert("no_owner", "cluster", true, message))
 }
 

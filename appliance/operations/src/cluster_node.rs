@@ -195,6 +195,22 @@ impl StorageHandler for NodeAdmin {
         self.forward(ControlCall::node_drain { id }).await
     }
 
+    async fn node_maintenance(
+        &self,
+        id: u32,
+        request: admin::BeginMaintenance,
+    ) -> Result<admin::MaintenanceReport, ControlError> {
+        self.forward(ControlCall::node_maintenance { id, request }).await
+    }
+
+    async fn node_maintenance_end(&self, id: u32) -> Result<(), ControlError> {
+        self.forward(ControlCall::node_maintenance_end { id }).await
+    }
+
+    async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {
+        self.forward(ControlCall::explain_failure { target }).await
+    }
+
     async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
         self.forward(ControlCall::protection_set { request }).await
     }

@@ -41,14 +41,28 @@ fn failed(why: impl std::fmt::Display) -> ControlError {
 pub(super) fn no_owner(node: &ClusterNode) -> ControlError {
     let topology = node.topology();
     let why = topology.forming().unwrap_or_else(|| {
-        let voters: Vec<u32> = topology.members().map(|it| it.id).filter(|id| topology.voter_of(*id).is_some()).collect();
-        let up = voters.iter().filter(|id| node.is_up(**id)).count();
-        format!(
-            "the cluster has no owner: {up} of its {} voters answer this node, and a majority must work; see `plexus node list`",
-            voters.len()
-        )
+        let voters: Vec<u32> =
+            topology.members().map(|it| it.id).filter(|id| topology.voter_of(*id).is_some()).collect();
+        let silent: Vec<u32> = voters.iter().copied().filter(|id| !node.is_up(*id)).collect();
+        why_not_served(node.owner(), voters.len(), &silent)
     });
     ControlError::new(ErrorKind::Conflict, why)
+}
+
+/// `silent` has the voters that do not answer this node.
+fn why_not_served(owner: Option<u32>, voters: usize, silent: &[u32]) -> String {
+    let up = voters - silent.len();
+    let silent = silent.iter().map(u32::to_string).collect::<Vec<_>>().join(" or ");
+    match owner {
+        Some(owner) => format!("node {owner} is the owner, but this node is still starting or connecting to it; try again"),
+        None if up <= voters / 2 => format!(
+            "the cluster has no owner: {up} of its {voters} voters answer this node, and a majority must work; see `plexus node list`"
+        ),
+        None if up == voters => "the cluster has no owner yet: all voters answer, and are still starting or electing one; if that lasts, see their logs".to_owned(),
+        None => format!(
+            "this node reaches no owner: one is being elected, or it is node {silent}, which does not answer this node; check that node and the network to it"
+        ),
+    }
 }
 
 /// Runs `call` on the owner. If the owner changes meanwhile, only a call that `is_read_only` is repeated.
@@ -129,5 +143,18 @@ impl Handler<Call, Reply> for Service {
             sleep(RETRY_PAUSE).await;
         }
         (reply, Bytes::new())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::why_not_served;
+
+    #[test]
+    fn a_missing_majority_is_blamed_only_if_it_is_missing() {
+        assert!(why_not_served(None, 3, &[1, 2]).contains("1 of its 3 voters"));
+        assert!(why_not_served(None, 3, &[1]).contains("it is node 1, which does not answer this node"));
+        assert!(why_not_served(None, 3, &[]).contains("still starting"));
+        assert!(why_not_served(Some(2), 3, &[]).starts_with("node 2 is the owner"));
     }
 }

@@ -36,6 +36,7 @@ pub(crate) trait Subject: Send + Sync {
     fn slots(&self) -> SlotTable;
     fn map(&self) -> ClusterMap;
     fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>>;
+    fn lost_stripes(&self) -> repair::LostStripes;
 
     /// This node's part, if the cluster has several owners.
     fn shared(&self) -> Option<&Ownership> {
@@ -59,6 +60,10 @@ impl Subject for DriveManager {
     fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
         self.current().peers()
     }
+
+    fn lost_stripes(&self) -> repair::LostStripes {
+        DriveManager::lost_stripes(self)
+    }
 }
 
 impl Subject for Ownership {
@@ -76,6 +81,10 @@ impl Subject for Ownership {
 
     fn peers(&self) -> BTreeMap<DriveId, Arc<dyn ChunkPeer>> {
         Ownership::peers(self)
+    }
+
+    fn lost_stripes(&self) -> repair::LostStripes {
+        Ownership::lost_stripes(self)
     }
 
     fn shared(&self) -> Option<&Ownership> {
@@ -99,19 +108,21 @@ impl Checker {
         Checker { parts, one: Mutex::new(()), read: Arc::default(), lost: parking_lot::Mutex::default() }
     }
 
-    /// The stripes that the last check found lost. A check that missed drives counts only while `is_degraded`,
-    /// since the drives may have brought the chunks back.
+    /// The stripes that are recorded as lost, or that the last check found lost. A check that missed drives counts
+    /// only while `is_degraded`, since the drives may have brought the chunks back.
     pub(crate) fn lost(&self, is_degraded: bool) -> u64 {
         let mut lost = self.lost.lock();
         if !lost.1 && !is_degraded {
             lost.0 = 0;
         }
-        lost.0
+        lost.0.max(self.parts.lost_stripes().len() as u64)
     }
 
-    fn remember(&self, damage: &[fsck::Damage], saw_all_drives: bool) {
+    fn remember(&self, damage: &[fsck::Damage], recorded: usize, saw_all_drives: bool) {
         let count = |kind| damage.iter().filter(|damage| damage.kind == kind).count();
-        *self.lost.lock() = (count(fsck::Kind::Lost) as u64, saw_all_drives);
+        // The record keeps itself up to date, so the check counts only if it has found more.
+        let lost = Some(count(fsck::Kind::Lost)).filter(|lost| *lost > recorded).unwrap_or(0);
+        *self.lost.lock() = (lost as u64, saw_all_drives);
         // The health covers these two kinds.
         match damage.len() - count(fsck::Kind::Lost) - count(fsck::Kind::Degraded) {
             0 => alerts::clear("damage_found", "fsck"),
@@ -165,9 +176,14 @@ impl Checker {
             })
             .await?;
         }
-        let Report { inodes, entries, chunks, removing, damage } =
-            blocking(move || checked.finish(&shards)).await?;
-        self.remember(&damage, saw_all_drives);
+        let lost = self.parts.lost_stripes();
+        let recorded = lost.len();
+        let Report { inodes, entries, chunks, removing, damage } = blocking(move || {
+            checked.add_lost(&shards, &lost)?;
+            checked.finish(&shards)
+        })
+        .await?;
+        self.remember(&damage, recorded, saw_all_drives);
         let damage = damage
             .into_iter()
             .map(|d| admin::Damage { kind: d.kind.word().to_owned(), what: d.what })
@@ -233,7 +249,9 @@ fn listing(parts: &dyn Subject) -> (Chunks, bool) {
     let mut away: Vec<DriveId> =
         parts.map().groups.iter().flat_map(|it| &it.cells).map(|it| it.drive).collect();
     let mut chunks = Chunks::new(parts.map());
-    for (drive, peer) in parts.peers() {
+    let map = parts.map();
+    let is_in_service = |id: DriveId| map.drive(id).is_some_and(|drive| drive.state.is_in_service());
+    for (drive, peer) in parts.peers().into_iter().filter(|(id, _)| is_in_service(*id)) {
         match list(drive, &*peer, &mut chunks) {
             Ok(()) => {
                 away.retain(|other| *other != drive);

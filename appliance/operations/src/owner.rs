@@ -1,5 +1,7 @@
 //! The administration calls that the owner answers for the whole cluster.
 
+mod outages;
+
 use crate::CoreParts;
 use crate::cluster_node::StartedHeads;
 use crate::errors::control_error;
@@ -11,8 +13,9 @@ use admin::{
 };
 use async_trait::async_trait;
 use cluster::CellState;
+use control::topology::outage::Erasure;
 use control::topology::repair::Observed;
-use control::topology::{drive_number, node_of_drive};
+use control::topology::{Topology, TopologyError, drive_number, node_of_drive};
 use node::cluster_node::Ownership;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,6 +83,24 @@ impl OwnerAdmin {
                 None => sleep(POLL_INTERVAL).await,
             }
         }
+    }
+
+    /// Applies a `change` that gives up the drive or node `id`.
+    async fn give_up(
+        &self,
+        id: u32,
+        change: fn(&mut Topology, u32, &Observed) -> Result<(), TopologyError>,
+    ) -> Result<(), ControlError> {
+        let is_all_readable = repair::is_readable_beyond_parity(&self.core.files, &*self.ownership).await;
+        let changed = self
+            .ownership
+            .change(|now, observed| change(now, id, &Observed { is_all_readable, ..observed.clone() }));
+        changed.await.map_err(control_error)
+    }
+
+    async fn check_erasable(&self, number: u32, erasure: Erasure) -> Result<(), ControlError> {
+        let drives = self.ownership.node().topology().drive_numbered(number).into_iter().collect();
+        self.ownership.check_erasable(drives, erasure).await.map_err(control_error)
     }
 
     async fn storage(&self) -> Result<StorageStatus, ControlError> {
@@ -160,6 +181,7 @@ impl StorageHandler for OwnerAdmin {
             nodes_up: node.reports().len() as u32,
             owner: node.id(),
             owners: owners(node),
+            node_conditions: self.node_conditions(),
             protection: topology.scheme.to_string(),
         };
         let webhooks = self.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
@@ -185,6 +207,8 @@ impl StorageHandler for OwnerAdmin {
                     path: report.map_or_else(|| format!("drive-{bay}"), |report| report.path.clone()),
                     state: match stat {
                         _ if topology.has_failed(id) => DriveState::Failed,
+                        // Its node answers, and is still formatting or opening it.
+                        None if report.is_none() && reports.contains_key(&node.id) => DriveState::Filling,
                         None => DriveState::Missing,
                         Some(stat) if stat.failed => DriveState::Failed,
                         Some(_) if map.is(id, cluster::DriveState::Draining) => DriveState::Draining,
@@ -209,22 +233,18 @@ impl StorageHandler for OwnerAdmin {
     }
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
-        self.ownership
-            .change(|topology, observed| topology.fail_drive(id, observed))
-            .await
-            .map_err(control_error)
+        self.give_up(id, Topology::fail_drive).await
     }
 
     async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
-        self.ownership
-            .change(|topology, observed| topology.replace_drive(id, observed))
-            .await
-            .map_err(control_error)?;
+        self.check_erasable(id, Erasure::Replace).await?;
+        self.give_up(id, Topology::replace_drive).await?;
         // A drive that takes longer to format shows its outcome in `drive list`.
         timeout(FORMAT_TIMEOUT, self.formatted(id)).await.unwrap_or(Ok(()))
     }
 
     async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
+        self.check_erasable(id, Erasure::Remove).await?;
         let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
         let drain =
             self.ownership.change(|now, observed| now.drain(&[now.drive_numbered(id)?], stored, observed));
@@ -232,9 +252,28 @@ impl StorageHandler for OwnerAdmin {
     }
 
     async fn node_drain(&self, id: u32) -> Result<(), ControlError> {
+        let drives = self.ownership.node().topology().drives_of(id).unwrap_or_default();
+        self.ownership.check_erasable(drives, Erasure::Remove).await.map_err(control_error)?;
         let stored = self.core.prepare_drain(&self.ownership.store().map()).await?;
         let drain = self.ownership.change(|now, observed| now.drain(&now.drives_of(id)?, stored, observed));
         drain.await.map_err(control_error)
+    }
+
+    async fn node_maintenance(
+        &self,
+        id: u32,
+        request: admin::BeginMaintenance,
+    ) -> Result<admin::MaintenanceReport, ControlError> {
+        self.begin_maintenance(id, request).await
+    }
+
+    async fn node_maintenance_end(&self, id: u32) -> Result<(), ControlError> {
+        self.ownership.set_maintenance(id, 0, true).await.map(drop).map_err(control_error)
+    }
+
+    async fn explain_failure(&self, target: String) -> Result<admin::FailureImpact, ControlError> {
+        let nodes = self.ownership.node().topology().nodes_named(&target);
+        self.impact(nodes.map_err(|error| control_error(error.into()))?).await
     }
 
     async fn protection_set(&self, request: admin::SetProtection) -> Result<(), ControlError> {
@@ -249,10 +288,7 @@ impl StorageHandler for OwnerAdmin {
     }
 
     async fn node_remove(&self, id: u32) -> Result<(), ControlError> {
-        self.ownership
-            .change(|topology, observed| topology.remove_node(id, observed))
-            .await
-            .map_err(control_error)
+        self.give_up(id, Topology::remove_node).await
     }
 
     async fn filesystem_delete(

@@ -161,12 +161,14 @@ impl StorageHandler for Daemon {
 
     async fn drive_fail(&self, id: u32) -> Result<(), ControlError> {
         let drives = self.drives.clone();
-        detached(async move { drives.fail(id).await }).await
+        let is_readable = repair::is_readable_beyond_parity(&self.core.files, &*drives).await;
+        detached(async move { drives.fail_after_census(id, is_readable).await }).await
     }
 
     async fn drive_replace(&self, id: u32) -> Result<(), ControlError> {
         let drives = self.drives.clone();
-        detached(async move { drives.replace(id).await }).await
+        let is_readable = repair::is_readable_beyond_parity(&self.core.files, &*drives).await;
+        detached(async move { drives.replace(id, is_readable).await }).await
     }
 
     async fn drive_remove(&self, id: u32) -> Result<(), ControlError> {
@@ -176,6 +178,22 @@ impl StorageHandler for Daemon {
     }
 
     async fn node_drain(&self, _: u32) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn node_maintenance(
+        &self,
+        _: u32,
+        _: admin::BeginMaintenance,
+    ) -> Result<admin::MaintenanceReport, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn node_maintenance_end(&self, _: u32) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn explain_failure(&self, _: String) -> Result<admin::FailureImpact, ControlError> {
         Err(not_a_cluster())
     }
 

@@ -290,6 +290,12 @@ pub(crate) enum ExplainCommand {
         /// The file or directory: FILESYSTEM/PATH
         path: String,
     },
+    /// Show what would be at risk if a node or a failure domain failed now
+    Failure {
+        /// A node's id, or the label of a failure domain
+        #[arg(value_name = "NODE|DOMAIN")]
+        target: String,
+    },
     /// Show the drive, backing file and offset of each chunk of a file
     Placement {
         /// The file: FILESYSTEM/PATH

@@ -68,6 +68,8 @@ pub(crate) struct NodeOptions {
 pub(crate) enum NodeCommand {
     /// List the nodes and their state
     List,
+    /// Check that a node can be spared, and keep it from being replaced while it is down
+    Maintenance(crate::outage::MaintenanceOptions),
     /// Move a node's data to the other nodes in the background, and erase its drives
     Drain {
         /// The node's id
@@ -123,6 +125,7 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
 pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output) -> Result<(), Failure> {
     match command {
         NodeCommand::List => out.report(&client.nodes().await?, list)?,
+        NodeCommand::Maintenance(options) => crate::outage::maintenance(options, client, out).await?,
         NodeCommand::Drain { id } => {
             client.node_drain(id).await?;
             out.done(&format!(

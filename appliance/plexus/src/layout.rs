@@ -143,19 +143,20 @@ fn upgrade_text(status: &UpgradeStatus) -> String {
     format!("cluster version {}; {next}\n{nodes}", status.version)
 }
 
+/// How many bytes survive how many more failures; `None` without data.
+pub(crate) fn data_line(unreadable: u64, by_failures_left: &[u64]) -> Option<String> {
+    let amounts = by_failures_left.iter().enumerate().filter(|(_, amount)| **amount > 0);
+    let failures = |left: usize| if left == 1 { "1 failure".to_owned() } else { format!("{left} failures") };
+    let unreadable = (unreadable > 0).then(|| format!("{} unreadable", bytes(unreadable)));
+    let parts = amounts.map(|(left, amount)| format!("{} with {} left", bytes(*amount), failures(left)));
+    unreadable.into_iter().chain(parts).reduce(|all, next| format!("{all}, {next}"))
+}
+
 /// The lines for `status`, each with its label.
 pub(crate) fn status_lines(layout: &LayoutStatus) -> Vec<(&'static str, String)> {
     let mut lines = vec![("protection", layout.protection.clone())];
-    let amounts =
-        layout.bytes_by_failures_left.iter().flatten().enumerate().filter(|(_, amount)| **amount > 0);
-    let failures = |left: usize| if left == 1 { "1 failure".to_owned() } else { format!("{left} failures") };
-    let unreadable =
-        layout.unreadable_bytes.filter(|amount| *amount > 0).map(|it| format!("{} unreadable", bytes(it)));
-    let parts = amounts.map(|(left, amount)| format!("{} with {} left", bytes(*amount), failures(left)));
-    let parts: Vec<String> = unreadable.into_iter().chain(parts).collect();
-    if !parts.is_empty() {
-        lines.push(("data", parts.join(", ")));
-    }
+    let amounts = layout.bytes_by_failures_left.as_deref().unwrap_or_default();
+    lines.extend(data_line(layout.unreadable_bytes.unwrap_or(0), amounts).map(|line| ("data", line)));
     if let Some(line) = layout.work.as_ref().and_then(work_line) {
         lines.push(line);
         let done = layout.nodes.iter().map(|it| (it.node, it.rebuilt + it.moved + it.reencoded));

@@ -28,6 +28,7 @@ mod mount_options;
 mod mount_token;
 mod network;
 mod object_store;
+mod outage;
 mod output;
 mod permissions;
 mod printable;

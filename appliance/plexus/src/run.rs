@@ -78,6 +78,9 @@ async fn dispatch(arguments: Arguments) -> Result<ExitCode, Failure> {
         Command::Explain(ExplainCommand::Placement { path }) => {
             out.report(&client.placement(&path).await?, text::placement)?;
         }
+        Command::Explain(ExplainCommand::Failure { target }) => {
+            out.report(&client.explain_failure(&target).await?, crate::outage::impact)?;
+        }
         Command::Explain(ExplainCommand::Locks { path }) => {
             out.report(&client.locks(&path).await?, crate::clients::locks)?
         }

@@ -6,13 +6,14 @@ use admin::{Capacity, ClusterStatus, Health, Status};
 
 /// Available space, in percent of the usable space, below which the summary warns.
 const NEARLY_FULL_PERCENT: u64 = 10;
+const DRIVE_REASON: &str = "a drive is missing, failed or being rebuilt; see `plexus drive list`";
 
 /// Lines of a label and its value.
 #[derive(Default)]
-struct Lines(String);
+pub(crate) struct Lines(pub(crate) String);
 
 impl Lines {
-    fn add(&mut self, label: &str, value: impl AsRef<str>) {
+    pub(crate) fn add(&mut self, label: &str, value: impl AsRef<str>) {
         self.0 += &format!("{label:<10} {}\n", printable(value.as_ref()));
     }
 }
@@ -39,47 +40,79 @@ pub(crate) fn text(status: &Status, verbose: bool) -> String {
     lines.0
 }
 
+/// Why the health is not `healthy`.
+fn reason(status: &Status) -> Option<String> {
+    let nodes_down =
+        status.cluster.as_ref().map_or(0, |cluster| cluster.nodes.saturating_sub(cluster.nodes_up));
+    let down =
+        if nodes_down == 1 { "a node is down".to_owned() } else { format!("{nodes_down} nodes are down") };
+    let work = status.layout.as_ref().and_then(|layout| layout.work.as_ref()).map(|work| work.kind);
+    let has_fault = status.drive_faults.iter().any(|fault| !fault.repaired);
+    let node_with = |kind: &str| {
+        let mut conditions = status.cluster.iter().flat_map(|cluster| &cluster.node_conditions);
+        conditions.find(|it| it.kind == kind).map(|it| it.node)
+    };
+    Some(match (status.health, status.background.scrubbed.lost) {
+        (Health::Healthy, _) => return None,
+        (Health::Lost, 0) if nodes_down > 0 => {
+            format!(
+                "{down}, and some data cannot be read until enough drives are back; see `plexus node list`"
+            )
+        }
+        (Health::Lost, 0) => "too many drives are missing or failed; see `plexus drive list`".to_owned(),
+        (Health::Lost, lost) if nodes_down > 0 || has_fault => format!(
+            "{} too many chunks, unless absent drives bring them back; `plexus fsck` names the files",
+            count(lost, "stripe lacks", "stripes lack")
+        ),
+        (Health::Lost, lost) => format!(
+            "{} damaged beyond repair; run `plexus fsck`, which names the files",
+            count(lost, "stripe is", "stripes are")
+        ),
+        _ if nodes_down > 0 => format!("{down}; see `plexus node list`"),
+        _ if status.drive_faults.iter().any(|it| it.reason.starts_with("the voter")) => {
+            "a voter has failed; see the drive below".to_owned()
+        }
+        _ if work == Some(admin::WorkKind::Reencode) => {
+            "some data do not have the new protection yet".to_owned()
+        }
+        _ => match (node_with("starting"), node_with("voter_behind")) {
+            (Some(node), _) => format!("node {node} is starting"),
+            _ if has_fault || work == Some(admin::WorkKind::Rebuild) => DRIVE_REASON.to_owned(),
+            (_, Some(node)) => format!("the voter of node {node} is behind"),
+            _ if status.failures_left.metadata < status.failures_left.data => {
+                "a metadata replica is missing or catching up".to_owned()
+            }
+            _ => DRIVE_REASON.to_owned(),
+        },
+    })
+}
+
 fn health(lines: &mut Lines, status: &Status) {
     // Scripts match this line, so the reason has a line of its own.
     lines.add("health", word(&status.health));
-    let nodes_down =
-        status.cluster.as_ref().map_or(0, |cluster| cluster.nodes.saturating_sub(cluster.nodes_up));
-    let work = status.layout.as_ref().and_then(|layout| layout.work.as_ref()).map(|work| work.kind);
-    match (status.health, status.background.scrubbed.lost) {
-        (Health::Healthy, _) => {}
-        (Health::Degraded, _) | (Health::Lost, 0) if nodes_down > 0 => {
-            let down =
-                if nodes_down == 1 { "a node is".to_owned() } else { format!("{nodes_down} nodes are") };
-            lines.add("reason", format!("{down} down; see `plexus node list`"))
-        }
-        (Health::Degraded, _) if status.drive_faults.iter().any(|it| it.reason.starts_with("the voter")) => {
-            lines.add("reason", "a voter has failed; see the drive below")
-        }
-        (Health::Degraded, _) if work == Some(admin::WorkKind::Reencode) => {
-            lines.add("reason", "some data do not have the new protection yet")
-        }
-        (Health::Degraded, _) => {
-            lines.add("reason", "a drive is missing, failed or being rebuilt; see `plexus drive list`")
-        }
-        (Health::Lost, 0) => {
-            lines.add("reason", "too many drives are missing or failed; see `plexus drive list`")
-        }
-        (Health::Lost, lost) => lines.add(
-            "reason",
-            format!("{} damaged beyond repair; run `plexus fsck`", count(lost, "stripe is", "stripes are")),
-        ),
+    if let Some(reason) = reason(status) {
+        lines.add("reason", reason);
     }
     for fault in &status.drive_faults {
         let outcome = if fault.repaired { " (repaired)" } else { "" };
         lines.add(&format!("drive {}", fault.drive), format!("{}{outcome}", fault.reason));
     }
-    if let Some(ClusterStatus { nodes, nodes_up, owner, owners, protection }) = &status.cluster {
+    if let Some(ClusterStatus { nodes, nodes_up, owner, owners, protection, node_conditions }) =
+        &status.cluster
+    {
+        let protection = match status.layout.as_ref().filter(|layout| layout.protection != *protection) {
+            Some(layout) => format!("{} ({protection} once the data are spread)", layout.protection),
+            None => protection.clone(),
+        };
         lines.add(
             "cluster",
             format!("{nodes_up} of {nodes} nodes up, protection {protection}, owner node {owner}"),
         );
         if owners.len() > 1 {
             lines.add("owners", crate::cluster::owners_line(owners));
+        }
+        for condition in node_conditions {
+            lines.add(&format!("node {}", condition.node), &condition.message);
         }
     }
     let left = status.failures_left;
@@ -225,6 +258,7 @@ mod tests {
             nodes_up: 5,
             owner: 2,
             owners: Vec::new(),
+            node_conditions: Vec::new(),
             protection: "4+2".to_owned(),
         };
         let failures_left = FailuresLeft { data: 1, metadata: 1 };
@@ -235,6 +269,24 @@ mod tests {
              cluster    5 of 6 nodes up, protection 4+2, owner node 2\n\
              survives   1 more node (or failure domain) failure for data, 1 for metadata\n"
         ));
+    }
+
+    #[test]
+    fn a_node_is_named_where_no_drive_is_at_fault() {
+        for (kind, reason) in
+            [("voter_behind", "the voter of node 3 is behind"), ("starting", "node 3 is starting")]
+        {
+            let cluster = serde_json::json!({
+                "nodes": 3, "nodes_up": 3, "owner": 1, "protection": "2+1",
+                "node_conditions": [{ "node": 3, "kind": kind, "message": "details" }],
+            });
+            let cluster = serde_json::from_value(cluster).unwrap();
+            let layout = serde_json::from_value(serde_json::json!({ "protection": "1+0" })).unwrap();
+            let summary = text(&Status { health: Health::Degraded, cluster, layout, ..healthy() }, false);
+            for part in [reason, "\nnode 3     details\n", "protection 1+0 (2+1 once the data are spread)"] {
+                assert!(summary.contains(part), "{part:?} is not in {summary}");
+            }
+        }
     }
 
     #[test]

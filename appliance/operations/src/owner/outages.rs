@@ -1,0 +1,126 @@
+//! `plexus explain failure`, `plexus node maintenance`, and the nodes' conditions in `plexus status`.
+
+use super::OwnerAdmin;
+use crate::errors::control_error;
+use admin::errors::failed;
+use admin::{BeginMaintenance, ControlError, ErrorKind, FailureImpact, MaintenanceReport, NodeCondition};
+use control::topology::Topology;
+use control::topology::repair::Observed;
+use env::Clock;
+
+const MAINTENANCE_SECONDS_MAX: u32 = 365 * 86_400;
+
+impl OwnerAdmin {
+    /// The state of the cluster without `nodes`, and without those that are down or in maintenance.
+    pub(super) async fn impact(&self, nodes: Vec<u32>) -> Result<FailureImpact, ControlError> {
+        let (topology, map) = (self.ownership.node().topology(), self.ownership.store().map());
+        let planned: Vec<u32> = self.ownership.maintenance().0.into_keys().collect();
+        let observed =
+            self.ownership.observe(&self.ownership.node().reports()).without(&planned).without(&nodes);
+        let impact = topology.impact(&observed);
+        let census = repair::census(&self.core.files, &map, &observed.serving).await;
+        let census = census.map_err(|error| failed("stripes", error))?;
+        let is_checking = !observed.unchecked.is_disjoint(&observed.up);
+        let reasons = [
+            (impact.metadata_failures_left.is_none(), "no majority of the voters would be left"),
+            (
+                impact.data_failures_left.is_none(),
+                "some stripes would lack more chunks than their parity covers",
+            ),
+            (impact.data_failures_left.is_none() && is_checking, "a restarted node is still being checked"),
+            (!impact.can_write, "too few drives would be left for writes"),
+        ];
+        let others = topology.members().map(|node| node.id).filter(|id| !nodes.contains(id));
+        Ok(FailureImpact {
+            also_absent: others.filter(|id| !observed.up.contains(id)).collect(),
+            can_be_spared: impact.is_tolerable(),
+            reasons: reasons.into_iter().filter(|(holds, _)| *holds).map(|(_, why)| why.to_owned()).collect(),
+            data_failures_left: impact.data_failures_left.map(|left| left as u32),
+            metadata_failures_left: impact.metadata_failures_left.map(|left| left as u32),
+            unreadable_bytes: census.unreadable,
+            bytes_by_failures_left: census.by_failures_left,
+            rebuild_obstacle: topology.without_nodes(&nodes, &observed).err().map(|why| why.to_string()),
+            nodes,
+        })
+    }
+
+    pub(super) async fn begin_maintenance(
+        &self,
+        id: u32,
+        request: BeginMaintenance,
+    ) -> Result<MaintenanceReport, ControlError> {
+        let Ok(seconds @ 1..=MAINTENANCE_SECONDS_MAX) = u32::try_from(request.seconds) else {
+            return Err(ControlError::new(
+                ErrorKind::Invalid,
+                "a maintenance lasts from 1 second to 365 days",
+            ));
+        };
+        let impact = self.impact(vec![id]).await?;
+        let until =
+            self.ownership.set_maintenance(id, seconds, request.force).await.map_err(control_error)?;
+        let Some(until) = until else {
+            let absent =
+                impact.also_absent.iter().map(|other| format!("node {other} is down or in maintenance"));
+            let advice = "--force begins the maintenance anyway".to_owned();
+            let reasons: Vec<String> = absent.chain(impact.reasons).chain([advice]).collect();
+            let why = format!("node {id} cannot be spared: {}", reasons.join("; "));
+            return Err(ControlError::new(ErrorKind::Conflict, why));
+        };
+        Ok(MaintenanceReport { until, impact })
+    }
+
+    pub(super) fn node_conditions(&self) -> Vec<NodeCondition> {
+        let own = self.ownership.node();
+        let (topology, reports, maintenance) = (own.topology(), own.reports(), self.ownership.maintenance());
+        let (observed, owner, mut conditions) = (self.ownership.observe(&reports), own.id(), Vec::new());
+        for node in topology.members().map(|member| member.id) {
+            let mut add =
+                |kind: &str, message| conditions.push(NodeCondition { node, kind: kind.to_owned(), message });
+            if let Some(until) = maintenance.0.get(&node) {
+                let minutes = until.abs_diff(own.clock().now().seconds).div_ceil(60);
+                add(
+                    "maintenance",
+                    format!("is in maintenance, and is not replaced for another {minutes} min"),
+                );
+            }
+            let Some(report) = reports.get(&node) else {
+                add(
+                    "down",
+                    format!("does not answer node {owner}{}", replacement(&topology, node, &observed)),
+                );
+                continue;
+            };
+            let mut voters = topology.layout.iter().flat_map(|layout| &layout.voters);
+            let is_behind = voters.any(|voter| {
+                report.drives.iter().any(|drive| drive.id == voter.drive && drive.can_vote)
+                    && report.failed_voter != Some(voter.id)
+                    && !observed.current_voters.contains(&voter.id)
+            });
+            if observed.unchecked.contains(&node) {
+                add("starting", "has started, and is being checked".to_owned());
+            } else if is_behind {
+                add(
+                    "voter_behind",
+                    format!(
+                        "has a voter that is behind; if that lasts, check its link to node {owner} and the MTU"
+                    ),
+                );
+            }
+            if report.metadata_left == 0 {
+                add("metadata_full", "has no space left for metadata on its drives' file systems".to_owned());
+            }
+        }
+        conditions
+    }
+}
+
+/// What has become of the data of a node that is down, as the end of a sentence.
+fn replacement(topology: &Topology, node: u32, observed: &Observed) -> String {
+    let drives = topology.drives_of(node).unwrap_or_default();
+    let has_cells = topology.layout.iter().any(|layout| drives.iter().any(|id| layout.map.has_cells(*id)));
+    if !has_cells && !drives.is_empty() {
+        return "; other nodes have taken its place, and it may return at any time".to_owned();
+    }
+    let obstacle = observed.overdue.contains(&node).then(|| topology.without_nodes(&[node], observed).err());
+    obstacle.flatten().map(|why| format!(", and is not replaced: {why}")).unwrap_or_default()
+}
