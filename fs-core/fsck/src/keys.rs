@@ -6,6 +6,7 @@ pub(crate) const COUNTERS: u8 = 0x01;
 pub(crate) const ACCOUNT: u8 = 0x02;
 pub(crate) const RENAMES: u8 = 0x03;
 pub(crate) const SCRUB: u8 = 0x04;
+pub(crate) const ID_FLOOR: u8 = 0x0c;
 pub(crate) const FILESYSTEM: u8 = 0x08;
 pub(crate) const FILESYSTEM_NAME: u8 = 0x09;
 pub(crate) const REMOVAL: u8 = 0x0a;

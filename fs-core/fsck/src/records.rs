@@ -20,7 +20,7 @@ macro_rules! records {
 }
 
 records! {
-    Buried Scrub Unfolded Reserved Client Ended Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Intent Replay
+    Buried Scrub Unfolded Reserved Client Ended IdFloor Renames Filesystem Removal Entry EntryName Extent Piece Xattr SystemValue Intent Replay
 }
 
 impl Record for Account {
@@ -149,6 +149,12 @@ pub(crate) struct Counters {
 pub(crate) struct Renames {
     #[expect(dead_code, reason = "any number will do")]
     count: u64,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct IdFloor {
+    #[expect(dead_code, reason = "any number will do")]
+    sequence: u64,
 }
 
 /// What the files of a filesystem in a slot take.

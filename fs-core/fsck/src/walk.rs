@@ -8,7 +8,7 @@ use crate::damage::{Findings, Kind};
 use crate::keys::{self, Key};
 use crate::part::Part;
 use crate::records::{
-    self, Client, Counters, Ended, Filesystem, Record, Renames, Replay, Scrub, Time, decode,
+    self, Client, Counters, Ended, Filesystem, IdFloor, Record, Renames, Replay, Scrub, Time, decode,
 };
 use crate::split;
 use map::{MapError, OrderedMap};
@@ -158,6 +158,7 @@ impl Walk<'_> {
         let of_cluster = matches!(
             key.kind,
             keys::SCRUB
+                | keys::ID_FLOOR
                 | keys::BURIED
                 | crate::encoding::SETTINGS
                 | crate::encoding::KEY_SERVERS
@@ -204,6 +205,7 @@ impl Walk<'_> {
                     self.unreadable(raw, "its key is too long");
                 }
             }
+            keys::ID_FLOOR => drop(self.read::<IdFloor>(raw, value)),
             keys::SCRUB => self.scrub(raw, key, value),
             keys::FILESYSTEM => drop(self.read::<Filesystem>(raw, value)),
             keys::FILESYSTEM_NAME => self.filesystem_name(raw, value),

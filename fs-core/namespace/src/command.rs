@@ -412,6 +412,14 @@ pub enum Action {
         /// Its owner: the caller, unless that is root.
         uid: u32,
     },
+    /// Makes a shard's new inodes and stripes continue above a floor. In slot 0, it also skips the numbers of
+    /// filesystems and snapshots.
+    SkipIds {
+        /// The shard's first slot.
+        slot: types::Slot,
+        /// The highest sequence that may have been given out.
+        floor: u64,
+    },
     /// Sets a regular file's access time to the command's time, and nothing else.
     NoteRead {
         /// The file.

@@ -18,6 +18,7 @@ pub mod encoding;
 mod extents;
 mod fold;
 mod hooked;
+pub mod id_floor;
 mod inodes;
 pub mod keys;
 mod machine;

@@ -82,7 +82,7 @@ impl Command {
             Action::ForgetStripes { stripes } | Action::Bury { stripes } | Action::Unbury { stripes } => {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
             }
-            Action::EmptySlot { slot, .. } => *slot,
+            Action::EmptySlot { slot, .. } | Action::SkipIds { slot, .. } => *slot,
             Action::SetArchive { .. } => Slot(0),
             Action::Arrival(action) => action.home(),
             Action::Clone(action) => action.home(),
@@ -404,6 +404,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::Relocate { key, stripe, new, moves } => {
             relocate::relocate(work, &key, stripe, new.as_ref(), &moves)
         }
+        Action::SkipIds { slot, floor } => crate::id_floor::skip(work, slot, floor),
         Action::GrantStripes { near, count } => stripes::grant(work, near, count),
         Action::DropOrphan { ino } => drain::drop_orphan(work, ino),
         Action::Drain { ino } => drain::drain(work, ino),

@@ -30,6 +30,7 @@ impl Action {
                 VERSION_5
             }
             Action::Quota(_) => VERSION_3,
+            Action::SkipIds { .. } => VERSION_6,
             Action::CreateStream { .. } | Action::RemoveStream { .. } | Action::RenameStream { .. } => {
                 VERSION_2
             }

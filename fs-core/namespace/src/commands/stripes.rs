@@ -20,6 +20,7 @@ const _: () = assert!(2 * FORGET_MAX < types::limits::COMMAND_KEYS_MAX);
 pub(crate) fn grant(work: &mut Work<'_>, near: InodeId, count: u32) -> Step<Reply> {
     let slot = near.slot();
     let mut counters = work.stripe_counters(slot)?;
+    counters.stripe = counters.stripe.max(crate::id_floor::of(work.map, slot)?);
     let last = counters.stripe.saturating_add(u64::from(count));
     if count == 0 || count > GRANT_MAX || last >> InodeId::SEQUENCE_BITS != 0 {
         return Err(FsError::Invalid.into());
@@ -71,7 +72,11 @@ pub(crate) fn restripe(work: &mut Work<'_>, from: GroupId, new: &NewStripe) -> S
 pub(crate) fn bury(work: &mut Work<'_>, stripes: &[StripeId]) -> Step<Reply> {
     let mut buried = Vec::new();
     let Some(slot) = slot_of_all(stripes)? else { return Ok(Reply::Buried(buried)) };
-    let granted = work.stripe_counters(slot)?.stripe;
+    let mut counters = work.stripe_counters(slot)?;
+    let granted = counters.stripe.max(crate::id_floor::of(work.map, slot)?);
+    if std::mem::replace(&mut counters.stripe, granted) < granted {
+        work.put_stripe_counters(slot, &counters);
+    }
     let filesystems = filesystems_in(work.map, slot).map_err(|error| match error {
         QueryError::Fs(error) => Stop::from(error),
         QueryError::Map(error) => error.into(),
