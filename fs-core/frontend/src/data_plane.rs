@@ -47,6 +47,7 @@ pub struct DataPlane {
     outage_max: Duration,
     /// The node, in a cluster.
     host: Option<Arc<dyn direct::Host>>,
+    may_free: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl DataPlane {
@@ -66,6 +67,7 @@ impl DataPlane {
             asked,
             outage_max: Duration::ZERO,
             host: None,
+            may_free: Arc::new(|| true),
         };
         let (weak, rest) =
             (Arc::downgrade(&plane.usage), DataPlane { usage: Arc::default(), ..plane.clone() });
@@ -86,6 +88,12 @@ impl DataPlane {
     #[must_use]
     pub fn waiting_out_outages(self, limit: Duration) -> DataPlane {
         DataPlane { outage_max: limit, ..self }
+    }
+
+    /// Pauses garbage collection whenever `may_free` is false.
+    #[must_use]
+    pub fn freeing_while(self, may_free: Arc<dyn Fn() -> bool + Send + Sync>) -> DataPlane {
+        DataPlane { may_free, ..self }
     }
 
     /// Pauses and returns true, unless an outage that was first met at `since` has lasted too long.
@@ -226,6 +234,10 @@ impl Stripes for DataPlane {
         // A stripe has at most 20 chunks.
         let repaired = report.repaired.len() as u8;
         Ok(Verified { whole: report.whole, repaired, away: report.unread })
+    }
+
+    fn may_free(&self) -> bool {
+        (self.may_free)()
     }
 
     async fn free(&self, at: &[PlacedStripe]) -> Vec<Result<(), StripeError>> {

@@ -312,6 +312,11 @@ pub trait Stripes: Send + Sync + 'static {
     /// [`StripeError::Gone`] when too few chunks are left.
     async fn verify(&self, place: PlacedStripe) -> Result<Verified, StripeError>;
 
+    /// False while the metadata may lack references, so that no stripe or tiered object may be deleted.
+    fn may_free(&self) -> bool {
+        true
+    }
+
     /// Frees stripes; a missing stripe is not an error. Returns one result per stripe, in order.
     async fn free(&self, places: &[PlacedStripe]) -> Vec<Result<(), StripeError>>;
 

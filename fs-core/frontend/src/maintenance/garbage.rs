@@ -71,6 +71,11 @@ pub(super) async fn run(weak: Weak<Core>) {
             tracing::warn!(%error, "scan for missed background work failed; will retry");
             this.peers().missed.store(true, Ordering::Relaxed);
         }
+        if !this.stripes.may_free() {
+            // Writers must not wait for this space.
+            this.maintenance().progress.freeing_fails.store(true, Ordering::Relaxed);
+            continue;
+        }
         if looks.rest > 0 {
             looks.rest -= 1;
             continue;

@@ -25,7 +25,10 @@ pub(super) async fn take_over(frontend: &Frontend) -> Result<(), FsError> {
             frontend.maintenance().enqueue(Work::Drain(file));
         }
     }
-    env::spawn(uncommitted(frontend.clone(), born));
+    // Otherwise the usage audit finds them later.
+    if frontend.stripes.may_free() {
+        env::spawn(uncommitted(frontend.clone(), born));
+    }
     Ok(())
 }
 

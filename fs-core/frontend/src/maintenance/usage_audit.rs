@@ -245,8 +245,11 @@ async fn compare(weak: &Weak<Core>, pause: Duration) -> Result<Option<OnDrives>,
                     OnDrives { orphan: sum.orphan + certain.orphan, missing: sum.missing + certain.missing };
             }
             let Some(core) = weak.upgrade() else { return Ok(None) };
-            let freed = Frontend(core).maintenance().free_orphans(&orphans.unknown, &orphans.elsewhere).await;
-            freed.map_err(|error| error.to_string())?;
+            if core.stripes.may_free() {
+                let freed =
+                    Frontend(core).maintenance().free_orphans(&orphans.unknown, &orphans.elsewhere).await;
+                freed.map_err(|error| error.to_string())?;
+            }
         }
         if from.is_none() {
             return Ok(Some(sum));

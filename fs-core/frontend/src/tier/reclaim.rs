@@ -228,6 +228,10 @@ impl Tier<'_> {
             }
             return Ok(());
         }
+        if !self.core.stripes.may_free() {
+            pass.needs_revisit = true;
+            return Ok(());
+        }
         if !object.state.is_retired() {
             self.propose_tier(TierAction::Retire { id }).await?;
         }
