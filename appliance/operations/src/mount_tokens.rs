@@ -200,6 +200,10 @@ impl MountTokens for MountTokenStore {
         self.grants.lock().get(hash).cloned()
     }
 
+    fn is_current(&self) -> bool {
+        self.node.owner().is_some()
+    }
+
     fn nodes(&self) -> Vec<SocketAddr> {
         self.node.topology().members().map(|member| member.address).collect()
     }

@@ -132,8 +132,10 @@ pub(crate) async fn connect(
         Address::Folder(folder) => match ClusterEndpoint::read(folder)? {
             None => fabric::Address::Unix(folder.join(rpc::SOCKET)),
             Some(cluster) => {
-                let addresses = cluster.addresses()?;
-                let nodes: Nodes = Arc::new(move || addresses.clone());
+                let (first, folder) = (cluster.addresses()?, folder.clone());
+                // The node's key and the nodes' addresses can change.
+                let current = move || ClusterEndpoint::read(&folder).ok()??.addresses().ok();
+                let nodes: Nodes = Arc::new(move || current().unwrap_or_else(|| first.clone()));
                 return owner::find(&nodes, None, hello, None).await;
             }
         },

@@ -4,7 +4,7 @@ use crate::connection::{self, ConnectError, Connection, Greeted, Nodes};
 use crate::owner;
 use bytes::Bytes;
 use env::SpawnIn;
-use fabric::Client;
+use fabric::{Client, FabricError};
 use parking_lot::Mutex;
 use rpc::token_mount::{self, Admission, ListNodes, NodeList};
 use rpc::wire::{self, Answer, Call};
@@ -14,9 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use vfs::ClientId;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new mount waits for a cluster whose nodes answer but have no owner.
+const START_TIMEOUT: Duration = Duration::from_secs(80);
+/// How long it waits if no node answers, which may also be a wrong address.
+const REACH_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A mount token, and what the mount has learned about the cluster with it.
 pub struct TokenAccess {
@@ -32,7 +38,7 @@ pub struct TokenAccess {
 
 impl TokenAccess {
     /// Asks the nodes at `seeds` for the addresses of all nodes. `secret` is sent only to a server whose
-    /// certificate is from the authority with this `fingerprint`.
+    /// certificate is from the authority with this `fingerprint`. Waits for a cluster that is starting.
     ///
     /// # Errors
     /// When none of them can be reached, or knows the token.
@@ -44,7 +50,18 @@ impl TokenAccess {
     ) -> Result<Arc<TokenAccess>, ConnectError> {
         let (learned, admission, refused) = Default::default();
         let access = Arc::new(TokenAccess { fingerprint, secret, seeds, learned, admission, refused });
-        access.list_nodes().await?;
+        let begun = Instant::now();
+        while let Err(error) = access.list_nodes().await {
+            let limit = match error {
+                ConnectError::NoOwner(_) => START_TIMEOUT,
+                ConnectError::NoCluster(_) => REACH_TIMEOUT,
+                _ => Duration::ZERO,
+            };
+            if begun.elapsed() >= limit {
+                return Err(error);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
         Ok(access)
     }
 
@@ -75,7 +92,7 @@ impl TokenAccess {
                 client.call(ListNodes { secret }, Bytes::new(), Some(LIST_TIMEOUT)).await
             });
         }
-        let (mut is_unknown, mut errors) = (false, BTreeSet::new());
+        let (mut is_unknown, mut is_starting, mut errors) = (false, false, BTreeSet::new());
         while let Some(Ok(outcome)) = attempts.join_next().await {
             match outcome {
                 Ok((Some(nodes), _)) => {
@@ -84,11 +101,15 @@ impl TokenAccess {
                 }
                 // This node's copy of the tokens may be out of date.
                 Ok((None, _)) => is_unknown = true,
+                Err(FabricError::Closed | FabricError::Refused(_)) => is_starting = true,
                 Err(error) => drop(errors.insert(error.to_string())),
             }
         }
         if is_unknown {
             return Err(ConnectError::TokenRefused);
+        }
+        if is_starting {
+            return Err(ConnectError::NoOwner("no node can check the token yet".to_owned()));
         }
         Err(ConnectError::NoCluster(errors.into_iter().collect::<Vec<_>>().join("; ")))
     }
@@ -100,14 +121,20 @@ impl TokenAccess {
     ) -> Result<Connection, ConnectError> {
         let access = self.clone();
         let nodes: Nodes = Arc::new(move || access.addresses());
-        let found = owner::find(&nodes, Some(self), hello, None).await;
-        // The owner may be a node that joined while this mount was away.
-        if matches!(found, Err(ConnectError::NoOwner(_)))
-            && let Err(error) = self.list_nodes().await
-        {
-            tracing::debug!(%error, "cannot list the cluster's nodes");
+        let (begun, is_first) = (Instant::now(), self.admission().is_none());
+        loop {
+            let found = owner::find(&nodes, Some(self), &hello, None).await;
+            if !matches!(found, Err(ConnectError::NoOwner(_))) {
+                return found;
+            }
+            // The owner may be a node that joined while this mount was away.
+            if let Err(error) = self.list_nodes().await {
+                tracing::debug!(%error, "cannot list the cluster's nodes");
+            }
+            if !is_first || begun.elapsed() >= START_TIMEOUT {
+                return found;
+            }
         }
-        found
     }
 
     /// Connects to one node, which accepts only if it is an owner.

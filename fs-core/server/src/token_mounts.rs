@@ -68,6 +68,11 @@ pub trait MountTokens: Send + Sync + 'static {
     /// The grant of the token whose secret has this SHA-256. `None` if it is unknown or revoked.
     fn grant(&self, hash: &[u8; 32]) -> Option<Arc<MountGrant>>;
 
+    /// Whether this node is in contact with an owner. Otherwise it may lack the newest tokens.
+    fn is_current(&self) -> bool {
+        true
+    }
+
     /// The cluster ports of all nodes.
     fn nodes(&self) -> Vec<SocketAddr>;
 
@@ -116,8 +121,13 @@ pub fn serve_mount_nodes(port: &Port, tokens: Arc<dyn MountTokens>) -> Registrat
 struct NodeLister(Arc<dyn MountTokens>);
 
 impl Handler<ListNodes, NodeList> for NodeLister {
-    async fn handle(&self, _: &Peer, query: ListNodes, _: Bytes) -> (NodeList, Bytes) {
+    async fn handle(&self, peer: &Peer, query: ListNodes, _: Bytes) -> (NodeList, Bytes) {
+        let is_current = self.0.is_current();
         let grant = self.0.grant(&fabric::fingerprint(&query.secret));
+        if grant.is_none() && !is_current {
+            // A refusal is final, whereas a mount that gets no reply asks again.
+            peer.disconnect();
+        }
         (grant.map(|_| self.0.nodes()), Bytes::new())
     }
 }
