@@ -44,12 +44,12 @@ pub use config::{Home, MIRRORED_LOGS, MapSeat, PersistBudget, ShardConfig, Shard
 pub use error::{MetadataError, Refused};
 pub use host::{Decided, Held, Host, Pending, slot_of, slots_of_range};
 pub use member::{Member, ShardView, UnderWay};
-pub use raft::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture};
+pub use raft::{RAFT_MESSAGE_BYTES_MAX, RaftTransport, TransportFuture, force_sole_voter, raft_sender};
 pub use recoverable::is_recoverable;
 pub use remote::{
     AnyView, Anywhere, RemoteShard, RemoteView, ShardAsk, ShardLimits, ShardService, ShardTell,
 };
-pub use replicas::{LeaderShard, ReplicaSet, ReplicaSetConfig, Tenure};
+pub use replicas::{LeaderShard, ReplicaSet, ReplicaSetConfig, ShardProgress, Tenure};
 pub use roll::{HomeStanding, MapStanding, MapState, Standing};
 pub use shard::Shard;
 pub use shards::{Course, ShardSet, ShardSetConfig, Views};

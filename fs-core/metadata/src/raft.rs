@@ -3,6 +3,8 @@
 mod ahead;
 mod encode;
 mod execute;
+mod force;
+mod gap;
 mod log;
 mod machine;
 mod mark;
@@ -20,6 +22,7 @@ pub(crate) mod wire;
 #[cfg(feature = "fuzz")]
 pub(crate) use encode::{decode_stored, stored};
 pub(crate) use execute::catch_up;
+pub use force::force_sole_voter;
 pub(crate) use log::RaftLog;
 pub(crate) use machine::{Applier, Since};
 pub(crate) use mark::{Mark, Progress};
@@ -29,7 +32,7 @@ pub use peers::{RaftTransport, TransportFuture};
 pub(crate) use prepare::prepare;
 pub(crate) use replica::{Members, Replica};
 pub(crate) use types::{LogId, Node, TypeConfig};
-pub use wire::RAFT_MESSAGE_BYTES_MAX;
+pub use wire::{RAFT_MESSAGE_BYTES_MAX, raft_sender};
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::sync::Arc;

@@ -10,6 +10,7 @@
 //! | `supervisor` | the timers: pings, handover, the end of a tenure |
 //! | `election` | pre-vote and election for the anchor |
 //! | `gather` | collects the other shards on the anchor's leader |
+//! | `gaps` | compares logs with the other voters after this one may have lost entries |
 //! | `inbox` | answers other voters |
 //! | `tenure` | the barrier, and the fenced access to shards |
 //! | `sharing` | hands shards to the members of a tenure, and grants their sub-leases |
@@ -17,6 +18,7 @@
 //! | `membership` | changes the set of voters |
 
 mod election;
+mod gaps;
 mod gather;
 mod inbox;
 mod lease;
@@ -27,6 +29,7 @@ mod sublease;
 mod supervisor;
 mod tenure;
 
+pub use gaps::ShardProgress;
 pub use tenure::{LeaderShard, Tenure};
 
 use crate::fence::EndFlag;
@@ -137,6 +140,9 @@ struct Voter {
     runtime: Handle,
     /// Held while a tenure begins.
     beginning: tokio::sync::Mutex<()>,
+    /// Held while gaps are opened or closed.
+    marking: tokio::sync::Mutex<()>,
+    gap_opened: Notify,
     /// Held while the membership changes.
     changing: tokio::sync::Mutex<()>,
     /// Asks the supervisor to hand the anchor, if it leads in this term, to one of these voters.
@@ -314,6 +320,8 @@ async fn open_voter(
         returns: AtomicU64::new(0),
         runtime: Handle::current(),
         beginning: tokio::sync::Mutex::default(),
+        marking: tokio::sync::Mutex::default(),
+        gap_opened: Notify::new(),
         changing: tokio::sync::Mutex::default(),
         successors: Mutex::new(None),
         closing: EndFlag::default(),

@@ -90,6 +90,26 @@ struct Tail {
 }
 
 impl<F: FileSystem> Files<F> {
+    /// Records in each shard of a cluster's voter that the log's last record was dropped.
+    pub(super) fn mark_voters_incomplete(&self) -> Result<(), String> {
+        let has = |shard, mark| self.mark(shard, mark).is_ok_and(|it| it.is_some_and(|it| !it.is_empty()));
+        let unmarked = |shard: &ShardId| has(*shard, Mark::Voter) && !has(*shard, Mark::Incomplete);
+        let write = |shard| {
+            (
+                shard,
+                LogWrite {
+                    marks: vec![(Mark::Incomplete, Mark::TAIL_DROPPED.into())],
+                    ..LogWrite::default()
+                },
+            )
+        };
+        let writes: Vec<_> = self.shards().into_iter().filter(unmarked).map(write).collect();
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.write_now(&writes)?.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())
+    }
+
     pub(super) fn new(engine: Engine<Watched<F>>, failed: Failed) -> Files<F> {
         Files { engine, failed, purges: AtomicU64::new(0) }
     }

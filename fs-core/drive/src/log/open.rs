@@ -26,8 +26,8 @@ pub struct DriveLog {
 }
 
 impl DriveLog {
-    /// Opens or creates the log in `dir` and recovers it: a torn tail, never acknowledged, is cut
-    /// off. Blocks on the disk.
+    /// Opens or creates the log in `dir` and recovers it: a torn tail is cut off. It cannot be told from a
+    /// damaged last record, so a cluster's voter gets [`super::Mark::Incomplete`]. Blocks on the disk.
     ///
     /// # Errors
     /// [`LogError::Open`] says why not; another process may have it. After [`LogError::Damaged`] no file was changed.
@@ -71,8 +71,9 @@ impl DriveLog {
         for last in listed.iter().filter_map(|queue| queue.iter().max()) {
             env::durable::forget_cached(last).map_err(|e| fail(e.to_string()))?;
         }
+        let mut drops_record = false;
         for queue in &listed {
-            verify::queue(&*files, queue)?;
+            drops_record |= verify::queue(&*files, queue, options.file_bytes)?;
         }
         let failed = Failed::default();
         let watched = Arc::new(Watched::new(files, failed.clone(), listed.concat()));
@@ -88,6 +89,9 @@ impl DriveLog {
         }
         let store = Arc::new(Files::new(engine, failed));
         store.forget_purged().map_err(fail)?;
+        if drops_record {
+            store.mark_voters_incomplete().map_err(fail)?;
+        }
         DriveLog::over(store, options, &Workers::default()).map_err(|e| fail(e.to_string()))
     }
 

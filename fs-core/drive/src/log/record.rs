@@ -36,9 +36,17 @@ pub enum Mark {
     Voter,
     /// The id of the last entry in the snapshot that the voter installed last.
     Snapshot,
+    /// Not empty while the voter may lack entries that it has acknowledged: [`Mark::TAIL_DROPPED`] or
+    /// [`Mark::REVERTED`].
+    Incomplete,
 }
 
 impl Mark {
+    /// The log's last record was unreadable. It was either torn or damaged after it had been synced.
+    pub const TAIL_DROPPED: &[u8] = &[1];
+    /// The log is older than other nodes remember it.
+    pub const REVERTED: &[u8] = &[2];
+
     /// The engine's key.
     pub(super) fn key(self) -> &'static [u8] {
         match self {
@@ -47,6 +55,7 @@ impl Mark {
             Mark::Home => b"home",
             Mark::Voter => b"voter",
             Mark::Snapshot => b"snapshot",
+            Mark::Incomplete => b"incomplete",
         }
     }
 }

@@ -22,8 +22,10 @@ const RECORD_BYTES_MAX: u64 = 1 << 32;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// Verifies the files of one of the engine's queues, and logs a torn tail.
-pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf]) -> Result<(), LogError> {
+/// Verifies the files of one of the engine's queues, and logs a torn tail. Returns whether that may be an
+/// acknowledged record that was damaged. Files are reused once they have reached `file_bytes`.
+pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf], file_bytes: u64) -> Result<bool, LogError> {
+    let mut drops_record = false;
     let number = |path: &PathBuf| Some((path.file_stem()?.to_str()?.parse().ok()?, path.clone()));
     let mut numbered: Vec<(u64, PathBuf)> = paths.iter().filter_map(number).collect();
     numbered.sort();
@@ -43,7 +45,8 @@ pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf]) -> Result<(), L
             is_newest: n + 1 == numbered.len(),
             is_rewrite: path.extension().is_some_and(|it| it == "rewrite"),
         });
-        let end = match readings.iter().find(|file| bytes.starts_with(file.header)) {
+        let reading = readings.iter().find(|file| bytes.starts_with(file.header));
+        let end = match reading {
             Some(file) => file.valid_end(),
             None if readings.iter().all(|file| file.is_newest && file.header_is_torn()) => Ok(0),
             None => Err(0),
@@ -54,9 +57,11 @@ pub(super) fn queue<F: FileSystem>(files: &F, paths: &[PathBuf]) -> Result<(), L
         })?;
         if !is_zero(&bytes[end..]) {
             tracing::warn!(file = %name, offset = end, "discarding a torn log tail, or old content of a reused file");
+            let file = reading.unwrap_or(&readings[0]);
+            drops_record |= !file.is_rewrite && !file.is_old_content(end, file_bytes);
         }
     }
-    Ok(())
+    Ok(drops_record)
 }
 
 fn read<F: FileSystem>(files: &F, path: &Path) -> io::Result<Vec<u8>> {
@@ -108,6 +113,17 @@ impl LogFile<'_> {
             return if self.is_newest && self.is_torn(at, record) { Ok(at) } else { Err(at) };
         }
         Ok(at)
+    }
+
+    /// Whether the bytes from `at` on are left from an earlier use of the file.
+    fn is_old_content(&self, at: usize, file_bytes: u64) -> bool {
+        let last_bytes = (file_bytes as usize).saturating_sub(RECORD_HEADER_BYTES);
+        let is_reused = self.bytes.get(last_bytes..).is_some_and(|bytes| !is_zero(bytes));
+        // Old content seldom begins with a record. If it does, that is signed with an earlier file's number.
+        let is_old = |record: Record| {
+            self.signature_of(record.footer, record.end).is_some_and(|it| it < self.signature)
+        };
+        is_reused && self.record(at).is_none_or(is_old)
     }
 
     /// The header of a queue's first file is synced together with the first records.
@@ -171,11 +187,13 @@ impl LogFile<'_> {
     }
 
     fn checksum_fits(&self, from: usize, to: usize, signature: u32) -> bool {
-        let parts = self.bytes.get(from..to).and_then(|bytes| bytes.split_last_chunk::<4>());
-        parts.is_some_and(|(content, stored)| {
-            !content.is_empty()
-                && crc_fast::crc32_iso_hdlc(content) ^ signature == u32::from_le_bytes(*stored)
-        })
+        self.signature_of(from, to) == Some(signature)
+    }
+
+    /// The signature with which the checksum at the end of `from..to` would be right.
+    fn signature_of(&self, from: usize, to: usize) -> Option<u32> {
+        let (content, stored) = self.bytes.get(from..to)?.split_last_chunk::<4>()?;
+        (!content.is_empty()).then(|| crc_fast::crc32_iso_hdlc(content) ^ u32::from_le_bytes(*stored))
     }
 }
 
@@ -194,6 +212,19 @@ mod tests {
         let footer_at = (RECORD_HEADER_BYTES + entries.len()) as u64;
         let length = footer_at + footer.len() as u64;
         [&(length << 8).to_be_bytes()[..], &footer_at.to_be_bytes(), &entries, &footer].concat()
+    }
+
+    #[test]
+    fn old_content_of_a_reused_file_is_not_taken_for_a_dropped_record() {
+        let mut bytes = [record(&[7; 100]), record(&[8; 100])].concat();
+        let is_old = |bytes: &[u8], at, file_bytes| {
+            LogFile { bytes, header: FILE_HEADER, signature: 5, is_newest: true, is_rewrite: false }
+                .is_old_content(at, file_bytes)
+        };
+        assert!(is_old(&bytes, 0, 200) && is_old(&bytes, 30, 200));
+        assert!(!is_old(&bytes, 30, 1000), "the file has never been full");
+        bytes[122] ^= 1;
+        assert!(!is_old(&bytes, 0, 200), "a record that no file has signed");
     }
 
     #[test]

@@ -97,6 +97,18 @@ impl RaftLog {
         Ok(self.homes.write_durably(write).await?)
     }
 
+    /// The value of [`Mark::Incomplete`], if it is set.
+    pub(super) fn incomplete(&self) -> Result<Option<bytes::Bytes>, MetadataError> {
+        Ok(self.homes.mark(Mark::Incomplete)?)
+    }
+
+    /// Sets that mark durably, after all entries that were appended before.
+    pub(super) async fn set_incomplete(&self, value: &'static [u8]) -> Result<(), MetadataError> {
+        self.until_durable(self.ends().1.map_or(0, |last| last.index + 1)).await?;
+        let write = LogWrite { marks: vec![(Mark::Incomplete, value.into())], ..LogWrite::default() };
+        Ok(self.homes.write_durably(write).await?)
+    }
+
     /// Waits until the entries before `to` are durable. A quorum can commit an entry before this voter has
     /// synced it, and the store must never be ahead of the log after a power loss.
     async fn until_durable(&self, to: u64) -> Result<(), MetadataError> {

@@ -63,6 +63,7 @@ pub(crate) async fn prepare(
         (Mark::Vote, encode::vote(&Vote::new(0, voter))),
         (Mark::Purged, Bytes::new()),
         (Mark::Snapshot, Bytes::new()),
+        (Mark::Incomplete, Bytes::new()),
         complete_mark(&config.homes[0]),
         (Mark::Voter, id),
     ];

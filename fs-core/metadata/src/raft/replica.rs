@@ -1,5 +1,6 @@
 //! One voter of one replicated shard, as the replica set drives it. Usable from any thread.
 
+use super::gap::Gap;
 use super::peers::Network;
 use super::snapshot::{Receiver, Sender};
 use super::types::{Membership, TypeConfig, Vote};
@@ -9,13 +10,14 @@ use crate::batch::{Batch, Replies};
 use crate::fence::Fence;
 use crate::maps::Maps;
 use crate::{MetadataError, ShardConfig};
+use drive::log::Mark;
 use env::SpawnOn;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::VoteRequest;
 use openraft::{Config, EntryPayload, Precondition, ServerState};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,6 +64,7 @@ pub(crate) struct Replica {
     runtime: Handle,
     /// Incremented when a write begins and when it ends.
     writes: AtomicU64,
+    gap: parking_lot::Mutex<Option<Gap>>,
 }
 
 fn stopped(error: impl std::fmt::Display) -> MetadataError {
@@ -77,6 +80,8 @@ impl Replica {
         (log, applier, maps): (RaftLog, Applier, Arc<Maps>),
     ) -> Result<Arc<Replica>, MetadataError> {
         let (shard, voter) = (config.id, config.voter);
+        let gap =
+            log.incomplete()?.map(|why| Gap { is_tail: why == Mark::TAIL_DROPPED, ..Gap::default() }).into();
         let sender = Arc::new(Sender::new(config, maps.clone()));
         let receiver = Arc::new(Mutex::new(Receiver::new(config, maps, log.clone())));
         let network = Network { shard, peers, snapshots: sender.clone() };
@@ -84,7 +89,7 @@ impl Replica {
         // The metrics are valid once the core has answered.
         raft.is_initialized().await.map_err(stopped)?;
         let (runtime, writes) = (Handle::current(), AtomicU64::new(0));
-        Ok(Arc::new(Replica { shard, voter, raft, log, sender, receiver, runtime, writes }))
+        Ok(Arc::new(Replica { shard, voter, raft, log, sender, receiver, runtime, writes, gap }))
     }
 
     pub(crate) fn raft(&self) -> Raft {
@@ -122,8 +127,48 @@ impl Replica {
     }
 
     pub(crate) fn state(&self) -> ShardState {
-        let is_voter = self.members().is_voter(self.voter);
+        let is_voter = self.members().is_voter(self.voter) && self.may_lead();
         ShardState { shard: self.shard, term: self.term(), last: self.last(), is_voter }
+    }
+
+    /// The state that a candidate must match to get this replica's vote.
+    pub(crate) fn voting_state(&self) -> ShardState {
+        let (state, bound) = (self.state(), self.gap.lock().and_then(|gap| gap.bound));
+        ShardState { last: state.last.max(bound.and_then(|bound| bound.last)), ..state }
+    }
+
+    /// Whether the log may lack entries that this replica has acknowledged.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.gap.lock().is_some()
+    }
+
+    /// Whether a log that ends with `last` has all entries that this replica may have lost.
+    pub(crate) fn is_covered_by(&self, last: Option<Position>) -> bool {
+        self.gap.lock().is_none_or(|gap| gap.is_covered_by(last))
+    }
+
+    pub(crate) fn may_lead(&self) -> bool {
+        self.is_covered_by(self.last())
+    }
+
+    /// Records that the log is older than it has been.
+    pub(crate) async fn open_gap(&self) -> Result<(), MetadataError> {
+        if self.gap.lock().is_some_and(|gap| !gap.is_tail) {
+            return Ok(());
+        }
+        *self.gap.lock() = Some(Gap::default());
+        self.log.set_incomplete(Mark::REVERTED).await
+    }
+
+    /// Bounds the gap by the states of `peers`, and closes it if the log has reached that bound.
+    pub(crate) async fn narrow_gap(&self, peers: BTreeMap<u64, ShardState>) -> Result<(), MetadataError> {
+        let members = self.members();
+        self.gap.lock().iter_mut().for_each(|gap| gap.learn(self.voter, &members, &peers));
+        if self.has_gap() && self.may_lead() {
+            self.log.set_incomplete(&[]).await?;
+            *self.gap.lock() = None;
+        }
+        Ok(())
     }
 
     /// How many entries `peer` lacks. `None` unless this voter leads and the peer has an entry of its term.
@@ -153,7 +198,9 @@ impl Replica {
 
     /// Starts an election, or sends heartbeats if this voter leads. Returns its term afterwards.
     pub(crate) async fn campaign(&self) -> Result<u64, MetadataError> {
-        self.raft.trigger().elect(false).await.map_err(stopped)?;
+        if self.may_lead() {
+            self.raft.trigger().elect(false).await.map_err(stopped)?;
+        }
         self.heartbeat().await;
         self.raft.with_raft_state(|state| state.vote_ref().leader_id().term).await.map_err(stopped)
     }
@@ -173,6 +220,12 @@ impl Replica {
         if last.is_some_and(|last| !last.fits(term)) {
             return Err(malformed("a log id beyond the candidate's term"));
         }
+        // It may also have forgotten a vote.
+        let may_have_voted =
+            self.gap.lock().and_then(|gap| gap.bound).is_some_and(|bound| term <= bound.term);
+        if may_have_voted || !self.is_covered_by(last) {
+            return Err(stopped("this voter may have lost log entries, and abstains"));
+        }
         // `leadership_transfer` bypasses openraft's lease. The replica set has checked its own.
         let (vote, last_log_id) = (Vote::new(term, from), last.map(Position::id));
         let response = self.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
@@ -182,7 +235,11 @@ impl Replica {
     }
 
     pub(crate) async fn on_append(&self, from: u64, append: Append) -> Result<Reply, MetadataError> {
-        Ok(self.raft.append_entries(append.into_request(from)?).await.map_err(stopped)?.into())
+        let reply = self.raft.append_entries(append.into_request(from)?).await.map_err(stopped)?.into();
+        if let (Reply::Done | Reply::Conflict, Some(gap)) = (&reply, &mut *self.gap.lock()) {
+            gap.leader = Some(from);
+        }
+        Ok(reply)
     }
 
     pub(crate) async fn on_snapshot(&self, from: u64, step: SnapshotStep) -> Result<Reply, MetadataError> {

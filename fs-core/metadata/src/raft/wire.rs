@@ -278,6 +278,12 @@ pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     postcard::to_extend(message, vec![VERSION]).unwrap_or_default().into()
 }
 
+/// The voter that has sent a request.
+#[must_use]
+pub fn raft_sender(message: &[u8]) -> Option<u64> {
+    postcard::from_bytes(message.strip_prefix(&[VERSION])?).ok()
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, String> {
     match message.split_first() {
         _ if message.len() > RAFT_MESSAGE_BYTES_MAX => {

@@ -48,7 +48,7 @@ pub(super) async fn run(voter: Arc<Voter>) {
         if (now >= free_at || is_successor) && now >= not_before && anchor.leading().is_none() {
             let rank = anchor.members().voters().iter().position(|id| *id == voter.id);
             let is_due = rank.is_some_and(|rank| is_successor || now >= free_at + STAGGER * rank as u32);
-            if is_due && !voter.closing.is_set() {
+            if is_due && anchor.may_lead() && !voter.closing.is_set() {
                 polls += 1;
                 let mixed = (voter.id ^ polls.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                 let jitter = |pause: Duration| pause + pause * u32::from((mixed >> 56) as u8) / 256;

@@ -56,7 +56,7 @@ pub(super) async fn run(voter: Arc<Voter>, term: u64) {
     let mut efforts = vec![Effort::default(); voter.groups.len()];
     let is_complete = || voter.replicas().skip(1).all(|replica| replica.leading().is_some());
     while !is_complete() {
-        let survey = survey(&voter).await;
+        let survey = survey(&voter, voter.live_peers()).await;
         let missing = voter.replicas().zip(&mut efforts).skip(1).filter(|(it, _)| it.leading().is_none());
         let steps = missing.map(|(replica, effort)| step(&voter, replica, effort, &survey));
         let successors: BTreeSet<u64> = join_all(steps).await.into_iter().flatten().collect();
@@ -69,14 +69,14 @@ pub(super) async fn run(voter: Arc<Voter>, term: u64) {
 }
 
 /// The states of the peers that answer.
-async fn survey(voter: &Voter) -> Vec<(u64, ShardState)> {
+pub(super) async fn survey(voter: &Voter, peers: BTreeSet<u64>) -> Vec<(u64, ShardState)> {
     let ask = |peer| async move {
         match timeout(SURVEY_TIMEOUT, voter.peers.call(peer, Request::Survey)).await {
             Ok(Ok(Reply::Survey(states))) => states.into_iter().map(|state| (peer, state)).collect(),
             _ => Vec::new(),
         }
     };
-    join_all(voter.live_peers().into_iter().map(ask)).await.concat()
+    join_all(peers.into_iter().map(ask)).await.concat()
 }
 
 /// Takes one step in one shard. Returns a better voter if this one has been behind for too long.

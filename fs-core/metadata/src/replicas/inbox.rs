@@ -42,12 +42,14 @@ pub(super) async fn answer(voter: &Voter, message: &[u8]) -> Result<Reply, Strin
             Ok(Reply::Answer { granted: false, term: own })
         }
         Request::Poll { last, released } => {
-            let (own, is_current) = (anchor.term(), last >= anchor.last());
+            let (own, is_current) = (anchor.term(), last >= anchor.last() && anchor.is_covered_by(last));
             let mut promises = voter.promises.lock();
             promises.release(released, true, voter.now());
             Ok(Reply::Answer { granted: is_current && promises.may_vote(voter.now()), term: own })
         }
-        Request::Survey => Ok(Reply::Survey(voter.replicas().map(|replica| replica.state()).collect())),
+        Request::Survey => {
+            Ok(Reply::Survey(voter.replicas().map(|replica| replica.voting_state()).collect()))
+        }
         Request::Campaign { shard, term } => match replica(shard)? {
             replica if shard != anchor.shard && replica.term() == term => {
                 replica.campaign().await.map(|_| Reply::Done)

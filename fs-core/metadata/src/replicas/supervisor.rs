@@ -2,7 +2,7 @@
 //! It never waits for a disk before it closes.
 
 use super::lease::{LEASE, Lease};
-use super::{Leadership, Voter, election, gather, sharing};
+use super::{Leadership, Voter, election, gaps, gather, sharing};
 use crate::MetadataError;
 use crate::raft::wire::{Reply, Request};
 use crate::sim::ReplicationBug;
@@ -97,6 +97,7 @@ pub(super) async fn run(voter: Arc<Voter>) {
     let _exit = Exit(voter.clone());
     let mut tasks = JoinSet::new();
     tasks.spawn_boxed(election::run(voter.clone()));
+    tasks.spawn_boxed(gaps::run(voter.clone()));
     for position in 0..voter.groups.len() {
         let voter = voter.clone();
         tasks.spawn_boxed(async move {

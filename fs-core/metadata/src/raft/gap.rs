@@ -1,0 +1,68 @@
+//! The voting rule of a replica whose log may lack entries that it has acknowledged.
+//!
+//! Raft keeps a committed entry because a voter that has it refuses candidates that do not. A replica with a
+//! gap abstains until other voters have shown how far its log can have reached. From then on it votes as if
+//! its log ended there, and the gap is closed when it does.
+
+use super::Members;
+use super::wire::{Position, ShardState};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Gap {
+    /// Only the last record is missing, so the replica knows the last term in which it accepted entries.
+    pub(super) is_tail: bool,
+    /// The leader whose entries it has accepted last, in this run.
+    pub(super) leader: Option<u64>,
+    pub(super) bound: Option<Bound>,
+}
+
+/// The most that the replica can have promised.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Bound {
+    pub(super) last: Option<Position>,
+    pub(super) term: u64,
+}
+
+impl Gap {
+    /// Whether a log that ends with `last` has all that this replica may have lost.
+    pub(super) fn is_covered_by(&self, last: Option<Position>) -> bool {
+        self.bound.is_some_and(|bound| last >= bound.last)
+    }
+
+    /// Sets the bound, if `peers` include another member of every quorum that `own` was a part of.
+    pub(super) fn learn(&mut self, own: u64, members: &Members, peers: &BTreeMap<u64, ShardState>) {
+        let is_unheard = |id| !peers.contains_key(&id);
+        let suffice = !members.is_quorum(is_unheard)
+            || members.voters().into_iter().all(|id| id == own || !is_unheard(id))
+            // A leader has all committed entries. But a reverted replica would also follow a deposed one.
+            || self.is_tail && self.leader.is_some_and(|leader| !is_unheard(leader));
+        if suffice && self.bound.is_none() {
+            let last = peers.values().filter_map(|state| state.last).max();
+            self.bound =
+                Some(Bound { last, term: peers.values().map(|state| state.term).max().unwrap_or(0) });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_bounded(mut gap: Gap, voters: u64, heard: &[u64]) -> bool {
+        let members = Members { configs: vec![(1..=voters).collect()], nodes: (1..=voters).collect() };
+        let state = ShardState { shard: types::ShardId(0), term: 1, last: None, is_voter: true };
+        gap.learn(1, &members, &heard.iter().map(|id| (*id, state)).collect());
+        gap.bound.is_some()
+    }
+
+    #[test]
+    fn a_bound_needs_a_member_of_every_quorum_or_after_a_dropped_tail_the_leader() {
+        let reverted = Gap { leader: Some(2), ..Gap::default() };
+        assert!(is_bounded(reverted, 1, &[]));
+        assert!(!is_bounded(reverted, 3, &[2]) && is_bounded(reverted, 3, &[2, 3]));
+        assert!(!is_bounded(reverted, 5, &[2, 3]) && is_bounded(reverted, 5, &[2, 3, 4]));
+        let torn = Gap { is_tail: true, ..reverted };
+        assert!(is_bounded(torn, 3, &[2]) && !is_bounded(torn, 3, &[3]));
+    }
+}
