@@ -12,8 +12,10 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
 
 /// The ALPN name. It is the version of the record layer in `channel`.
 const PROTOCOL: &[u8] = b"plexus/1";
@@ -54,6 +56,13 @@ pub fn fingerprint(certificate: &[u8]) -> [u8; 32] {
     fingerprint
 }
 
+/// The SHA-256 of a certificate's public key, which a renewal keeps. Does not verify the certificate.
+#[must_use]
+pub fn key_fingerprint(certificate: &[u8]) -> Option<[u8; 32]> {
+    let certificate = CertificateDer::from(certificate);
+    Some(fingerprint(&ParsedCertificate::try_from(&certificate).ok()?.subject_public_key_info()))
+}
+
 /// The node that a certificate names. Does not verify the certificate.
 pub(crate) fn node_of(certificate: &[u8]) -> Option<u32> {
     let certificate = CertificateDer::from(certificate);
@@ -62,12 +71,17 @@ pub(crate) fn node_of(certificate: &[u8]) -> Option<u32> {
     name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.parse().ok()
 }
 
-/// A node's current credentials. Clones share them.
+/// Whether a node may use the key with this [`key_fingerprint`].
+pub(crate) type KeyCheck = Box<dyn Fn(u32, &[u8; 32]) -> bool + Send + Sync>;
+
+/// A node's current credentials, and its routes to other nodes. Clones share them.
 #[derive(Clone)]
 pub struct Identity {
     node: u32,
     fingerprint: [u8; 32],
     configs: Arc<RwLock<Configs>>,
+    accepts_server: Arc<OnceLock<KeyCheck>>,
+    routes: Arc<RwLock<BTreeMap<u32, SocketAddr>>>,
 }
 
 #[derive(Clone)]
@@ -93,7 +107,13 @@ impl Identity {
             .ok_or_else(|| unusable("the certificate is malformed or names no node".to_owned()))?;
         let configs = configs(credentials).map_err(|error| unusable(error.to_string()))?;
         let configs = Arc::new(RwLock::new(configs));
-        Ok(Identity { node, fingerprint: fingerprint(&credentials.authority), configs })
+        Ok(Identity {
+            node,
+            fingerprint: fingerprint(&credentials.authority),
+            configs,
+            routes: Arc::default(),
+            accepts_server: Arc::default(),
+        })
     }
 
     /// Uses renewed credentials for new connections. Established connections stay open.
@@ -120,6 +140,35 @@ impl Identity {
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 32] {
         self.fingerprint
+    }
+
+    /// Connects to a node only if `accepts` its id and [`key_fingerprint`]. Only the first call counts.
+    pub fn check_server_keys(&self, accepts: impl Fn(u32, &[u8; 32]) -> bool + Send + Sync + 'static) {
+        self.accepts_server.get_or_init(|| Box::new(accepts));
+    }
+
+    pub(crate) fn accepts_server(&self, certificate: &[u8]) -> bool {
+        let server = || node_of(certificate).zip(key_fingerprint(certificate));
+        self.accepts_server
+            .get()
+            .is_none_or(|accepts| server().is_some_and(|(node, key)| accepts(node, &key)))
+    }
+
+    /// Sends all new connections for `node` to `address`, also those of links that were made with another.
+    pub fn set_route(&self, node: u32, address: SocketAddr) {
+        self.routes.write().unwrap_or_else(PoisonError::into_inner).insert(node, address);
+    }
+
+    /// The address of the last [`Identity::set_route`] for `node`.
+    #[must_use]
+    pub fn route(&self, node: u32) -> Option<SocketAddr> {
+        self.routes.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
+    }
+
+    /// The same credentials, for a connection to exactly the address that it names.
+    #[must_use]
+    pub fn without_routes(&self) -> Identity {
+        Identity { routes: Arc::default(), ..self.clone() }
     }
 
     pub(crate) fn configs(&self) -> Configs {

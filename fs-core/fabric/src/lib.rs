@@ -25,11 +25,11 @@ pub mod sim;
 mod tls;
 
 pub use client::{Answer, Client};
-pub use identity::{Credentials, Identity, fingerprint, node_name};
+pub use identity::{Credentials, Identity, fingerprint, key_fingerprint, node_name};
 pub use link::{Address, Link};
 pub use over_rdma::{RdmaUsage, enable_rdma, rdma_usage};
 pub use peer::{Peer, Who};
-pub use port::{Access, Port, Registration, not_a_member};
+pub use port::{Access, Port, Registration, not_a_member, not_offered};
 pub use server::serve_unix;
 
 use bytes::Bytes;

@@ -60,12 +60,21 @@ impl Address {
             Address::Node { address, node, identity } => {
                 let name = ServerName::try_from(node_name(*node))
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
-                tls::connect(*address, name, identity.configs().client, service, limits).await
+                let address = identity.route(*node).unwrap_or(*address);
+                tls::connect(
+                    address,
+                    name,
+                    identity.configs().client,
+                    Some(identity.clone()),
+                    service,
+                    limits,
+                )
+                .await
             }
             Address::Pinned { address, fingerprint } => {
                 let config = pinned_config(*fingerprint)
                     .map_err(|error| FabricError::Certificate(error.to_string()))?;
-                tls::connect(*address, address.ip().into(), config, service, limits).await
+                tls::connect(*address, address.ip().into(), config, None, service, limits).await
             }
             Address::Simulated { node, network } => {
                 sim::connect(network.connect(*node), service, limits).await

@@ -5,7 +5,7 @@
 
 use crate::channel::{Reader, Writer, channel, process_epoch};
 use crate::frame::{Frame, Kind};
-use crate::identity::node_of;
+use crate::identity::{KeyCheck, key_fingerprint, node_of};
 use crate::outbox::greet;
 use crate::server::{HANDSHAKE, PAUSE, read_hello, serve_connection};
 use crate::{FabricError, Handler, Identity, Limits, Message, Peer, Query, Who, over_rdma, tls};
@@ -16,7 +16,7 @@ use std::future::{Future, pending};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -45,6 +45,7 @@ pub struct Port(Arc<Inner>);
 struct Inner {
     identity: Identity,
     admits: Arc<dyn Fn(u32) -> bool + Send + Sync>,
+    accepts_key: OnceLock<KeyCheck>,
     services: Mutex<HashMap<String, Arc<Service>>>,
 }
 
@@ -99,7 +100,13 @@ impl Port {
     /// each new connection of a node, and once a second for each established one.
     #[must_use]
     pub fn new(identity: Identity, admits: Arc<dyn Fn(u32) -> bool + Send + Sync>) -> Port {
-        Port(Arc::new(Inner { identity, admits, services: Mutex::default() }))
+        Port(Arc::new(Inner { identity, admits, accepts_key: OnceLock::new(), services: Mutex::default() }))
+    }
+
+    /// Admits a new connection of a node only if `accepts` its id and [`key_fingerprint`]. Call it once, before
+    /// the port serves.
+    pub fn check_keys(&self, accepts: impl Fn(u32, &[u8; 32]) -> bool + Send + Sync + 'static) {
+        self.0.accepts_key.get_or_init(|| Box::new(accepts));
     }
 
     /// Offers `service`, replacing an older registration of that name. Handlers run on the current runtime.
@@ -190,7 +197,7 @@ impl Port {
     /// Serves a connection of `node` over a [simulated network](crate::sim), until it ends.
     pub async fn serve_simulated(&self, stream: Box<dyn crate::sim::Stream>, node: u32) {
         self.0
-            .serve_stream(stream, Peer::new(Who::Node(node)), Instant::now(), &AtomicBool::new(false))
+            .serve_stream(stream, Peer::new(Who::Node(node)), None, Instant::now(), &AtomicBool::new(false))
             .await;
     }
 }
@@ -255,9 +262,10 @@ impl Inner {
         let node = certificate
             .map(|leaf| node_of(leaf).ok_or(FabricError::Protocol("a certificate that names no node")))
             .transpose()?;
+        let key = certificate.and_then(|leaf| key_fingerprint(leaf));
         let peer = Peer::new(node.map_or(Who::Guest(address), Who::Node));
         after_handshake(stream.get_mut().0, &peer);
-        self.serve_stream(stream, peer, process_epoch(), admitted).await;
+        self.serve_stream(stream, peer, key, process_epoch(), admitted).await;
         Ok(())
     }
 
@@ -266,6 +274,7 @@ impl Inner {
         &self,
         stream: impl AsyncRead + AsyncWrite,
         peer: Peer,
+        key: Option<[u8; 32]>,
         epoch: Instant,
         admitted: &AtomicBool,
     ) {
@@ -275,7 +284,7 @@ impl Inner {
         let admission = async {
             let hello = timeout(HANDSHAKE, read_hello(&mut from)).await;
             let hello = hello.unwrap_or_else(|_| Err("no greeting".to_owned()));
-            match hello.and_then(|hello| self.admit(&peer, &hello.service)) {
+            match hello.and_then(|hello| self.admit(&peer, key, &hello.service)) {
                 Ok(service) => {
                     admitted.store(true, Ordering::Relaxed);
                     membership.service = Arc::downgrade(&service);
@@ -300,13 +309,20 @@ impl Inner {
     }
 
     /// Adds `peer` to the service `name`, or gives the reason for refusing it.
-    fn admit(&self, peer: &Peer, name: &str) -> Result<Arc<Service>, String> {
+    fn admit(&self, peer: &Peer, key: Option<[u8; 32]>, name: &str) -> Result<Arc<Service>, String> {
         if let Who::Node(node) = peer.who
             && !(self.admits)(node)
         {
             return Err(not_a_member(node));
         }
-        let missing = || format!("node {} does not offer the service {name:?}", self.identity.node());
+        if let (Who::Node(node), Some(accepts)) = (&peer.who, self.accepts_key.get())
+            && !key.is_some_and(|key| accepts(*node, &key))
+        {
+            return Err(format!(
+                "the cluster does not list this key for node {node}; if the node was restored from an old drive or copy, replace it"
+            ));
+        }
+        let missing = || not_offered(self.identity.node(), name);
         let service = lock(&self.services).get(name).cloned().ok_or_else(missing)?;
         if is_guest(peer) && service.access == Access::Nodes {
             return Err(format!("the service {name:?} is only for nodes of the cluster"));
@@ -341,6 +357,12 @@ impl Inner {
 #[must_use]
 pub fn not_a_member(node: u32) -> String {
     format!("node {node} is not a member of this cluster")
+}
+
+/// The reason in [`FabricError::Refused`] when `node` lacks a service, as an older release may.
+#[must_use]
+pub fn not_offered(node: u32, service: &str) -> String {
+    format!("node {node} does not offer the service {service:?}")
 }
 
 fn is_guest(peer: &Peer) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::channel::{SILENCE, channel, process_epoch};
 use crate::frame::Hello;
-use crate::{Client, FabricError, Limits, Message, Query, over_rdma};
+use crate::{Client, FabricError, Identity, Limits, Message, Query, over_rdma};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use std::io;
@@ -28,11 +28,13 @@ pub(crate) fn runtime() -> io::Result<Handle> {
     Ok(runtime.insert(started).handle().clone())
 }
 
-/// Connects to `service` on the port at `address`. Nothing is sent before `config` has accepted the server.
+/// Connects to `service` on the port at `address`. Nothing is sent before `config`, and the caller's `identity`
+/// if it has one, have accepted the server.
 pub(crate) async fn connect<Q: Query, A: Message>(
     address: SocketAddr,
     name: ServerName<'static>,
     config: Arc<ClientConfig>,
+    identity: Option<Identity>,
     service: &str,
     limits: Limits,
 ) -> Result<Client<Q, A>, FabricError> {
@@ -45,6 +47,10 @@ pub(crate) async fn connect<Q: Query, A: Message>(
             connector.connect(name.clone(), stream).await
         };
         let stream = timeout(SILENCE, handshake).await.map_err(|_| FabricError::TimedOut)??;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        if identity.is_some_and(|own| !certificate.is_some_and(|leaf| own.accepts_server(leaf))) {
+            return Err(FabricError::Certificate(format!("the cluster does not list the key of {address}")));
+        }
         let (from, to, pump) = channel();
         if let Some(rdma) = over_rdma::connect(address, move |rdma| connector.connect(name, rdma)).await {
             drop(stream);
