@@ -14,8 +14,8 @@ pub(crate) const LISTEN: OptionSpec<Config> = OptionSpec {
     default: "\"auto\"",
     unit: "",
     meaning: "The address of the cluster port, used if `plexus cluster create` or `join` is given no \
-              --address; \"auto\" is the machine's routed address with port 7440. A node keeps the address \
-              that it joined with. A single node does not open the port.",
+              --address; \"auto\" is the machine's routed address with port 7440. Changing it to another \
+              address moves the node there. A single node does not open the port.",
     fits: "\"auto\", or an address and a port that the other nodes can reach, such as \"10.0.0.1:7440\"",
     reload: Reload::Cold,
     read: |config, value| {

@@ -10,6 +10,7 @@ use addresses::AddressStore;
 use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
+use control::documents::Documents;
 use env::{Random, SpawnIn, SystemRandom};
 use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
 use node::cluster_node::ClusterNode;
@@ -75,8 +76,15 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if config.fabric_rdma {
         fabric::enable_rdma();
     }
-    let node =
-        ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
+    let node = ClusterNode::start(
+        &config.data,
+        config.cluster_listen,
+        config.memory_cache.0,
+        drive_bytes,
+        roles,
+        random.clone(),
+    )
+    .await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
@@ -221,11 +229,12 @@ fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
 }
 
 async fn keep_endpoint(context: Arc<Context>) {
-    let mut topology = context.node.watch_topology();
+    // A new key of this node changes a document too.
+    let mut documents = context.node.changes();
     loop {
         if let Err(error) = write_endpoint(&context.config, &context.node) {
             tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
         }
-        let _ = timeout(ENDPOINT_REFRESH, topology.changed()).await;
+        let _ = timeout(ENDPOINT_REFRESH, documents.changed()).await;
     }
 }

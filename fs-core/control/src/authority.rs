@@ -80,6 +80,18 @@ impl Authority {
     /// # Errors
     /// When `now` is out of range, or signing fails.
     pub fn issue(&self, node: u32, now: i64) -> Result<Credentials, AuthorityError> {
+        self.certify(node, &KeyPair::generate()?, now)
+    }
+
+    /// Issues a new certificate for the key of `old`, which the cluster lists.
+    ///
+    /// # Errors
+    /// As [`Authority::issue`].
+    pub fn renew(&self, node: u32, old: &Credentials, now: i64) -> Result<Credentials, AuthorityError> {
+        self.certify(node, &KeyPair::try_from(old.key.as_slice())?, now)
+    }
+
+    fn certify(&self, node: u32, key: &KeyPair, now: i64) -> Result<Credentials, AuthorityError> {
         let mut params = CertificateParams::new([fabric::node_name(node)])?;
         params.distinguished_name = common_name(&format!("Plexus node {node}"));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -87,8 +99,7 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         set_validity(&mut params, now, NODE_VALIDITY)?;
         let issuer = Issuer::new(authority_params(&self.name), KeyPair::try_from(self.key.as_slice())?);
-        let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &issuer)?.der().to_vec();
+        let certificate = params.signed_by(key, &issuer)?.der().to_vec();
         Ok(Credentials { authority: self.certificate(), certificate, key: key.serialize_der() })
     }
 }
@@ -179,6 +190,9 @@ mod tests {
         let authority: Authority = serde_json::from_slice(&serde_json::to_vec(&created).unwrap()).unwrap();
         let (first, second) = (authority.issue(7, now).unwrap(), authority.issue(7, now).unwrap());
         assert_ne!(first.key, second.key);
+        let renewed = authority.renew(7, &first, now + 1).unwrap();
+        let keys = [&first, &renewed, &second].map(|it| fabric::key_fingerprint(&it.certificate).unwrap());
+        assert!(keys[0] == keys[1] && keys[0] != keys[2] && renewed != first);
         let identity = Identity::new(&first).unwrap();
         assert_eq!((identity.node(), identity.fingerprint()), (7, created.fingerprint()));
         identity.replace(&second).unwrap();

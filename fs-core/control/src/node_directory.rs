@@ -22,6 +22,8 @@ const UPGRADED: u8 = 2;
 const UPGRADED_TO_4: u8 = 4;
 /// Likewise from cluster version 5 on.
 const UPGRADED_TO_5: u8 = 5;
+/// Likewise from cluster version 6 on.
+const UPGRADED_TO_6: u8 = 6;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The file `cluster` of a node. Releases that know only single nodes refuse it.
 const CLUSTER_FILE: &str = "version = 2\n";
@@ -167,7 +169,8 @@ fn write(file: &Path, state: &NodeState) -> Result<(), DataDirectoryError> {
         0 | 1 => &[],
         2 | 3 => &[UPGRADED],
         4 => &[UPGRADED_TO_4],
-        _ => &[UPGRADED_TO_5],
+        5 => &[UPGRADED_TO_5],
+        _ => &[UPGRADED_TO_6],
     };
     let body = [marker, &snapshot::encode(state)].concat();
     let content = [MAGIC, &crc_fast::crc32_iscsi(&body).to_be_bytes(), &body].concat();
@@ -188,8 +191,11 @@ fn read(file: &Path) -> Result<NodeState, DataDirectoryError> {
     if u32::from_be_bytes(*crc) != crc_fast::crc32_iscsi(body) {
         return Err(damaged("its checksum is wrong"));
     }
-    let record =
-        if let [UPGRADED | UPGRADED_TO_4 | UPGRADED_TO_5, record @ ..] = body { record } else { body };
+    let record = if let [UPGRADED | UPGRADED_TO_4 | UPGRADED_TO_5 | UPGRADED_TO_6, record @ ..] = body {
+        record
+    } else {
+        body
+    };
     snapshot::decode(record).map_err(|why| damaged(&why))
 }
 
@@ -242,7 +248,7 @@ mod tests {
     fn the_file_shows_older_releases_that_they_must_not_start() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
-        for (version, first) in [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5)] {
+        for (version, first) in [(1u32, 1), (2, 2), (3, 2), (4, 4), (5, 5), (6, 6)] {
             let mut state = state(2);
             state.snapshot.put(snapshot::VERSION_DOCUMENT, 0, snapshot::encode(&version)).unwrap();
             write(&file, &state).unwrap();

@@ -61,6 +61,23 @@ impl Snapshot {
         Ok(Some(Snapshot { revision, documents: documents.collect::<Result<_, MapError>>()? }))
     }
 
+    /// The commands that make a control shard equal to this snapshot, whatever it has. They can be repeated.
+    pub fn restore_commands(&self) -> Vec<ControlCommand> {
+        let documents = self.documents.clone().into_iter();
+        let restore = documents.map(|(name, document)| ControlCommand::Restore { name, document });
+        restore.chain([ControlCommand::SkipTo { revision: self.revision }]).collect()
+    }
+
+    /// Replaces a document whatever its version.
+    pub fn set(&mut self, name: &str, content: Bytes) -> Result<(), DocumentError> {
+        self.put(name, self.documents.get(name).map_or(0, |document| document.version), content)
+    }
+
+    /// A document in the encoding of [`encode`], if it exists.
+    pub fn record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, String> {
+        self.documents.get(name).map(|document| decode(&document.content)).transpose()
+    }
+
     /// The commands that bring this snapshot into a control shard that is not activated. They can be repeated.
     pub fn import_commands(&self) -> impl Iterator<Item = ControlCommand> {
         let import = |(name, document): (&String, &Document)| ControlCommand::Import {
@@ -100,6 +117,18 @@ pub enum ControlCommand {
         /// Its new content.
         content: Bytes,
     },
+    /// In a recovery, which switches to cluster version 6: stores a document whatever the shard has.
+    Restore {
+        /// Its name.
+        name: String,
+        /// Its version and content.
+        document: Document,
+    },
+    /// Ends a recovery.
+    SkipTo {
+        /// The revision of the restored snapshot.
+        revision: u64,
+    },
 }
 
 impl ControlCommand {
@@ -122,11 +151,12 @@ impl Machine for ControlMachine {
         let key = |name: &str| [DOCUMENTS_FROM, name.as_bytes()].concat();
         let revision: Option<u64> = stored(map, REVISION_KEY)?;
         let applied = match (decode(command).map_err(MapError::Broken)?, revision) {
-            (ControlCommand::Import { name, document }, None) => {
+            (ControlCommand::Import { name, document }, None)
+            | (ControlCommand::Restore { name, document }, _) => {
                 map.put(&key(&name), encode(&document));
                 true
             }
-            (ControlCommand::Activate { revision }, None) => {
+            (ControlCommand::Activate { revision }, None) | (ControlCommand::SkipTo { revision }, _) => {
                 map.put(REVISION_KEY, encode(&revision));
                 true
             }
@@ -207,6 +237,9 @@ mod tests {
     #[test]
     fn commands_keep_their_bytes_and_another_version_stops_the_shard() {
         let document = Document { version: 2, content: Bytes::from_static(b"x") };
+        let restore = ControlCommand::Restore { name: "a".into(), document: document.clone() };
+        assert_eq!(restore.encode(), b"\x01\x03\x01a\x02\x01x"[..]);
+        assert_eq!(ControlCommand::SkipTo { revision: 3 }.encode(), b"\x01\x04\x03"[..]);
         assert_eq!(
             ControlCommand::Import { name: "a".into(), document }.encode(),
             b"\x01\0\x01a\x02\x01x"[..]

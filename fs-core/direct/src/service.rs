@@ -31,8 +31,8 @@ pub trait Host: Send + Sync + 'static {
     /// Whether the cluster version and this node's configuration allow new grants.
     fn is_offered(&self) -> bool;
 
-    /// The cluster's key, once this node has it.
-    fn key(&self) -> Option<&GrantKey>;
+    /// The cluster's current key, once this node has it.
+    fn key(&self) -> Option<Arc<GrantKey>>;
 
     /// The cluster's clock, in seconds.
     fn now(&self) -> i64;
@@ -87,7 +87,7 @@ fn refuse(refusal: Refusal) -> ChunkReply {
 }
 
 impl ChunkService {
-    fn key(&self) -> Result<&GrantKey, ChunkReply> {
+    fn key(&self) -> Result<Arc<GrantKey>, ChunkReply> {
         self.host.key().ok_or(ChunkReply::Failed(DriveError::Closed))
     }
 

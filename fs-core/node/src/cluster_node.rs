@@ -8,21 +8,26 @@ mod assignment;
 mod direct_io;
 mod documents;
 pub mod join;
+mod key_rotation;
 mod local;
+mod locator;
 mod owner_drives;
 mod owner_links;
 mod ownership;
 mod peers;
 mod raft_links;
+mod recovery;
 mod resize;
 mod roles;
 mod tenure_start;
 mod upgrade;
 mod wire;
+mod witness;
 mod workers;
 
 pub use ownership::Ownership;
 pub use peers::ClusterClock;
+pub use recovery::RecoveryPlan;
 pub use roles::StorageRoles;
 pub use upgrade::Release;
 pub use wire::{DriveReport, NodeReport};
@@ -107,6 +112,11 @@ pub struct ClusterNode {
     state: AsyncMutex<NodeState>,
     identity: Identity,
     credentials: Mutex<Credentials>,
+    /// Held while the credentials are replaced.
+    renewing: AsyncMutex<()>,
+    locator: locator::Locator,
+    witness: witness::Witness,
+    recovery: recovery::Pending,
     port: Port,
     snapshot: RwLock<Arc<Snapshot>>,
     revision: watch::Sender<u64>,
@@ -131,9 +141,11 @@ pub struct ClusterNode {
 impl ClusterNode {
     /// Opens the node in the data directory `path`, with its drives and its voter, and serves its cluster port.
     /// `cache_bytes` is the cache of its metadata store. Its drives grow to `drive_bytes`, if that is given.
+    /// `listen` is the option `cluster.listen`.
     #[env::boxed]
     pub async fn start(
         path: &Path,
+        listen: Option<SocketAddr>,
         cache_bytes: u64,
         drive_bytes: Option<u64>,
         roles: StorageRoles,
@@ -144,15 +156,15 @@ impl ClusterNode {
         let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         roles.check(&topology, state.node)?;
-        let listener = bind(record.address).await?;
+        let identity = Identity::new(&state.credentials)?;
+        let (locator, listener) = locator::Locator::open(path, &identity, record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
             let is_upgraded = state.snapshot.cluster_version() >= namespace::VERSION_2;
             crate::bays::grow_drives(path, &state.cluster, bytes, is_upgraded, &*random).await;
         }
         let topology = watch::Sender::new(Arc::new(topology));
-        let identity = Identity::new(&state.credentials)?;
         let known = topology.subscribe();
-        // A node that this one has not heard of yet has just joined: its certificate is proof enough.
+        // A node that this one has not heard of yet must not take itself for removed. Its key decides.
         let admits = move |id| known.borrow().node(id).is_none_or(|node| !node.removed);
         let node = Arc::new(ClusterNode {
             id: state.node,
@@ -169,6 +181,10 @@ impl ClusterNode {
             port: Port::new(identity.clone(), Arc::new(admits)),
             identity,
             credentials: Mutex::new(state.credentials.clone()),
+            renewing: AsyncMutex::default(),
+            locator,
+            witness: witness::Witness::load(path),
+            recovery: recovery::Pending::load(path)?,
             snapshot: RwLock::new(Arc::new(state.snapshot.clone())),
             revision: watch::Sender::new(state.snapshot.revision),
             listener: OnceLock::new(),
@@ -184,17 +200,20 @@ impl ClusterNode {
             runtime: Handle::current(),
             tasks: Mutex::default(),
         });
-        match node.converge().await {
-            // The node serves without that drive; `local::run` logs the error and tries again.
-            Err(error) if error.is_of_one_drive() => {}
-            converged => converged?,
-        }
+        key_rotation::guard_connections(&node);
+        node.converge_working_drives().await?;
         if record.drives.is_empty() {
             node.erase_former_drives().await;
         }
         node.renew_if_invalid().await?;
         let services = [peers::serve(&node), raft_links::serve(&node), upgrade::serve(&node)];
-        let services = (services, join::serve(&node), workers::serve(&node));
+        let services = (
+            services,
+            join::serve(&node),
+            workers::serve(&node),
+            locator::serve(&node),
+            witness::serve(&node),
+        );
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {
             let mut tasks = node.tasks.lock();
@@ -204,7 +223,10 @@ impl ClusterNode {
             });
             tasks.spawn_boxed(peers::run(node.clone()));
             tasks.spawn_boxed(local::run(node.clone()));
-            tasks.spawn_boxed(upgrade::record_switch(node.clone()));
+            tasks.spawn_boxed(documents::keep_saved(node.clone()));
+            tasks.spawn_boxed(locator::run(node.clone()));
+            tasks.spawn_boxed(witness::run(node.clone()));
+            tasks.spawn_boxed(key_rotation::run(node.clone()));
             tasks.spawn_boxed(documents::serve_while_forming(node.clone()));
             tasks.spawn_boxed(join::renew_certificate(node.clone()));
             tasks.spawn_boxed(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));
@@ -282,6 +304,15 @@ impl ClusterNode {
         let closed = self.close_local().await;
         self.tasks.lock().abort_all();
         closed
+    }
+
+    /// Makes the node match the topology. It serves without a drive that fails; `local::run` logs that error and
+    /// tries again.
+    async fn converge_working_drives(self: &Arc<Self>) -> Result<(), NodeError> {
+        match self.converge().await {
+            Err(error) if error.is_of_one_drive() => Ok(()),
+            converged => converged,
+        }
     }
 
     /// Changes the node's state and makes it durable, together with the newest documents.

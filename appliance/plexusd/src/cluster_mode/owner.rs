@@ -102,6 +102,8 @@ async fn serve(
         Arc::new(Ownership::begin(node.clone(), tenure.clone(), config.cluster_replace_after).await?);
     let of_plane = node.clone();
     let plane = DataPlane::start(ownership.store().clone(), Arc::new(move || of_plane.metadata_room())).await;
+    let of_plane = node.clone();
+    let plane = plane.freeing_while(Arc::new(move || !of_plane.has_unconfirmed_recovery()));
     let (shards, plane) = (
         ownership.shards().clone(),
         plane.waiting_out_outages(OUTAGE_MAX).granting(node.direct_host(config.cluster_direct_io)),

@@ -1,27 +1,31 @@
 //! This node's part in direct I/O: its drives, its clock and the cluster's key for grants.
 
 use super::ClusterNode;
+use control::documents::Documents;
+use control::node_keys::{self, NodeKeys};
 use control::topology::node_of_drive;
 use data::PeerFuture;
 use direct::{GrantKey, Host, Target};
 use drive::DriveRequest;
 use env::Clock;
-use std::sync::{Arc, OnceLock};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use types::DriveId;
 
-/// Separates the key for grants from any other that is derived from the authority's.
+/// Before cluster version 6, the key for grants is derived from the authority's with this label.
 const KEY_LABEL: &str = "plexus direct I/O grants 1";
 
 struct NodeHost {
     node: Arc<ClusterNode>,
     is_enabled: bool,
-    key: OnceLock<GrantKey>,
+    /// With the version of the document that it is from.
+    key: Mutex<Option<(u64, Arc<GrantKey>)>>,
 }
 
 impl ClusterNode {
     /// This node as direct I/O sees it. Unless `is_enabled`, it grants nothing, but honours other nodes' grants.
     pub fn direct_host(self: &Arc<Self>, is_enabled: bool) -> Arc<dyn Host> {
-        Arc::new(NodeHost { node: self.clone(), is_enabled, key: OnceLock::new() })
+        Arc::new(NodeHost { node: self.clone(), is_enabled, key: Mutex::default() })
     }
 }
 
@@ -30,12 +34,17 @@ impl Host for NodeHost {
         self.is_enabled && self.node.cluster_version() >= namespace::VERSION_4
     }
 
-    fn key(&self) -> Option<&GrantKey> {
-        if let Some(key) = self.key.get() {
-            return Some(key);
+    fn key(&self) -> Option<Arc<GrantKey>> {
+        let version = self.node.get(node_keys::DOCUMENT).map_or(0, |document| document.version);
+        let mut cached = self.key.lock();
+        if cached.as_ref().is_none_or(|(known, _)| *known != version) {
+            let secret = match version {
+                0 => self.node.authority().ok()?.derive_secret(KEY_LABEL),
+                _ => self.node.read::<NodeKeys>(node_keys::DOCUMENT).ok()?.1.grant_secret,
+            };
+            *cached = Some((version, Arc::new(GrantKey::new(&secret))));
         }
-        let secret = self.node.authority().ok()?.derive_secret(KEY_LABEL);
-        Some(self.key.get_or_init(|| GrantKey::new(&secret)))
+        cached.as_ref().map(|(_, key)| key.clone())
     }
 
     fn now(&self) -> i64 {

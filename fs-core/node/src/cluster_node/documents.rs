@@ -23,6 +23,8 @@ const FIRST_NODE: u32 = 1;
 /// How long a change waits for an owner.
 const PUT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The least time between two writes of the file `node` for changed documents, and the time after a failed one.
+const SAVE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 impl Documents for ClusterNode {
     fn get(&self, name: &str) -> Option<Document> {
@@ -159,6 +161,24 @@ fn unavailable(error: impl std::fmt::Display) -> DocumentError {
     DocumentError::Unavailable(error.to_string())
 }
 
+/// Saves the documents when they change, until the task is aborted. A node that starts without an owner then
+/// knows the cluster version, the tokens and the revoked keys.
+pub(super) async fn keep_saved(node: Arc<ClusterNode>) {
+    let mut revision = node.revision.subscribe();
+    loop {
+        let saved = node.state.lock().await.snapshot.revision;
+        if saved >= node.revision() {
+            // The sender is a part of the node.
+            let _ = revision.changed().await;
+        } else if let Err(error) = node.save(|_| {}).await {
+            tracing::warn!(%error, "cannot save the cluster's configuration on this node; will retry");
+            sleep(SAVE_PAUSES.1).await;
+        } else {
+            sleep(SAVE_PAUSES.0).await;
+        }
+    }
+}
+
 /// On the first node: keeps the documents until the layout is complete.
 pub(super) async fn serve_while_forming(node: Arc<ClusterNode>) {
     if node.id != FIRST_NODE || node.topology().layout.is_some() {
@@ -204,6 +224,7 @@ impl ControlStore {
     pub(super) async fn open(node: Arc<ClusterNode>, tenure: &Tenure) -> Result<ControlStore, NodeError> {
         let shard =
             tenure.member(CONTROL_SHARD).ok_or_else(|| NodeError::failed("there is no control shard"))?;
+        super::recovery::restore_documents(&node, &shard).await?;
         let store = ControlStore { node, shard };
         if !store.load()? {
             let formed = store.node.snapshot.read().clone();

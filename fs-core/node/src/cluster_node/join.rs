@@ -1,15 +1,17 @@
 //! Creating a cluster, admitting nodes with one-time tokens, and renewing their certificates.
 
-use super::{ClusterNode, NodeError, bind};
+use super::{ClusterNode, NodeError, bind, key_rotation};
 use bytes::Bytes;
 use cluster::Scheme;
 use control::authority::{self, Authority};
+use control::documents::{DocumentError, Documents};
 use control::node_directory::NodeState;
+use control::node_keys::{self, NodeKeys};
 use control::snapshot::{self, Snapshot};
 use control::tokens::{IssuedJoinTokens, JoinToken};
 use control::topology::repair::Observed;
 use control::topology::{self, Applicant, Topology};
-use env::{Clock, Random, SystemClock};
+use env::{Clock, Random, SystemClock, SystemRandom};
 use fabric::{Access, Address, Client, Credentials, Handler, Limits, Query, Registration};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -114,7 +116,11 @@ async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enr
     bind(first.address).await?;
     let now = SystemClock::new().now().seconds;
     let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
+    let credentials = authority.issue(node, now).map_err(NodeError::failed)?;
+    let nodes = [(node, key_rotation::entry(topology, node, &credentials))].into();
+    let keys = NodeKeys { older_nodes: 0, nodes, grant_secret: key_rotation::secret(&SystemRandom) };
     let own = [
+        (node_keys::DOCUMENT, snapshot::encode(&keys)),
         (topology::DOCUMENT, topology.encode()),
         (AUTHORITY_DOCUMENT, snapshot::encode(&authority)),
         (TOKENS_DOCUMENT, snapshot::encode(&IssuedJoinTokens::default())),
@@ -124,7 +130,6 @@ async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enr
     for (name, content) in own.into_iter().chain(documents) {
         snapshot.put(name, 0, content)?;
     }
-    let credentials = authority.issue(node, now).map_err(NodeError::failed)?;
     Ok(Enrolment { cluster, node, credentials, snapshot })
 }
 
@@ -216,9 +221,19 @@ impl ClusterNode {
         trial.admit(&applicant)?;
         snapshot::check_size(&trial.encode())?;
         self.update(TOKENS_DOCUMENT, redeem).await?;
-        let node = self.update_topology(|now| now.admit(&applicant)).await?;
+        // The key is listed first: after the last founding node is added, changes need an owner.
+        let (node, credentials) = loop {
+            let (version, old) = self.versioned_topology();
+            let mut new = Topology::clone(&old);
+            let node = new.admit(&applicant)?;
+            let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
+            key_rotation::list(self, node, &key_rotation::entry(&new, node, &credentials)).await?;
+            match self.put(topology::DOCUMENT, version, new.encode()).await {
+                Err(DocumentError::Conflict) => {}
+                added => break added.map(|()| (node, credentials))?,
+            }
+        };
         tracing::info!(node, address = %applicant.address, "a node has joined");
-        let credentials = self.authority()?.issue(node, now).map_err(NodeError::failed)?;
         let snapshot = Snapshot::clone(&self.snapshot.read());
         Ok(Enrolment { cluster: self.cluster(), node, credentials, snapshot })
     }
@@ -232,13 +247,20 @@ impl ClusterNode {
     }
 
     async fn renew_if_due(&self) -> Result<(), NodeError> {
-        let now = self.clock().now().seconds;
-        if authority::needs_renewal(&self.credentials(), now) {
-            let credentials = self.authority()?.issue(self.id, now).map_err(NodeError::failed)?;
-            self.save(|state| state.credentials = credentials.clone()).await?;
-            self.identity.replace(&credentials)?;
-            *self.credentials.lock() = credentials;
+        let _only_one = self.renewing.lock().await;
+        let (old, now) = (self.credentials(), self.clock().now().seconds);
+        if authority::needs_renewal(&old, now) {
+            let renewed = self.authority()?.renew(self.id, &old, now).map_err(NodeError::failed)?;
+            self.use_credentials(renewed).await?;
         }
+        Ok(())
+    }
+
+    /// Stores `credentials`, and uses them for new connections.
+    pub(super) async fn use_credentials(&self, credentials: Credentials) -> Result<(), NodeError> {
+        self.save(|state| state.credentials = credentials.clone()).await?;
+        self.identity.replace(&credentials)?;
+        *self.credentials.lock() = credentials;
         Ok(())
     }
 }

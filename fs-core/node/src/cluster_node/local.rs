@@ -18,6 +18,7 @@ use drive::DriveIdentity;
 use drive::headroom::Headroom;
 use env::SpawnOn;
 use fabric::Registration;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use map::Machine;
 use metadata::{MetadataError, PersistBudget, ReplicaSet, ReplicaSetConfig, ShardConfig};
@@ -167,10 +168,7 @@ impl ClusterNode {
 
     /// Call when the cluster key has been installed: opens a voter that waited, and encrypts the file `node`.
     pub async fn cluster_key_installed(self: &Arc<Self>) -> Result<(), NodeError> {
-        match self.converge().await {
-            Err(error) if error.is_of_one_drive() => Ok(()),
-            converged => converged,
-        }
+        self.converge_working_drives().await
     }
 
     /// Creates this node's next drive in the directory `path`, and adds it to the topology.
@@ -311,6 +309,7 @@ impl ClusterNode {
         let opened = match self.shard_configs(voter, &layout.slots) {
             Some(shards) => {
                 let (founders, transport) = (layout.founders.clone(), links.clone());
+                super::recovery::force_voter(self, &shards).await?;
                 ReplicaSet::open(ReplicaSetConfig { shards, fresh, founders, transport }).await
             }
             None => {
@@ -380,9 +379,19 @@ impl ClusterNode {
         closed
     }
 
+    /// Closes the voter and opens it again.
+    pub(super) async fn reopen_voter(self: &Arc<Self>) -> Result<(), NodeError> {
+        let closed = self.close_voter(&mut *self.local.running.lock().await).await;
+        self.converge_working_drives().await?;
+        Ok(closed?)
+    }
+
     async fn give_up_voter(&self, error: &MetadataError) {
         let mut running = self.local.running.lock().await;
-        let Some(voter) = running.voter else { return };
+        // It may have been reopened meanwhile.
+        let has_stopped =
+            self.replicas.borrow().as_ref().is_some_and(|it| it.stopped().now_or_never().is_some());
+        let Some(voter) = running.voter.filter(|_| has_stopped) else { return };
         // The reason for this error is the one that is reported.
         let _ = self.close_voter(&mut running).await;
         self.report_failed_voter(voter, true, error);

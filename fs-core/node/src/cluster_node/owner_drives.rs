@@ -54,6 +54,11 @@ impl ChunkPeer for OwnerDrive {
             if !matches!(request, DriveRequest::Write(_) | DriveRequest::Free { .. }) {
                 return inner.send(request).await;
             }
+            if matches!(request, DriveRequest::Free { .. }) && inner.node.has_unconfirmed_recovery() {
+                return Err(DriveError::Invalid(
+                    "nothing is freed until `plexus cluster recover --confirm`".into(),
+                ));
+            }
             let fence = || async { inner.send(DriveRequest::Fence { writer: inner.writer }).await.map(drop) };
             inner.fenced.get_or_try_init(fence).await?;
             inner.send(request).await

@@ -110,9 +110,13 @@ impl ClusterNode {
         ClusterClock { own: SystemClock::new(), correction_us: self.peers.correction_us.clone() }
     }
 
-    /// Waits until a member reports that this node was removed, which is final. Cancel-safe.
+    /// Waits until a member reports that this node was removed, or that another machine runs as this node.
+    /// Both are final. Cancel-safe.
     pub async fn removed(&self) -> NodeError {
-        self.peers.removed.notified().await;
+        tokio::select! {
+            () = self.peers.removed.notified() => {}
+            error = self.locator.displaced() => return error,
+        }
         NodeError::Refused(format!(
             "node {} was removed from its cluster; to use this machine again, empty its data directory and join",
             self.id
@@ -244,26 +248,28 @@ impl ClusterNode {
         let call = self
             .runtime
             .spawn_boxed(async move { link.heartbeats.call(heartbeat, Bytes::new(), None).await });
-        let reply = match awake::timeout_at(awake::now() + SILENCE, call).await {
+        let mut reply = match awake::timeout_at(awake::now() + SILENCE, call).await {
             Ok(reply) => reply.unwrap_or(Err(FabricError::Closed)),
             Err(_) => Err(FabricError::TimedOut),
         };
         let round_trip = sent.elapsed();
+        let received_us = micros(SystemClock::new().now());
+        // Before the report, so that a node that knows the owner has the owner's documents.
+        if let Some(snapshot) = reply.as_mut().ok().and_then(|(reply, _)| reply.newer.take()) {
+            self.install(snapshot);
+        }
         let mut seen = peer.seen.lock();
         match reply {
-            Ok((HeartbeatReply { report, newer, clock_us }, _)) => {
+            Ok((HeartbeatReply { report, clock_us, .. }, _)) => {
                 if round_trip < ROUND_TRIP_MAX {
-                    let own_us = micros(SystemClock::new().now()) - round_trip.as_micros() as i64 / 2;
+                    let own_us = received_us - round_trip.as_micros() as i64 / 2;
                     seen.clock_offset_us = Some(clock_us.saturating_sub(own_us));
                 }
                 if seen.report.is_none() {
                     tracing::info!(node = id, "node is up");
                 }
                 (seen.at, seen.report) = (awake::now(), Some(Arc::new(report)));
-                let report = seen.report.clone();
-                drop(seen);
-                newer.into_iter().for_each(|snapshot| self.install(snapshot));
-                report
+                seen.report.clone()
             }
             Err(FabricError::Refused(reason)) if reason == fabric::not_a_member(self.id) => {
                 self.peers.removed.notify_one();

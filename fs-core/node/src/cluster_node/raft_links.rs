@@ -1,6 +1,6 @@
 //! Carries the Raft messages of this node's voter over the cluster port.
 
-use super::ClusterNode;
+use super::{ClusterNode, recovery, witness};
 use bytes::Bytes;
 use control::topology::node_of_voter;
 use env::SpawnOn;
@@ -64,10 +64,13 @@ impl RaftTransport for RaftLinks {
         let link = self.link(node_of_voter(to), urgent).filter(|_| self.enabled.load(Ordering::Acquire));
         let Some(link) = link else { return Box::pin(async { Err(io::ErrorKind::NotConnected.into()) }) };
         // The shards' threads have no sockets.
-        let call = self
-            .node
-            .runtime
-            .spawn_boxed(async move { link.call(Message, message, Some(CALL_TIMEOUT)).await });
+        let node = self.node.clone();
+        let call = self.node.runtime.spawn_boxed(async move {
+            if !may_talk_to(&node, to).await {
+                return Err(fabric::FabricError::Closed);
+            }
+            link.call(Message, message, Some(CALL_TIMEOUT)).await
+        });
         Box::pin(async move {
             match call.await?.map_err(io::Error::other)? {
                 (true, reply) => Ok(reply),
@@ -75,6 +78,11 @@ impl RaftTransport for RaftLinks {
             }
         })
     }
+}
+
+/// Whether this node's voter may exchange messages with `voter`.
+async fn may_talk_to(node: &ClusterNode, voter: u64) -> bool {
+    witness::consult(node, node_of_voter(voter)).await && recovery::admits(node, voter)
 }
 
 /// Passes other voters' messages to this node's.
@@ -86,6 +94,11 @@ struct Service(Arc<ClusterNode>);
 
 impl Handler<Message, bool> for Service {
     async fn handle(&self, _: &fabric::Peer, _: Message, message: Bytes) -> (bool, Bytes) {
+        if let Some(sender) = metadata::raft_sender(&message)
+            && !may_talk_to(&self.0, sender).await
+        {
+            return (false, Bytes::new());
+        }
         let replicas = self.0.replicas.borrow().clone();
         match replicas {
             Some(replicas) => (true, replicas.handle(message).await),

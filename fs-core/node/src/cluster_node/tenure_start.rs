@@ -45,6 +45,7 @@ pub(super) async fn as_first(
     shards.raise_cluster_version(node.cluster_version()).await?;
     shards.resolve_all().await?;
     drop(shards);
+    super::recovery::finish(node, tenure, slots).await?;
 
     let assignment = Assignment::even(epoch, &assignment::choose(node, tenure).await, &slots.shards());
     let members: BTreeMap<u64, Vec<ShardId>> = assignment.owners.iter().skip(1).cloned().collect();

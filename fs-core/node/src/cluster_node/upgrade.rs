@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// Releases that implement only cluster version 1 lack this service.
 const SERVICE: &str = "release/1";
@@ -101,19 +101,6 @@ impl Ownership {
     }
 }
 
-/// Records the switch when this node hears of it, until the task is aborted.
-pub(super) async fn record_switch(node: Arc<ClusterNode>) {
-    let mut revision = node.revision.subscribe();
-    loop {
-        if let Err(error) = node.save_version().await {
-            tracing::warn!(%error, "cannot record the new cluster version; will retry");
-            sleep(TIMEOUT).await;
-        } else if revision.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 pub(super) fn serve(node: &Arc<ClusterNode>) -> Registration {
     node.port.register(SERVICE, Access::Nodes, Arc::new(Service(node.clone())), wire::limits())
 }
@@ -122,7 +109,7 @@ struct Service(Arc<ClusterNode>);
 
 impl Handler<AskRelease, Release> for Service {
     async fn handle(&self, _: &fabric::Peer, _: AskRelease, _: Bytes) -> (Release, Bytes) {
-        // `record_switch` reports a failure, and tries again.
+        // `documents::keep_saved` reports a failure, and tries again.
         let _ = self.0.save_version().await;
         (Release::own(), Bytes::new())
     }

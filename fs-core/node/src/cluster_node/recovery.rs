@@ -1,0 +1,246 @@
+//! Goes on with this node's voter when the majority of the voters is lost for good.
+//!
+//! The decision is durable in the file `recovering`. Each later step can be repeated after a crash:
+//!
+//! 1. [`force_voter`] makes this voter the only one of all shards, so it gets a tenure.
+//! 2. [`restore_documents`] removes the lost nodes and skips the revision and the epochs.
+//! 3. [`finish`] skips the ids of the metadata shards and deletes the file. Only then does the tenure serve.
+
+use super::ownership::EPOCH_DOCUMENT;
+use super::{ClusterNode, NodeError, topology_of, witness};
+use cluster::SlotTable;
+use control::record_file;
+use control::recovery::{DOCUMENT, EPOCH_GAP, REVISION_GAP, Recovery};
+use control::snapshot::{self, Snapshot, VERSION_DOCUMENT};
+use control::topology::{self, Topology, node_of_drive};
+use env::Clock;
+use metadata::{LeaderShard, Locking, Member, ShardConfig, ShardProgress, Tenure};
+use namespace::{Command, VERSION_6};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use types::{Cred, FsId};
+
+const FILE: &str = "recovering";
+/// A voter counts as lost only after this silence. It is longer than any lease, and than connecting takes.
+const SILENCE_MIN: Duration = Duration::from_secs(6);
+const START_TIMEOUT: Duration = Duration::from_secs(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The recovery that this node has decided on and not finished.
+pub(super) struct Pending {
+    decided: Mutex<Option<Recovery>>,
+    deciding: tokio::sync::Mutex<()>,
+}
+
+impl Pending {
+    pub(super) fn load(data_dir: &Path) -> Result<Pending, NodeError> {
+        let decided = record_file::read(&data_dir.join(FILE)).map_err(NodeError::failed)?;
+        Ok(Pending { decided: Mutex::new(decided), deciding: tokio::sync::Mutex::default() })
+    }
+
+    fn get(&self) -> Option<Recovery> {
+        self.decided.lock().clone()
+    }
+}
+
+/// What a recovery on this node would do.
+pub struct RecoveryPlan {
+    /// The decision.
+    pub recovery: Recovery,
+    /// The number of stripe groups.
+    pub groups: usize,
+    /// Those with more drives on the lost nodes than their parity covers.
+    pub lost_groups: usize,
+}
+
+fn refuse<T>(why: impl Into<String>) -> Result<T, NodeError> {
+    Err(NodeError::Refused(why.into()))
+}
+
+impl ClusterNode {
+    /// Checks that the majority is out of reach, and that this node has the best voter left.
+    #[env::boxed]
+    pub async fn plan_recovery(&self) -> Result<RecoveryPlan, NodeError> {
+        let survivors = survey(self).await?;
+        let topology = self.topology();
+        let Some(layout) = &topology.layout else { return refuse("the cluster is still forming") };
+        let voting = |voter: &&topology::Voter| {
+            let progress = survivors.get(&topology::node_of_voter(voter.id));
+            progress.is_some_and(|shards| shards.iter().all(|shard| !shard.has_gap))
+        };
+        // While voters are replaced, the shards may also need those that retire.
+        let all: Vec<_> = layout.voters.iter().chain(&layout.retiring).collect();
+        if 2 * all.iter().copied().filter(voting).count() > all.len() || survivors.len() >= all.len() {
+            return refuse("a majority of the voters works, so the cluster needs no recovery");
+        }
+        let length = |id: &u32| survivors[id].iter().map(|shard| shard.last).sum::<u64>();
+        let best = survivors.keys().copied().max_by_key(|id| (length(id), *id == self.id));
+        let voter = match (best, topology.voter_of(self.id)) {
+            (Some(best), Some(voter)) if best == self.id => voter,
+            (Some(best), _) => return refuse(format!("node {best} has the newest metadata; run this there")),
+            (None, _) => {
+                return refuse("no node that answers has a complete voter; start one, or restore a backup");
+            }
+        };
+        let ids = topology.members().map(|node| node.id);
+        let lost_nodes: BTreeSet<u32> =
+            ids.filter(|id| topology.voter_of(*id).is_some() && !self.is_up(*id)).collect();
+        let is_lost = |group: &&cluster::Group| {
+            let gone = group.cells.iter().filter(|cell| lost_nodes.contains(&node_of_drive(cell.drive)));
+            gone.count() > layout.map.scheme.parity()
+        };
+        let (groups, lost_groups) =
+            (layout.map.groups.len(), layout.map.groups.iter().filter(is_lost).count());
+        let term =
+            survivors.values().flatten().map(|shard| shard.term).max().unwrap_or(0) + u64::from(EPOCH_GAP);
+        let replacements = layout.replacements.saturating_add(EPOCH_GAP);
+        let recovery = Recovery { voter, term, replacements, lost_nodes, is_confirmed: false };
+        recovery.apply(&mut Topology::clone(&topology))?;
+        Ok(RecoveryPlan { recovery, groups, lost_groups })
+    }
+
+    /// Recovers the cluster if the plan removes exactly `lost_nodes`, and waits for its owner. Not cancel-safe.
+    #[env::boxed]
+    pub async fn recover(self: Arc<Self>, lost_nodes: BTreeSet<u32>) -> Result<RecoveryPlan, NodeError> {
+        let _only_one = self.recovery.deciding.lock().await;
+        let plan = self.plan_recovery().await?;
+        if plan.recovery.lost_nodes != lost_nodes {
+            return refuse("other nodes are down than those that were named; nothing was changed");
+        }
+        // With the newest documents of all survivors.
+        self.save(|_| {}).await?;
+        record_file::replace(&self.directory.path.join(FILE), &plan.recovery).map_err(NodeError::failed)?;
+        *self.recovery.decided.lock() = Some(plan.recovery.clone());
+        tracing::warn!(?lost_nodes, "recovering the cluster from this node's voter alone");
+        self.reopen_voter().await?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        while self.recovery.get().is_some() || self.owner().is_none() {
+            if Instant::now() > deadline {
+                return Err(NodeError::failed(
+                    "the recovery goes on, but has no owner yet; see this node's log",
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.exchange_documents().await;
+        Ok(plan)
+    }
+
+    /// Whether the cluster was recovered and must not free anything yet.
+    pub fn has_unconfirmed_recovery(&self) -> bool {
+        let last = self.snapshot.read().record::<Recovery>(DOCUMENT);
+        !last.is_ok_and(|last| last.is_none_or(|last| last.is_confirmed))
+    }
+
+    /// Lets the recovered cluster free space again.
+    #[env::boxed]
+    pub async fn confirm_recovery(&self) -> Result<(), NodeError> {
+        let confirm = |recovery: &mut Recovery| {
+            recovery.is_confirmed = true;
+            Ok(())
+        };
+        self.update(DOCUMENT, confirm).await
+    }
+}
+
+/// The complete voters that answer, by node. Refuses while any node reaches one that this node does not.
+async fn survey(node: &ClusterNode) -> Result<BTreeMap<u32, Vec<ShardProgress>>, NodeError> {
+    if node.recovery.get().is_some() {
+        return refuse("a recovery is in progress on this node; see its log");
+    }
+    let members: Vec<u32> = node.topology().members().map(|member| member.id).collect();
+    let silences = members.iter().filter(|id| !node.is_up(**id)).map(|id| node.silence_of(*id));
+    let shortest = silences.min().unwrap_or(SILENCE_MIN);
+    sleep(SILENCE_MIN.saturating_sub(shortest)).await;
+    node.exchange_documents().await;
+    let (up, mut survivors) = (node.reports(), BTreeMap::new());
+    for &id in up.keys() {
+        let testimony = witness::ask(node, id).await.or_else(|error| {
+            refuse(format!("cannot ask node {id} ({error}); it must run this release, or be stopped"))
+        })?;
+        if let Some(other) = testimony.up.iter().find(|other| !up.contains_key(other)) {
+            return refuse(format!("node {other} still answers node {id}; repair the network instead"));
+        }
+        let complete = testimony.voter.filter(|(_, shards)| shards.iter().all(|shard| shard.is_voter));
+        survivors.extend(complete.map(|(_, shards)| (id, shards)));
+    }
+    // An owner without a majority resigns within this time.
+    let deadline = Instant::now() + SILENCE_MIN;
+    while let Some(owner) = node.owner() {
+        if Instant::now() > deadline || survivors.len() >= node.voter_addresses().len() {
+            return refuse(format!("node {owner} is the owner, so the cluster needs no recovery"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(survivors)
+}
+
+/// Whether `voter` has not been shut out by a recovery.
+pub(super) fn admits(node: &ClusterNode, voter: u64) -> bool {
+    let last = node.recovery.get().or_else(|| node.snapshot.read().record(DOCUMENT).ok().flatten());
+    last.is_none_or(|last| last.admits(voter))
+}
+
+/// Call before the voter with these shards is opened.
+pub(super) async fn force_voter(node: &ClusterNode, shards: &[ShardConfig]) -> Result<(), NodeError> {
+    match node.recovery.get().filter(|it| shards.iter().all(|shard| shard.voter == it.voter.id)) {
+        Some(recovery) => Ok(metadata::force_sole_voter(shards, recovery.term).await?),
+        None => Ok(()),
+    }
+}
+
+/// Call before a tenure reads the control shard. The documents that heartbeats have spread may be newer than
+/// the shard's, or older.
+pub(super) async fn restore_documents(node: &ClusterNode, shard: &LeaderShard) -> Result<(), NodeError> {
+    let Some(recovery) = node.recovery.get() else { return Ok(()) };
+    let stored = Snapshot::read(&shard.view(Locking::Nobody)?).map_err(NodeError::failed)?;
+    let own = Snapshot::clone(&node.snapshot.read());
+    let mut newest = stored.filter(|stored| stored.revision > own.revision).unwrap_or(own);
+    if newest.record(DOCUMENT).map_err(NodeError::Failed)?.as_ref() != Some(&recovery) {
+        let mut topology = topology_of(&newest).map_err(NodeError::Failed)?;
+        recovery.apply(&mut topology)?;
+        let epoch: u32 = newest.record(EPOCH_DOCUMENT).map_err(NodeError::Failed)?.unwrap_or(0);
+        newest.revision += REVISION_GAP;
+        newest.set(topology::DOCUMENT, topology.encode())?;
+        newest.set(EPOCH_DOCUMENT, snapshot::encode(&epoch.saturating_add(EPOCH_GAP)))?;
+        newest.set(VERSION_DOCUMENT, snapshot::encode(&newest.cluster_version().max(VERSION_6)))?;
+        newest.set(DOCUMENT, snapshot::encode(&recovery))?;
+    }
+    node.save(|state| state.snapshot = newest.clone()).await?;
+    let commands = newest.restore_commands();
+    node.install(newest);
+    for command in commands {
+        shard.submit(command.encode(), false).await?;
+    }
+    Ok(())
+}
+
+/// Call when a tenure has resolved all transactions, before it gives out any id.
+pub(super) async fn finish(node: &ClusterNode, tenure: &Tenure, slots: &SlotTable) -> Result<(), NodeError> {
+    if node.recovery.get().is_none() {
+        return Ok(());
+    }
+    for (first, _, id) in slots.runs().collect::<Vec<_>>() {
+        let failed = |why: &dyn std::fmt::Debug| {
+            NodeError::Failed(format!("cannot skip the ids of shard {}: {why:?}", id.0))
+        };
+        let shard = tenure.member(id).ok_or_else(|| failed(&"this node does not lead it"))?;
+        let action =
+            namespace::id_floor::plan(&shard.view(Locking::Nobody)?, first).map_err(|why| failed(&why))?;
+        let command = Command::new(node.clock().now(), Cred::root(), FsId(0), action);
+        let reply = shard.submit(command.encode().map_err(|why| failed(&why))?, false).await?;
+        namespace::reply_of(&reply).map_err(|why| failed(&why))?.map_err(|why| failed(&why))?;
+    }
+    let path = node.directory.path.join(FILE);
+    if path.exists() {
+        std::fs::remove_file(&path).map_err(NodeError::failed)?;
+    }
+    env::durable::sync_parent(&path).map_err(NodeError::failed)?;
+    *node.recovery.decided.lock() = None;
+    tracing::warn!("the cluster is recovered; it frees nothing until `plexus cluster recover --confirm`");
+    Ok(())
+}
