@@ -84,6 +84,42 @@ impl fmt::Debug for JoinCluster {
     }
 }
 
+/// What `plexus cluster recover` does.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RecoveryPlan {
+    /// The node whose voter goes on.
+    pub node: u32,
+    /// The nodes that are removed for good.
+    pub lost_nodes: Vec<u32>,
+    /// What may be lost, in sentences.
+    pub warnings: Vec<String>,
+}
+
+/// A request to recover a cluster that has lost its majority.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RecoverCluster {
+    /// The nodes to remove, as the plan has named them.
+    pub lost_nodes: Vec<u32>,
+}
+
+/// A request to end a recovery.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmRecovery {
+    /// Whether to end it even if the check finds damage.
+    #[serde(default)]
+    pub accept_damage: bool,
+}
+
+/// Where a node has moved.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LocateNode {
+    /// `IP:PORT` of its cluster port, or `IP` if the port is the same as before.
+    pub address: String,
+}
+
 /// Whether a node is reachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -137,4 +173,7 @@ pub struct ClusterStatus {
     pub owners: Vec<OwnerReport>,
     /// `D+P`.
     pub protection: String,
+    /// The cluster was recovered from one voter, and frees no space until that is confirmed.
+    #[serde(default)]
+    pub recovery_unconfirmed: bool,
 }

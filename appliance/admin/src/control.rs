@@ -80,6 +80,16 @@ crate::declare::operations! {
         /// Sets how many nodes own metadata shards. The shards move in the background, and clients pause
         /// briefly.
         cluster_owners_set(body request: SetOwners) -> OwnersReport, PUT "/v1/cluster/owners", Admin, CLUSTER;
+        /// What a recovery on this node would remove and may lose. It is refused while a majority of the voters
+        /// works.
+        cluster_recovery_plan() -> RecoveryPlan, GET "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Goes on with this node's voter after the majority is lost for good. Only through the local socket.
+        cluster_recover(body request: RecoverCluster) -> RecoveryPlan, POST "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Checks a recovered cluster. If it is clean or its damage is accepted, it frees space again.
+        cluster_recovery_confirm(body request: ConfirmRecovery) -> FsckReport,
+            POST "/v1/cluster/recovery/confirm", Admin, CLUSTER;
+        /// Gives the node that is asked the new address of another node, which must answer there.
+        node_locate(path id: u32, body request: LocateNode) -> (), POST "/v1/nodes/{id}/locate", Admin, CLUSTER;
         /// All nodes.
         nodes() -> Nodes, GET "/v1/nodes", ReadOnly, CLUSTER;
     }

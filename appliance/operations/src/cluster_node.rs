@@ -3,6 +3,7 @@
 use super::forward::{OWNER_TIMEOUT, no_owner, to_owner};
 use crate::errors::control_error;
 use crate::mount_tokens::MountTokenStore;
+use crate::recovery;
 use addresses::AddressStore;
 use admin::{
     Answer, Control, ControlCall, ControlError, DeleteFilesystem, EnrolmentHandler, ErrorKind, NodeHandler,
@@ -249,6 +250,28 @@ impl NodeHandler for NodeAdmin {
     async fn cluster_token(&self) -> Result<admin::JoinTokenReport, ControlError> {
         let (token, expires) = self.parts.node.issue_join_token().await.map_err(control_error)?;
         Ok(admin::JoinTokenReport { token: token.to_string(), expires })
+    }
+
+    async fn cluster_recovery_plan(&self) -> Result<admin::RecoveryPlan, ControlError> {
+        recovery::plan(&self.parts.node).await
+    }
+
+    async fn cluster_recover(
+        &self,
+        request: admin::RecoverCluster,
+    ) -> Result<admin::RecoveryPlan, ControlError> {
+        recovery::recover(&self.parts.node, request).await
+    }
+
+    async fn cluster_recovery_confirm(
+        &self,
+        request: admin::ConfirmRecovery,
+    ) -> Result<admin::FsckReport, ControlError> {
+        recovery::confirm(&self.parts.node, request).await
+    }
+
+    async fn node_locate(&self, id: u32, request: admin::LocateNode) -> Result<(), ControlError> {
+        recovery::locate(&self.parts.node, id, &request.address).await
     }
 
     async fn cluster_owners(&self) -> Result<admin::OwnersReport, ControlError> {

@@ -44,7 +44,7 @@ pub(super) fn no_owner(node: &ClusterNode) -> ControlError {
         let voters: Vec<u32> = topology.members().map(|it| it.id).filter(|id| topology.voter_of(*id).is_some()).collect();
         let up = voters.iter().filter(|id| node.is_up(**id)).count();
         format!(
-            "the cluster has no owner: {up} of its {} voters answer this node, and a majority must work; see `plexus node list`",
+            "the cluster has no owner: {up} of its {} voters answer this node, and a majority must work; see `plexus node list`. A voter that has lost log entries waits for the others. If they are gone for good, run `plexus cluster recover`",
             voters.len()
         )
     });

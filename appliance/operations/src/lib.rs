@@ -18,6 +18,7 @@ mod layout;
 mod mount_tokens;
 mod owner;
 mod quotas;
+mod recovery;
 mod single_node;
 mod snapshots;
 mod tier;

@@ -161,6 +161,7 @@ impl StorageHandler for OwnerAdmin {
             owner: node.id(),
             owners: owners(node),
             protection: topology.scheme.to_string(),
+            recovery_unconfirmed: node.has_unconfirmed_recovery(),
         };
         let webhooks = self.heads.borrow().as_ref().map(|heads| heads.webhooks()).unwrap_or_default();
         Ok(Status { cluster: Some(cluster), webhooks, ..status })

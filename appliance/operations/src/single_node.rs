@@ -247,6 +247,25 @@ impl NodeHandler for Daemon {
         Err(not_a_cluster())
     }
 
+    async fn cluster_recovery_plan(&self) -> Result<admin::RecoveryPlan, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn cluster_recover(&self, _: admin::RecoverCluster) -> Result<admin::RecoveryPlan, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn cluster_recovery_confirm(
+        &self,
+        _: admin::ConfirmRecovery,
+    ) -> Result<admin::FsckReport, ControlError> {
+        Err(not_a_cluster())
+    }
+
+    async fn node_locate(&self, _: u32, _: admin::LocateNode) -> Result<(), ControlError> {
+        Err(not_a_cluster())
+    }
+
     async fn cluster_owners(&self) -> Result<admin::OwnersReport, ControlError> {
         Err(not_a_cluster())
     }

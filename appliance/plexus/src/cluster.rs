@@ -1,5 +1,7 @@
 //! `plexus cluster` and `plexus node`: forming a cluster and managing its nodes.
 
+mod recover;
+
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::text::{table, word};
@@ -46,6 +48,15 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         node: NodeOptions,
     },
+    /// Go on with this node's voter when the majority of the voters is lost for good; changes may be lost
+    Recover {
+        /// Do not ask; with --confirm, accept the damage that the check finds
+        #[arg(long)]
+        yes: bool,
+        /// After a recovery: run fsck, and let the cluster free space again
+        #[arg(long)]
+        confirm: bool,
+    },
     /// Show or set how many nodes own metadata shards and share the metadata work
     Owners {
         /// `all`, or a number from 1 to 8; clients pause briefly when the owners change
@@ -72,6 +83,14 @@ pub(crate) enum NodeCommand {
     Drain {
         /// The node's id
         id: u32,
+    },
+    /// Give this node the new address of another, after all nodes have moved
+    Locate {
+        /// The other node's id
+        id: u32,
+        /// Its cluster.listen
+        #[arg(value_name = "IP[:PORT]")]
+        address: String,
     },
     /// Permanently remove a node that is drained, or down; the data of one that is down is rebuilt on other nodes
     Remove {
@@ -105,6 +124,8 @@ pub(crate) async fn run(command: ClusterCommand, client: &Client, out: &Output) 
                 )
             })?;
         }
+        ClusterCommand::Recover { yes, confirm: false } => recover::begin(yes, client, out).await?,
+        ClusterCommand::Recover { yes, confirm: true } => recover::confirm(yes, client, out).await?,
         ClusterCommand::Token => {
             out.report(&client.cluster_token().await?, |it| format!("{}\n", it.token))?
         }
@@ -127,6 +148,12 @@ pub(crate) async fn run_node(command: NodeCommand, client: &Client, out: &Output
             client.node_drain(id).await?;
             out.done(&format!(
                 "node {id} is draining; when `plexus drive list` shows none of its drives, run `plexus node remove {id}`"
+            ))?;
+        }
+        NodeCommand::Locate { id, address } => {
+            client.node_locate(id, &admin::LocateNode { address }).await?;
+            out.done(&format!(
+                "found node {id}; `plexus node list` shows its address once the cluster has an owner"
             ))?;
         }
         NodeCommand::Remove { id } => {

@@ -73,7 +73,12 @@ fn health(lines: &mut Lines, status: &Status) {
         let outcome = if fault.repaired { " (repaired)" } else { "" };
         lines.add(&format!("drive {}", fault.drive), format!("{}{outcome}", fault.reason));
     }
-    if let Some(ClusterStatus { nodes, nodes_up, owner, owners, protection }) = &status.cluster {
+    if let Some(ClusterStatus { nodes, nodes_up, owner, owners, protection, recovery_unconfirmed }) =
+        &status.cluster
+    {
+        if *recovery_unconfirmed {
+            lines.add("recovery", "no space is freed until you run `plexus cluster recover --confirm`");
+        }
         lines.add(
             "cluster",
             format!("{nodes_up} of {nodes} nodes up, protection {protection}, owner node {owner}"),
@@ -221,6 +226,7 @@ mod tests {
     #[test]
     fn a_cluster_counts_nodes() {
         let cluster = ClusterStatus {
+            recovery_unconfirmed: false,
             nodes: 6,
             nodes_up: 5,
             owner: 2,
