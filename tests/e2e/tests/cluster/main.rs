@@ -9,6 +9,7 @@ mod fixture;
 mod forming;
 mod grants;
 mod growth;
+mod keys;
 mod main_job;
 #[allow(dead_code, reason = "shared with the NFS tests, which use the rest")]
 #[path = "../local/nfs/client.rs"]

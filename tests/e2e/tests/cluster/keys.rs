@@ -1,0 +1,49 @@
+//! The keys on a drive are worthless once the drive has left the cluster.
+
+use crate::fixture::Fixture;
+use control::authority::Authority;
+use control::node_directory::NodeDirectory;
+use direct::wire::{self, ChunkCall, ChunkReply};
+use fabric::{Address, Credentials, FabricError, Identity};
+use std::fs;
+use std::time::SystemTime;
+
+#[test]
+fn the_keys_on_a_failed_drive_no_longer_open_the_cluster_port() {
+    let mut fixture = Fixture::start("drives = 2");
+    fixture.healthy(1);
+    let (discarded, data) = (tempfile::tempdir().unwrap(), fixture.node(2).data().to_owned());
+    fs::copy(data.join("drive-1/node"), discarded.path().join("node")).unwrap();
+    let (_, state) = NodeDirectory::open(discarded.path(), |_| Ok(())).unwrap();
+    let (runtime, address) = (tokio::runtime::Runtime::new().unwrap(), fixture.cluster_address(1));
+    // `None` if node 1 gives no answer in time.
+    let is_admitted = |credentials: &Credentials| {
+        let port = Address::Node { address, node: 1, identity: Identity::new(credentials).unwrap() };
+        match runtime.block_on(port.connect::<ChunkCall, ChunkReply>("node/1", wire::limits())) {
+            Ok(_) => Some(true),
+            Err(FabricError::Refused(why)) if why.contains("does not list this key") => Some(false),
+            Err(_) => None,
+        }
+    };
+    assert!(fixture.wait_for("an answer", || is_admitted(&state.credentials)).unwrap());
+    let authority: Authority = state.snapshot.record("authority").unwrap().unwrap();
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    for node in [3, 77] {
+        let issued = authority.issue(node, now).unwrap();
+        assert!(
+            !fixture.wait_for("an answer", || is_admitted(&issued)).unwrap(),
+            "a new key for node {node}"
+        );
+    }
+
+    fixture.plexus(1, &["drive", "fail", "201"]).unwrap();
+    fixture.wait_for("the revocation", || is_admitted(&state.credentials).filter(|it| !it)).unwrap();
+    drop(fixture.mount(2, &fixture.scratch.path().join("mount")).unwrap());
+
+    // The drive that stays has the new key.
+    fixture.kill(2).unwrap();
+    fs::remove_file(data.join("node")).unwrap();
+    fixture.restart(2).unwrap();
+    fixture.healthy(2);
+    fixture.verify(2);
+}

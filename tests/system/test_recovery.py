@@ -1,0 +1,271 @@
+"""The ways back for a cluster: from a lost majority, lost log entries, new addresses and a cold start. Needs root."""
+
+import json
+import os
+import random
+import shutil
+import subprocess
+import threading
+import time
+
+from harness import PROGRAMS, TIMEOUT_SECONDS, Case, isolate_network, long_run, wait_for
+
+ABSTAINS = "it abstains until"
+CONTENT = random.Random(1).randbytes(1 << 20)
+
+
+def setUpModule():
+    isolate_network()
+
+
+def log(node):
+    return (node.directory / "log").read_text()
+
+
+def status(node):
+    reply = node.request("GET", "/v1/status")
+    return reply.json() if reply.status == 200 else {}
+
+
+def members(node):
+    return node.get("/v1/nodes")["nodes"]
+
+
+def has_owner(node):
+    return any(member["owner"] for member in members(node))
+
+
+def store(path):
+    with path.open("wb") as file:
+        file.write(CONTENT)
+        file.flush()
+        os.fsync(file.fileno())
+    return path.stat().st_ino
+
+
+def copy(source, target):
+    shutil.rmtree(target, ignore_errors=True)
+    subprocess.run(["cp", "-a", "--sparse=always", source, target], check=True)
+
+
+def listen_at(node, address):
+    file = node.directory / "plexus.toml"
+    kept = [line for line in file.read_text().splitlines() if not line.startswith("cluster.listen")]
+    file.write_text("\n".join([*kept, f'cluster.listen = "{address}"', ""]))
+
+
+def damage_last_record(node):
+    newest = max(node.data.glob("drive-0/**/*.raftlog"))
+    content = bytearray(newest.read_bytes())
+    content[len(content.rstrip(b"\0")) - 6] ^= 0xFF
+    newest.write_bytes(content)
+
+
+class RecoveryCase(Case):
+    def cluster(self, count=3, protection="2+1"):
+        self.nodes = nodes = [self.daemon("", f"node-{number + 1}", "64M") for number in range(count)]
+        nodes[0].plexus("cluster", "create", "--nodes", count, "--protection", protection)
+        for node in nodes[1:]:
+            node.plexus("cluster", "join", nodes[0].plexus("cluster", "token").strip())
+        self.wait_until_healthy()
+        return nodes
+
+    def wait_until_healthy(self):
+        for node in self.nodes:
+            wait_for("a healthy cluster", lambda node=node: status(node).get("health") == "healthy")
+
+    def create_filesystem(self, node, name):
+        """Repeats a request that meets a fail-over."""
+
+        def exists():
+            node.request("POST", "/v1/filesystems", {"name": name})
+            return name.encode() in node.request("GET", "/v1/filesystems").body
+
+        wait_for("the filesystem", exists)
+
+    def assert_exits(self, node, message):
+        node.spawn()
+        self.assertEqual(node.process.wait(TIMEOUT_SECONDS), 1)
+        self.assertIn(message, log(node))
+
+    def assert_no_election(self, doubtful, other):
+        wait_for("a decision", lambda: ABSTAINS in log(doubtful) or has_owner(other))
+        # Longer than an election takes.
+        deadline = time.monotonic() + 4
+        while time.monotonic() < deadline:
+            self.assertFalse(has_owner(other), "elected with the vote of a voter that has lost entries")
+            time.sleep(0.2)
+
+
+class LostMajority(RecoveryCase):
+    def test_a_voter_that_is_behind_goes_on(self):
+        first, second, survivor, *others = self.cluster(5, "1+1")
+        self.assertIn("needs no recovery", survivor.plexus("cluster", "recover", "--yes", status=1))
+        self.assertIn("no recovery waits", survivor.plexus("cluster", "recover", "--confirm", status=1))
+        key, mount = first.s3_key(), self.fuse(first)
+        (mount / "kept").symlink_to("target")
+        self.wait_until_healthy()
+        survivor.kill()
+        self.create_filesystem(first, "forgotten")
+        forgotten = store(mount / "forgotten")
+        first.plexus("s3", "key", "delete", key["access_key"])
+        subprocess.run(["umount", mount], check=True)
+        first.kill()
+        second.kill()
+        survivor.start()
+
+        def said(node):
+            return node.plexus("cluster", "recover", status=1)
+
+        wait_for("the plan", lambda: all(it in said(survivor) for it in ["Node 2 is removed", "Revocations", "--yes"]))
+        wait_for("the refusal", lambda: "node 3 has the newest metadata" in said(others[0]))
+        self.assertEqual(survivor.request("POST", "/v1/cluster/recovery", {"lost_nodes": [1, 2]}).status, 403)
+        self.assertEqual(len(members(survivor)), 5)
+        survivor.plexus("cluster", "recover", "--yes")
+        wait_for("three voters", lambda: [it["id"] for it in members(survivor) if it["voter"]] == [3, 4, 5])
+        wait_for("their logs", lambda: status(survivor).get("failures_left", {}).get("metadata") == 1)
+        self.assertNotIn(key["access_key"], survivor.plexus("s3", "key", "list"), "other nodes knew of the revocation")
+        self.assertNotIn("forgotten", survivor.plexus("filesystem", "list"))
+        mount = self.fuse(others[0])
+        self.assertEqual((mount / "kept").readlink().name, "target")
+        self.assertGreater(store(mount / "new"), forgotten + 1_000_000)
+        self.assertEqual((mount / "new").read_bytes(), CONTENT)
+
+        def used():
+            return sum(drive["used"] for drive in survivor.get("/v1/drives")["drives"])
+
+        before = used()
+        (mount / "new").unlink()
+        for node in [first, second]:
+            self.assert_exits(node, "was removed from its cluster")
+        # Garbage is collected within two scans, 2 s apart.
+        time.sleep(5)
+        self.assertGreaterEqual(used(), before)
+        self.assertIn("recover --confirm", survivor.plexus("status"))
+        self.assertEqual(json.loads(others[0].plexus("cluster", "recover", "--confirm", "--json"))["damage"], [])
+        wait_for("the space", lambda: used() < before)
+        self.assertFalse(status(survivor)["cluster"]["recovery_unconfirmed"])
+
+    @long_run("recovery")
+    def test_an_interrupted_recovery_ends_and_damage_must_be_accepted(self):
+        first, second, survivor = self.cluster()
+        mount = self.fuse(first)
+        store(mount / "striped")
+        subprocess.run(["umount", mount], check=True)
+        self.wait_until_healthy()
+        first.kill()
+        second.kill()
+        command = [PROGRAMS / "plexus", "--data", survivor.data, "cluster", "recover", "--yes"]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as recover:
+            while recover.poll() is None and not (survivor.data / "recovering").exists():
+                time.sleep(0.005)
+            survivor.kill()
+            self.assertIn("cannot be read", recover.stderr.read())
+        for _ in range(2):
+            survivor.kill()
+            survivor.start()
+            self.assertTrue(wait_for("the owner", lambda: status(survivor))["cluster"]["recovery_unconfirmed"])
+        self.assertIn("not confirmed", survivor.plexus("cluster", "recover", "--confirm", status=1))
+        self.assertIn("is confirmed", survivor.plexus("cluster", "recover", "--confirm", "--yes"))
+        for number in [4, 5]:
+            self.daemon("", f"node-{number}", "64M").plexus("cluster", "join", survivor.plexus("cluster", "token").strip())
+        wait_for("three voters", lambda: status(survivor).get("failures_left", {}).get("metadata") == 1)
+        store(self.fuse(survivor) / "new")
+
+
+class LostEntries(RecoveryCase):
+    def lose_entries(self, lose):
+        """Two voters commit a change. One of them loses it, and meets the third."""
+        complete, doubtful, behind = self.nodes
+        behind.kill()
+        self.create_filesystem(complete, "acknowledged")
+        complete.kill()
+        doubtful.kill()
+        lose(doubtful)
+        behind.start()
+        doubtful.start()
+        self.assert_no_election(doubtful, behind)
+
+    def assert_nothing_is_lost(self):
+        self.wait_until_healthy()
+        self.assertIn("acknowledged", self.nodes[2].plexus("filesystem", "list"))
+        wait_for("the complete log", lambda: "complete again" in log(self.nodes[1]))
+
+    def test_a_dropped_tail_abstains_and_a_power_cut_of_all_does_not_deadlock(self):
+        complete, _, behind = self.cluster()
+        self.lose_entries(damage_last_record)
+        behind.kill()
+        for node in [complete, behind]:
+            with max(node.data.glob("drive-0/**/*.raftlog")).open("ab") as file:
+                file.write(b"a torn record")
+            node.start()
+        self.assert_nothing_is_lost()
+        self.assertTrue(all(ABSTAINS in log(node) for node in self.nodes))
+
+    @long_run("recovery")
+    def test_a_restored_voter_abstains_also_after_a_restart(self):
+        complete, restored, behind = self.cluster()
+        restored.kill()
+        copy(restored.data, self.scratch / "copy")
+        restored.start()
+        self.create_filesystem(complete, "witnessed")
+        self.wait_until_healthy()
+        # The nodes poll the voters twice a second.
+        time.sleep(3)
+        self.lose_entries(lambda node: copy(self.scratch / "copy", node.data))
+        restored.kill()
+        restored.start()
+        self.assert_no_election(restored, behind)
+        complete.start()
+        self.assert_nothing_is_lost()
+
+
+class NewAddresses(RecoveryCase):
+    def move(self, addresses):
+        for node in self.nodes:
+            node.kill()
+        for node, address in zip(self.nodes, addresses, strict=True):
+            listen_at(node, address)
+            node.start()
+
+    def assert_at(self, addresses):
+        wait_for("the addresses", lambda: [f"{it['address']}:{it['port']}" for it in members(self.nodes[2])] == addresses)
+        self.wait_until_healthy()
+
+    def test_all_nodes_move_while_a_mount_with_a_new_token_waits(self):
+        first, _, third = self.cluster()
+        third.kill()
+        self.create_filesystem(first, "kept")
+        token = self.scratch / "token"
+        token.write_text(first.plexus("mount-token", "create", "client", "--filesystem", "kept"))
+        addresses = ["127.0.1.7:7001", "127.0.2.8:7002", "127.0.3.9:7003"]
+        self.move(addresses)
+        self.assertIn("is another node", first.plexus("node", "locate", 2, addresses[2], status=1))
+        self.assertIn("no node 9", first.plexus("node", "locate", 9, addresses[2], status=1))
+        self.assertIn("is no address", first.plexus("node", "locate", 2, "there", status=1))
+        locate = threading.Timer(2, lambda: [first.plexus("node", "locate", it, addresses[it - 1]) for it in [2, 3]])
+        locate.start()
+        self.fuse(third, "kept", "--cluster", addresses[2], "--token-file", token)
+        locate.join()
+        self.assert_at(addresses)
+
+    @long_run("recovery")
+    def test_a_new_network_and_a_single_move_need_no_command_and_a_copy_is_refused(self):
+        first, second, _ = self.cluster()
+        addresses = [f"127.0.5.1:{node.ports['cluster.']}" for node in self.nodes]
+        self.move(addresses)
+        self.assert_at(addresses)
+        store(self.fuse(first) / "file")
+        clone = self.daemon(name="node-clone")
+        clone.kill()
+        second.kill()
+        addresses[1] = "127.0.6.6:7006"
+        listen_at(second, addresses[1])
+        second.start()
+        self.assert_at(addresses)
+        second.kill()
+        copy(second.data, clone.data)
+        second.start()
+        self.assert_exits(clone, f"is a copy of node 2, which runs at {addresses[1]}")
+        first.kill()
+        self.assertEqual((self.fuse(second) / "file").read_bytes(), CONTENT)
