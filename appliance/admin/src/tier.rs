@@ -42,6 +42,15 @@ pub struct AddObjectStore {
     pub secret: Password,
     /// Certificates in PEM form to trust instead of the system's.
     pub ca_certificate: Option<String>,
+    /// The session token of temporary credentials, for S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Password>,
+    /// Whether requests name the bucket in the host instead of the path, for S3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_hosted: bool,
+    /// Whether Plexus must neither write nor delete there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
 }
 
 /// New credentials for an object store.
@@ -54,6 +63,12 @@ pub struct SetStoreCredentials {
     pub secret: Password,
     /// Certificates in PEM form; unchanged if absent.
     pub ca_certificate: Option<String>,
+    /// The session token that belongs to the secret; none if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<Password>,
+    /// Whether Plexus must neither write nor delete there; unchanged if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<bool>,
 }
 
 /// One object store.
@@ -69,6 +84,9 @@ pub struct ObjectStoreReport {
     pub bucket: String,
     /// The directory in the bucket.
     pub prefix: String,
+    /// Whether Plexus neither writes nor deletes there.
+    #[serde(default)]
+    pub read_only: bool,
     /// The last error, while the store fails.
     pub problem: Option<String>,
 }
@@ -122,7 +140,7 @@ pub struct TieredFilesystem {
     pub live_bytes: u64,
 }
 
-/// An object that is missing or has a wrong checksum.
+/// An object that is missing, cannot be read or has a wrong checksum.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct DamagedObject {
     /// Its store.
@@ -140,6 +158,15 @@ pub struct TierStatus {
     pub stores: Vec<ObjectStoreReport>,
     /// Up to 1,000 damaged objects that were found since the owner started.
     pub damaged: Vec<DamagedObject>,
+    /// Up to 1,000 files with data in those objects, as `FS/PATH`, also in snapshots.
+    #[serde(default)]
+    pub damaged_files: Vec<String>,
+    /// Whether the search for such files is still running.
+    #[serde(default)]
+    pub searching: bool,
+    /// Whether no object is deleted, because the server has been copied or moved.
+    #[serde(default)]
+    pub is_copy: bool,
     /// Bytes uploaded since the owner started.
     pub uploaded_bytes: u64,
     /// Bytes downloaded since then.
@@ -185,6 +212,9 @@ pub struct TierJob {
     pub tier_bytes: u64,
     /// Bytes of files that it has moved.
     pub moved_bytes: u64,
+    /// Up to 1,000 files that a fetch could not read in full.
+    #[serde(default)]
+    pub unreadable: Vec<String>,
     /// Whether it has ended.
     pub finished: bool,
     /// Why it has failed.

@@ -12,7 +12,7 @@ use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
 use control::documents::Documents;
 use env::{Random, SpawnIn, SystemRandom};
-use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
+use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::ClusterNode;
 use operations::{ClusterMember, MountTokenStore, NodeParts};
 use settings::tenants::Tenants;
@@ -50,7 +50,9 @@ struct Context {
 impl Context {
     /// The identity of the servers at this node's own address.
     fn identity(&self) -> ServerIdentity {
+        let node = self.node.clone();
         ServerIdentity {
+            tags_nfs_paths: Arc::new(move || node.cluster_version() >= namespace::VERSION_6),
             tenancy: self.tenants.default_tenancy(),
             tenants: self.tenants.clone(),
             cluster: self.node.cluster(),
@@ -76,6 +78,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if config.fabric_rdma {
         fabric::enable_rdma();
     }
+    let platform = Arc::new(node::platform::SystemPlatform);
     let node = ClusterNode::start(
         &config.data,
         config.cluster_listen,
@@ -83,10 +86,12 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
         drive_bytes,
         roles,
         random.clone(),
+        platform,
     )
     .await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
+    operations::location::follow(&node);
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
@@ -135,7 +140,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     // The service manager must not wait for other nodes.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
-    let session = ClientOptions::new(random_id(&*context.random));
+    let session = ClientOptions::new(rpc::head_session::id(node.run_id(), None));
     let of_client = node.clone();
     let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
@@ -162,7 +167,6 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
             node: node.clone(),
             addresses: context.addresses.clone(),
             tenants: context.tenants.clone(),
-            random: context.random.clone(),
         };
         let holder = env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
         crate::console::announce_ready(&heads, &context.config);

@@ -262,7 +262,9 @@ impl Inner {
         let node = certificate
             .map(|leaf| node_of(leaf).ok_or(FabricError::Protocol("a certificate that names no node")))
             .transpose()?;
-        let key = certificate.and_then(|leaf| key_fingerprint(leaf));
+        let key = certificate
+            .map(|leaf| key_fingerprint(leaf).ok_or(FabricError::Protocol("a certificate without a key")))
+            .transpose()?;
         let peer = Peer::new(node.map_or(Who::Guest(address), Who::Node));
         after_handshake(stream.get_mut().0, &peer);
         self.serve_stream(stream, peer, key, process_epoch(), admitted).await;
@@ -308,7 +310,8 @@ impl Inner {
         membership.ended_in_order = ended_in_order;
     }
 
-    /// Adds `peer` to the service `name`, or gives the reason for refusing it.
+    /// Adds `peer` to the service `name`, or gives the reason for refusing it. Only guests and simulated
+    /// nodes have no `key`.
     fn admit(&self, peer: &Peer, key: Option<[u8; 32]>, name: &str) -> Result<Arc<Service>, String> {
         if let Who::Node(node) = peer.who
             && !(self.admits)(node)
@@ -316,7 +319,7 @@ impl Inner {
             return Err(not_a_member(node));
         }
         if let (Who::Node(node), Some(accepts)) = (&peer.who, self.accepts_key.get())
-            && !key.is_some_and(|key| accepts(*node, &key))
+            && key.is_some_and(|key| !accepts(*node, &key))
         {
             return Err(format!(
                 "the cluster does not list this key for node {node}; if the node was restored from an old drive or copy, replace it"

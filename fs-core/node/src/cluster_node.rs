@@ -35,6 +35,7 @@ pub use workers::RemoteWorkers;
 
 use crate::bays::{BayError, DriveSettings};
 use crate::headrooms::{self, Headrooms};
+use crate::platform::{Listener, Platform};
 use control::data_directory::DataDirectoryError;
 use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
@@ -50,10 +51,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// Why a node cannot start, or cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -150,6 +150,7 @@ impl ClusterNode {
         drive_bytes: Option<u64>,
         roles: StorageRoles,
         random: Arc<dyn Random>,
+        platform: Arc<dyn Platform>,
     ) -> Result<Arc<Self>, NodeError> {
         let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
         let topology = topology_of(&state.snapshot).map_err(NodeError::Failed)?;
@@ -157,7 +158,8 @@ impl ClusterNode {
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         roles.check(&topology, state.node)?;
         let identity = Identity::new(&state.credentials)?;
-        let (locator, listener) = locator::Locator::open(path, &identity, record.address, listen).await?;
+        let (locator, listener) =
+            locator::Locator::open(path, &identity, platform.clone(), record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
             let is_upgraded = state.snapshot.cluster_version() >= namespace::VERSION_2;
             crate::bays::grow_drives(path, &state.cluster, bytes, is_upgraded, &*random).await;
@@ -175,6 +177,7 @@ impl ClusterNode {
                 bytes: record.drive_bytes,
                 cache_bytes,
                 random,
+                platform,
             },
             roles,
             directory: Arc::new(directory),
@@ -219,7 +222,7 @@ impl ClusterNode {
             let mut tasks = node.tasks.lock();
             tasks.spawn_boxed(async move {
                 let _services = services;
-                port.serve(listener, std::future::pending()).await;
+                listener(port).await;
             });
             tasks.spawn_boxed(peers::run(node.clone()));
             tasks.spawn_boxed(local::run(node.clone()));
@@ -237,6 +240,11 @@ impl ClusterNode {
     /// This node's id.
     pub fn id(&self) -> u32 {
         self.id
+    }
+
+    /// The number that its heartbeats report for this run of the daemon.
+    pub fn run_id(&self) -> u64 {
+        self.run
     }
 
     /// The cluster's identity.
@@ -272,7 +280,7 @@ impl ClusterNode {
     /// How to reach the cluster port of `node`.
     pub fn address_of(&self, node: u32) -> Option<Address> {
         let address = self.topology().node(node)?.address;
-        Some(Address::Node { address, node, identity: self.identity.clone() })
+        Some(self.settings.platform.route(Address::Node { address, node, identity: self.identity.clone() }))
     }
 
     /// The addresses of the nodes that can be the owner.
@@ -315,6 +323,12 @@ impl ClusterNode {
         }
     }
 
+    /// Runs work that blocks on a disk. It goes on if the caller's tenure ends.
+    fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+        let _entered = self.runtime.enter();
+        self.settings.platform.workers().blocking(work)
+    }
+
     /// Changes the node's state and makes it durable, together with the newest documents.
     async fn save(&self, change: impl FnOnce(&mut NodeState)) -> Result<(), NodeError> {
         let mut state = self.state.lock().await;
@@ -325,11 +339,11 @@ impl ClusterNode {
         }
         change(&mut next);
         let directory = self.directory.clone();
-        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next).map(|()| next));
+        let saving = self.blocking(move || directory.save(&mut next).map(|()| next));
         *state = saving.await.map_err(NodeError::failed)??;
         // The state holds the cluster's secrets.
         if !self.awaits_cluster_key() {
-            self.local.copy_to_drives(&state).await;
+            self.local.copy_to_drives(&self.settings.platform.workers(), &state).await;
         }
         Ok(())
     }
@@ -340,8 +354,8 @@ fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
     Topology::decode(&document.content)
 }
 
-async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address).await.map_err(|error| {
+async fn bind(platform: &dyn Platform, address: SocketAddr) -> Result<Listener, NodeError> {
+    platform.listen(address).await.map_err(|error| {
         NodeError::Refused(format!(
             "cannot open the cluster port {address}: {error}; the address must be this machine's, and the port free"
         ))

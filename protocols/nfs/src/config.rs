@@ -9,7 +9,7 @@ pub(crate) const FIRST_SERVER: u32 = 1;
 
 /// Everything that can be chosen. Times and identities come in from outside, so that a simulation can
 /// choose them too.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NfsConfig {
     /// What is served to whom; [`crate::Server::set_exports`] replaces it at run time.
     pub exports: ExportTable,
@@ -34,6 +34,8 @@ pub struct NfsConfig {
     pub records_peers: bool,
     /// Whether NFSv3, MOUNT, NLM and NSM are served. [`crate::Server::serve_version3`] has to run then.
     pub version3: bool,
+    /// Whether all servers accept handles with a path tag, as they do from cluster version 6.
+    pub tags_paths: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Connections at a time.
     pub connections: usize,
     /// Requests at a time, over all connections; each holds at most about 2 MiB.
@@ -68,6 +70,7 @@ impl NfsConfig {
             server_id: None,
             records_peers: false,
             version3: false,
+            tags_paths: Arc::new(|| true),
             connections: 16_384,
             requests: 512,
             clients: 16_384,

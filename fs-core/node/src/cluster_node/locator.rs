@@ -5,6 +5,7 @@
 //! Each node then puts its own address into the topology.
 
 use super::{ClusterNode, NodeError, wire};
+use crate::platform::{Listener, Platform};
 use bytes::Bytes;
 use control::record_file;
 use control::topology::{Topology, TopologyError};
@@ -18,7 +19,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +43,7 @@ struct Routes(BTreeMap<u32, SocketAddr>);
 impl Query for Routes {}
 
 pub(super) struct Locator {
+    caller: Caller,
     /// This node's address in the topology at its start.
     former: SocketAddr,
     bound: SocketAddr,
@@ -56,21 +57,22 @@ impl Locator {
     pub(super) async fn open(
         data_dir: &Path,
         identity: &Identity,
+        platform: Arc<dyn Platform>,
         recorded: SocketAddr,
         configured: Option<SocketAddr>,
-    ) -> Result<(Locator, TcpListener), NodeError> {
+    ) -> Result<(Locator, Listener), NodeError> {
         let (id, path) = (identity.node(), data_dir.join(FILE));
         let last: Option<LastStart> = record_file::read(&path).unwrap_or_else(|error| {
             tracing::warn!(%error, "this node has forgotten its last cluster.listen");
             None
         });
-        let is_gone = || {
-            std::net::TcpListener::bind(recorded).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
-        };
+        let is_gone = last.is_none()
+            && configured.is_some_and(|new| new != recorded)
+            && platform.listen(recorded).await.is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable);
         let bound = match (last, configured) {
             (Some(last), Some(new)) if last.configured != configured => new,
             (Some(last), _) => last.bound,
-            (None, Some(new)) if is_gone() => new,
+            (None, Some(new)) if is_gone => new,
             (None, _) => recorded,
         };
         if bound.ip().is_loopback() && !recorded.ip().is_loopback() {
@@ -78,8 +80,9 @@ impl Locator {
                 "node {id} cannot move from {recorded} to {bound} (cluster.listen): other machines cannot reach that"
             )));
         }
-        let listener = TcpListener::bind(bound).await;
-        if (bound != recorded || listener.is_err()) && answers(identity, id, recorded).await {
+        let listener = platform.listen(bound).await;
+        let caller = Caller { identity: identity.without_routes(), platform };
+        if (bound != recorded || listener.is_err()) && caller.answers(id, recorded).await {
             return Err(NodeError::Refused(is_a_copy(id, recorded)));
         }
         let listener = listener.map_err(|error| {
@@ -101,7 +104,13 @@ impl Locator {
         }
         identity.set_route(id, bound);
         Ok((
-            Locator { former: recorded, bound, hints: Mutex::default(), displaced: watch::Sender::new(None) },
+            Locator {
+                caller,
+                former: recorded,
+                bound,
+                hints: Mutex::default(),
+                displaced: watch::Sender::new(None),
+            },
             listener,
         ))
     }
@@ -119,27 +128,30 @@ fn is_a_copy(id: u32, address: SocketAddr) -> String {
     )
 }
 
-async fn send(
-    identity: &Identity,
-    node: u32,
-    address: SocketAddr,
-    routes: Routes,
-) -> Result<u64, FabricError> {
-    let address = Address::Node { address, node, identity: identity.without_routes() };
-    let call = async {
-        let client: Client<Routes, u64> = address.connect(SERVICE, wire::limits()).await?;
-        Ok(client.call(routes, Bytes::new(), None).await?.0)
-    };
-    timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(FabricError::TimedOut))
+/// Calls a node at a given address, whatever its route is.
+struct Caller {
+    identity: Identity,
+    platform: Arc<dyn Platform>,
 }
 
-/// Whether `node` runs at `address`, also if it is an older release or refuses this node.
-async fn answers(identity: &Identity, node: u32, address: SocketAddr) -> bool {
-    match send(identity, node, address, Routes::default()).await {
-        Err(FabricError::Refused(why)) => {
-            why == fabric::not_offered(node, SERVICE) || why == fabric::not_a_member(identity.node())
+impl Caller {
+    async fn send(&self, node: u32, address: SocketAddr, routes: Routes) -> Result<u64, FabricError> {
+        let address = self.platform.route(Address::Node { address, node, identity: self.identity.clone() });
+        let call = async {
+            let client: Client<Routes, u64> = address.connect(SERVICE, wire::limits()).await?;
+            Ok(client.call(routes, Bytes::new(), None).await?.0)
+        };
+        timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(FabricError::TimedOut))
+    }
+
+    /// Whether `node` runs at `address`, also if it is an older release or has removed this node.
+    async fn answers(&self, node: u32, address: SocketAddr) -> bool {
+        match self.send(node, address, Routes::default()).await {
+            Err(FabricError::Refused(why)) => {
+                why == fabric::not_offered(node, SERVICE) || why == fabric::not_a_member(self.identity.node())
+            }
+            reply => reply.is_ok(),
         }
-        reply => reply.is_ok(),
     }
 }
 
@@ -171,7 +183,7 @@ impl ClusterNode {
         if !self.topology().members().any(|member| member.id == id) {
             return Err(TopologyError::NotFound(format!("node {id}")).into());
         }
-        let run = send(&self.identity, id, address, Routes::default()).await.map_err(|error| {
+        let run = self.locator.caller.send(id, address, Routes::default()).await.map_err(|error| {
             NodeError::Refused(format!(
                 "node {id} does not answer at {address}: {error}; set its cluster.listen and start it"
             ))
@@ -207,7 +219,7 @@ async fn find_others(node: &ClusterNode) {
             if id != node.id
                 && informed.get(&id) != Some(&up[&id].run)
                 && let Ok(_) | Err(FabricError::Refused(_)) =
-                    send(&node.identity, id, address, routes.clone()).await
+                    node.locator.caller.send(id, address, routes.clone()).await
             {
                 informed.insert(id, up[&id].run);
             }
@@ -224,7 +236,7 @@ async fn find(node: &ClusterNode, id: u32, recorded: SocketAddr) {
     let candidates: BTreeSet<_> =
         [Some(recorded), hint, moved_alike(*former, *bound, recorded)].into_iter().flatten().collect();
     for address in candidates {
-        if address != route && !node.is_up(id) && answers(&node.identity, id, address).await {
+        if address != route && !node.is_up(id) && node.locator.caller.answers(id, address).await {
             tracing::info!(node = id, %address, "found the node at a new address");
             return node.identity.set_route(id, address);
         }
@@ -237,7 +249,13 @@ async fn record_own_address(node: &ClusterNode) {
     loop {
         let moved = topology.wait_for(|now| address_in(now) != bound).await.map(|now| address_in(&now));
         let Ok(recorded) = moved else { return };
-        if send(&node.identity, node.id, recorded, Routes::default()).await.is_ok_and(|run| run != node.run) {
+        if node
+            .locator
+            .caller
+            .send(node.id, recorded, Routes::default())
+            .await
+            .is_ok_and(|run| run != node.run)
+        {
             node.locator.displaced.send_replace(Some(is_a_copy(node.id, recorded)));
             return;
         }

@@ -126,11 +126,7 @@ pub(super) async fn run(node: Arc<ClusterNode>) {
         join_all(voters.into_iter().map(|id| ask(&node, id))).await;
         let (seen, path) = (node.witness.seen.lock().clone(), node.directory.path.join(FILE));
         if seen != saved {
-            match node
-                .runtime
-                .spawn_blocking(move || record_file::overwrite(&path, &seen).map(|()| seen))
-                .await
-            {
+            match node.blocking(move || record_file::overwrite(&path, &seen).map(|()| seen)).await {
                 Ok(Ok(seen)) => (saved, is_failing) = (seen, false),
                 Ok(Err(error)) if !is_failing => {
                     tracing::warn!(%error, "cannot record how far the voters are; will retry");
