@@ -87,6 +87,16 @@ crate::declare::operations! {
         /// Sets how many nodes own metadata shards. The shards move in the background, and clients pause
         /// briefly.
         cluster_owners_set(body request: SetOwners) -> OwnersReport, PUT "/v1/cluster/owners", Admin, CLUSTER;
+        /// What a recovery on this node would remove and may lose. It is refused while a majority of the voters
+        /// works.
+        cluster_recovery_plan() -> RecoveryPlan, GET "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Goes on with this node's voter after the majority is lost for good. Only through the local socket.
+        cluster_recover(body request: RecoverCluster) -> RecoveryPlan, POST "/v1/cluster/recovery", Admin, CLUSTER;
+        /// Checks a recovered cluster. If it is clean or its damage is accepted, it frees space again.
+        cluster_recovery_confirm(body request: ConfirmRecovery) -> FsckReport,
+            POST "/v1/cluster/recovery/confirm", Admin, CLUSTER;
+        /// Gives the node that is asked the new address of another node, which must answer there.
+        node_locate(path id: u32, body request: LocateNode) -> (), POST "/v1/nodes/{id}/locate", Admin, CLUSTER;
         /// All nodes.
         nodes() -> Nodes, GET "/v1/nodes", ReadOnly, CLUSTER;
     }
@@ -149,7 +159,7 @@ crate::declare::operations! {
         snapshot_diff(path name: String, path snapshot: String, query to: Option<String>, query skip: Option<u32>)
             -> SnapshotDiff,
             GET "/v1/filesystems/{name}/snapshots/{snapshot}/diff", Admin, shared(&["/name"], &[]);
-        /// Adds a snapshot schedule, or replaces the one of the same name.
+        /// Adds a snapshot schedule, or changes the one of the same name.
         snapshot_schedule_set(path name: String, path schedule: String, body request: SetSnapshotSchedule)
             -> SnapshotSchedule,
             PUT "/v1/filesystems/{name}/snapshot-schedules/{schedule}", Admin, shared(&["/name"], &[]);
@@ -233,6 +243,8 @@ crate::declare::operations! {
         tier_jobs() -> TierJobs, GET "/v1/tier/jobs", ReadOnly, CLUSTER;
         /// Starts counting, fetching or releasing the data of a file or directory.
         tier_job_start(body request: StartTierJob) -> TierJob, POST "/v1/tier/jobs", Admin, CLUSTER;
+        /// Lets a server that was copied or moved delete objects of the tier again. The original must be gone for good.
+        tier_adopt() -> (), POST "/v1/tier/adopt", Admin, CLUSTER;
     }
 
     /// Compression, keys and key servers, on the frontend.
@@ -384,6 +396,8 @@ crate::declare::operations! {
             DELETE "/v1/tenants/{name}", Admin, CLUSTER;
         /// The addresses, usage and limits of the request's tenant.
         tenant() -> TenantReport, GET "/v1/tenant", ReadOnly, AWARE;
+        /// The deleted filesystems whose space is still being freed.
+        removals() -> Removals, GET "/v1/removals", ReadOnly, shared(&[], &["/removals/*/name"]);
         /// Whether the first administrator has yet to be created.
         login_state() -> LoginState, GET "/v1/login", Public, CLUSTER;
         /// Starts a browser session and sets its cookie.

@@ -56,11 +56,11 @@ fn why_not_served(owner: Option<u32>, voters: usize, silent: &[u32]) -> String {
     match owner {
         Some(owner) => format!("node {owner} is the owner, but this node is still starting or connecting to it; try again"),
         None if up <= voters / 2 => format!(
-            "the cluster has no owner: {up} of its {voters} voters answer this node, and a majority must work; see `plexus node list`"
+            "the cluster has no owner: {up} of its {voters} voters answer this node, and a majority must work; see `plexus node list`. If they are gone for good, run `plexus cluster recover`"
         ),
         None if up == voters => "the cluster has no owner yet: all voters answer, and are still starting or electing one; if that lasts, see their logs".to_owned(),
         None => format!(
-            "this node reaches no owner: one is being elected, or it is node {silent}, which does not answer this node; check that node and the network to it"
+            "this node reaches no owner: one is being elected, or it is node {silent}, which does not answer this node; check that node and the network to it. A voter that has lost log entries waits for the others; if they are gone for good, run `plexus cluster recover`"
         ),
     }
 }

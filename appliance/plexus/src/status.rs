@@ -97,13 +97,23 @@ fn health(lines: &mut Lines, status: &Status) {
         let outcome = if fault.repaired { " (repaired)" } else { "" };
         lines.add(&format!("drive {}", fault.drive), format!("{}{outcome}", fault.reason));
     }
-    if let Some(ClusterStatus { nodes, nodes_up, owner, owners, protection, node_conditions }) =
-        &status.cluster
+    if let Some(ClusterStatus {
+        nodes,
+        nodes_up,
+        owner,
+        owners,
+        protection,
+        node_conditions,
+        recovery_unconfirmed,
+    }) = &status.cluster
     {
         let protection = match status.layout.as_ref().filter(|layout| layout.protection != *protection) {
             Some(layout) => format!("{} ({protection} once the data are spread)", layout.protection),
             None => protection.clone(),
         };
+        if *recovery_unconfirmed {
+            lines.add("recovery", "no space is freed until you run `plexus cluster recover --confirm`");
+        }
         lines.add(
             "cluster",
             format!("{nodes_up} of {nodes} nodes up, protection {protection}, owner node {owner}"),
@@ -254,6 +264,7 @@ mod tests {
     #[test]
     fn a_cluster_counts_nodes() {
         let cluster = ClusterStatus {
+            recovery_unconfirmed: false,
             nodes: 6,
             nodes_up: 5,
             owner: 2,

@@ -10,8 +10,9 @@ use addresses::AddressStore;
 use admin::AdminListeners;
 use client::{Address, ClientOptions, VfsClient};
 use config::{Config, Protection};
+use control::documents::Documents;
 use env::{Random, SpawnIn, SystemRandom};
-use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder, random_id};
+use heads::{Heads, Listeners, ServerIdentity, Settings, TenantHeads, holder};
 use node::cluster_node::ClusterNode;
 use operations::{ClusterMember, MountTokenStore, NodeParts};
 use settings::tenants::Tenants;
@@ -49,7 +50,9 @@ struct Context {
 impl Context {
     /// The identity of the servers at this node's own address.
     fn identity(&self) -> ServerIdentity {
+        let node = self.node.clone();
         ServerIdentity {
+            tags_nfs_paths: Arc::new(move || node.cluster_version() >= namespace::VERSION_6),
             tenancy: self.tenants.default_tenancy(),
             tenants: self.tenants.clone(),
             cluster: self.node.cluster(),
@@ -75,10 +78,20 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     if config.fabric_rdma {
         fabric::enable_rdma();
     }
-    let node =
-        ClusterNode::start(&config.data, config.memory_cache.0, drive_bytes, roles, random.clone()).await?;
+    let platform = Arc::new(node::platform::SystemPlatform);
+    let node = ClusterNode::start(
+        &config.data,
+        config.cluster_listen,
+        config.memory_cache.0,
+        drive_bytes,
+        roles,
+        random.clone(),
+        platform,
+    )
+    .await?;
     let scheme = node.topology().scheme.to_string();
     env::spawn(master_keys::follow(node.clone()));
+    operations::location::follow(&node);
     if config.protection != Protection::NONE && config.protection.to_string() != scheme {
         tracing::warn!("the option `protection` applies only to a single node; this cluster has {scheme}");
     }
@@ -127,7 +140,7 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
     // The service manager must not wait for other nodes.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
-    let session = ClientOptions::new(random_id(&*context.random));
+    let session = ClientOptions::new(rpc::head_session::id(node.run_id(), None));
     let of_client = node.clone();
     let owners = Address::Cluster(Arc::new(move || of_client.voter_addresses()));
     let files = Arc::new(VfsClient::for_heads(owners, session.clone()));
@@ -154,7 +167,6 @@ pub(crate) async fn run(config: Config, options: Options) -> Result<(), Box<dyn 
             node: node.clone(),
             addresses: context.addresses.clone(),
             tenants: context.tenants.clone(),
-            random: context.random.clone(),
         };
         let holder = env::spawn(holder::run(of_holder, heads.clone(), tenant_heads.clone(), holder_stopped));
         crate::console::announce_ready(&heads, &context.config);
@@ -221,11 +233,12 @@ fn write_endpoint(config: &Config, node: &ClusterNode) -> std::io::Result<()> {
 }
 
 async fn keep_endpoint(context: Arc<Context>) {
-    let mut topology = context.node.watch_topology();
+    // A new key of this node changes a document too.
+    let mut documents = context.node.changes();
     loop {
         if let Err(error) = write_endpoint(&context.config, &context.node) {
             tracing::warn!(%error, "mounts on this machine may not learn of new nodes");
         }
-        let _ = timeout(ENDPOINT_REFRESH, topology.changed()).await;
+        let _ = timeout(ENDPOINT_REFRESH, documents.changed()).await;
     }
 }

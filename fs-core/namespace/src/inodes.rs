@@ -22,6 +22,8 @@ pub(crate) enum Stop {
     Fail(Failure),
     /// Because the map is broken.
     Map(MapError),
+    /// Records that were read intact contradict each other. Every replica finds the same, so the command is refused.
+    Inconsistent(String),
 }
 
 impl From<MapError> for Stop {
@@ -318,6 +320,7 @@ impl Work<'_> {
         if counters.closed {
             return Err(FsError::Stale.into());
         }
+        counters.inode = counters.inode.max(crate::id_floor::of(self.map, slot)?);
         if counters.inode >= OF_PARTS - 1 {
             return Err(FsError::NoSpace.into());
         }

@@ -82,7 +82,7 @@ impl Command {
             Action::ForgetStripes { stripes } | Action::Bury { stripes } | Action::Unbury { stripes } => {
                 stripes.first().map_or(InodeId::ROOT.slot(), |first| InodeId(first.0).slot())
             }
-            Action::EmptySlot { slot, .. } => *slot,
+            Action::EmptySlot { slot, .. } | Action::SkipIds { slot, .. } => *slot,
             Action::SetArchive { .. } => Slot(0),
             Action::Arrival(action) => action.home(),
             Action::Clone(action) => action.home(),
@@ -161,7 +161,8 @@ impl Machine for Namespace {
     fn required_version(&self, command: &Bytes) -> Result<u32, String> {
         stored::decode_command(command).map(|command| {
             let least = if command.keeps_parents { crate::VERSION_2 } else { crate::VERSION_1 };
-            command.action.required_version().max(least)
+            let is_recorded = !command.appends.is_empty() && changes_range(&command.action);
+            command.action.required_version().max(if is_recorded { crate::VERSION_6 } else { least })
         })
     }
 
@@ -200,7 +201,7 @@ impl Machine for Namespace {
         let home = command.home();
         let Command { now, cred, fs, action, appends, places, keeps_parents, .. } = command;
         if appends.len() > APPENDS_PER_COMMAND
-            || !(appends.is_empty() || matches!(action, Action::Commit { .. }))
+            || !(appends.is_empty() || matches!(action, Action::Commit { .. }) || changes_range(&action))
         {
             return Ok(encode_outcome(&Err(FsError::Invalid.into())));
         }
@@ -226,6 +227,7 @@ impl Machine for Namespace {
         let outcome = match preserver.finish(&mut work, result) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fail(failure)) => return Ok(encode_outcome(&Err(failure))),
+            Err(Stop::Inconsistent(_)) => return Ok(encode_outcome(&Err(FsError::Io.into()))),
             Err(Stop::Map(error)) => return Err(error),
         };
         let accounts = work.keep_accounts()?;
@@ -246,6 +248,10 @@ impl Machine for Namespace {
         }
         Ok(with_accounts(&reply, &accounts, &notes))
     }
+}
+
+fn changes_range(action: &Action) -> bool {
+    matches!(action, Action::Space { .. } | Action::CloneRange { .. })
 }
 
 /// What is remembered of a client's channel.
@@ -299,7 +305,26 @@ pub(crate) fn first_answer_in(
     slot: Slot,
 ) -> Result<Option<Outcome>, MapError> {
     let Some(request) = &command.request else { return Ok(None) };
-    let Some(last) = last(map, &keys::replay(command.fs, slot, request))? else { return Ok(None) };
+    stored_outcome(map, &keys::replay(command.fs, slot, request), request)
+}
+
+/// How much of a write, allocation or reflink is in `file`. The request is matched as by [`first_answer`].
+///
+/// # Errors
+/// Those of the map.
+pub fn progress(map: &dyn OrderedMap, file: FileId, request: &RequestId) -> Answer<Option<Appended>> {
+    match stored_outcome(map, &keys::replay(file.fs, file.ino.slot(), request), request)? {
+        Some(Ok(Reply::Appended(done))) => Ok(Some(done)),
+        _ => Ok(None),
+    }
+}
+
+fn stored_outcome(
+    map: &dyn OrderedMap,
+    key: &[u8],
+    request: &RequestId,
+) -> Result<Option<Outcome>, MapError> {
+    let Some(last) = last(map, key)? else { return Ok(None) };
     if last.sequence as u32 != request.sequence as u32 {
         return Ok(None);
     }
@@ -404,6 +429,7 @@ fn run(work: &mut Work<'_>, action: Action, places: [Place; 2], previous: Option
         Action::Relocate { key, stripe, new, moves } => {
             relocate::relocate(work, &key, stripe, new.as_ref(), &moves)
         }
+        Action::SkipIds { slot, floor } => crate::id_floor::skip(work, slot, floor),
         Action::GrantStripes { near, count } => stripes::grant(work, near, count),
         Action::DropOrphan { ino } => drain::drop_orphan(work, ino),
         Action::Drain { ino } => drain::drain(work, ino),

@@ -8,21 +8,26 @@ mod assignment;
 mod direct_io;
 mod documents;
 pub mod join;
+mod key_rotation;
 mod local;
+mod locator;
 mod owner_drives;
 mod owner_links;
 mod ownership;
 mod peers;
 mod raft_links;
+mod recovery;
 mod resize;
 mod roles;
 mod tenure_start;
 mod upgrade;
 mod wire;
+mod witness;
 mod workers;
 
 pub use ownership::Ownership;
 pub use peers::ClusterClock;
+pub use recovery::RecoveryPlan;
 pub use roles::StorageRoles;
 pub use upgrade::Release;
 pub use wire::{DriveReport, NodeReport};
@@ -30,6 +35,7 @@ pub use workers::RemoteWorkers;
 
 use crate::bays::{BayError, DriveSettings};
 use crate::headrooms::{self, Headrooms};
+use crate::platform::{Listener, Platform};
 use control::data_directory::DataDirectoryError;
 use control::documents::DocumentError;
 use control::node_directory::{NodeDirectory, NodeState};
@@ -45,10 +51,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 
 /// Why a node cannot start, or cannot do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +112,11 @@ pub struct ClusterNode {
     state: AsyncMutex<NodeState>,
     identity: Identity,
     credentials: Mutex<Credentials>,
+    /// Held while the credentials are replaced.
+    renewing: AsyncMutex<()>,
+    locator: locator::Locator,
+    witness: witness::Witness,
+    recovery: recovery::Pending,
     port: Port,
     snapshot: RwLock<Arc<Snapshot>>,
     revision: watch::Sender<u64>,
@@ -131,28 +141,32 @@ pub struct ClusterNode {
 impl ClusterNode {
     /// Opens the node in the data directory `path`, with its drives and its voter, and serves its cluster port.
     /// `cache_bytes` is the cache of its metadata store. Its drives grow to `drive_bytes`, if that is given.
+    /// `listen` is the option `cluster.listen`.
     #[env::boxed]
     pub async fn start(
         path: &Path,
+        listen: Option<SocketAddr>,
         cache_bytes: u64,
         drive_bytes: Option<u64>,
         roles: StorageRoles,
         random: Arc<dyn Random>,
+        platform: Arc<dyn Platform>,
     ) -> Result<Arc<Self>, NodeError> {
         let (directory, state) = NodeDirectory::open(path, headrooms::release_for_startup)?;
         let topology = topology_of(&state.snapshot).map_err(NodeError::Failed)?;
         let unknown = || NodeError::Failed(format!("node {} is not in its own topology", state.node));
         let record = topology.node(state.node).ok_or_else(unknown)?.clone();
         roles.check(&topology, state.node)?;
-        let listener = bind(record.address).await?;
+        let identity = Identity::new(&state.credentials)?;
+        let (locator, listener) =
+            locator::Locator::open(path, &identity, platform.clone(), record.address, listen).await?;
         if let Some(bytes) = drive_bytes {
             let is_upgraded = state.snapshot.cluster_version() >= namespace::VERSION_2;
             crate::bays::grow_drives(path, &state.cluster, bytes, is_upgraded, &*random).await;
         }
         let topology = watch::Sender::new(Arc::new(topology));
-        let identity = Identity::new(&state.credentials)?;
         let known = topology.subscribe();
-        // A node that this one has not heard of yet has just joined: its certificate is proof enough.
+        // A node that this one has not heard of yet must not take itself for removed. Its key decides.
         let admits = move |id| known.borrow().node(id).is_none_or(|node| !node.removed);
         let node = Arc::new(ClusterNode {
             id: state.node,
@@ -163,12 +177,17 @@ impl ClusterNode {
                 bytes: record.drive_bytes,
                 cache_bytes,
                 random,
+                platform,
             },
             roles,
             directory: Arc::new(directory),
             port: Port::new(identity.clone(), Arc::new(admits)),
             identity,
             credentials: Mutex::new(state.credentials.clone()),
+            renewing: AsyncMutex::default(),
+            locator,
+            witness: witness::Witness::load(path),
+            recovery: recovery::Pending::load(path)?,
             snapshot: RwLock::new(Arc::new(state.snapshot.clone())),
             revision: watch::Sender::new(state.snapshot.revision),
             listener: OnceLock::new(),
@@ -184,27 +203,33 @@ impl ClusterNode {
             runtime: Handle::current(),
             tasks: Mutex::default(),
         });
-        match node.converge().await {
-            // The node serves without that drive; `local::run` logs the error and tries again.
-            Err(error) if error.is_of_one_drive() => {}
-            converged => converged?,
-        }
+        key_rotation::guard_connections(&node);
+        node.converge_working_drives().await?;
         if record.drives.is_empty() {
             node.erase_former_drives().await;
         }
         node.renew_if_invalid().await?;
         let services = [peers::serve(&node), raft_links::serve(&node), upgrade::serve(&node)];
-        let services = (services, join::serve(&node), workers::serve(&node));
+        let services = (
+            services,
+            join::serve(&node),
+            workers::serve(&node),
+            locator::serve(&node),
+            witness::serve(&node),
+        );
         let (port, of_headrooms) = (node.port.clone(), node.clone());
         {
             let mut tasks = node.tasks.lock();
             tasks.spawn_boxed(async move {
                 let _services = services;
-                port.serve(listener, std::future::pending()).await;
+                listener(port).await;
             });
             tasks.spawn_boxed(peers::run(node.clone()));
             tasks.spawn_boxed(local::run(node.clone()));
-            tasks.spawn_boxed(upgrade::record_switch(node.clone()));
+            tasks.spawn_boxed(documents::keep_saved(node.clone()));
+            tasks.spawn_boxed(locator::run(node.clone()));
+            tasks.spawn_boxed(witness::run(node.clone()));
+            tasks.spawn_boxed(key_rotation::run(node.clone()));
             tasks.spawn_boxed(documents::serve_while_forming(node.clone()));
             tasks.spawn_boxed(join::renew_certificate(node.clone()));
             tasks.spawn_boxed(headrooms::run(node.headrooms.clone(), move || of_headrooms.voter_headroom()));
@@ -215,6 +240,11 @@ impl ClusterNode {
     /// This node's id.
     pub fn id(&self) -> u32 {
         self.id
+    }
+
+    /// The number that its heartbeats report for this run of the daemon.
+    pub fn run_id(&self) -> u64 {
+        self.run
     }
 
     /// The cluster's identity.
@@ -250,7 +280,7 @@ impl ClusterNode {
     /// How to reach the cluster port of `node`.
     pub fn address_of(&self, node: u32) -> Option<Address> {
         let address = self.topology().node(node)?.address;
-        Some(Address::Node { address, node, identity: self.identity.clone() })
+        Some(self.settings.platform.route(Address::Node { address, node, identity: self.identity.clone() }))
     }
 
     /// The addresses of the nodes that can be the owner.
@@ -284,6 +314,21 @@ impl ClusterNode {
         closed
     }
 
+    /// Makes the node match the topology. It serves without a drive that fails; `local::run` logs that error and
+    /// tries again.
+    async fn converge_working_drives(self: &Arc<Self>) -> Result<(), NodeError> {
+        match self.converge().await {
+            Err(error) if error.is_of_one_drive() => Ok(()),
+            converged => converged,
+        }
+    }
+
+    /// Runs work that blocks on a disk. It goes on if the caller's tenure ends.
+    fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+        let _entered = self.runtime.enter();
+        self.settings.platform.workers().blocking(work)
+    }
+
     /// Changes the node's state and makes it durable, together with the newest documents.
     async fn save(&self, change: impl FnOnce(&mut NodeState)) -> Result<(), NodeError> {
         let mut state = self.state.lock().await;
@@ -294,11 +339,11 @@ impl ClusterNode {
         }
         change(&mut next);
         let directory = self.directory.clone();
-        let saving = self.runtime.spawn_blocking(move || directory.save(&mut next).map(|()| next));
+        let saving = self.blocking(move || directory.save(&mut next).map(|()| next));
         *state = saving.await.map_err(NodeError::failed)??;
         // The state holds the cluster's secrets.
         if !self.awaits_cluster_key() {
-            self.local.copy_to_drives(&state).await;
+            self.local.copy_to_drives(&self.settings.platform.workers(), &state).await;
         }
         Ok(())
     }
@@ -309,8 +354,8 @@ fn topology_of(snapshot: &Snapshot) -> Result<Topology, String> {
     Topology::decode(&document.content)
 }
 
-async fn bind(address: SocketAddr) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address).await.map_err(|error| {
+async fn bind(platform: &dyn Platform, address: SocketAddr) -> Result<Listener, NodeError> {
+    platform.listen(address).await.map_err(|error| {
         NodeError::Refused(format!(
             "cannot open the cluster port {address}: {error}; the address must be this machine's, and the port free"
         ))

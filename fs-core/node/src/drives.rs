@@ -316,7 +316,7 @@ impl DriveSet {
 
 pub(crate) fn out_of_service(settings: &DriveSettings, number: u16, drive: DriveId) -> Bay {
     let open = Err("out of service".to_owned());
-    let failed = Some(FailedDrive::new(settings, number, drive, tokio::runtime::Handle::current()));
+    let failed = Some(FailedDrive::new(settings, number, drive));
     Bay { number, drive, path: settings.path(number), size: 0, open, damage: Vec::new(), failed }
 }
 

@@ -12,5 +12,6 @@ pub mod cluster_node;
 pub mod drives;
 pub mod headrooms;
 pub mod lost_stripes;
+pub mod platform;
 pub mod replica_monitor;
 pub mod shards;

@@ -97,6 +97,7 @@ async fn commit(
 ) -> Result<(), FsError> {
     let &WriteDirect { file, open, range, .. } = request;
     let active = fe.inodes.get(file);
+    super::setattr::settle_doubts(fe, &active).await?;
     let _turn = fe.write_back().direct_turn(&active).await?;
     let _quota = fe.unlocked(|| admit(fe, ctx, &active, open, range, 0)).await?;
     let stripes = &grant.as_ref().ok_or(REFUSED)?.stripes;
@@ -105,8 +106,10 @@ async fn commit(
         return Err(REFUSED);
     }
     let change_seen = active.state.lock().change_seen;
-    let change =
-        fe.write_back().commit_granted(file, range.offset, grant.take().ok_or(REFUSED)?, change_seen).await?;
+    let change = fe
+        .write_back()
+        .commit_granted(file, ctx.request, range, grant.take().ok_or(REFUSED)?, change_seen)
+        .await?;
     active.state.lock().note_change(change);
     Ok(())
 }

@@ -6,10 +6,8 @@
 use super::DriveSettings;
 use data::{ChunkPeer, PeerFuture};
 use drive::{ChunkStore, DriveDirectory, DriveError, DriveRequest};
-use env::{Engine, SpawnOn};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use types::DriveId;
@@ -28,14 +26,12 @@ pub(crate) struct FailedDrive {
     settings: DriveSettings,
     number: u16,
     drive: DriveId,
-    /// The daemon's runtime, which outlives every tenure.
-    runtime: Handle,
     open: Arc<AsyncMutex<Option<Opened>>>,
 }
 
 impl FailedDrive {
-    pub(crate) fn new(settings: &DriveSettings, number: u16, drive: DriveId, runtime: Handle) -> FailedDrive {
-        FailedDrive { settings: settings.clone(), number, drive, runtime, open: Arc::default() }
+    pub(crate) fn new(settings: &DriveSettings, number: u16, drive: DriveId) -> FailedDrive {
+        FailedDrive { settings: settings.clone(), number, drive, open: Arc::default() }
     }
 
     /// Releases the bay until the next request.
@@ -58,16 +54,15 @@ impl FailedDrive {
         }
         let (done, opened) = oneshot::channel();
         // A thread of its own, because opening blocks, and for ever if the disk hangs.
-        let opening = env::threads::spawn("failed-drive", move || {
+        let opening = self.settings.platform.workers().start("failed-drive", async move {
             let (settings, path) = (&self.settings, self.settings.path(self.number));
-            let opening =
-                DriveDirectory::open(&path, &settings.cluster, self.drive, Engine::Auto, &*settings.random);
-            let Ok((_, chunks)) = self.runtime.block_on(opening) else { return };
+            let (devices, random) = (settings.platform.devices(), &*settings.random);
+            let opened = DriveDirectory::open(&path, &settings.cluster, self.drive, devices, random).await;
+            let Ok(chunks) = opened.map(|(_, chunks)| Arc::new(chunks)) else { return };
             tracing::info!(bay = self.number, "searching a failed drive for chunks that no other drive has");
-            let chunks = Arc::new(chunks);
             *open = Some((chunks.clone(), Instant::now()));
-            drop(self.runtime.spawn_boxed(self.clone().close_when_idle()));
-            drop(done.send(chunks));
+            drop((open, done.send(chunks)));
+            self.close_when_idle().await;
         });
         opening.ok()?;
         opened.await.ok()

@@ -16,11 +16,12 @@ use control::topology::{Layout, Topology, Voter, drive_number};
 use crypto::cluster_key;
 use drive::DriveIdentity;
 use drive::headroom::Headroom;
-use env::SpawnOn;
+use env::{SpawnOn, Workers};
 use fabric::Registration;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use map::Machine;
-use metadata::{MetadataError, PersistBudget, ReplicaSet, ReplicaSetConfig, ShardConfig};
+use metadata::{MetadataError, PersistBudget, ReplicaSetConfig, ShardConfig};
 use namespace::Namespace;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,19 +67,19 @@ impl Local {
     }
 
     /// Writes the node's state to every working drive. A drive that fails or hangs is only logged.
-    pub(super) async fn copy_to_drives(&self, state: &NodeState) {
+    pub(super) async fn copy_to_drives(&self, workers: &Workers, state: &NodeState) {
         let drives: Vec<PathBuf> =
             self.bays.read().values().filter(|bay| bay.serves()).map(|bay| bay.path.clone()).collect();
-        join_all(drives.into_iter().map(|drive| self.copy_to_drive(drive, state.clone()))).await;
+        join_all(drives.into_iter().map(|drive| self.copy_to_drive(workers, drive, state.clone()))).await;
     }
 
-    async fn copy_to_drive(&self, drive: PathBuf, state: NodeState) {
+    async fn copy_to_drive(&self, workers: &Workers, drive: PathBuf, state: NodeState) {
         if !self.copying.lock().insert(drive.clone()) {
             return;
         }
         let (copying, path, (done, copied)) = (self.copying.clone(), drive.clone(), oneshot::channel());
         // A thread of its own: the runtime would wait for a hung one at its end.
-        let started = env::threads::spawn("node-copy", move || {
+        let started = workers.start("node-copy", async move {
             let result = NodeDirectory::copy_to_drive(&path, &state);
             copying.lock().remove(&path);
             drop(done.send(result));
@@ -172,10 +173,7 @@ impl ClusterNode {
 
     /// Call when the cluster key has been installed: opens a voter that waited, and encrypts the file `node`.
     pub async fn cluster_key_installed(self: &Arc<Self>) -> Result<(), NodeError> {
-        match self.converge().await {
-            Err(error) if error.is_of_one_drive() => Ok(()),
-            converged => converged,
-        }
+        self.converge_working_drives().await
     }
 
     /// Creates this node's next drive in the directory `path`, and adds it to the topology.
@@ -209,7 +207,9 @@ impl ClusterNode {
         let drive = self.topology().voter_of(self.id).map(|voter| voter.drive);
         let bays = self.local.bays.read();
         let of_voter = bays.values().filter(|bay| Some(bay.drive) == drive && bay.is_healthy());
-        of_voter.map(|bay| (bay.drive, bay.headroom())).collect()
+        of_voter
+            .filter_map(|bay| Some((bay.drive, self.settings.platform.headroom(bay.headroom())?)))
+            .collect()
     }
 
     pub(super) async fn close_local(&self) -> Result<(), MetadataError> {
@@ -243,7 +243,7 @@ impl ClusterNode {
         }
         let unused = out_of_service(&self.settings, number, drive);
         if topology.has_failed(drive) {
-            let failed = FailedDrive::new(&self.settings, number, drive, self.runtime.clone());
+            let failed = FailedDrive::new(&self.settings, number, drive);
             running
                 .services
                 .insert(number, data::register_drive(&self.port, drive, failed.clone(), &self.cluster()));
@@ -325,7 +325,11 @@ impl ClusterNode {
         let opened = match self.shard_configs(voter, &layout.slots) {
             Some(shards) => {
                 let (founders, transport) = (layout.founders.clone(), links.clone());
-                ReplicaSet::open(ReplicaSetConfig { shards, fresh, founders, transport }).await
+                super::recovery::force_voter(self, &shards).await?;
+                self.settings
+                    .platform
+                    .open_voter(ReplicaSetConfig { shards, fresh, founders, transport })
+                    .await
             }
             None => {
                 Err(MetadataError::Stopped(format!("drive {} is not in service", drive_number(voter.drive))))
@@ -369,7 +373,7 @@ impl ClusterNode {
                 maps: vec![drive.store_replica(store_since)?],
                 options: OPTIONS,
                 together: together.clone(),
-                workers: env::Workers::default(),
+                workers: self.settings.platform.workers(),
             })
         };
         let slots = Arc::new(slots.clone());
@@ -394,9 +398,19 @@ impl ClusterNode {
         closed
     }
 
+    /// Closes the voter and opens it again.
+    pub(super) async fn reopen_voter(self: &Arc<Self>) -> Result<(), NodeError> {
+        let closed = self.close_voter(&mut *self.local.running.lock().await).await;
+        self.converge_working_drives().await?;
+        Ok(closed?)
+    }
+
     async fn give_up_voter(&self, error: &MetadataError) {
         let mut running = self.local.running.lock().await;
-        let Some(voter) = running.voter else { return };
+        // It may have been reopened meanwhile.
+        let has_stopped =
+            self.replicas.borrow().as_ref().is_some_and(|it| it.stopped().now_or_never().is_some());
+        let Some(voter) = running.voter.filter(|_| has_stopped) else { return };
         // The reason for this error is the one that is reported.
         let _ = self.close_voter(&mut running).await;
         self.report_failed_voter(voter, true, error);

@@ -21,7 +21,9 @@ pub(super) async fn run(weak: Weak<Core>, period: Duration) {
     loop {
         sleep(period).await;
         let Some(this) = weak.upgrade().map(Frontend) else { return };
-        let Some(written) = this.stripes.narrow_stripes() else { continue };
+        let Some(written) = this.stripes.narrow_stripes().filter(|_| this.stripes.may_free()) else {
+            continue;
+        };
         // Without two data chunks, no stripe can be narrow.
         if this.stripes.stripe_bytes_full() <= BLOCK_BYTES || this.stripes.metadata_room() < Room::Scarce {
             continue;

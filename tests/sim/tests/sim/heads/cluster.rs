@@ -1,6 +1,7 @@
 //! The fixture: nodes that take turns as the owners of shards and stripes in memory.
 
 use crate::heads::proxy::{self, Link};
+use crate::heads::requests::eventually;
 use crate::heads::tokens::Tokens;
 use client::{Address, ClientOptions, VfsClient};
 use cluster::SlotTable;
@@ -35,6 +36,8 @@ pub(crate) struct Cluster {
     pub(crate) grace: Duration,
     /// The number of owners in the next tenure.
     pub(crate) owners: u16,
+    /// The session whose node answers heartbeats in the next tenure.
+    pub(crate) running: Option<u128>,
     shard_count: u16,
     /// The current generation of every floating address.
     generation: Arc<AtomicU64>,
@@ -119,6 +122,7 @@ impl Cluster {
             client_lease: Duration::from_secs(90),
             grace: Options::default().grace,
             owners,
+            running: None,
             shard_count,
             generation: Arc::default(),
             tokens,
@@ -206,6 +210,7 @@ impl Cluster {
         let serve = ServeOptions { instance, client_lease: self.client_lease };
         let port = self.ports[self.node_of(own.into())].clone();
         let (generation, tokens) = (self.generation.clone(), self.tokens.clone());
+        let running = self.running;
         // Unstable writes stay in memory until they are committed.
         let options =
             Options { dirty_age: Duration::from_secs(3600), grace: self.grace, owners, ..Options::default() };
@@ -216,6 +221,7 @@ impl Cluster {
             let shards = shards.open_as(&life, executor, &|_| false, clock.clone(), &random).await.unwrap();
             let files = Arc::new(Frontend::start(shards, stripes, options, clock, &random).await.unwrap());
             let registry = MountRegistry::among(files.owners(), stored.as_deref(), save).await.unwrap();
+            let registry = registry.with_liveness(move |session| Some(session.0) == running);
             let vfs = Coherent::for_cluster(files.clone(), registry).among_owners();
             vfs.answer_recalls();
             let outliving = vfs.clone();
@@ -237,7 +243,20 @@ impl Cluster {
         self.session(session, Some(Holding { server_id: 1 << 16, generation })).await
     }
 
-    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
+    /// Starts a mount, and waits until the next owner would wait for it.
+    pub(crate) async fn mount(&self, session: u128) -> Node {
+        let (address, links) = self.network().await;
+        let options =
+            ClientOptions { commit_after: Duration::from_secs(3600), ..ClientOptions::new(session) };
+        let vfs = VfsClient::connect(address, options).await.unwrap();
+        vfs.listen(|_| async {});
+        let line = format!("{session:032x} mount");
+        eventually("the mount is registered", async || self.sessions().contains(&line)).await;
+        Node { vfs: Arc::new(vfs), links }
+    }
+
+    /// The nodes, each behind a link of its own.
+    async fn network(&self) -> (Address, Vec<watch::Sender<Link>>) {
         let links: Vec<_> = self.nodes.iter().map(|_| watch::Sender::new(Link::Up)).collect();
         let identity = Identity::new(&self.credentials).unwrap();
         let mut addresses = Vec::new();
@@ -245,9 +264,14 @@ impl Cluster {
             let address = proxy::relay(address, link.subscribe()).await;
             addresses.push(fabric::Address::Node { address, node, identity: identity.clone() });
         }
+        (Address::Cluster(Arc::new(move || addresses.clone())), links)
+    }
+
+    async fn session(&self, session: u128, holding: Option<Holding>) -> Node {
+        let (address, links) = self.network().await;
         let options =
             ClientOptions { commit_after: Duration::from_secs(3600), holding, ..ClientOptions::new(session) };
-        let vfs = VfsClient::for_heads(Address::Cluster(Arc::new(move || addresses.clone())), options);
+        let vfs = VfsClient::for_heads(address, options);
         Node { vfs: Arc::new(vfs), links }
     }
 }
