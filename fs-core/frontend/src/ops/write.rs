@@ -214,7 +214,7 @@ async fn take_now(fe: &Frontend, ctx: &Ctx, active: &Held, request: &Write) -> R
         };
         Ok(Seen { inode, has_privileges, appended, growth })
     };
-    let take = |seen, state: &mut State| take_seen(fe, ctx, request, seen, state);
+    let take = |seen, state: &mut State| buffer_write(fe, ctx, request, seen, state);
     // Concurrent writes do no harm, and the gate excludes truncation.
     fe.query_with_dirty(active, State::turn_of_write_backs, look, take).await
 }
@@ -239,7 +239,7 @@ fn offset_of(request: &Write, appended: Option<Appended>, at_end: u64) -> u64 {
     }
 }
 
-fn take_seen(
+fn buffer_write(
     fe: &Frontend,
     ctx: &Ctx,
     request: &Write,

@@ -21,7 +21,7 @@ pub(crate) struct InFlightStripes(Arc<Mutex<BTreeMap<StripeId, FsId>>>);
 /// Marks a stripe as in flight. Drop it after the last command that commits, or could commit, any of the
 /// stripe.
 pub(crate) struct InFlightGuard {
-    laying: InFlightStripes,
+    stripes: InFlightStripes,
     pub(crate) stripe: StripeId,
     /// Keeps a stripe of another owner's slot in flight there too.
     pub(super) loan: Option<Loan>,
@@ -31,7 +31,7 @@ impl InFlightStripes {
     /// Must be called before the first chunk of the stripe is written. Use each ID for one write only.
     pub(crate) fn lay(&self, fs: FsId, stripe: StripeId) -> InFlightGuard {
         self.0.lock().insert(stripe, fs);
-        InFlightGuard { laying: self.clone(), stripe, loan: None }
+        InFlightGuard { stripes: self.clone(), stripe, loan: None }
     }
 
     pub(crate) fn has(&self, stripe: StripeId) -> bool {
@@ -41,7 +41,7 @@ impl InFlightStripes {
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.laying.0.lock().remove(&self.stripe);
+        self.stripes.0.lock().remove(&self.stripe);
         drop(self.loan.take());
     }
 }
