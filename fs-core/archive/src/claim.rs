@@ -128,16 +128,17 @@ impl Writer<'_> {
         self.survey().await?.require_own().map(drop)
     }
 
-    /// Makes the next claim, and applies `change` with it. Returns the record of that moment: no delayed command
+    /// Makes the next claim; an upload leaves objects to prune. Returns the record of that moment: no delayed command
     /// can add an upload that it lacks.
     #[env::boxed]
-    pub(crate) async fn claim(&self, change: fn(&mut Archive)) -> Result<(Archive, History)> {
+    pub(crate) async fn claim(&self, is_upload: bool) -> Result<(Archive, History)> {
         let survey = self.survey().await?.require_own()?;
         let seen = survey.archive.last_upload;
         if !survey.claims.contains(&seen) {
             self.publish(seen).await?;
         }
-        let archive = self.advance(seen, seen, change).await?;
+        let archive =
+            self.advance(seen, seen, &move |now: &mut Archive| now.needs_pruning |= is_upload).await?;
         let claims = self.publish(archive.last_upload).await?;
         for &old in claims.range(1 << GENERATION_SHIFT..archive.last_upload) {
             // An old claim does no harm, and a bucket may forbid deletions.
@@ -150,7 +151,12 @@ impl Writer<'_> {
     }
 
     /// Moves the record from the claim `seen` to a successor of `highest`.
-    async fn advance(&self, seen: u64, highest: u64, change: impl Fn(&mut Archive)) -> Result<Archive> {
+    async fn advance(
+        &self,
+        seen: u64,
+        highest: u64,
+        change: &(dyn Fn(&mut Archive) + Sync),
+    ) -> Result<Archive> {
         let [a, b, c, ..] = *crypto::Key::generate().as_bytes();
         self.update(|now| {
             if now.last_upload != seen {
@@ -178,7 +184,7 @@ impl Writer<'_> {
         let seen = survey.archive.last_upload;
         let highest = survey.claims.last().map_or(seen, |last| seen.max(*last));
         let forget = |now: &mut Archive| now.snapshots.retain(|(it, _)| survey.uploads.contains(&it.upload));
-        let archive = self.advance(seen, highest, forget).await?;
+        let archive = self.advance(seen, highest, &forget).await?;
         self.publish(archive.last_upload).await.map(drop)
     }
 }

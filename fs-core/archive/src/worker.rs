@@ -53,7 +53,7 @@ impl Worker {
             Job::Prune(_) => self.prune(writer, archive).await,
             // A copy that only runs must not shut its original out.
             _ if self.stores.is_copy() => writer.check().await,
-            _ => writer.claim(|_| {}).await.map(drop),
+            _ => writer.claim(false).await.map(drop),
         }
     }
 
@@ -99,7 +99,7 @@ impl Worker {
         if self.has_dependent_restore(archive).await? {
             return Err(FsError::Delay.into());
         }
-        let (fenced, history) = writer.claim(|_| {}).await?;
+        let (fenced, history) = writer.claim(false).await?;
         if self.has_dependent_restore(&fenced).await? {
             return Err(FsError::Delay.into());
         }
@@ -128,7 +128,7 @@ impl Worker {
     }
 
     async fn upload(&self, writer: &Writer<'_>, info: &SnapshotInfo, is_scheduled: bool) -> Result<()> {
-        let (archive, _) = writer.claim(|now| now.needs_pruning = true).await?;
+        let (archive, _) = writer.claim(true).await?;
         if archive.snapshots.len() >= SNAPSHOTS_MAX {
             return Err(ArchiveError::Conflict("the archive has too many snapshots: delete some".to_owned()));
         }
@@ -145,7 +145,7 @@ impl Worker {
         };
         // A copy that was made meanwhile takes this upload for an abandoned one. Either it has claimed the archive,
         // and may have deleted packs, or this claim shuts it out.
-        writer.claim(|_| {}).await?;
+        writer.claim(false).await?;
         let local: Vec<_> = self.files.snapshots().list(self.fs).snapshots.iter().map(|it| it.id).collect();
         let commit = |now: &mut Archive| {
             now.snapshots.push((summary.clone(), is_scheduled));
@@ -169,7 +169,7 @@ impl Worker {
 async fn keep_claiming(writer: &Writer<'_>) -> ArchiveError {
     loop {
         tokio::time::sleep(RENEWAL_PERIOD).await;
-        if let Err(conflict @ ArchiveError::Conflict(_)) = writer.claim(|_| {}).await {
+        if let Err(conflict @ ArchiveError::Conflict(_)) = writer.claim(false).await {
             return conflict;
         }
     }
