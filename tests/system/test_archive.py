@@ -113,6 +113,8 @@ class Integrity(ArchiveCase):
         self.restart(save="gone", load="recent")
         assert_shut_out("--take-over")
         node.plexus("archive", "set", "default", "--take-over")
+        self.assertIn("copied or moved", node.plexus("archive", "delete", "default@monday", status=1))
+        node.plexus("tier", "adopt", "--yes")
         day("saturday")
         report = node.plexus("archive", "verify", self.locator, stdin=self.key)
         self.assertIn("monday: intact\ntuesday: intact\nsaturday: intact\n", report)

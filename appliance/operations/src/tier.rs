@@ -60,6 +60,7 @@ impl Raised {
 /// Gives the frontend the stores of `table`, after it knows whether it may delete their objects.
 fn apply(files: &Frontend, table: &ObjectStoreTable, opened: &mut Vec<Row>) {
     files.tier().keep_objects(location::is_copy());
+    files.tier().object_stores().set_copy(location::is_copy());
     table.apply(files.tier().object_stores(), opened);
     if !opened.is_empty() {
         location::record();
@@ -73,13 +74,16 @@ async fn watch(files: Weak<Frontend>, table: ObjectStoreTable, opened: Arc<Mutex
         tokio::time::sleep(PERIOD).await;
         let Some(files) = files.upgrade() else { return };
         // A copy that has no objects shares none with its original.
-        if location::is_copy() && files.tier().has_objects().await == Ok(false) {
+        if location::is_copy()
+            && files.tier().has_objects().await == Ok(false)
+            && archive::has_archives(&files).await == Ok(false)
+        {
             drop(location::adopt().await);
         }
         apply(&files, &table, &mut opened.lock());
         let (report, mut now) = (files.tier().tier_report(), Raised::default());
         if location::is_copy() {
-            let message = "this server has been copied or moved, so it deletes no objects of the tier: if the original is \
+            let message = "this server has been copied or moved, so it deletes no tiered or archived objects: if the original is \
                            gone for good, run `plexus tier adopt`";
             now.raise("tier_copy", "object tier".to_owned(), Severity::Warning, message.to_owned());
         }

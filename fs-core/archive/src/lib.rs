@@ -38,7 +38,7 @@ pub use archiver::{Activity, Archiver, Status};
 pub use catalog::Catalog;
 pub use format::Summary;
 pub use reader::open_archive;
-pub use record::{Retention, user_of_store};
+pub use record::{Retention, has_archives, user_of_store};
 pub use verify::Verification;
 
 use objects::StoreError;

@@ -143,3 +143,17 @@ pub async fn user_of_store(files: &Frontend, store: &str) -> Result<Option<Strin
     }
     Ok(None)
 }
+
+/// Whether any filesystem has an archive.
+///
+/// # Errors
+/// Any error from reading the metadata.
+#[env::boxed]
+pub async fn has_archives(files: &Frontend) -> Result<bool> {
+    for (_, fs) in files.filesystems().await? {
+        if read(files, fs).await?.0.archive.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
