@@ -97,6 +97,8 @@ class Integrity(ArchiveCase):
         self.restart(save="older")
         day("tuesday")
         self.restart(save="original", load="older")
+        # As a virtual machine that was rolled back, it does not know that it is a copy.
+        node.plexus("tier", "adopt", "--yes")
         assert_shut_out("begin a new one")
         node.plexus("archive", "set", "default", "--take-over", status=1)
         node.plexus("snapshot", "schedule", "set", "default", "daily", "--every", "1d", "--keep", 1)
@@ -114,6 +116,9 @@ class Integrity(ArchiveCase):
         assert_shut_out("--take-over")
         node.plexus("archive", "set", "default", "--take-over")
         self.assertIn("copied or moved", node.plexus("archive", "delete", "default@monday", status=1))
+        self.assertIn("copied or moved", node.plexus("archive", "upload", "default@friday", status=1))
+        self.archived_filesystem("fresh")
+        self.upload(node, "fresh", "one")
         node.plexus("tier", "adopt", "--yes")
         day("saturday")
         report = node.plexus("archive", "verify", self.locator, stdin=self.key)

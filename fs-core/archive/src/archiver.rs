@@ -118,7 +118,7 @@ impl Archiver {
         let writer = Writer { files: &self.files, fs, place, repository };
         match tokio::time::timeout(CHECK_TIMEOUT, writer.check()).await {
             Ok(Err(error @ ArchiveError::Conflict(_))) => Err(error),
-            _ => Ok(()),
+            _ => require_original(self.jobs.is_copy(&self.stores, fs)),
         }
     }
 
@@ -163,6 +163,7 @@ impl Archiver {
             if let (None, Some(store)) = (&record.archive, &store) {
                 let place = Place { store: store.clone(), key: *Key::generate().as_bytes() };
                 Repository::open_writable(&self.stores, &place)?;
+                self.jobs.note_new_archive(fs);
                 let (requested, snapshots) = (Vec::new(), Vec::new());
                 let (retention, last_upload, last_scheduled, needs_pruning) = (None, 0, 0, false);
                 record.archive = Some(Archive {
@@ -234,7 +235,6 @@ impl Archiver {
     #[env::boxed]
     pub async fn delete(&self, fs: FsId, name: &str) -> Result<()> {
         self.check_writer(fs).await?;
-        require_original(&self.stores)?;
         let change = |record: &mut Record| {
             let archive = archive_of(record)?;
             if !archive.has(name) {

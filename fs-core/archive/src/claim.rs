@@ -12,7 +12,6 @@ use crate::record::{self, Archive, Place};
 use crate::repository::Repository;
 use crate::{ArchiveError, Result};
 use frontend::Frontend;
-use objects::Stores;
 use std::collections::BTreeSet;
 use types::{FsError, FsId};
 
@@ -53,11 +52,11 @@ impl History {
     }
 }
 
-/// Refuses a deletion in a cluster that knows that it is a copy, even if it has missed no claim.
-pub(crate) fn require_original(stores: &Stores) -> Result<()> {
-    let why = "this server has been copied or moved, so it deletes nothing in the archive: if the original is \
+/// Refuses a change in a cluster that knows that it is a copy, even if it has missed no claim.
+pub(crate) fn require_original(is_copy: bool) -> Result<()> {
+    let why = "this server has been copied or moved, so it changes nothing in the archive: if the original is \
                gone for good, run `plexus tier adopt`";
-    if stores.is_copy() { Err(ArchiveError::Conflict(why.to_owned())) } else { Ok(()) }
+    if is_copy { Err(ArchiveError::Conflict(why.to_owned())) } else { Ok(()) }
 }
 
 /// A filesystem as the writer of its archive.

@@ -12,7 +12,7 @@ use frontend::{Frontend, SnapshotInfo};
 use objects::{FailureReport, StoreError, Stores};
 use parking_lot::Mutex;
 use server::Coherent;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use telemetry::alerts::{self, Severity};
@@ -27,6 +27,8 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// The pause after a failure of the store, and after any other.
 const STORE_PAUSE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(60);
+/// The pause before a pruning that has met a retention is repeated. Uploads do not wait for it.
+const RETENTION_PAUSE: Duration = Duration::from_secs(6 * 3600);
 /// How often a starting daemon checks whether its object stores are loaded.
 const LOAD_POLL: Duration = Duration::from_millis(50);
 /// How long an upload or restore waits without an alert for a key, which takes a moment after a start, and for a
@@ -42,6 +44,8 @@ const JOBS_MAX: usize = 4;
 #[derive(Default)]
 pub(crate) struct Jobs {
     states: Mutex<BTreeMap<FsId, State>>,
+    /// The filesystems whose archives were begun in this run.
+    begun: Mutex<BTreeSet<FsId>>,
     more: Notify,
 }
 
@@ -73,6 +77,8 @@ struct Failure {
     alert: Alert,
     /// If the store is the cause.
     store: Option<FailureReport>,
+    /// If the bucket's retention is the cause, when to prune again.
+    prune_after: Option<Instant>,
 }
 
 /// The subject of an alert that ends when this is dropped.
@@ -103,7 +109,9 @@ impl State {
         let alert = self.failure.take().map_or_else(|| Alert(format!("filesystem {name}")), |old| old.alert);
         let message = error.to_string();
         alert.raise(name, &message);
-        self.failure = Some(Failure { message, alert, store });
+        let is_retained = matches!(error, ArchiveError::Store(error) if error.is_retained());
+        let prune_after = is_retained.then(|| Instant::now() + RETENTION_PAUSE);
+        self.failure = Some(Failure { message, alert, store, prune_after });
     }
 
     /// Takes over what the running job has learnt about its store.
@@ -124,6 +132,10 @@ impl State {
         }
     }
 
+    fn waits_for_retention(&self) -> bool {
+        self.failure.as_ref().and_then(|failure| failure.prune_after) > Some(Instant::now())
+    }
+
     fn is_due(&self) -> bool {
         self.running.is_none() && self.not_before.is_none_or(|time| time <= Instant::now())
     }
@@ -132,6 +144,7 @@ impl State {
         let (now, busy_since) = (Instant::now(), self.busy_since.take());
         *self.progress.store.lock() = None;
         match result {
+            Ok(()) if matches!(job, Job::Renew(_)) && self.waits_for_retention() => self.claimed = Some(now),
             Ok(()) => (self.failure, self.claimed) = (None, (!matches!(job, Job::Restore(_))).then_some(now)),
             Err(ArchiveError::Fs(FsError::Delay | FsError::Grace | FsError::Stale)) => {
                 let (limit, why) = match is_locked {
@@ -166,6 +179,15 @@ pub(crate) fn schedule_error(files: &Frontend, fs: FsId, archive: &Archive) -> O
 }
 
 impl Jobs {
+    pub(crate) fn note_new_archive(&self, fs: FsId) {
+        self.begun.lock().insert(fs);
+    }
+
+    /// Whether this cluster is a copy, and the filesystem's archive may be its original's.
+    pub(crate) fn is_copy(&self, stores: &Stores, fs: FsId) -> bool {
+        stores.is_copy() && !self.begun.lock().contains(&fs)
+    }
+
     /// The filesystem's record has changed.
     pub(crate) fn wake(&self, fs: FsId) {
         if let Some(state) = self.states.lock().get_mut(&fs) {
@@ -258,6 +280,7 @@ impl Job {
             None if state.claimed.is_none_or(|time| time.elapsed() >= RENEWAL_PERIOD) => {
                 Some(Job::Renew(archive))
             }
+            None if state.waits_for_retention() => None,
             None if archive.needs_pruning => Some(Job::Prune(archive)),
             // The job that failed is no longer wanted. This shows whether the cause is gone too.
             None => state.failure.is_some().then_some(Job::Renew(archive)),
@@ -296,8 +319,13 @@ pub(crate) async fn run(files: Weak<Frontend>, shared: Weak<Coherent>, stores: S
             });
             for (name, fs) in all {
                 let (files, shared, stores) = (files.clone(), shared.clone(), stores.clone());
-                jobs.visit(name, Worker { files, shared, stores, fs, progress: Arc::default() }, &mut tasks)
-                    .await;
+                let is_copy = jobs.is_copy(&stores, fs);
+                jobs.visit(
+                    name,
+                    Worker { files, shared, stores, fs, is_copy, progress: Arc::default() },
+                    &mut tasks,
+                )
+                .await;
             }
         }
         drop((files, shared));

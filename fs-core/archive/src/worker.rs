@@ -22,6 +22,8 @@ pub(crate) struct Worker {
     pub(crate) shared: Arc<Coherent>,
     pub(crate) stores: Stores,
     pub(crate) fs: FsId,
+    /// Whether the archive is that of a cluster of which this one is a copy.
+    pub(crate) is_copy: bool,
     pub(crate) progress: Arc<Progress>,
 }
 
@@ -35,6 +37,10 @@ impl Worker {
         let repository =
             &Repository::open_writable(&self.stores, &archive.place)?.for_job(&self.progress, retry_timeout);
         let writer = &Writer { files: &self.files, fs: self.fs, place: &archive.place, repository };
+        if self.is_copy {
+            // Even a claim would shut the original out.
+            return writer.check().await.and(require_original(self.is_copy));
+        }
         match job {
             Job::Upload(..) if self.files.snapshots().waits_for_key(self.fs).await => {
                 Err(FsError::Delay.into())
@@ -51,8 +57,6 @@ impl Worker {
                 self.upload(writer, info, *is_scheduled).await
             }
             Job::Prune(_) => self.prune(writer, archive).await,
-            // A copy that only runs must not shut its original out.
-            _ if self.stores.is_copy() => writer.check().await,
             _ => writer.claim(false).await.map(drop),
         }
     }
@@ -94,7 +98,6 @@ impl Worker {
     }
 
     async fn prune(&self, writer: &Writer<'_>, archive: &Archive) -> Result<()> {
-        require_original(&self.stores)?;
         // The first check only saves claims while the pruning waits.
         if self.has_dependent_restore(archive).await? {
             return Err(FsError::Delay.into());
