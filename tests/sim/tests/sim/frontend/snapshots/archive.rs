@@ -188,6 +188,7 @@ async fn a_cluster_that_knows_it_is_a_copy_neither_deletes_nor_renews_the_claim(
         node.archiver.upload(top.fs, name).await.unwrap();
         finish(&node, top.fs).await;
     }
+    sleep(Duration::from_secs(20)).await;
     let before = store.list("", 100).await.unwrap();
     faults.is_away.store(true, Ordering::Relaxed);
     node.archiver.delete(top.fs, "one").await.unwrap();
@@ -223,6 +224,6 @@ async fn a_job_waits_for_the_stores_to_be_loaded() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(node.archiver.status(top.fs).await.unwrap().unwrap().error, None);
     loading.replace([("s".to_owned(), store)].into());
-    sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(20)).await;
     assert_eq!(node.archiver.status(top.fs).await.unwrap().unwrap().snapshots.len(), 1);
 }

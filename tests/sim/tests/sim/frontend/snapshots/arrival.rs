@@ -37,7 +37,8 @@ impl ArchiveReader for Slow {
         parts: &'a [Archived],
     ) -> BoxFuture<'a, Result<Vec<Result<ArchivedRuns, ArrivalError>>, ArrivalError>> {
         Box::pin(async move {
-            sleep(Duration::from_secs(6)).await;
+            let slots: BTreeSet<_> = parts.iter().map(|part| part.ino.slot()).collect();
+            sleep(Duration::from_secs(3 * slots.len() as u64)).await;
             self.0.read_parts(stores, parts).await
         })
     }
