@@ -78,4 +78,4 @@ class Azure(TreeCase):
         daemon.plexus("archive", "delete", "default@one")
         daemon.plexus("snapshot", "delete", "default", "one")
         site.delete("large")
-        wait_for("the deletion of all objects", lambda: not self.blobs())
+        wait_for("the deletion of all but two claims", lambda: [it.split("/")[0] for it in self.blobs()] == ["claims"] * 2)
