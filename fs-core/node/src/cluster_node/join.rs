@@ -114,7 +114,7 @@ pub async fn adopt(
 async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enrolment, NodeError> {
     let first = topology.nodes.first().ok_or_else(|| NodeError::failed("a cluster without nodes"))?;
     let (cluster, node) = (topology.cluster, first.id);
-    bind(&SystemPlatform, first.address).await?;
+    drop(bind(&SystemPlatform, first.address).await?);
     let now = SystemClock::new().now().seconds;
     let authority = Authority::create(&cluster, now).map_err(NodeError::failed)?;
     let credentials = authority.issue(node, now).map_err(NodeError::failed)?;
@@ -137,7 +137,7 @@ async fn found(topology: &Topology, documents: Vec<(&str, Bytes)>) -> Result<Enr
 /// Redeems `token` at the first of its nodes that answers.
 #[env::boxed]
 pub async fn join(applicant: Applicant, token: &JoinToken) -> Result<Enrolment, NodeError> {
-    bind(&SystemPlatform, applicant.address).await?;
+    drop(bind(&SystemPlatform, applicant.address).await?);
     let mut failures = Vec::new();
     for &address in &token.addresses {
         let pinned = Address::Pinned { address, fingerprint: token.fingerprint };
