@@ -120,7 +120,8 @@ class Provider(TierCase):
         remote = [PROGRAMS / "plexus", "--server", f"http://127.0.0.1:{daemon.ports['admin.']}", "--token-file", self.scratch / "token"]
         for command, refusal in [
             (f"snapshot delete archived {taken}", "archive"),
-            ("snapshot create locked locked-20990101-000000", "such names"),
+            ("snapshot create locked LOCKED-20990101-000000", "such names"),
+            ("snapshot schedule set archived Archived --every 1d --keep 1", "are archived"),
             ("snapshot schedule set locked own --every 1d --keep 4000", ""),
             ("snapshot schedule set locked more --every 1d --keep 100", "4096 snapshots"),
             ("snapshot schedule remove locked own", ""),

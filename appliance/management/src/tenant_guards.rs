@@ -61,11 +61,13 @@ impl Protection {
     }
 
     fn is_archived(&self, schedule: &str) -> bool {
-        self.archive.as_ref().is_some_and(|archive| archive.schedule.as_deref() == Some(schedule))
+        let archived = self.archive.as_ref().and_then(|archive| archive.schedule.as_deref());
+        archived.is_some_and(|name| name.eq_ignore_ascii_case(schedule))
     }
 
+    /// The names of snapshots collide without regard to case.
     fn of_schedule(&self, name: &str) -> Option<String> {
-        if self.list.schedules.iter().any(|it| it.name == name && it.lock_seconds > 0) {
+        if self.list.schedules.iter().any(|it| it.name.eq_ignore_ascii_case(name) && it.lock_seconds > 0) {
             return Some(format!("the schedule {name} takes locked snapshots"));
         }
         self.is_archived(name).then(|| format!("the snapshots of the schedule {name} are archived"))

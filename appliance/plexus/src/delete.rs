@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::printable::printable;
-use admin::{Client, Removal};
+use admin::{Client, ClientError, Removal};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -32,13 +32,13 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
     let progress = crate::progress::bar("removing", 100);
     let mut most = begun.clone();
     loop {
-        let all = client.removals().await.map_err(|error| {
+        let all = removals(client).await.map_err(|error| {
             let name = printable(&begun.name);
             io::Error::other(format!(
                 "filesystem {name} is deleted, but waiting for its space failed: {error}"
             ))
         })?;
-        let left = all.removals.iter().find(|removal| removal.id == begun.id);
+        let left = all.iter().find(|removal| removal.id == begun.id);
         if let Some(left) = left {
             most.inodes = most.inodes.max(left.inodes);
             most.left = most.left.max(left.left);
@@ -48,6 +48,14 @@ pub(crate) async fn wait(client: &Client, begun: &Removal) -> Result<(), Failure
             return Ok(());
         }
         tokio::time::sleep(PERIOD).await;
+    }
+}
+
+/// A daemon of an older release lists them only in the cluster's status.
+async fn removals(client: &Client) -> Result<Vec<Removal>, ClientError> {
+    match client.removals().await {
+        Ok(all) => Ok(all.removals),
+        Err(error) => client.status().await.map(|status| status.removing).map_err(|_| error),
     }
 }
 
